@@ -57,10 +57,7 @@ const ROUTING_KEYS: ReadonlySet<string> = new Set<keyof RoutingConfig>([
   'maxHeld',
   'functions',
 ]);
-/**
- * Options that apply only to a pool. They are removed from the router's configuration, so that two pools that differ
- * only in such options share a router.
- */
+/** Options that apply only to a pool. They are left out of the router's configuration, so two pools can share a router even if these options differ. */
 const POOL_KEYS: ReadonlySet<string> = new Set([
   'max',
   'min',
@@ -114,7 +111,7 @@ export function resolveClientConfig(config: PoolConfig): ResolvedClientConfig {
   };
 }
 
-/** Returns the first configured address. A client reports it as its `host` and `port`. */
+/** Returns the first configured address, which becomes the `host` and `port` properties of a client. */
 export function firstConfiguredAddress(source: TopologySourceConfig): Address {
   const [first] = source.kind === 'addresses' ? source.addresses : source.apis;
   return first ?? { host: 'localhost', port: DEFAULT_PORT };
@@ -145,10 +142,7 @@ function toTopologySource(
   }
 }
 
-/**
- * Returns the CA certificates from pg's TLS options, or null. One CA signs the certificates of both a cluster's servers
- * and its API.
- */
+/** Returns the CA certificates from pg's TLS options, or null. They are valid for the HTTP API too, because a cluster uses the same CA for its PostgreSQL servers and its API. */
 function extractCaCertificates({ ssl }: pg.ClientConfig): string | null {
   const ca = typeof ssl === 'object' ? ssl.ca : undefined;
   return ca === undefined ? null : [ca].flat().map(String).join('\n');
@@ -177,7 +171,7 @@ function parseConnectionOptions(config: PoolConfig): ParsedConnection {
   const options = Object.fromEntries(
     Object.entries(config).filter(([key]) => !ROUTING_KEYS.has(key) && !POOL_KEYS.has(key)),
   ) as pg.ClientConfig;
-  // pg makes the password non-enumerable in a pool's options, so `Object.entries` above missed it.
+  // pg makes the password non-enumerable in a pool's options, so `Object.entries` above did not copy the password.
   if (config.password !== undefined) options.password = config.password;
   const urlMatch = CONNECTION_URL_PATTERN.exec(config.connectionString ?? '');
   if (!urlMatch?.[3]) return { scheme: 'postgres', ...parseSingleServer(options) };

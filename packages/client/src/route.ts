@@ -22,7 +22,7 @@ export interface RouteInfo {
 export interface RouteCounts {
   /** Reads outside transactions, by the server that served them. */
   readonly reads: Readonly<Record<string, number>>;
-  /** Number of those reads that were multiplexed on a shared connection. */
+  /** Number of the reads counted in `reads` that were multiplexed on a shared connection. */
   readonly shared: number;
   /** Statements that may have written. */
   readonly writes: number;

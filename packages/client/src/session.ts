@@ -21,7 +21,7 @@ const POSITION_WAIT_TIMEOUT_MS = 1_000;
 
 const sessionStorage = new AsyncLocalStorage<Session>();
 
-/** The pool methods that a session runs its statements on. */
+/** The pool methods through which a session runs its statements. */
 interface SessionPool {
   query: pg.Pool['query'];
   connect: pg.Pool['connect'];
@@ -70,11 +70,7 @@ export class Session {
     return sessionStorage.run(this, callback);
   }
 
-  /**
-   * The minimum WAL position that a later read must see, encoded as text. It covers every acknowledged write of this
-   * session, and its reads as far as the servers have reported their positions. Null if the session has not seen
-   * anything yet.
-   */
+  /** The minimum WAL position that a later read must see, encoded as text. The position covers every acknowledged write of this session, and every read for which the server has already reported a position. Null if the session has not read or written anything yet. */
   get token(): string | null {
     this.#applyInitialToken();
     const { freshness } = this.#router.startedRouter?.context ?? {};
@@ -93,10 +89,7 @@ export class Session {
     return this.token;
   }
 
-  /**
-   * The reason why the initial token was ignored, or null if it was not. An invalid token is not an error, because
-   * tokens are untrusted input.
-   */
+  /** The reason why the token passed to `pool.session()` was ignored, or null if it was not ignored. An invalid token does not throw, because tokens are untrusted input. */
   get rejected(): string | null {
     this.#applyInitialToken();
     return this.#tokenRejectionReason;
@@ -108,10 +101,7 @@ export class Session {
     await this.#router.startedRouter?.context.freshness.resolveSessionFloor(this.#causality, POSITION_WAIT_TIMEOUT_MS);
   }
 
-  /**
-   * @internal Returns the record of what the session has read and written. First applies the initial token, if the
-   *   cluster's system identifier is known.
-   */
+  /** @internal Returns the record of what the session has read and written. The initial token is applied first, provided that the cluster's system identifier is known. */
   getCausality(): SessionConsistencyState {
     this.#applyInitialToken();
     return this.#causality;

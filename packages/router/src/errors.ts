@@ -1,5 +1,4 @@
-// The errors that the router itself reports to clients. Each uses the SQLSTATE that PostgreSQL uses for the same
-// situation, so that drivers react as they would to one server.
+// The errors that the router itself reports to clients. Each uses the SQLSTATE that PostgreSQL uses for the same situation, so that drivers react as if they were connected directly to PostgreSQL.
 
 import { type ErrorFields, errorResponse } from '@understudy/wire';
 
@@ -75,10 +74,7 @@ export const diskFullError = (member: string): RouterFailure =>
     'Reads go on. So do DELETE, TRUNCATE, DROP and VACUUM.',
     'Free some space. Writes then continue automatically.',
   );
-/**
- * Rejects a write in a standby cluster (a read-only cluster that replicates from another cluster at `source`). The
- * write fails at once, because there is no primary to wait for.
- */
+/** Rejects a write in a standby cluster, which is a read-only cluster that replicates from the cluster at `primaryClusterAddress`. The write fails at once, because there is no primary to wait for. */
 export const standbyClusterWriteError = (source: string): RouterFailure =>
   error(
     '25006',
@@ -86,6 +82,7 @@ export const standbyClusterWriteError = (source: string): RouterFailure =>
     'Only plain reads and READ ONLY transactions can run here.',
     `Connect to ${source}. If that cluster is lost, promote this one with \`understudy promote\`.`,
   );
+/** Rejects a read at consistency level `strong` or `session` in a standby cluster, which cannot know the newest commits of the cluster that it replicates from. */
 export const standbyClusterConsistencyError = (source: string): RouterFailure =>
   error(
     '55000',
@@ -109,10 +106,7 @@ export const poolQueueTimeoutError = (waitedMs: number, connections: number): Ro
   );
 export const queryCanceledError = (): RouterFailure => error('57014', 'canceling statement due to user request');
 
-/**
- * The transaction that was open on the lost primary certainly did not commit. `reason` explains why it was not
- * replayed.
- */
+/** The primary was lost, and the transaction that was open on it certainly did not commit. `reason` explains why the router did not rerun the transaction on the new primary. */
 export const rolledBackError = (reason: string): RouterFailure =>
   error(
     '57P01',
@@ -128,7 +122,7 @@ export const commitOutcomeUnknownError = (reason: string): RouterFailure =>
     `It may or may not be committed: ${reason}.`,
     'Check the data before you run it again.',
   );
-/** The commit is on the primary, but its wait for synchronous standbys was cancelled. */
+/** The transaction committed on the primary, but the wait for synchronous standbys was cancelled. */
 export const commitNotReplicatedError = (): RouterFailure =>
   error(
     '08007',
@@ -136,10 +130,7 @@ export const commitNotReplicatedError = (): RouterFailure =>
     'It is committed on the primary, but a failover may lose it.',
     'Check the data before you run it again.',
   );
-/**
- * The transaction could not continue on another server. Uses SQLSTATE 40001, on which drivers and frameworks retry the
- * whole transaction.
- */
+/** The transaction could not continue on another server. Uses SQLSTATE 40001, which makes drivers and frameworks retry the whole transaction. */
 export const transactionReplayFailedError = (reason: string): RouterFailure =>
   error(
     '40001',
@@ -154,7 +145,7 @@ export const sessionStateLostError = (lostState: string): RouterFailure =>
     undefined,
     'The connection continues without it.',
   );
-/** The backend that ran the statement crashed. The statement is not retried, because it may be the cause. */
+/** The backend that ran the statement crashed. The statement is not retried, because it may have caused the crash. */
 export const backendCrashedError = (): RouterFailure =>
   error(
     '57P02',

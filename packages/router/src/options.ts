@@ -19,33 +19,24 @@ export interface RouterOptions {
   };
   /** TLS for backend connections. Null means unencrypted. */
   readonly serverTls: BackendTlsCredentials | null;
-  /**
-   * A custom way to open and authenticate backend connections. If null, the router logs in with SCRAM-SHA-256, using
-   * its own password or the SCRAM key that it obtained from the client's login.
-   */
+  /** A custom way to open and authenticate backend connections. If null, the router logs in with SCRAM-SHA-256: as its internal role with the configured password, or as a client's role with the SCRAM key obtained from that client's login. */
   readonly connect: BackendConnector | null;
   readonly consistency: ConsistencyLevelName;
-  /**
-   * How far the router goes to carry a transaction over the loss of its server. The default for sessions that do not
-   * set `understudy.continuity`.
-   */
+  /** Controls how the router recovers a transaction whose server is lost. This is the default for sessions that do not set `understudy.continuity`. */
   readonly continuity: TransactionRecoveryMode;
-  /** Maximum replica lag for `bounded` reads. */
+  /** Maximum replica lag for reads at the `bounded` consistency level. */
   readonly maxLagMs: number;
   /** How long a read waits for a sufficiently fresh replica before it goes to the primary. */
   readonly freshWaitMs: number;
   /** Behaviour of a read when no replica is fresh enough; see `ReadPolicy`. */
   readonly onStale: ReadPolicy['onStale'];
-  /**
-   * Which commits a `strong` read must see: all of them (`everybody`), or only those made through `this-router`. The
-   * latter saves queries to the primary, but is correct only if all writes go through this router.
-   */
+  /** Which commits a read at the `strong` consistency level must see: all commits (`everybody`), or only those made through this router (`this-router`). The latter saves queries to the primary, but is correct only if all writes go through this router. */
   readonly strongSees: 'everybody' | 'this-router';
   readonly readsOnPrimary: ReadPolicy['readsOnPrimary'];
   /** A replica that lags by more than this serves no reads at any consistency level. Null means no limit. */
   readonly replicaMaxLagMs: number | null;
   readonly replicaMaxLagBytes: number | null;
-  /** The router's zone. Replicas in it are preferred. Null ignores zones. */
+  /** The router's availability zone. Replicas in the same zone are preferred. Null ignores zones. */
   readonly zone: string | null;
   /** The operator's overrides for the classification of functions; see `FunctionOverrides`. */
   readonly functions: { readonly allow: readonly string[]; readonly deny: readonly string[] };
@@ -55,17 +46,19 @@ export interface RouterOptions {
   readonly maxHeld: number;
   readonly maxClients: number;
   /**
-   * When a session returns its backend connection to the pool. `auto`: after each transaction, unless the session is
-   * pinned to the connection by state that cannot be moved, such as a temporary table. `transaction`: after each
-   * transaction, even if session state is lost. `session`: when the client disconnects.
+   * When a session returns its backend connection to the pool:
+   * - `auto`: after each transaction, unless the session is pinned to the connection by state that cannot be moved, such as a temporary table
+   * - `transaction`: after each transaction, even if session state is lost
+   * - `session`: when the client disconnects
    */
   readonly poolMode: 'auto' | 'transaction' | 'session';
   /** Maximum number of connections to one server per user and database. */
   readonly poolSize: number;
   /** Maximum total number of connections to one server. */
   readonly maxServerConnections: number;
-  /** How long a client waits for a backend connection. `maxWaiting` limits the waiting clients per pool. */
+  /** How long a client may wait for a backend connection. */
   readonly queueTimeoutMs: number;
+  /** Maximum number of clients per pool that may wait for a backend connection. */
   readonly maxWaiting: number;
   /** A backend connection that is idle for this long is closed. */
   readonly serverIdleMs: number;
@@ -87,7 +80,7 @@ export interface RouterOptions {
   readonly maxMessageBytes: number;
   /** The router stops reading from a client that has more than this many bytes of requests queued. */
   readonly maxQueuedBytes: number;
-  /** A larger request is not kept for a retry on another server. */
+  /** A request larger than this is not kept in memory, and so cannot be retried on another server. */
   readonly maxRetryBytes: number;
 }
 

@@ -1,6 +1,4 @@
-// The router's top-level object, used by both the proxy and the in-process client. It creates the components that
-// sessions share, and forwards topology changes to them. These are the connection pools, the lanes (connections on
-// which reads of many clients are multiplexed), the tracking of replica freshness, and the catalog caches.
+// The router's top-level object, used by both the proxy and the in-process client. It creates the components that sessions share, and forwards topology changes to them. The shared components are the connection pools, the lanes (connections on which reads of many clients are multiplexed), the tracker of replica freshness, and the catalog caches.
 
 import { newSessionConsistencyState } from '@understudy/core/routing';
 import type { SqlParser } from '@understudy/core/sql';
@@ -88,8 +86,7 @@ export class Router {
     );
     const pools = new PoolManager(options, (member, barrier) => freshness.waitUntilReplayed(member, barrier));
     this.poolUsers = new PoolUserRegistry(() => {
-      // A login that was not seen before may be due to a change of the role on the primary. Treat it as a commit, so
-      // that a replica serves this login only after it has replayed that change.
+      // A login that was not seen before may depend on a recent change to the role on the primary, such as CREATE ROLE. Treat the login as a commit, so that a replica serves it only after replaying any such change.
       freshness.recordCommit(newSessionConsistencyState());
       return freshness.createBarrier();
     });

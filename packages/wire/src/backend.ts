@@ -1,5 +1,4 @@
-// Backend (server to client) messages: decoders for those that the proxy reads, and encoders for those that it sends
-// itself.
+// Backend (server to client) messages: decoders for the messages that the proxy reads, and encoders for the messages that the proxy generates.
 
 import { MessageReader, MessageWriter } from './bytes.ts';
 import { FRAME_HEADER_BYTES, ProtocolError } from './frames.ts';
@@ -149,7 +148,7 @@ export function dataRow(values: readonly (string | null)[]): Buffer {
  * small results of internal queries.
  */
 export function readDataRow(frame: Buffer, start = 0, end: number = frame.length): (string | null)[] {
-  // Does not use readDataRowAsBuffers, because this runs for every internal query and must be fast.
+  // This does not call `readDataRowAsBuffers`, because the function runs for every internal query and must be fast.
   const values: (string | null)[] = [];
   let at = start + FRAME_HEADER_BYTES + 2;
   if (at > end) throw new ProtocolError('a DataRow is cut off');

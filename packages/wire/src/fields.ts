@@ -35,7 +35,7 @@ export function readErrorFields(frame: Buffer, start = 0, end: number = frame.le
   const r = new MessageReader(frame, start + FRAME_HEADER_BYTES, end);
   const fieldsByType = new Map<number, string>();
   for (let field = r.byte(); field !== 0; field = r.byte()) fieldsByType.set(field, r.cstring());
-  // Servers before 9.6 send no V field, so fall back to the localized severity.
+  // Servers before 9.6 do not send the non-localized severity (field V), so fall back to the localized one.
   const severity = (fieldsByType.get(SEVERITY) ??
     fieldsByType.get(LOCALIZED_SEVERITY) ??
     'ERROR') as ErrorFields['severity'];
@@ -63,7 +63,7 @@ export function noticeResponse(fields: ErrorFields): Buffer {
   return writeFields(BackendMessageType.noticeResponse, fields);
 }
 
-/** Error messages can contain untrusted text, and a zero byte in it would end the field early. */
+/** Error messages can contain untrusted text, in which a zero byte would end the field early. */
 const replaceZeroBytes = (text: string): string => text.replaceAll('\0', '\uFFFD');
 
 function writeFields(type: number, fields: ErrorFields): Buffer {

@@ -1,6 +1,4 @@
-// Frontend (client to server) messages: decoders for those that the proxy reads, and encoders for those that it sends
-// itself. Statement and portal names are decoded as latin1 (one character per byte), which preserves their bytes in any
-// encoding.
+// Frontend (client to server) messages: decoders for the messages that the proxy reads, and encoders for the messages that the proxy generates. Statement and portal names are decoded as latin1 (one character per byte), which preserves their bytes in any encoding.
 
 import { MessageReader, MessageWriter } from './bytes.ts';
 import { FRAME_HEADER_BYTES, ProtocolError } from './frames.ts';
@@ -94,18 +92,12 @@ export function parse(name: string, text: string, parameterTypes: readonly numbe
   return w.frame(FrontendMessageType.parse);
 }
 
-/**
- * Encodes a Parse with a new statement name. `textAndParameterTypes` is the part of another Parse message after its
- * name.
- */
+/** Encodes a Parse with a new statement name. `textAndParameterTypes` holds the bytes that follow the name in the original Parse message. */
 export function encodeParseWithName(name: string, textAndParameterTypes: Buffer): Buffer {
   return new MessageWriter().cstring(latin1(name)).raw(textAndParameterTypes).frame(FrontendMessageType.parse);
 }
 
-/**
- * Encodes the start of an unnamed Parse. It must be followed by `textBytes` of text, including the terminating zero,
- * and two zero bytes for an empty list of types.
- */
+/** Encodes the start of an unnamed Parse. The caller must append the SQL text (`textBytes` bytes, including the terminating zero), and then two zero bytes for an empty list of parameter types. */
 export function encodeUnnamedParsePrefix(textBytes: number): Buffer {
   const prefix = Buffer.allocUnsafe(FRAME_HEADER_BYTES + 1);
   prefix[0] = FrontendMessageType.parse;
@@ -114,7 +106,7 @@ export function encodeUnnamedParsePrefix(textBytes: number): Buffer {
   return prefix;
 }
 
-/** Returns the offset in a Bind after the portal and statement names, where the parameters start. */
+/** Returns the offset at which a Bind message's parameters start, after the portal and statement names. */
 export function findBindParametersOffset(chunk: Buffer, start: number, end: number): number {
   return skipName(chunk, skipName(chunk, start + FRAME_HEADER_BYTES, end), end);
 }
@@ -128,10 +120,7 @@ function skipName(chunk: Buffer, from: number, end: number): number {
   throw new ProtocolError('a string of the message has no end');
 }
 
-/**
- * Encodes the start of the same Bind with another statement name. The caller appends the original bytes from {@link
- * findBindParametersOffset} onwards, so that the parameters are not copied.
- */
+/** Re-encodes the start of the Bind message in `chunk` with a different statement name. The caller appends the original bytes from {@link findBindParametersOffset} onwards, so that the parameters are not copied. */
 export function encodeRenamedBindPrefix(chunk: Buffer, start: number, end: number, statement: string): Buffer {
   const parametersOffset = findBindParametersOffset(chunk, start, end);
   const portalBytes = skipName(chunk, start + FRAME_HEADER_BYTES, end) - start - FRAME_HEADER_BYTES;

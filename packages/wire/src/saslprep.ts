@@ -4,10 +4,7 @@ import { createRequire } from 'node:module';
 
 const ASCII = /^[\0-\x7f]*$/;
 
-/**
- * Normalizes a password (RFC 4013). As in PostgreSQL (src/common/saslprep.c), ASCII passwords and passwords that the
- * profile prohibits are returned unchanged.
- */
+/** Normalizes a password (RFC 4013). As in PostgreSQL (src/common/saslprep.c), a password is returned unchanged if it is pure ASCII or contains characters that SASLprep prohibits. */
 export function saslprep(password: string): string {
   if (ASCII.test(password)) return password;
   // The library's tables are large, so load it only when a password needs it.

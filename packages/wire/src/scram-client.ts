@@ -4,9 +4,7 @@ import { timingSafeEqual } from 'node:crypto';
 import { ProtocolError } from './frames.ts';
 import { deriveKeys, hmac, type ScramClientKeys, sha256, xor } from './scram-keys.ts';
 
-/**
- * A password, or only the keys from a client's login (pass-through authentication, where the password is never known).
- */
+/** The credential for a login: either a password, or the keys recovered from a client's own SCRAM login. The keys are used in pass-through authentication, where the router never sees the password. */
 export type ScramCredential =
   | { readonly kind: 'password'; readonly password: string }
   | { readonly kind: 'keys'; readonly keys: ScramClientKeys };
@@ -72,7 +70,7 @@ export class ScramClient {
     return Buffer.from(`${withoutProof},p=${proof.toString('base64')}`, 'utf8');
   }
 
-  /** Verifies the server's signature. Throws ProtocolError if it is wrong. */
+  /** Verifies the server's signature. Throws ProtocolError if the signature is wrong. */
   finish(serverFinal: Buffer): void {
     if (this.#awaiting !== 'signature') throw new ProtocolError('SCRAM signature out of order');
     this.#awaiting = 'nothing';

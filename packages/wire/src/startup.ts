@@ -1,5 +1,4 @@
-// The packets that start a connection, which have no type byte: SSLRequest, GSSENCRequest, CancelRequest and
-// StartupMessage.
+// The packets that start a connection: SSLRequest, GSSENCRequest, CancelRequest and StartupMessage. Unlike other messages, they have no type byte.
 //
 // Source: https://www.postgresql.org/docs/current/protocol-flow.html#PROTOCOL-FLOW-START-UP
 
@@ -17,7 +16,7 @@ const SSL_REQUEST_CODE = 80877103;
 const GSSENC_REQUEST_CODE = 80877104;
 const CANCEL_REQUEST_CODE = 80877102;
 
-/** First byte of a TLS ClientHello: direct TLS, without SSLRequest. */
+/** The first byte of a TLS ClientHello. A connection that starts with this byte uses direct TLS, without an SSLRequest. */
 export const TLS_HANDSHAKE_BYTE = 0x16;
 
 export type StartupPacket =
@@ -30,10 +29,7 @@ export type StartupReadResult =
   /** More bytes are needed. */
   { readonly kind: 'partial' } | { readonly kind: 'packet'; readonly packet: StartupPacket; readonly bytes: number };
 
-/**
- * Thrown for bytes that are not a startup packet at all. PostgreSQL closes such a connection without sending an error,
- * which the peer would not understand.
- */
+/** Thrown for bytes that are not a startup packet at all. PostgreSQL closes such a connection without sending an error, because the peer would not understand one. */
 export class InvalidStartupPacket extends ProtocolError {}
 
 /** Thrown for an unsupported protocol version. PostgreSQL reports this with SQLSTATE 0A000. */

@@ -49,5 +49,5 @@ export const BackendMessageType = {
   rowDescription: 0x54, // T
 } as const;
 
-/** Transaction status of a ReadyForQuery. */
+/** The transaction status in a ReadyForQuery: idle (`I`), in a transaction (`T`), or in a failed transaction (`E`). */
 export type TransactionStatus = 'I' | 'T' | 'E';

@@ -37,10 +37,7 @@ function getParseMessage(text: string): Buffer {
   return parse;
 }
 
-/**
- * Encodes all messages of one unnamed query into one buffer. Buffers are sent as binary parameters and all other values
- * as text. Results are requested as text.
- */
+/** Encodes all messages of one unnamed query into one buffer. Values of type Buffer are sent in binary format, and all other values in text format. Results are requested in text format. */
 export function encodeQuery(text: string, values: readonly EncodedParameter[]): Buffer {
   const parse = getParseMessage(text);
   let capacity = parse.length + BIND_FIXED_BYTES + values.length * 6 + DESCRIBE_EXECUTE_SYNC.length;

@@ -1,5 +1,4 @@
-// A faster replacement for pg's `Query`, used for single unnamed statements. It relies on pg internals; the results are
-// ordinary pg results.
+// A faster replacement for pg's `Query`, used for single unnamed statements. `FastQuery` relies on pg internals, and returns ordinary pg results.
 
 import { BackendMessageType, backend, type FrameHandler, FrameScanner } from '@understudy/wire';
 import pg from 'pg';
@@ -43,14 +42,12 @@ interface PgResultInternals extends pg.QueryResult {
   addCommandComplete(message: { readonly text: string }): void;
 }
 
-/**
- * Matches a single query or DML statement. Anything else is left to pg, because it may produce more than one result.
- */
+/** Matches a single query or DML statement. Other SQL may produce more than one result, so pg's own `Query` runs it. */
 const SINGLE_DML_PATTERN = /^\s*(?:select|insert|update|delete|with|values)\b[^;]*;?\s*$/i;
 /** A Bind message stores the number of parameters in two bytes. */
 const MAX_PARAMETERS = 0xffff;
 
-/** Converts parameters with pg's own rules. Returns null if they are invalid, so that pg reports the error. */
+/** Converts parameters with pg's own rules. Returns null if the parameters are invalid; the query then falls back to pg's `Query`, which reports the error. */
 function encodeParameters(values: unknown): readonly EncodedParameter[] | null {
   if (values === undefined || values === null) return [];
   if (!Array.isArray(values) || values.length > MAX_PARAMETERS) return null;
@@ -61,10 +58,7 @@ function encodeParameters(values: unknown): readonly EncodedParameter[] | null {
   }
 }
 
-/**
- * A query that pg's client can submit. It writes one buffer where pg writes five messages, and parses the response
- * without allocating an object per message. Rows, fields and type parsers are pg's own.
- */
+/** A query object that pg's client can submit. Unlike pg's `Query`, it writes all five protocol messages as one buffer, and parses the response without allocating an object per message. Rows, fields and type parsers are the same as with pg. */
 export class FastQuery implements ResponseInterceptor, FrameHandler {
   readonly text: string;
   callback: QueryCallback | undefined;
@@ -147,7 +141,7 @@ export class FastQuery implements ResponseInterceptor, FrameHandler {
   #onRowDescription({ fields, emptyRow }: ResultColumns): void {
     const result = this._result;
     result.fields = fields.slice();
-    // Looked up for every result, because an application may change its type parsers at any time.
+    // The type parsers are looked up for every result, because an application may change them at any time.
     result._parsers = fields.map(
       ({ dataTypeID }) => result._types.getTypeParser(dataTypeID, 'text') as (text: string) => unknown,
     );

@@ -29,11 +29,10 @@ export interface RoleRouterSettings {
 const CONTINUITY_SETTING_SQL = "SELECT pg_catalog.current_setting('understudy.continuity', true) AS continuity";
 
 /**
- * Returns a connector that logs in through pg, and so supports all that pg does: every password method, password
- * callbacks, TLS, Unix sockets and environment variables.
+ * Returns a connector that logs in through pg. The connector therefore supports all of pg's connection features: every password method, password callbacks, TLS, Unix sockets and environment variables.
  *
- * @param sockets The connector adds each socket that it opens to this set, and removes it when it closes.
- * @param roleSettings The connector fills this in at the first login.
+ * @param sockets The set of open sockets. The connector adds each new socket, and removes the socket once it has closed.
+ * @param roleSettings Output parameter. The connector fills it in at the first login.
  */
 export function createPgConnector(
   pgOptions: pg.ClientConfig,

@@ -36,25 +36,16 @@ interface PgClientInternals {
   _queryable: boolean;
 }
 
-/**
- * A pg client that is connected to a router session in this process, with which it speaks the PostgreSQL protocol as it
- * would with a server. The loss of a server fails at most one statement and never closes the client.
- */
+/** A pg client that is connected to a router session in this process instead of a server. The two communicate in the ordinary PostgreSQL protocol. If a server is lost, at most one statement fails, and the client stays connected. */
 export class RoutedClient extends pg.Client implements CancellableClient {
   readonly #options: ClientConfig;
   #router: SharedRouter;
   #routerSession: RouterSession | null = null;
-  /**
-   * Records what the client has read and written, so that its later reads see at least that much. Used for statements
-   * that run outside any application `Session`.
-   */
+  /** Records the WAL positions of the client's reads and writes, so that its later reads never return older data. Used for statements that run outside any application `Session`. */
   #causality: SessionConsistencyState = newSessionConsistencyState();
   /** Text of the statement most recently submitted to the router. */
   #lastStatementText = '';
-  /**
-   * Set while an application session is waiting to learn the WAL position of a commit, which its token must include.
-   * Callbacks of later queries wait for this promise too, so that callbacks run in order.
-   */
+  /** Non-null while an application session is waiting for the WAL position of a commit, in order to add that position to its token. Callbacks of later queries also wait for this promise, so that callbacks run in order. */
   #tokenUpdate: Promise<void> | null = null;
 
   constructor(config?: string | ClientConfig) {
@@ -127,14 +118,10 @@ export class RoutedClient extends pg.Client implements CancellableClient {
     await this.#routerSession?.cancel();
   }
 
-  /**
-   * Called when the client returns to the pool. A client with session state is marked unusable, so that the pool
-   * discards it and the next user cannot see that state.
-   */
+  /** Called when the client is returned to the pool. If the client has session state, it is marked unusable. The pool then discards the client, so the state cannot leak to the next user. */
   onRelease(): void {
     const session = this.#routerSession;
-    // The caller released the client while a statement is still running, which is a mistake. As with pg, the client's
-    // next user waits for that statement to finish.
+    // An active session means that the application returned the client to the pool by mistake while a statement was still running. As with pg, the client's next user waits for that statement to finish.
     if (session === null || session.activity === 'active') return;
     this.#causality = newSessionConsistencyState();
     if (session.hasSessionState) (this as unknown as PgClientInternals)._queryable = false;
@@ -187,10 +174,7 @@ export class RoutedClient extends pg.Client implements CancellableClient {
     super.query(query as never);
   }
 
-  /**
-   * Hooks the query's `submit`, so that its reads and writes are attributed to `appSession`. This cannot be done right
-   * away, because pg queues queries and earlier ones may belong to another session.
-   */
+  /** Wraps the query's `submit` method, so that the query's reads and writes are attributed to `appSession`. The attribution must wait until `submit` is called, because pg queues queries, and those ahead in the queue may belong to another session. */
   #beforeSubmit(query: Submittable, text: string, appSession: Session | null): void {
     const submit = query.submit;
     query.submit = connection => {
@@ -200,10 +184,7 @@ export class RoutedClient extends pg.Client implements CancellableClient {
     };
   }
 
-  /**
-   * Wraps a callback so that a commit inside an application session is reported only after the session's token includes
-   * the commit's WAL position.
-   */
+  /** Wraps a query callback. If the query may have committed, the callback is delayed until the token of `appSession` (the encoded WAL position that its later reads must see) includes the commit. */
   #deferUntilTokenKnown(text: string, appSession: Session, onResult: QueryCallback): QueryCallback {
     return (error, result) => {
       if (!error && this.getTransactionStatus() === 'I' && this.#router.mayHaveCommitted(text)) {
@@ -237,7 +218,7 @@ function copyQueryConfig(queryConfig: PgQueryConfig, values: unknown): PgQueryCo
   } as PgQueryConfig;
 }
 
-/** Runs one query on a dedicated connection and closes it. */
+/** Opens a dedicated connection, runs one query and closes the connection. */
 async function queryOnNewConnection(target: pg.ClientConfig, query: PgQueryConfig): Promise<unknown> {
   const client = new pg.Client(target);
   client.on('error', () => undefined);

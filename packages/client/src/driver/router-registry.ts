@@ -1,4 +1,4 @@
-// Reference-counted registry of in-process routers, so that all pools and clients with the same options share one.
+// Reference-counted registry of in-process routers. All pools and clients with the same options share one router.
 
 import { type ResolvedClientConfig, resolveClientConfig } from '../config.ts';
 import type { PoolConfig } from '../options.ts';
@@ -78,7 +78,7 @@ function getOrCreateEntry(options: PoolConfig): RegistryEntry {
   return entry;
 }
 
-/** JSON.stringify replacer that compares functions, such as password callbacks, by identity. */
+/** A JSON.stringify replacer that substitutes a unique ID for each function, such as a password callback. Two configurations then have the same key only if they use the same function objects. */
 function replaceFunctionWithId(_key: string, value: unknown): unknown {
   if (typeof value !== 'function') return value;
   let id = functionIds.get(value);

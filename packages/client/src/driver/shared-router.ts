@@ -24,9 +24,7 @@ import { firstConfiguredAddress, type ResolvedClientConfig } from '../config.ts'
 import { ApiTopologySource } from '../topology/feed.ts';
 import { createPgConnector, type RoleRouterSettings } from './pg-connector.ts';
 
-/**
- * The proxy's connection limits do not apply in process: the application's own pools bound the number of connections.
- */
+/** Used in place of the proxy's connection limits. An in-process router needs none, because the application's own pools limit the number of connections. */
 const UNBOUNDED = 1_000_000;
 const CONNECT_TIMEOUT_MS = 5_000;
 /** Maximum time that the first statement waits for the catalog to load. */
@@ -82,10 +80,7 @@ export class SharedRouter {
     };
   }
 
-  /**
-   * Whether transactions may be replayed after their server is lost: the `understudy.continuity` setting of the role or
-   * database. Returns the default until a server has reported the setting.
-   */
+  /** The `understudy.continuity` setting of the role or database, which controls whether a transaction may be replayed after its server is lost. Returns the default until a server has reported the setting. */
   get continuity(): RouterOptions['continuity'] {
     return parseTransactionRecoveryMode(this.#roleSettings.continuity ?? '') ?? 'on';
   }
@@ -95,10 +90,7 @@ export class SharedRouter {
     return this.#router;
   }
 
-  /**
-   * Resolves when statements can be routed. Does not reject if no server is available: statements that need a server
-   * wait for one individually.
-   */
+  /** Resolves when statements can be routed. Does not reject if no server is available; each statement then waits for a server itself. */
   start(): Promise<Router> {
     this.#startPromise ??= this.#start();
     return this.#startPromise;
@@ -140,10 +132,7 @@ export class SharedRouter {
     }
   }
 
-  /**
-   * If no server has ever been reached, attempts a connection and rejects with its error, so that a misconfigured
-   * client fails fast instead of waiting for a failover.
-   */
+  /** If no server has ever been reached, attempts a connection, and rejects if the attempt fails. A misconfigured client thus fails fast instead of waiting for a failover. */
   async checkReachable(): Promise<void> {
     if (this.#router?.context.topologyTracker.topology.term !== 0) return;
     const address: Address = firstConfiguredAddress(this.config.source);

@@ -25,9 +25,7 @@ const clientsByPid = new Map<number, WeakRef<CancellableClient>>();
 const finalizer = new FinalizationRegistry<number>(id => clientsByPid.delete(id));
 let nextPid = FIRST_VIRTUAL_PID;
 
-/**
- * Allocates a virtual process ID for the client. It replaces the backend PID, which can change with every statement.
- */
+/** Allocates a virtual process ID for the client. The client uses this ID instead of a backend PID, because its backend can change with every statement. */
 export function allocateVirtualPid(client: CancellableClient): number {
   const id = nextPid;
   nextPid = nextPid === LAST_VIRTUAL_PID ? FIRST_VIRTUAL_PID : nextPid + 1;
@@ -42,10 +40,7 @@ export function findClientByVirtualPid(value: unknown): CancellableClient | unde
   return typeof id === 'number' ? clientsByPid.get(id)?.deref() : undefined;
 }
 
-/**
- * A query whose virtual process IDs were replaced by real ones. `address` is the server to run it on. It is null if the
- * target client is not running anything, in which case any server will do.
- */
+/** A query in which virtual process IDs were replaced by real ones. `address` is the server that must run the query. It is null if the client to be cancelled or terminated has no backend; any server can then run the query. */
 export interface PidTranslatedQuery {
   readonly text: string;
   readonly values: unknown;

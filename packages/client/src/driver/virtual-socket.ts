@@ -1,5 +1,4 @@
-// An in-memory socket pair that connects a pg client to a router session in the same process. Like a real socket, it
-// supports backpressure, and a side never receives the reply to a write before that write call has returned.
+// An in-memory socket pair that connects a pg client to a router session in the same process. Like a real socket, the pair supports backpressure, and never delivers a reply before the write call that caused the reply has returned.
 
 import { EventEmitter } from 'node:events';
 import { Duplex } from 'node:stream';

@@ -1,4 +1,4 @@
-// Follows the topology of an Understudy cluster through its HTTP API.
+// Watches the topology of an Understudy cluster through the cluster's HTTP API.
 
 import { parseLsn } from '@understudy/core/cluster';
 import { type Address, TOPOLOGY_BEFORE_DISCOVERY, type Topology } from '@understudy/core/routing';
@@ -9,10 +9,7 @@ import { type ApiTransport, getJson } from './http.ts';
 const LONG_POLL_MS = 10_000;
 const RESPONSE_TIMEOUT_MS = 15_000;
 const RETRY_MS = 200;
-/**
- * How long `start` waits for the first response. After that, `start` resolves anyway and each statement waits for the
- * topology by itself.
- */
+/** How long `start` waits for the first response. After that time, `start` resolves anyway, and statements wait until the topology is known. */
 const FIRST_RESPONSE_TIMEOUT_MS = 2_000;
 
 /** A topology source that long-polls `GET /topology`, and moves on to the next API address after a failure. */

@@ -1,8 +1,6 @@
-// Checks whether a running PostgreSQL server can become a cluster member, and lists what the adoption will change.
-// `understudy adopt` shows the results, and refuses to continue if any has level `stop`.
+// Checks whether a running PostgreSQL server can become a cluster member, and lists what the adoption will change. `understudy adopt` shows the results, and refuses to continue if any result has level `stop`.
 //
-// The membership checks read `state.rule`, which names the primary of the current term (election epoch). The rule is
-// `established` once that primary has completed its takeover.
+// The membership checks read `state.rule`, the record that names the primary of the current term (election epoch). `rule.established` is true once enough synchronous standbys have caught up with that primary.
 
 import { type ClusterState, formatLsn, isWalAncestor } from '../cluster/index.ts';
 import {
@@ -81,6 +79,7 @@ function checkPrimaryMembership({ server, options, state }: AdoptionInputs): rea
   return [isPrimaryResult, passedResult(`The cluster knows it as its primary already (term ${rule.term}).`)];
 }
 
+/** True if `understudy release` has taken the cluster out of Understudy's management. */
 function isReleased(state: ClusterState): boolean {
   return state.released != null;
 }
@@ -111,8 +110,7 @@ function checkReplicaMembership({
         'Its directory belongs to another cluster: choose another `data` in its file.',
       ),
     ];
-  // An election is in progress. A member that has promised the new term must accept no more WAL from the primary of an
-  // earlier term, so wait until the new primary is known before making this server follow one.
+  // An election is in progress. A member that has voted in it must accept no more WAL from the primary of an earlier term. This server therefore cannot be given an upstream until the new primary is known.
   if (highestTerm > rule.term || !rule.established)
     return [
       blockingResult(
@@ -155,8 +153,7 @@ function checkTimelineHistory(
         'Wait until it has, and run the same command again.',
       ),
     ];
-  // The replica may have streamed more WAL since the primary reported its position. On the same timeline, a replica
-  // that appears to be ahead has therefore not diverged.
+  // The replica may have streamed more WAL since the primary reported its position. A replica that appears to be ahead on the same timeline has therefore not diverged.
   const primaryEnd =
     walEnd.timeline === clusterPrimary.walEnd.timeline && walEnd.lsn > clusterPrimary.walEnd.lsn
       ? { ...clusterPrimary.walEnd, lsn: walEnd.lsn }

@@ -1,5 +1,4 @@
-// The inputs of the adoption checks: the state of the running server, of the primary that it would follow, and of the
-// member that it would become. The server package collects them.
+// The inputs of the adoption checks, which the server package collects. They describe the running server, the cluster's primary (if the server is a replica), and the member that the server would become.
 
 import type { TimelineHistory, WalPosition } from '../cluster/index.ts';
 
@@ -54,7 +53,7 @@ interface InspectedReplica {
   readonly isStreaming: boolean;
 }
 
-/** The result of opening a replication connection from this machine to the primary that a replica is to follow. */
+/** The result of opening a replication connection from this machine to the cluster's primary. Used when a replica is adopted. */
 export type IdentifyPrimaryResult =
   | {
       readonly kind: 'reachable';
@@ -80,17 +79,11 @@ export interface AdoptionOptions {
     /** Why these binaries cannot read the server's data although their version matches, or null if they can. */
     readonly incompatibilityReason: string | null;
   };
-  /**
-   * The member's directory, which holds the replication password that the server reads. The operating system account
-   * must therefore be able to enter it.
-   */
+  /** The member's directory. PostgreSQL reads the replication password from this directory, so `osAccount` must be able to enter it. */
   readonly directory: string;
   readonly canEnterDirectory: boolean;
   readonly hasTls: boolean;
   readonly isDelayedReplica: boolean;
-  /**
-   * The highest term (election epoch) that this member has promised, that is, agreed to take part in, while Understudy
-   * managed it earlier.
-   */
+  /** The highest term (election epoch) in which this member voted, if Understudy has managed the member before. */
   readonly promisedTerm: number;
 }

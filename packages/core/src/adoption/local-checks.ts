@@ -12,7 +12,7 @@ export interface LocalConfigLayout {
    * Settings from the server's configuration files. Excludes ALTER SYSTEM settings, which every copy includes anyway.
    */
   readonly fileSettings: PostgresSettings;
-  /** Whether a copy of the data directory includes postgresql.conf. Debian keeps it elsewhere. */
+  /** Whether a copy of the data directory includes postgresql.conf. Debian keeps that file outside the data directory. */
   readonly isConfigCopied: boolean;
   /** Whether a copy of the data directory includes pg_hba.conf. */
   readonly isHbaCopied: boolean;
@@ -57,10 +57,7 @@ export function checkSingleMachineAdoption(
   ]);
 }
 
-/**
- * Returns the settings that replicas inherit from the adopted server, so that a query gives the same result on all of
- * them.
- */
+/** Returns the settings that replicas inherit from the adopted server, so that a query gives the same result on every server. */
 export function selectInheritedSettings(fileSettings: PostgresSettings): PostgresSettings {
   const isInherited = (name: string): boolean =>
     !isManagedSetting(name) && !/^(cluster_name|stats_temp_directory|recovery_target)/.test(name);

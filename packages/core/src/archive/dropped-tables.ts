@@ -1,5 +1,4 @@
-// Scans WAL for commit records that removed relation files. `understudy restore --before` uses it to find the
-// transaction that dropped or truncated a table.
+// Scans WAL for the commit records of transactions that removed relation files. `understudy restore --before` uses the scan to find the transaction that dropped or truncated a table.
 
 import type { Lsn } from '../cluster/index.ts';
 
@@ -32,7 +31,7 @@ export class RelationDropScanner {
   /** A record that continues on the next page. */
   #partialRecord: { readonly lsn: Lsn; readonly bytes: Uint8Array; bytesRead: number } | null = null;
 
-  /** Scans the next segment. The scan may start at any segment; a record that began before the first one is skipped. */
+  /** Scans the next segment. The scan may start at any segment; a record that began before the first scanned segment is skipped. */
   scanSegment(segment: Uint8Array, startLsn: Lsn): readonly RelationDrop[] {
     const drops: RelationDrop[] = [];
     const view = toDataView(segment);

@@ -11,12 +11,10 @@ interface LsnRange {
 /**
  * Plans the next part of an incomplete segment, so that the archive covers the segment up to `endLsn`.
  *
- * The new part starts out as just the new bytes. As long as the preceding part is no larger than the new one, the two
- * are merged. A slowly filling segment therefore consists of only a few parts, and each byte is uploaded only a few
- * times.
+ * The new part initially holds only the new bytes. It then absorbs the preceding part, repeatedly, for as long as the preceding part is no larger than the new part. A slowly filling segment therefore consists of only a few parts, and each byte is uploaded only a few times.
  *
  * @param parts The segment's existing parts, contiguous and in order.
- * @returns The start of the new part, and the existing parts that it replaces.
+ * @returns The start of the new part, and the existing parts that the new part replaces.
  */
 export function planPartialSegmentUpload<T extends LsnRange>(
   parts: readonly T[],

@@ -1,9 +1,6 @@
 // Tracks how far the archive is complete, and where archiving resumes after a restart or a failover.
 //
-// After a failover the archive may contain WAL of the old timeline that the new primary never received, so archiving
-// cannot simply continue at the last archived LSN. It resumes at the last LSN that both histories share, rounded down
-// to a segment boundary. Object names include the timeline, so the abandoned WAL is never overwritten, and writing an
-// object again is harmless.
+// After a failover, the archive may contain WAL of the old timeline that the new primary never received, so archiving cannot simply continue at the last archived LSN. Instead it resumes at the last LSN that the archive and the new primary share, rounded down to a segment boundary. Object names include the timeline, so the abandoned WAL is never overwritten. Uploading an object a second time is harmless.
 
 import { findLastCommonLsn, type Lsn, type WalPosition } from '../cluster/index.ts';
 import { walSegmentStart } from './wal-names.ts';
@@ -12,14 +9,12 @@ import { walSegmentStart } from './wal-names.ts';
 export interface ArchivedPosition extends WalPosition {
   /** Every commit that was acknowledged by this time (on the primary's clock) is in the archive. */
   readonly atMs: number;
-  /** The archive has no gap from this LSN on. */
+  /** The archived WAL is contiguous from this LSN up to `lsn`. */
   readonly sinceLsn: Lsn;
 }
 
 /**
- * Returns the LSN from which the archive has no gaps, given that archiving continues at `resumeLsn`. This is normally
- * the recorded `sinceLsn`. If that lies beyond `resumeLsn`, it refers to WAL that the cluster abandoned in a restore to
- * an earlier point, and `resumeLsn` is returned instead.
+ * Returns the LSN from which the archived WAL is contiguous, given that archiving continues at `resumeLsn`. This is normally the recorded `gaplessStartLsn`. A recorded value beyond `resumeLsn` points into WAL that the cluster abandoned when it was restored to an earlier point; in that case `resumeLsn` is returned.
  *
  * @param recorded The archive's recorded position, or null if the archive is new.
  */
@@ -27,11 +22,7 @@ export function computeGaplessStartLsn(recorded: Pick<ArchivedPosition, 'sinceLs
   return recorded === null || recorded.sinceLsn > resumeLsn ? resumeLsn : recorded.sinceLsn;
 }
 
-/**
- * Returns where to resume streaming from a primary: the start of the segment that holds the last LSN common to the
- * archive and the primary. The timeline is the one that contains this LSN in the primary's history. WAL that was
- * archived beyond the fork point stays in the archive, but its timeline is not continued.
- */
+/** Returns where the archiver resumes streaming from a primary. Finds the last LSN that the archive and the primary have in common, and returns the start of the segment that contains it, with the timeline to which the common LSN belongs in the primary's history. WAL that was archived beyond the common LSN stays in the archive, but is not extended. */
 export function findArchiveResumePoint(
   archived: WalPosition,
   primary: WalPosition,

@@ -1,15 +1,10 @@
-// Plans a point-in-time recovery: which base backup to start from, and which WAL to replay on top of it. The plan is
-// computed from a listing of the archive, without reading any WAL.
+// Plans a point-in-time recovery: which base backup to start from, and which WAL to replay on top of it. The plan is computed from a listing of the archive, without reading any WAL. Planning has three steps:
 //
-// Planning has three steps. First it picks the target timeline. That is normally the newest one, because a failover
-// carries every acknowledged commit over to the new timeline. The exception is an in-place restore, which abandons
-// acknowledged commits: a target time before such a restore is looked up on the timelines that preceded it. Second, it
-// discards the backups that are not ancestors of that timeline or have no WAL in the archive, and takes the newest
-// remaining backup that ended at or before the target. Third, it collects segments from the end of that backup until
-// the WAL runs out, following the timeline history and assembling incomplete segments from their parts.
+// 1. Choose the target timeline. This is normally the newest timeline, because a failover carries every acknowledged commit over to the new timeline. An in-place restore, however, abandons acknowledged commits. For a target time before such a restore, only the timelines that preceded the restore are considered.
+// 2. Choose the newest backup that ended at or before the target. Backups that are not in the history of the target timeline, or that have no WAL in the archive, are ignored.
+// 3. Collect segments along the timeline history, from the end of the backup until the WAL runs out. An incomplete segment is assembled from the archive objects that hold its parts.
 //
-// The plan lists all available segments, not only those up to the target: PostgreSQL stops at the target by itself.
-// `endsAtGap` lets the caller distinguish the true end of the archive from missing WAL.
+// The plan includes the segments beyond the target, because PostgreSQL stops at the target by itself. `endsAtGap` lets the caller distinguish the true end of the archive from missing WAL.
 
 import type { Lsn, TimelineHistory } from '../cluster/index.ts';
 import { findContiguousWalRanges } from './partial-segments.ts';
@@ -31,10 +26,7 @@ export interface ArchivedBackup {
   readonly basedOn?: string;
 }
 
-/**
- * Records an in-place restore: at `atMs` the cluster abandoned its history and continued from an earlier point on
- * `timeline`.
- */
+/** Records an in-place restore: at `atMs`, the cluster was rolled back to an earlier point. `timeline` is the new timeline on which it continued. */
 export interface InPlaceRestore {
   readonly timeline: number;
   readonly atMs: number;
@@ -89,10 +81,7 @@ export type RecoveryPlanResult =
   | { readonly ok: true; readonly plan: RecoveryPlan }
   | { readonly ok: false; readonly error: RecoveryPlanError };
 
-/**
- * Plans the recovery to `target`: the newest base backup that was complete by then, and all later WAL along the target
- * timeline. Fails if the archive has no usable backup, or if the target is outside the range that the archive covers.
- */
+/** Plans the recovery to `target`. The plan consists of the newest base backup that ended at or before the target, and all later WAL along the target timeline. Returns an error if the archive has no usable backup, or if the target is outside the range that the archive covers. */
 export function planRecovery(listing: ArchiveListing, target: RecoveryTarget): RecoveryPlanResult {
   const { backups, position, segmentBytes } = listing;
   if (backups.length === 0 || position === null) return { ok: false, error: { kind: 'empty' } };
@@ -131,11 +120,7 @@ function endsBeforeTarget(backup: ArchivedBackup, target: RecoveryTarget): boole
   }
 }
 
-/**
- * Returns the timeline that leads to the target. After a failover this is the newer timeline: it has every acknowledged
- * commit, and any commit that exists only on the old timeline was never acknowledged. An in-place restore does abandon
- * acknowledged commits, so a target time before such a restore uses the newest timeline that preceded the restore.
- */
+/** Returns the timeline that leads to the target. This is normally the newest timeline: after a failover, the new timeline has every acknowledged commit, and commits that exist only on the old timeline were never acknowledged. An in-place restore does abandon acknowledged commits. For a target time before such a restore, the result is therefore the newest timeline that preceded the restore. */
 function chooseTargetTimeline(listing: ArchiveListing, target: RecoveryTarget): number {
   const { inPlaceRestores } = listing;
   const laterRestoreTimelines =
@@ -156,11 +141,7 @@ function isBackupOnTimelineHistory({ histories }: ArchiveListing, backup: Archiv
   return (histories.get(timeline) ?? []).some(end => end.timeline === backup.timeline && end.endLsn >= backup.endLsn);
 }
 
-/**
- * Collects the segments from the end of the backup onward. PostgreSQL starts a timeline with a copy of the segment in
- * which the previous one ended. If a segment exists on several timelines, the newest is therefore used, as PostgreSQL
- * does (XLogFileReadAnyTLI in xlogrecovery.c).
- */
+/** Collects the segments from the end of the backup onward. A segment can exist on several timelines, because PostgreSQL starts a new timeline with a copy of the old timeline's last segment. In that case the copy on the newest timeline is used, as in PostgreSQL (XLogFileReadAnyTLI in xlogrecovery.c). */
 function collectSegments(
   listing: ArchiveListing,
   backup: ArchivedBackup,

@@ -16,6 +16,6 @@ export interface ArchiveStatus {
   readonly behindBytes: number | null;
   readonly backups: number;
   readonly lastBackupAtMs: number | null;
-  /** When a test restore of the newest state last succeeded, or null if none has. */
+  /** When a test restore to the end of the archive last succeeded, or null if none has. */
   readonly provenAtMs: number | null;
 }

@@ -89,7 +89,7 @@ export interface ClusterEvent {
   readonly term: number | null;
   /** One sentence that states what happened and why. */
   readonly message: string;
-  /** The values that describe the event, or on which the decision was based. */
+  /** The details of the event. For an automatic decision, these are the values on which it was based. */
   readonly inputs: Readonly<Record<string, string | number | boolean | null>>;
 }
 

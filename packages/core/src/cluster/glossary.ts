@@ -1,4 +1,4 @@
-// Short definitions of technical terms, which the tour and the dashboard show next to a term's first use.
+// Short definitions of technical terms. The guided tour and the dashboard show each definition next to the first use of its term.
 
 /** Definitions of the terms used in the status, the tour and the dashboard. docs/glossary.md has more detail. */
 export const GLOSSARY = {

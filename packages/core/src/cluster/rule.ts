@@ -1,9 +1,6 @@
-// The quorum rule: the record in the cluster state that names the primary of a term (an election epoch), and its cohort
-// (the synchronous standbys that acknowledge its commits). This file also defines which members must vote to replace
-// that primary.
+// Defines the quorum rule, the record in the cluster state that names the primary of a term (an election epoch) and the primary's synchronous standbys, called the cohort. Also defines which members must vote before that primary can be replaced.
 //
-// Failover is safe because every set of replicas that can acknowledge a commit intersects every set that can elect a
-// new primary.
+// Failover is safe because any set of members that can elect a new primary overlaps with any set that can acknowledge a commit.
 
 import type { MemberId } from './member.ts';
 
@@ -28,25 +25,16 @@ export interface QuorumRule extends CommitQuorum {
    * same number, and their histories would be indistinguishable.
    */
   readonly timeline: number;
-  /**
-   * True once `acks` members of the cohort have flushed the WAL up to the primary's promotion. Until then, commits of
-   * earlier terms may be missing on the new cohort, so an election also needs the votes that the rules in `before`
-   * require.
-   */
+  /** True once `acks` members of the cohort have flushed the WAL up to the point where the primary was promoted. Until then, the new cohort may lack commits of earlier terms, so an election must also satisfy the quorums in `before`. */
   readonly established: boolean;
-  /**
-   * The rules of earlier terms that still apply to elections, oldest first, starting with the last established one.
-   * Empty once this rule is established.
-   */
+  /** The commit quorums of earlier terms that an election must still satisfy, oldest first. The list starts with the last term whose rule had `established` set. Empty once `established` is true for this rule. */
   readonly before: readonly CommitQuorum[];
 }
 
 /**
- * Returns true if the voters include the rule's primary, or so many cohort members that the remaining ones cannot
- * supply `acks` acknowledgements.
+ * Returns true if the voters include the rule's primary, or include so many cohort members that the other cohort members cannot supply `acks` acknowledgements.
  *
- * A voter accepts no more WAL from that primary. Such a set of voters therefore stops the primary from acknowledging
- * further commits, and at least one of them has every commit that was acknowledged.
+ * A voter accepts no more WAL from the rule's primary. Such a set of voters therefore prevents the primary from acknowledging further commits, and at least one voter has every commit that was acknowledged.
  */
 export function intersectsCommitQuorum(rule: CommitQuorum, voters: ReadonlySet<MemberId>): boolean {
   if (voters.has(rule.primary)) return true;
@@ -55,11 +43,7 @@ export function intersectsCommitQuorum(rule: CommitQuorum, voters: ReadonlySet<M
   return cohortVoterCount >= rule.cohort.length - rule.acks + 1;
 }
 
-/**
- * Returns true if these voters may elect a new primary. They must intersect the commit quorum of the current rule and,
- * if that rule is not established, those of the earlier rules too, newest first. The check stops at the first rule
- * whose primary is a voter, because that primary had all earlier acknowledged commits when it was elected.
- */
+/** Returns true if these voters may elect a new primary. The voters must intersect the commit quorum of the current rule. If `rule.established` is false, they must also intersect the quorums in `rule.before`, which are checked newest first. The check stops at the first quorum whose primary is a voter, because that primary had all earlier acknowledged commits when it was elected. */
 export function hasElectionQuorum(rule: QuorumRule, voters: ReadonlySet<MemberId>): boolean {
   const rules: readonly CommitQuorum[] = rule.established ? [rule] : [rule, ...rule.before.toReversed()];
   for (const current of rules) {

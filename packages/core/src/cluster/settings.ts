@@ -5,7 +5,7 @@ import type { LogLevel } from './event-levels.ts';
 import type { FailoverConfig } from './failover-config.ts';
 import type { PostgresSettings } from './postgres-settings.ts';
 
-/** The range for the number of replicas that `up` creates. Failover needs at least one. */
+/** The allowed range for the number of replicas that `understudy up` creates. Failover needs at least one replica. */
 export const MIN_REPLICAS = 1;
 export const MAX_REPLICAS = 15;
 
@@ -17,10 +17,7 @@ export interface RoutingSettings {
   /** How long a read waits for a replica to catch up. */
   readonly freshWaitMs: number;
   readonly onStale: 'wait' | 'primary' | 'error';
-  /**
-   * Whether open transactions continue on the new primary after a failover. With `commits`, the router only finds out
-   * whether the last commits succeeded.
-   */
+  /** Whether open transactions continue on the new primary after a failover. With `commits`, they do not continue, but the router still determines the outcome of each interrupted COMMIT. */
   readonly continuity: 'on' | 'commits' | 'off';
   /** Whether a `strong` read sees all commits, or only those made through the same router. */
   readonly strongSees: 'everybody' | 'this-router';
@@ -49,7 +46,7 @@ export interface TlsSettings {
 export interface StandbyClusterSettings {
   /** Connection string of the source cluster, or null for an ordinary cluster. */
   readonly of: string | null;
-  /** Path of the source's secrets file. The standby is a copy, so it has the same roles and passwords. */
+  /** Path of the source cluster's secrets file. The standby cluster is a physical copy, so it has the same roles and passwords. */
   readonly secrets: string | null;
   readonly passwordFile: string | null;
 }

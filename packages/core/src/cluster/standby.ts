@@ -1,5 +1,4 @@
-// Types for a standby cluster, which replicates another cluster (its source), and the parser for the source's
-// connection string.
+// Types for a standby cluster, and the parser for its connection string. A standby cluster replicates another cluster, which is called the source throughout this file.
 
 import type { Lsn } from './lsn.ts';
 
@@ -22,7 +21,7 @@ export interface SourceTlsSettings {
 
 /** How to connect to the source cluster. The password is deliberately not included. */
 export interface SourceConnectionSpec {
-  /** Every server that may be the source's primary. The order only breaks ties. */
+  /** Every server that may be the source cluster's primary. The order matters only when several servers are equally suitable to stream from. */
   readonly hosts: readonly SourceServerAddress[];
   /** The role to connect as, or null for the replication role that the source's members use. */
   readonly user: string | null;
@@ -30,7 +29,7 @@ export interface SourceConnectionSpec {
   readonly tls: SourceTlsSettings | null;
 }
 
-/** Marks a cluster as the standby of another cluster. It accepts no writes until it is promoted. */
+/** Marks a cluster as the standby of another cluster. A standby cluster accepts no writes until it is promoted. */
 export interface StandbyClusterSpec {
   readonly source: SourceConnectionSpec;
   /** When the cluster became a standby. Wall-clock time, for display only. */
@@ -118,16 +117,12 @@ export function formatSourceHosts({ hosts }: Pick<SourceConnectionSpec, 'hosts'>
   return hosts.map(formatSourceAddress).join(', ');
 }
 
-/**
- * Returns the name of the physical slot that a standby cluster has on each server of its source. The prefix differs
- * from that of the slots for the source's members, because the source drops any slot with that other prefix whose
- * member it does not know.
- */
+/** Returns the name of the physical slot that a standby cluster has on each server of the source cluster. The name must not start with the prefix of member slots, because the source cluster drops member slots that belong to none of its members. */
 export function standbyClusterSlotName(cluster: string): string {
   return `standby_${cluster.replaceAll('-', '_')}`;
 }
 
-/** The reason why a server of the source cannot be followed at the moment. */
+/** The reason why the standby cluster currently cannot stream from a server of the source cluster. */
 export type SourceFaultCode =
   | 'unreachable'
   | 'login'
@@ -136,7 +131,7 @@ export type SourceFaultCode =
   | 'settings'
   | 'in-this-cluster';
 
-/** A server of the source that cannot be followed at the moment. `why` is the explanation for the operator. */
+/** A server of the source cluster that the standby cluster currently cannot stream from. `why` is the explanation for the operator. */
 export interface SourceServerFault extends SourceServerAddress {
   readonly code: SourceFaultCode;
   readonly why: string;
@@ -150,7 +145,7 @@ export interface SourceServerStatus extends SourceServerAddress {
   readonly lsn: Lsn;
 }
 
-/** What a member of a standby cluster reports about the source. */
+/** The state of the source cluster, as observed by one member of the standby cluster. */
 export interface SourceClusterReport {
   readonly servers: readonly SourceServerStatus[];
   readonly faults: readonly SourceServerFault[];
@@ -163,10 +158,6 @@ export interface SourceClusterReport {
   readonly newest: { readonly timeline: number; readonly lsn: Lsn; readonly ageMs: number } | null;
   /** Milliseconds since this agent last saw a primary on the source, or null if it never has. */
   readonly primarySeenMs: number | null;
-  /**
-   * True if this member's WAL ends with a shutdown checkpoint, which shows that the source's primary wrote no further
-   * WAL. Null if that has not been checked for the current end of WAL, because the source's primary still responds or
-   * has only just stopped.
-   */
+  /** True if this member's WAL ends with a shutdown checkpoint, which shows that the source's primary wrote no further WAL. Null if the current end of WAL has not been checked. The check is skipped while the source's primary still responds or has only just stopped. */
   readonly endsWithShutdown: boolean | null;
 }

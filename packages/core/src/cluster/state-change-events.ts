@@ -1,9 +1,9 @@
-// Derives cluster events from a change of the cluster state. Events come from comparing the old and the new state, so
-// no code path can change the state without being logged.
+// Derives cluster events from a change of the cluster state. Events come from comparing the old and the new state, so every change is logged, whichever code made it.
 //
-// In the state, `rule` names the primary of the current term (election epoch) and its cohort (the synchronous
-// standbys). The rule is `established` once enough of the cohort have caught up with a new primary. `intent` is a
-// pending operator request.
+// The fields of the state that are compared here:
+// - `rule` names the primary of the current term (election epoch) and its synchronous standbys (`cohort`). `rule.established` is true once enough of these standbys have caught up with a new primary.
+// - `intent` is the pending operator request.
+// - `released` is set once `understudy release` has begun to take the cluster out of Understudy's management.
 
 import type { UnsavedEvent } from './events.ts';
 import type { MemberId } from './member.ts';
@@ -128,8 +128,7 @@ function emitIntentEvents(
     });
   }
   if (oldState.intent && newState.intent?.id !== oldState.intent.id) {
-    // A switchover or failover has succeeded if the term has increased. A restart starts no new term, so its outcome is
-    // taken from the `restarted` input of the member that cleared the intent.
+    // A switchover or failover has succeeded if the term has increased. A restart starts no new term, so the member that clears a restart request reports the outcome in `cause.inputs.restarted`.
     const succeeded =
       oldState.intent.kind === 'restart'
         ? cause.inputs['restarted'] === true

@@ -1,9 +1,6 @@
-// The two kinds of data in the store: the cluster state, which changes only by compare-and-swap, and the report that
-// each member publishes about itself. Different Understudy versions read each other's data, so field names must stay
-// stable.
+// The two kinds of data in the store: the cluster state, which changes only by compare-and-swap, and the report that each member publishes about itself. Different Understudy versions read each other's data, so field names must stay stable.
 //
-// As in Raft, time is divided into numbered terms, each of which has at most one primary. A member votes in an election
-// by promising the new term: it durably commits to accept no more WAL from the primaries of lower terms.
+// As in Raft, time is divided into numbered terms, each of which has at most one primary. A member votes in an election by "promising" the new term: the member records on disk that it will accept no more WAL from the primaries of lower terms.
 
 import type { Lsn } from './lsn.ts';
 import type { MemberId, MemberSpec } from './member.ts';
@@ -63,10 +60,7 @@ export type PendingOperatorRequest =
       readonly fromTerm: number;
       readonly atMs: number;
     }
-  /**
-   * Restarts the postmaster that started at `startedAtMs` (pg_postmaster_start_time). The request is complete when a
-   * new postmaster has taken over its role.
-   */
+  /** A request to restart the postmaster that started at `startedAtMs` (pg_postmaster_start_time). The request is complete when a new postmaster is running in the same role. */
   | {
       readonly kind: 'restart';
       readonly id: string;
@@ -126,17 +120,14 @@ export interface ClusterState {
   /** Present during a rolling restart of all members: the start time of each postmaster that is to be replaced. */
   readonly restarting?: Readonly<Record<MemberId, number>> | undefined;
   readonly paused: { readonly atMs: number } | null;
-  /** Present once an operator has released the cluster from Understudy's management. */
+  /** Present once an operator has run `understudy release`, which takes the cluster out of Understudy's management. */
   readonly released?: ClusterReleaseProgress | undefined;
   readonly durability: DurabilitySettings;
   /** Absent if the cluster has never had an archive. */
   readonly archive?: ArchiveSpec | undefined;
   /** Distinguishes a multi-machine cluster from another one that was created from the same data. */
   readonly id?: string | undefined;
-  /**
-   * Present if the store was lost and then recovered from a member's copy of the state. The value is the term of that
-   * copy. See `failover/store-recovery.ts`.
-   */
+  /** Present if the store was lost and then recovered from a member's copy of the state. The value is the term recorded in that copy. See `failover/store-recovery.ts`. */
   readonly recoveredFromTerm?: number | undefined;
   /** The generation of the machines' secrets.json that is in use. Absent means 0. */
   readonly secretsGeneration?: number | undefined;
@@ -144,14 +135,11 @@ export interface ClusterState {
 }
 
 export interface ArchiveSpec {
-  /** Distinguishes this cluster's archive from that of a copy of the cluster, which has the same system identifier. */
+  /** Distinguishes this cluster's archive from the archive of a cloned cluster, which has the same system identifier. */
   readonly id: string;
   /** A directory or `s3://bucket/prefix`, or null if archiving is turned off. */
   readonly to: string | null;
-  /**
-   * Set once anything has been archived. From then on, an empty location means that the archive was lost, not that it
-   * is new.
-   */
+  /** Set once anything has been archived. From then on, finding nothing at `to` means that the archive was lost. */
   readonly begun?: true | undefined;
 }
 
@@ -170,10 +158,7 @@ export interface DurabilitySettings {
   readonly acks: number;
   /** In `quorum` mode with no replica left: continue without synchronous replication, or block writes. */
   readonly whenAlone: 'continue' | 'block';
-  /**
-   * Which replicas may acknowledge commits. With `other-zones`, only replicas outside the primary's zone may, unless
-   * there are none.
-   */
+  /** Which replicas may acknowledge commits. With `other-zones`, only replicas outside the primary's zone qualify; if there are no such replicas, any replica qualifies. */
   readonly acksFrom: 'any-zone' | 'other-zones';
   /** In `async` mode, a replica that lags by more than this is not promoted automatically. */
   readonly maxLossBytes: number;
@@ -187,7 +172,7 @@ export interface MemberReport {
   readonly id: MemberId;
   /** Increases with each report of one agent process. */
   readonly sequence: number;
-  /** The highest term that the member has durably promised. It accepts no WAL from the primary of a lower term. */
+  /** The highest term that the member has promised (voted in). The member accepts no WAL from the primary of a lower term. */
   readonly promisedTerm: number;
   /** System identifier of the member's data directory, in decimal. */
   readonly systemId: string | null;
@@ -207,21 +192,13 @@ export interface MemberReport {
   readonly limits?: HotStandbyLimits | null;
   /** Set on a primary that accepts writes: an LSN that lies after all WAL records that the primary wrote at startup. */
   readonly openLsn?: Lsn | null;
-  /**
-   * On a promoted primary: the lowest transaction ID (xid8, in decimal) for which it had received no commit at
-   * promotion. Transactions of the previous primary with this or a higher ID certainly did not commit. For lower IDs,
-   * pg_xact_status() on this server gives the outcome. Null or absent if unknown.
-   */
+  /** On a promoted primary: a transaction ID (xid8, in decimal) above that of every commit received before the promotion. Transactions of the previous primary with this or a higher ID certainly did not commit. For lower IDs, pg_xact_status() on this server gives the outcome. Null or absent if unknown. */
   readonly xidBoundary?: string | null;
-  /** Set on a primary that was restarted as the primary. Null or absent if it was not, or if that is unknown. */
+  /** Set if this server exited while it was the primary, and was then restarted as the primary. Null or absent otherwise, or if unknown. */
   readonly restart?: PrimaryRestart | null;
-  /**
-   * The term in which this primary may accept writes, or null if it may not yet. Set once the agent has confirmed,
-   * since the postmaster started, that `acks` cohort members have flushed all of the primary's earlier WAL, so that its
-   * earlier commits can no longer be lost.
-   */
+  /** The term in which this primary may accept writes, or null if it may not accept any yet. After each start of the postmaster, the agent sets this field only once `rule.acks` synchronous standbys have flushed all of the primary's earlier WAL. The primary's earlier commits can then no longer be lost. */
   readonly openTerm: number | null;
-  /** In a standby cluster, the member's observation of the source. */
+  /** In a standby cluster: the member's latest observation of the source cluster (the cluster that is being replicated). */
   readonly source?: SourceClusterReport | null;
   /** Codes of the alarms that this member has raised and that need an operator. */
   readonly alarms: readonly string[];
@@ -229,33 +206,24 @@ export interface MemberReport {
    * Problems that the agent found on its server, as alarm codes with PostgreSQL's message. Absent if there are none.
    */
   readonly findings?: readonly ServerProblem[];
-  /** Set if the member's data is known to be corrupt. It receives no reads and is cloned again. */
+  /** Set if the member's data is known to be corrupt. The member receives no reads, and its data is replaced by a new copy. */
   readonly isDamaged?: true;
-  /**
-   * Set if the cluster is paused in the state that this agent last received. Such an agent does not fence (kill) a
-   * primary whose lease expires.
-   */
+  /** Set if the cluster was paused in the last cluster state that this agent received. While paused, the agent does not fence (kill) its primary when the lease expires. */
   readonly isPaused?: true;
   /**
    * How long the member's disk has been full; absent if it has free space. The server keeps running, and only
    * operations that need space fail.
    */
   readonly diskFullForMs?: number;
-  /**
-   * Which other members this replica can connect to. Null or absent unless this or another replica has lost contact
-   * with the primary, since probes are only made then.
-   */
+  /** Which other members this replica can connect to. Replicas probe each other only while one of them has lost contact with the primary; at other times this field is null or absent. */
   readonly sight?: PeerReachability | null;
-  /** How long the member had received no response from the store when it sent this report. */
+  /** Time since the member last received a response from the store, measured when this report was sent. */
   readonly unansweredMs?: number;
-  /** Set in idle mode: unless something happens, the next report comes this much later than a normal heartbeat. */
+  /** Set while the member is idle and reports less often: the extra delay, on top of the heartbeat interval, until the next report. The member reports earlier if something happens. */
   readonly restMs?: number;
 }
 
-/**
- * Describes a primary that exited and was restarted as the primary. Its unflushed WAL is lost, and the transaction IDs
- * in that WAL are assigned again.
- */
+/** Describes a server that exited while it was the primary, and was then restarted as the primary. Its unflushed WAL is lost, so the transaction IDs in that WAL will be reused. */
 export interface PrimaryRestart {
   /** Identifies the previous run of the server: the `startedAtMs` of the postmaster that exited. */
   readonly before: number;

@@ -2,7 +2,7 @@
 
 import { type Lsn, minLsn } from './lsn.ts';
 
-/** The point at which a history left an older timeline. `endLsn` is exclusive. */
+/** The point at which `timeline` ended and the next timeline branched off. `endLsn` is exclusive. */
 export interface TimelineEnd {
   readonly timeline: number;
   readonly endLsn: Lsn;

@@ -1,8 +1,10 @@
-// The entry point of the failover logic, comparable to Patroni's HA loop. `decideNextActions` keeps no state between
-// calls, so it finds the next step from any situation, including one left by a crash. See docs/internals/failover.md.
+// The entry point of the failover logic, comparable to Patroni's HA loop. `decideNextActions` keeps no state between calls, so it finds the next step from any situation, including one left by a crash. See docs/internals/failover.md.
 //
-// In the cluster state, `rule` names the primary of the current term (election epoch) and its cohort (the synchronous
-// standbys), and `intent` is a pending operator request.
+// These fields of the cluster state are used here:
+// - `rule` names the primary of the current term (election epoch) and its cohort (the synchronous standbys). The term is `established` once enough of the cohort has caught up with the newly promoted primary.
+// - `intent` is a pending operator request.
+// - `released` is set once an operator has asked Understudy to stop managing the cluster.
+// - `standby` is set if the whole cluster replicates another cluster.
 
 import type { QuorumRule } from '../cluster/index.ts';
 import { bootstrapCluster } from './election/bootstrap.ts';
@@ -34,9 +36,7 @@ import { decideStandbyClusterActions } from './standby/decide.ts';
 /**
  * Returns what this member should do next, as a pure function of the view and the monotonic clock.
  *
- * The agent executes the first decision that is not already in progress, observes the result, and calls this function
- * again. Alarms are not executed; they stay active for as long as they are returned. Every agent decides independently,
- * and compare-and-swap in the store resolves any races between them.
+ * The agent executes the first decision that is not already in progress, observes the result, and calls this function again. Alarms are not executed; an alarm stays active for as long as this function returns it. Every agent decides independently, and compare-and-swap in the store resolves races between agents.
  */
 export function decideNextActions(view: AgentView, nowMs: number): readonly AgentDecision[] {
   const report = getLocalMemberReport(view);
@@ -61,13 +61,9 @@ export function decideNextActions(view: AgentView, nowMs: number): readonly Agen
 }
 
 /**
- * While the cluster is paused, almost nothing happens automatically, and even a running election stops. Stopping it is
- * safe at any step: members that have promised the new term (voted) accept no WAL from the old primary, so no commit
- * can be acknowledged that a later election would miss. Operator requests are refused, so that they do not take effect
- * unexpectedly on resume.
+ * While the cluster is paused, almost nothing happens automatically, and even a running election stops. An election can safely stop at any step: members that have voted accept no WAL from the old primary, so every commit that is still acknowledged will be found by a later election. Operator requests are refused, so that they do not take effect unexpectedly on resume.
  *
- * The only automatic action is to fence (kill) a primary of an older term that has no synchronous standbys. It could
- * otherwise acknowledge commits on its own, which would be split brain.
+ * The only automatic action is to fence (kill) a former primary that still runs without synchronous standbys. Such a server could acknowledge commits on its own, which would be split brain.
  */
 function decideWhilePaused(view: AgentView): readonly AgentDecision[] {
   const { rule, intent } = view.state;
@@ -110,7 +106,7 @@ function decideAsReplica(view: AgentView, rule: QuorumRule, nowMs: number): read
   ];
 }
 
-/** Any member handles a failover that an operator requested, without waiting for the primary's agent. */
+/** Handles an operator's failover request. Any member may do so, without waiting for the primary's agent. */
 function handleRequestedFailover(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
   const { intent } = view.state;
   if (intent === null || intent.kind !== 'failover') return [];

@@ -1,8 +1,10 @@
-// Derives the router's topology from the cluster state and the members' reports: whether the primary accepts work, and
-// which replicas may serve reads.
+// Derives the router's topology from the cluster state and the members' reports: whether the primary accepts work, and which replicas may serve reads.
 //
-// A term is the period between two elections. Its rule names the primary and the cohort (the synchronous standbys). The
-// rule is established once enough of the cohort have flushed the WAL up to the primary's promotion point.
+// Vocabulary of the cluster state:
+// - A term is the period between two elections.
+// - The `rule` is the record of a term. It names the primary, the timeline and the synchronous standbys (`cohort`).
+// - A rule is `established` once enough synchronous standbys have flushed the WAL up to the primary's promotion point.
+// - The `intent` is an operation that the operator has requested, such as a switchover.
 
 import {
   type ClusterState,
@@ -16,19 +18,17 @@ import {
 } from '../cluster/index.ts';
 import type { PrimaryState, RoutableServer, Topology } from './topology.ts';
 
-/**
- * When the router must finish draining the primary for an intent (an operation that the operator requested, such as a
- * switchover). `untilMs` is on the router's monotonic clock and is set when the router first sees the intent.
- */
+/** The time by which the router must finish draining the primary for the operation `intentId`, such as a switchover. `untilMs` is on the router's monotonic clock and is set when the router first sees the operation. */
 export interface DrainDeadline {
   readonly intentId: string;
   readonly untilMs: number;
 }
 
 /**
- * Builds the topology from the cluster state and the members' reports. The primary accepts work (`open`) only if its
- * rule is established, no election for a newer term is in progress, and the primary has confirmed that its earlier
- * commits cannot be lost.
+ * Builds the topology from the cluster state and the members' reports. The primary accepts work (`open`) only if all of these hold:
+ * 1. The rule of the current term is established.
+ * 2. No election for a newer term is in progress.
+ * 3. The primary has confirmed that its earlier commits cannot be lost.
  */
 export function buildTopology(
   state: ClusterState,
@@ -59,10 +59,7 @@ export function buildTopology(
   };
 }
 
-/**
- * Builds the topology of a standby cluster. No member accepts writes, because all of them replicate from another
- * cluster, the source.
- */
+/** Builds the topology of a standby cluster. No member accepts writes, because all members replicate from another cluster (the source cluster). */
 function buildStandbyTopology(
   state: ClusterState,
   { source }: StandbyClusterSpec,
@@ -78,10 +75,7 @@ function buildStandbyTopology(
   };
 }
 
-/**
- * Returns a member of a standby cluster as a routable replica, or null if it must not serve reads. A member that is cut
- * off from the source keeps serving reads. Its lag is reported, so reads with a lag limit avoid it.
- */
+/** Returns a member of a standby cluster as a routable replica, or null if the member must not serve reads. A member that is cut off from the source cluster keeps serving reads. Reads with a lag limit still avoid such a member, because its lag is reported. */
 function toStandbyReplica(state: ClusterState, id: MemberId, report: MemberReport | undefined): RoutableServer | null {
   const server = report?.server;
   if (server?.kind !== 'replica' || server.replayPaused || report?.isDamaged) return null;
@@ -89,20 +83,13 @@ function toStandbyReplica(state: ClusterState, id: MemberId, report: MemberRepor
   return toRoutableServer(state, id, server.timeline);
 }
 
-/**
- * Returns the operator's intent if it requires draining the primary (a switchover, or a restart of the primary),
- * otherwise null.
- */
+/** Returns the operation that the operator has requested if that operation requires draining the primary (a switchover, or a restart of the primary). Otherwise returns null. */
 export function findOperationRequiringDrain({ intent, rule }: ClusterState): PendingOperatorRequest | null {
   if (intent?.kind === 'switchover') return intent;
   return intent?.kind === 'restart' && intent.member === rule?.primary ? intent : null;
 }
 
-/**
- * Returns true if the primary's disk is full and its agent has raised the alarm for that. The agent does not raise the
- * alarm while a member with free disk space is about to take over. Until that takeover, writes continue in the
- * remaining space.
- */
+/** Returns true if the primary's agent has raised the `primary-disk-full` alarm. The agent does not raise the alarm while a member with free disk space is about to take over. Until that takeover, writes continue in the remaining space. */
 function isFull(primaryReport: MemberReport | undefined): boolean {
   return primaryReport?.diskFullForMs !== undefined && primaryReport.alarms.includes('primary-disk-full');
 }
@@ -143,12 +130,11 @@ function computePrimaryState(
 }
 
 /**
- * Returns the member as a routable replica, or null if it must not serve reads.
+ * Returns the member as a routable replica, or null if the member must not serve reads.
  *
- * Under an established rule, a replica must stream from the rule's primary, directly or by cascading. During an
- * election, the synchronous standbys of the old primary keep serving reads although they have stopped streaming. The
- * old primary does not serve reads, because it may hold unacknowledged writes. After the election, no replica serves
- * reads until the new rule is established, because a write visible on a replica could still be lost.
+ * 1. In normal operation, a replica must stream from the current primary, directly or by cascading.
+ * 2. During an election, the synchronous standbys of the old primary keep serving reads although they have stopped streaming. The old primary does not serve reads, because it may hold unacknowledged writes.
+ * 3. After the election, no replica serves reads until the new rule is established. Until then, a write that is visible on a replica could still be lost.
  */
 function toReadableReplica(
   state: ClusterState,
@@ -179,10 +165,7 @@ function toReadableReplica(
   return isInCurrentTerm ? toRoutableServer(state, id, server.timeline) : null;
 }
 
-/**
- * Returns `changed` if the member's machine may sort text differently from the machine that built the indexes. Index
- * scans on that member can then miss rows.
- */
+/** Returns `changed` if the member's machine may sort text differently from the machine that built the indexes. In that case, index scans on the member can miss rows. */
 function compareCollation(report: MemberReport | undefined): 'unchanged' | 'changed' {
   return report?.findings?.some(({ code }) => code === 'collation-changed') ? 'changed' : 'unchanged';
 }

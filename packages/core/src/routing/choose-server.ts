@@ -1,10 +1,10 @@
-// The routing decision for one statement: send it to the primary, send it to a replica, wait, or fail. The decision is
-// a function of plain data; the router carries it out and calls again after each wait.
+// The routing decision for one statement: send it to the primary, send it to a replica, wait, or fail. The decision is a function of plain data. The router acts on the decision, and calls {@link chooseServer} again after each wait.
 //
-// A read first gets its floor (the minimum LSN that it must see). If the floor depends on a probe (a query for the
-// primary's WAL position) that has not returned yet, the read waits for the probe. Otherwise the load balancer picks
-// among the replicas that have replayed up to the floor. If none has, the read policy decides whether the read waits
-// for replay, falls back to the primary or fails.
+// A read is routed in these steps:
+// 1. Compute the read's floor, which is the minimum LSN that the read must see.
+// 2. If the floor depends on a pending probe (a query for the primary's WAL position), wait for the probe.
+// 3. Let the load balancer pick among the replicas that have replayed up to the floor.
+// 4. If there is no such replica, the read policy decides whether the read waits for replay, falls back to the primary or fails.
 
 import type { MemberId } from '../cluster/member.ts';
 import type { ConsistencyLevel } from './consistency-levels.ts';
@@ -29,10 +29,7 @@ export interface RouteRequest {
   readonly level: ConsistencyLevel;
   /** How long the statement has already waited for a fresh replica; 0 on the first call. */
   readonly waitedMs: number;
-  /**
-   * The replica to which a batch of other reads is about to be sent. If it can serve this read too, it is used without
-   * load balancing, so that its backend wakes up only once for the whole batch.
-   */
+  /** The replica to which a batch of other reads is about to be sent. If this replica is fresh enough, the read joins the batch and skips load balancing. The replica's backend then wakes up only once for all the reads. */
   readonly batchReplicaId?: MemberId | null;
 }
 
@@ -45,10 +42,7 @@ export type RouteDecision =
    * flight.
    */
   | { readonly kind: 'wait-probe'; readonly probeId: number; readonly timeoutMs: number; readonly reason: RouteReason }
-  /**
-   * Wait until a new position report from any replica reaches `floor`, then choose again with `waitedMs` updated.
-   * Reports that arrived before the wait began do not end it.
-   */
+  /** Wait until any replica reports a position at or past `floor`, then choose again with `waitedMs` updated. Only reports that arrive during the wait count. */
   | { readonly kind: 'wait-replay'; readonly floor: LsnFloor; readonly timeoutMs: number; readonly reason: RouteReason }
   /** No server is available. Queue the statement until the topology or a replica's state changes. */
   | { readonly kind: 'hold'; readonly reason: RouteReason }
@@ -107,7 +101,7 @@ function canFallBackToPrimary(view: RouterView, request: RouteRequest): boolean 
 function routeWithUnknownFloor(view: RouterView, request: RouteRequest, probeId: number, nowMs: number): RouteDecision {
   const { kind } = view.topology.primary;
   if (kind === 'absent' || kind === 'unconfirmed') return routeToPrimary(view, 'floor-unknown');
-  // The primary has every commit, so a read that will run there anyway need not wait for the probe.
+  // No replica is usable, so the read will run on the primary anyway. The primary has every commit, so the read need not wait for the probe.
   if (kind === 'open' && canFallBackToPrimary(view, request) && findUsableReplica(view, nowMs) === null)
     return routeToPrimary(view, 'no-replica');
   const timeoutMs = remainingWaitMs(view, request);

@@ -4,10 +4,7 @@
 import { type Lsn, maxLsn, minLsn } from '../cluster/lsn.ts';
 import type { Topology } from './topology.ts';
 
-/**
- * The minimum WAL position that a read must see. It is sampled on the primary after the commit has completed, so it is
- * never before the end of the commit record. Timeline 0 stands for the primary's current timeline.
- */
+/** The minimum WAL position that a read must see. To make a commit visible, the position is sampled on the primary after the commit has completed, so the position is never before the end of the commit record. Timeline 0 stands for the primary's current timeline. */
 export interface LsnFloor {
   readonly timeline: number;
   readonly lsn: Lsn;
@@ -29,10 +26,7 @@ export function currentTimeline(topology: Topology): number {
     : topology.primary.server.timeline || newestTimeline(topology);
 }
 
-/**
- * Returns the newest timeline that any replica follows. It stands in for the primary's timeline while there is no
- * primary or the primary's timeline is unknown.
- */
+/** Returns the newest timeline that any replica is on. This timeline stands in for the primary's while there is no primary or the primary's timeline is unknown. */
 function newestTimeline(topology: Topology): number {
   let timeline = 0;
   for (const replica of topology.replicas) timeline = Math.max(timeline, replica.timeline);
@@ -40,12 +34,11 @@ function newestTimeline(topology: Topology): number {
 }
 
 /**
- * Translates a floor to the primary's current timeline.
+ * Translates a floor to the primary's current timeline. The result depends on the floor's timeline:
  *
- * If a failover ended the floor's timeline, the WAL past the fork point is lost, so the floor is capped at the fork
- * point. A timeline that is missing from the history either never belonged to this cluster or is too old to be listed.
- * To be safe, such a floor becomes the newest fork point, or keeps its LSN if the history is empty. A floor on a
- * timeline newer than the topology's is returned unchanged, so only a server on that timeline satisfies it.
+ * 1. The timeline was ended by a failover. The WAL past the fork point is lost, so the floor is capped at the fork point.
+ * 2. The timeline is missing from the history, because it never belonged to this cluster or is too old to be listed. To be safe, the floor becomes the newest fork point. If the history is empty, the floor keeps its LSN.
+ * 3. The timeline is newer than the primary's. The floor is returned unchanged, so only a server on that newer timeline satisfies the floor.
  */
 export function mapLsnFloorToCurrentTimeline(floor: LsnFloor, topology: Topology): LsnFloor {
   const current = currentTimeline(topology);

@@ -1,5 +1,4 @@
-// The router's state for each replica: replay position, lag, load, latency and health. The load balancer reads it. The
-// functions here update it and eject (temporarily exclude) replicas that fail or are unusually slow.
+// The router's state for each replica: replay position, lag, load, latency and health. The load balancer reads this state. The functions here update the state, and eject (temporarily exclude) replicas that fail or are unusually slow.
 
 import { lagBytes } from '../cluster/lsn.ts';
 import type { TimelinePosition } from './floors.ts';
@@ -8,10 +7,7 @@ import type { RoutableServer } from './topology.ts';
 
 /** Load-balancing limits and tuning. Times are in milliseconds. */
 export interface LoadBalancingPolicy {
-  /**
-   * A replica that lags more than this takes no reads; null means no limit. It is readmitted at half the limit, to
-   * avoid flapping.
-   */
+  /** A replica that lags more than this takes no reads; null means no limit. To avoid flapping, the replica is readmitted only when its lag has dropped to half the limit. */
   readonly maxLagMs: number | null;
   readonly maxLagBytes: number | null;
   /** A replica that has not reported its position for this long takes no reads. */
@@ -23,10 +19,7 @@ export interface LoadBalancingPolicy {
   /** Duration of the first ejection. It doubles with each further ejection, up to `maxEjectionMs`. */
   readonly ejectionMs: number;
   readonly maxEjectionMs: number;
-  /**
-   * A replica is also ejected if it is slower than the median by this factor and by at least `outlierFloorMs`. 0
-   * disables the check.
-   */
+  /** A replica is ejected if its latency exceeds the median both by this factor and by at least `outlierFloorMs`. 0 disables the check. */
   readonly outlierFactor: number;
   readonly outlierFloorMs: number;
   /** Multiplier for the expected wait on a replica in another zone. 1 disables zone preference. */
@@ -67,10 +60,7 @@ export interface ReplicaState {
   readonly probes: ProbeCounters;
   /** Number of statements sent and not yet answered. */
   inFlight: number;
-  /**
-   * Moving average of recent response times. During the first {@link WARMUP_RESPONSES} responses it is their minimum,
-   * and before the first it is 0.
-   */
+  /** Moving average of recent response times. During the first {@link WARMUP_RESPONSES} responses, the value is the shortest response time instead. Before the first response, the value is 0. */
   latencyMs: number;
   /** Number of responses from which `latencyMs` was computed, capped at {@link WARMUP_RESPONSES}. */
   responseCount: number;
@@ -96,10 +86,7 @@ export interface ReplayObservation {
   readonly probeId: number;
 }
 
-/**
- * Creates the state for a replica. Pass `warm` for a replica that was already in the cluster when the router started;
- * it skips slow start.
- */
+/** Creates the state for a replica. Pass `warm` for a replica that was already in the cluster when the router started. Such a replica skips slow start. */
 export function newReplicaState(server: RoutableServer, nowMs: number, startMode: 'warm' | 'slow'): ReplicaState {
   return {
     server,
@@ -155,11 +142,7 @@ export function recordRequestStart(replica: ReplicaState): void {
   replica.inFlight++;
 }
 
-/**
- * Weights of the newest response in the moving average when responses arrive close together. A response that is faster
- * than the average weighs more than a slower one, because it is better evidence: a slow server never responds quickly,
- * but a fast server is sometimes slow (a long statement, a cold cache).
- */
+/** Weights of the newest response in the moving average when responses arrive close together. A faster-than-average response weighs more than a slower one, because a fast response is better evidence: a slow server never responds quickly, but a fast server is sometimes slow (a long statement, a cold cache). */
 const SLOW_RESPONSE_WEIGHT = 0.1;
 const FAST_RESPONSE_WEIGHT = 0.5;
 /**
@@ -168,11 +151,7 @@ const FAST_RESPONSE_WEIGHT = 0.5;
  */
 const LATENCY_HALF_LIFE_MS = 5_000;
 
-/**
- * The latency counts as unknown until this many responses have arrived. The first responses are slow, because they come
- * over new connections and from cold caches. If they counted, the replica would get no further reads for as long as the
- * others can handle the load.
- */
+/** The latency counts as unknown until this many responses have arrived. The first responses are slow, because they come over new connections and from cold caches. An estimate based on those responses would keep the replica idle for as long as the other replicas can handle the load. */
 const WARMUP_RESPONSES = 4;
 
 /** Returns the replica's expected latency, or 0 if it is not known yet. */
@@ -186,10 +165,7 @@ function latencyDecayFactor(idleMs: number): number {
   return idleMs < 50 ? 1 : 2 ** (-idleMs / LATENCY_HALF_LIFE_MS);
 }
 
-/**
- * Records a response. An SQL error counts too, because it shows that the server works. `latencyMs` runs from sending
- * the statement to the end of the response.
- */
+/** Records a response. An SQL error counts as a response too, because the error shows that the server works. `latencyMs` is the time from sending the statement to the end of the response. */
 export function recordRequestFinish(replica: ReplicaState, latencyMs: number, nowMs: number): void {
   if (replica.inFlight > 0) replica.inFlight--;
   if (replica.responseCount < WARMUP_RESPONSES) {

@@ -61,10 +61,7 @@ export interface RouterView {
   /** The primary's entry among the candidates, or null if it does not share the reads. */
   readonly primary: ReplicaState | null;
   readonly consistencyState: RouterConsistencyState;
-  /**
-   * The commits that the read being routed must see, fixed when that read began. If null, the read must see every
-   * commit acknowledged so far.
-   */
+  /** The commits that the current read must see, fixed when the read began. If null, the read must see every commit acknowledged so far. */
   readonly barrier: ReadBarrier | null;
   readonly policy: ReadPolicy;
 }
@@ -73,7 +70,7 @@ export interface RouterViewInput {
   readonly topology: Topology;
   /** The states of the topology's replicas, which carry over from one view to the next. */
   readonly replicas: readonly ReplicaState[];
-  /** The primary's load state, from {@link newPrimaryReadCandidate}. Needed only for `readsOnPrimary: share`. */
+  /** The primary's load state, from {@link createReadCandidateForPrimary}. Needed only for `readsOnPrimary: share`. */
   readonly primary: ReplicaState | null;
   readonly consistencyState: RouterConsistencyState;
   readonly policy: ReadPolicy;
@@ -106,10 +103,7 @@ export function buildRouterView(input: RouterViewInput): RouterView {
   };
 }
 
-/**
- * Returns a copy of the view with the barrier of one read. This runs for every read, so the fields are copied one by
- * one. A spread would give the copy a different V8 hidden class, which slows down the code that reads it.
- */
+/** Returns a copy of the view with the barrier of one read. The fields are copied one by one for speed, because this function runs for every read. A spread would give the copy a different V8 hidden class, which slows down all code that uses views. */
 export function withReadBarrier(view: RouterView, barrier: NonNullable<RouterView['barrier']>): RouterView {
   const { topology, candidates, candidatesById, localCandidateCount, maxWeight, primary, consistencyState, policy } =
     view;
@@ -128,10 +122,7 @@ export function withReadBarrier(view: RouterView, barrier: NonNullable<RouterVie
 
 const MAX_LSN = 0xffff_ffff_ffff_ffffn;
 
-/**
- * Creates a state that lets the primary be picked like a replica that is always available and never stale. Keep the
- * state when the view is rebuilt, because it tracks the primary's load.
- */
+/** Creates a `ReplicaState` for the primary, so that the load balancer can pick the primary like a replica that is always available and never stale. The state tracks the primary's load, so keep the state when the view is rebuilt. */
 export function newPrimaryReadCandidate(server: RoutableServer, topology: Topology, nowMs: number): ReplicaState {
   const state = newReplicaState(server, nowMs, 'warm');
   state.position = { timeline: currentTimeline(topology), lsn: MAX_LSN };

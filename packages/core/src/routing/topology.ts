@@ -1,5 +1,4 @@
-// The router's view of the cluster: the primary and its state, the replicas, and the timeline history. It is built from
-// the cluster state or, for an externally managed cluster, by discovery.
+// The topology is the router's picture of the cluster: the primary and its state, the replicas, and the timeline history. The topology is built from the cluster state or, for an externally managed cluster, by querying the servers.
 
 import type { MemberId } from '../cluster/member.ts';
 import type { PrimaryRestart } from '../cluster/state.ts';
@@ -13,7 +12,7 @@ export interface RoutableServer {
   readonly socket?: string;
   /** The timeline that the server last reported, or 0 if unknown. */
   readonly timeline: number;
-  /** The server's relative share of reads, from 0 to 1000. With 0 it takes no reads. */
+  /** The server's relative share of reads, from 0 to 1000. A server with weight 0 takes no reads. */
   readonly weight: number;
   readonly zone: string | null;
   /** The apply delay of a delayed replica, which serves only `eventual` reads. Absent for other servers. */
@@ -23,10 +22,7 @@ export interface RoutableServer {
 /** Whether the primary accepts new statements now (`open`), and if not, why. */
 export type PrimaryState =
   | { readonly kind: 'open'; readonly server: RoutableServer }
-  /**
-   * The server runs as the primary, but the router queues all work for it. Its synchronous standbys have not yet
-   * confirmed the WAL from before its promotion or restart, so that WAL could still be lost.
-   */
+  /** The server runs as the primary, but the router still queues all work. The synchronous standbys have not yet confirmed the WAL from before the primary's promotion or restart, so that WAL could still be lost. */
   | { readonly kind: 'unconfirmed'; readonly server: RoutableServer }
   /**
    * The primary is being drained for a switchover or a planned restart. Open transactions may finish until
@@ -37,9 +33,8 @@ export type PrimaryState =
    * There is no primary.
    *
    * - `last`: the previous primary, in an externally managed cluster.
-   * - `next`: the elected replica that is being promoted. The router may connect to it in advance but must not send
-   *   queries.
-   * - `elsewhere`: in a standby cluster, the addresses of the source cluster that accepts the writes.
+   * - `next`: the elected replica that is being promoted. The router may connect to this replica in advance but must not send queries.
+   * - `elsewhere`: set in a standby cluster, which replicates from another cluster (the source cluster). Holds the addresses of the source cluster, where writes must go.
    */
   | {
       readonly kind: 'absent';
@@ -49,7 +44,7 @@ export type PrimaryState =
       readonly elsewhere?: string;
     };
 
-/** Returns the addresses of the source cluster if this is a standby cluster, otherwise null. */
+/** In a standby cluster, returns the addresses of the cluster that it replicates from. Returns null in any other cluster. */
 export function getStandbyClusterSource({ primary }: Topology): string | null {
   return primary.kind === 'absent' ? (primary.elsewhere ?? null) : null;
 }
@@ -62,7 +57,7 @@ export interface Topology {
    */
   readonly term: number;
   readonly primary: PrimaryState;
-  /** The replicas that follow this term's primary and may serve reads if they are fresh enough. */
+  /** The replicas that stream from this term's primary and may serve reads if they are fresh enough. */
   readonly replicas: readonly RoutableServer[];
   /**
    * Set if the router has not been able to verify the topology for too long. Another primary may be accepting writes,
@@ -71,7 +66,7 @@ export interface Topology {
   readonly isStale?: true;
   /** Set if the primary's disk is full and no member can take over. Statements that need disk space are rejected. */
   readonly isFull?: true;
-  /** Set if the previous primary was lost together with its agent, so no process is left to close its connections. */
+  /** Set if the previous primary was lost together with its agent. No process is then left on that machine to close the router's connections to the previous primary. */
   readonly isFormerLost?: true;
   /**
    * The first transaction ID (xid8, in decimal) of which the primary had no record when it was promoted. Absent if
@@ -84,10 +79,7 @@ export interface Topology {
    * When the primary's postmaster started. A change of this value reveals a restart even if `restart` was not reported.
    */
   readonly startedAtMs?: number;
-  /**
-   * The primary's timeline, set only while the primary is restarting. The restarted server may reuse transaction IDs
-   * before its next report shows the new start time.
-   */
+  /** Set only while the primary is restarting, to the primary's timeline. This gives early warning of the restart: the restarted server may already reuse transaction IDs before a report shows the new `startedAtMs`. */
   readonly restartsOn?: number;
   /** The fork points of the primary's timeline: where each older timeline ended, newest last. */
   readonly history: readonly { readonly timeline: number; readonly endLsn: bigint }[];

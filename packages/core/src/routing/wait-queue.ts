@@ -9,10 +9,7 @@ export interface WaitQueueEntry<K, T> {
   readonly value: T;
 }
 
-/**
- * A bounded queue of waiters for a value that only increases, such as a replayed LSN or a probe ID, ordered by
- * ascending key.
- */
+/** A bounded queue of waiters, ordered by ascending key. Each waiter waits for an increasing value, such as a replayed LSN or a probe ID, to reach the waiter's key. */
 export class WaitQueue<K extends bigint | number, T> {
   readonly #capacity: number;
   #waiters: WaitQueueEntry<K, T>[] = [];
@@ -33,7 +30,7 @@ export class WaitQueue<K extends bigint | number, T> {
   /** Adds a waiter. Returns false if the queue is full, in which case the caller must not wait. */
   add(waiter: WaitQueueEntry<K, T>): boolean {
     if (this.#waiters.length >= this.#capacity) return false;
-    // Insert after equal keys, so that they are served in arrival order.
+    // Insert after waiters with an equal key, so that such waiters are served in arrival order.
     let low = 0;
     let high = this.#waiters.length;
     while (low < high) {

@@ -1,19 +1,14 @@
-// Remembers the XID boundaries of recent promotions and restarts. A boundary is the first transaction ID of which the
-// server had no record; IDs from there on may have been reused, so pg_xact_status() cannot be trusted for them.
+// Remembers the XID boundaries of recent promotions and restarts. A boundary is the first transaction ID of which the promoted or restarted server had no record. IDs at or above the boundary may have been reused, so pg_xact_status() cannot be trusted for those IDs.
+//
+// The router needs the boundaries to find the status of in-doubt commits, which are commits that got no response because the server was lost.
 
 import type { PrimaryRestart } from '../cluster/state.ts';
 import type { Topology } from './topology.ts';
 
-/**
- * Number of failovers, and of restarts, to remember. Old entries are not needed, because the router checks an in-doubt
- * commit soon after it has lost the commit's server.
- */
+/** Number of failovers, and of restarts, to remember. Older entries are not needed, because the router checks an in-doubt commit soon after losing the server. */
 const MAX_ENTRIES = 100;
 
-/**
- * Recorded as the start time of a primary that is restarting. It differs from the start time noted with any commit, so
- * those commits are treated as sent before a restart.
- */
+/** Recorded as the start time of a primary that is restarting. This value differs from every real start time, so every in-doubt commit on that primary counts as sent before a restart. */
 const UNKNOWN_START_TIME = Number.POSITIVE_INFINITY;
 
 /**
@@ -25,10 +20,7 @@ const UNKNOWN_START_TIME = Number.POSITIVE_INFINITY;
  */
 export type XidClassification = 'rolled-back' | 'query-status' | 'unknown';
 
-/**
- * The XID boundary at which each timeline began, and the boundaries of the primaries' restarts. If several failovers
- * happen between a commit and its status check, the boundary of the first one applies.
- */
+/** The XID boundary at which each timeline began, and the boundaries of the primaries' restarts. If several failovers happen between a commit and its status check, the boundary of the first failover applies. */
 export class XidBoundaryHistory {
   readonly #boundaryByTimeline = new Map<number, string>();
   /** The latest postmaster start time seen for each timeline's primary. */
@@ -55,18 +47,18 @@ export class XidBoundaryHistory {
   }
 
   /**
-   * Classifies the ID against the restarts of the primary that ran the transaction. That primary may have restarted and
-   * reused the ID before a failover, in which case the next primary has the other transaction's status under this ID.
+   * Classifies a transaction ID against the restarts of the primary that ran the transaction.
    *
-   * @param serverStartedAtMs The postmaster start time when the commit was sent, or null if unknown.
+   * This check is needed even after a failover. The old primary may have restarted, lost the transaction and assigned the same ID to a second transaction. The new primary would then report the status of the second transaction.
+   *
+   * @param serverStartedAtMs The start time of the postmaster to which the commit was sent, or null if unknown.
    */
   classifyAfterRestarts(xid: string, timeline: number, serverStartedAtMs: number | null): XidClassification {
     const firstRestart = this.#restarts.find(
       candidate =>
         candidate.timeline === timeline && (serverStartedAtMs === null || candidate.before >= serverStartedAtMs),
     );
-    // No restart was reported, but the agent may have been lost together with its server and so could not report one. A
-    // changed postmaster start time still reveals such a restart.
+    // No restart was reported. A restart may still have happened, if the agent was lost before it could report the restart. A changed postmaster start time reveals that case.
     if (firstRestart === undefined)
       return serverStartedAtMs === null ||
         (this.#lastStartedAtMs.get(timeline) ?? serverStartedAtMs) === serverStartedAtMs

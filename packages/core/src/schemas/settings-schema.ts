@@ -1,5 +1,4 @@
-// The zod schema of Understudy's configuration, with all defaults. The settings reference, the names of environment
-// variables and the JSON Schema for editors are derived from it.
+// The zod schema of Understudy's configuration, with all defaults. The settings reference, the names of environment variables and the JSON Schema for editors are derived from this schema.
 
 import * as z from 'zod';
 import { parseBytes } from '../cluster/bytes.ts';
@@ -404,7 +403,7 @@ export function parseSettings(value: unknown): SettingsResult {
   return { ok: false, issues: result.error.issues.flatMap(toSettingsIssues) };
 }
 
-/** Checks for values that are valid individually but conflict with each other. Returns null if there are none. */
+/** Looks for values that are valid individually but conflict with each other. Returns a failed result for the first conflict, or null if there is none. */
 function checkSettingsConsistency(settings: Settings): SettingsResult | null {
   const issue = (key: string, message: string): SettingsResult => ({
     ok: false,
@@ -468,10 +467,7 @@ interface JsonLeafSchema extends Partial<JsonObjectSchema> {
   readonly maximum?: number;
 }
 
-/**
- * Converts a default to a scalar for display. Lists and maps default to empty and are shown as an empty string, which
- * is parsed as an empty list or map both in a file and in the environment.
- */
+/** Converts a default to a scalar for display. Lists and maps default to empty, and are shown as an empty string. The parser accepts an empty string as an empty list or map, both in a file and in the environment. */
 function toScalarDefault(value: JsonLeafSchema['default']): SettingDescription['default'] {
   if (value === undefined || value === null) return null;
   return typeof value === 'object' ? '' : value;

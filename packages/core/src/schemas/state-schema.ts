@@ -1,5 +1,10 @@
-// The zod schema of the cluster state. It validates the data read from the store, and tolerates additions by newer
-// Understudy versions. The fields are documented in `cluster/state.ts`.
+// The zod schema of the cluster state. The schema validates the data read from the store, and tolerates additions by newer Understudy versions.
+//
+// The fields are documented in `cluster/state.ts`. In short:
+// - `term` numbers the elections.
+// - `rule` is the record of a term: its primary, timeline and synchronous standbys (`cohort`).
+// - `intent` is a pending operator request, such as a switchover.
+// - `released` is present once an operator has taken the cluster out of Understudy's management.
 
 import * as z from 'zod';
 import { MAX_APPLY_DELAY_MS } from '../cluster/member.ts';
@@ -23,23 +28,18 @@ const KNOWN_INTENTS: ReadonlySet<string> = new Set([
 
 const commitQuorumShape = { term, primary: memberId, cohort: z.array(memberId), acks: z.number().int().nonnegative() };
 
-/**
- * `acks` is the number of cohort members (synchronous standbys) that must acknowledge a commit. If it exceeded the size
- * of the cohort, no commit could be acknowledged and any set of voters could elect a primary.
- */
+/** `acks` is the number of synchronous standbys (`cohort`) that must acknowledge a commit. If `acks` exceeded the number of synchronous standbys, no commit could be acknowledged and any set of voters could elect a primary. */
 const isValidCommitQuorum = ({ primary, cohort, acks }: CommitQuorum): boolean =>
   !cohort.includes(primary) && acks <= cohort.length;
 const INVALID_RULE_MESSAGE = 'the cohort holds the primary, or fewer members than must acknowledge';
 
-/**
- * Accepts any election trigger, because a newer version may have added values, and an unknown one is only displayed.
- */
+/** Accepts any string as an election trigger, because a newer version may have added values. This is safe because an unknown trigger is only displayed. */
 const trigger = z
   .string()
   .min(1)
   .transform(text => text as ElectionTrigger);
 
-/** An intent (operator request) of an unknown kind is preserved for a member whose version supports it. */
+/** An operator request of an unknown kind is preserved, so that a member running a newer version can carry it out. */
 const unknownIntent = z
   .looseObject({ kind: z.string(), id: z.string(), fromTerm: term, atMs: z.number() })
   .refine(({ kind }) => !KNOWN_INTENTS.has(kind), 'an order of a known kind with wrong contents')
@@ -65,11 +65,7 @@ const standby = z.looseObject({
   sinceMs: z.number(),
 });
 
-/**
- * During a rolling upgrade, the state may have been written by a newer version. Unknown keys are therefore preserved
- * and written back with every change. A change that older versions must not ignore increments the state's `schema`
- * field instead, and is written only when all members support it.
- */
+/** During a rolling upgrade, the state may have been written by a newer version. Unknown keys are therefore preserved and written back with every change. A format change that older versions must not ignore has to increment the state's `schema` field instead. The new format is written only when all members support it. */
 const schema = z.looseObject({
   schema: z.literal(1),
   name: z.string().min(1).max(63),
@@ -170,7 +166,7 @@ const schema = z.looseObject({
 });
 
 /**
- * Validates a cluster state from an external source.
+ * Validates a cluster state that was read from outside this program.
  *
  * @throws ZodError if the value is not a valid state.
  */

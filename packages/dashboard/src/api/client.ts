@@ -19,7 +19,7 @@ export class ApiError extends Error {
   /** The HTTP status, or 0 if there was no response. */
   readonly status: number;
   readonly code: string;
-  /** What the user can do about the error. May be empty. */
+  /** The suggested remedy for the error. May be empty. */
   readonly action: string;
 
   constructor(status: number, code: string, message: string, action: string) {
@@ -36,9 +36,9 @@ export interface OperationOutcome {
   readonly message: string;
 }
 
-/** Timeout for read requests. Operations have none, and wait as long as the API does. */
+/** Timeout for read requests. Operations such as a switchover have no client-side timeout. */
 const REQUEST_TIMEOUT_MS = 5000;
-/** The server sends something at least every 15 s, so a stream that is idle for this long is considered dead. */
+/** The server writes to a stream at least every 15 s. A stream that stays idle for longer than this timeout is considered dead. */
 const STREAM_IDLE_TIMEOUT_MS = 40_000;
 /** Number of past events to request when the page opens. */
 const INITIAL_EVENT_COUNT = 1000;
@@ -69,9 +69,7 @@ export async function performOperation(operation: DashboardOperation, token: str
   return (await parseResponse(await send(path, { method, headers, body: JSON.stringify(body) }))) as OperationOutcome;
 }
 
-/**
- * Streams the events after `afterId`, or starts with the latest ones if it is null. Throws when the connection ends.
- */
+/** Streams the events after `afterId`. If `afterId` is null, starts with the most recent events. Throws when the connection ends. */
 export async function streamEvents(
   afterId: number | null,
   onEvents: (events: readonly ClusterEvent[]) => void,
@@ -103,7 +101,7 @@ export async function fetchTour(): Promise<TourStatus> {
   return (await getJson('tour')) as TourStatus;
 }
 
-/** Starts the tour, plays a chapter, or stops the tour. Resolves when that has finished. */
+/** Sends a request that starts the guided tour, plays a chapter, or stops the tour. Resolves when the server has completed the request. */
 export async function sendTourRequest(method: 'POST' | 'DELETE', path: string, token: string): Promise<void> {
   await parseResponse(await send(path, { method, headers: { authorization: `Bearer ${token}` } }));
 }

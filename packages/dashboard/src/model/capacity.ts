@@ -3,7 +3,7 @@
 import type { MemberResourceUsage, ResourceUsageResponse } from '../../../server/src/api/types.ts';
 import { formatBytes, formatDuration } from './format.ts';
 
-/** A resource that can run out or expire. */
+/** One row of the capacity panel: a resource that can run out or expire, with its current usage as text. */
 export interface ResourceUsage {
   readonly name: string;
   readonly text: string;
@@ -15,10 +15,7 @@ export interface ResourceUsage {
 const XID_WRAPAROUND_LIMIT = 2 ** 31;
 const DAY_MS = 86_400_000;
 
-/**
- * Returns one entry per resource. Per-member resources show the member with the highest usage, because that member
- * reaches the limit first. Sessions that wait for a lock are summed over all members.
- */
+/** Returns one entry per resource. For a resource that each member has separately, the entry shows the member with the highest usage, because that member reaches the limit first. The number of sessions waiting for a lock is summed over all members. */
 export function summarizeResources(
   { disk, members, certificates, etcd }: ResourceUsageResponse,
   nowMs: number,

@@ -1,12 +1,16 @@
-// Reconstructs each change of primary, with the duration of its phases, from the event log and the history of terms (a
-// term is the numbered period of one primary, as in Raft).
+// Reconstructs each change of primary, with the duration of its phases, from the event log and the history of terms. As in Raft, a term is a numbered period with one primary, and each election starts a new term.
 
 import type { ClusterEvent, EventKind, TermRecord } from '@understudy/core/cluster';
 
 /**
- * The phases of a change of primary, in order. The failure is detected, the members promise to take no more WAL from
- * the old primary (`recruit`), a new primary is chosen and promoted, enough standbys flush WAL up to the promotion
- * point (`establish`), and the router switches to the new primary.
+ * The phases of a change of primary, in order:
+ *
+ * 1. `detect`: the failure is detected.
+ * 2. `recruit`: the members promise to accept no more WAL from the old primary (`promised` events).
+ * 3. `choose`: a new primary is chosen.
+ * 4. `promote`: the chosen member is promoted.
+ * 5. `establish`: enough standbys flush WAL up to the promotion point (the `primary-established` event).
+ * 6. `switch`: the router switches to the new primary.
  */
 const PHASES = ['detect', 'recruit', 'choose', 'promote', 'establish', 'switch'] as const;
 export type ElectionPhaseName = (typeof PHASES)[number];
@@ -23,22 +27,22 @@ export interface Election {
   readonly outcome: 'complete' | 'under-way' | 'superseded';
   readonly from: string | null;
   readonly to: string | null;
-  /** Wall clock times of the first sign of a failure, and of the last milestone reached. */
+  /** `startedAtMs` is the wall clock time of the first sign of a failure. `endedAtMs` is the end of the last completed phase. */
   readonly startedAtMs: number;
   readonly endedAtMs: number;
   readonly phases: readonly ElectionPhase[];
-  /** The event messages that explain why the election started (`reason`) and why this member won (`winnerReason`). */
+  /** `reason` explains why the election started, and `winnerReason` why the new primary was chosen. Both are messages for display. */
   readonly reason: string;
   readonly winnerReason: string | null;
   readonly lostBytes: number;
-  /** The routers' messages about the client work that the change interrupted. */
+  /** The routers' messages about the client work that this change of primary interrupted. */
   readonly interruptedWork: readonly string[];
 }
 
 /** The end time of each completed phase. */
 type Milestones = Readonly<Partial<Record<ElectionPhaseName, number>>>;
 
-/** A failure that occurred more than this long before an election is not considered its cause. */
+/** The longest time between a failure and an election for which the failure still counts as the election's cause. */
 const MAX_DETECTION_MS = 120_000;
 /** Maximum number of elections to show. */
 const ELECTIONS_MAX = 50;
@@ -52,10 +56,7 @@ const FAILURE_EVENTS: ReadonlySet<EventKind> = new Set([
 ]);
 const REQUEST_EVENTS: ReadonlySet<EventKind> = new Set(['switchover-requested', 'failover-requested']);
 
-/**
- * Returns the known changes of primary, newest first, up to `ELECTIONS_MAX`. Both sources are used, because the events
- * have more detail and the history reaches further back.
- */
+/** Returns the known changes of primary, newest first, up to `MAX_ELECTIONS`. The result combines `events`, which have more detail, with `history`, which reaches further back. */
 export function buildElections(
   events: readonly ClusterEvent[],
   history: readonly TermRecord[] = [],
@@ -70,7 +71,7 @@ export function buildElections(
     .filter(election => election !== undefined);
 }
 
-/** Returns the time from the first sign of a failure to the last milestone. */
+/** Returns the time from the first sign of a failure to the end of the last completed phase. */
 export function electionDurationMs(election: Election): number {
   return election.phases.reduce((sum, phase) => sum + phase.ms, 0);
 }
@@ -118,8 +119,7 @@ function electionFromEvents(
   const lastPromise = events.findLast(
     e => e.kind === 'promised' && eventTerm(e) === term && elected !== undefined && e.id < elected.id,
   );
-  // A router that queued statements during the change logs `router-released`. A router that queued none logs only
-  // `router-switched`.
+  // A router that queued statements during the change logs `router-released` when it forwards those statements. A router that queued none logs only `router-switched`.
   const switched =
     firstEventOfKind('router-switched') ??
     events.find(e => e.kind === 'router-released' && established !== undefined && e.id > established.id);
@@ -149,10 +149,7 @@ function electionFromEvents(
   };
 }
 
-/**
- * Returns the term that an event belongs to. A `promised` event is logged under the member's previous term, so the new
- * term is taken from its `askedTerm` input.
- */
+/** Returns the term that an event belongs to. A member logs a `promised` event when it agrees to join a new term. That event still carries the member's previous term, so the new term is taken from the event's `askedTerm` input. */
 function eventTerm(event: ClusterEvent): number | null {
   const { askedTerm } = event.inputs;
   return event.kind === 'promised' && typeof askedTerm === 'number' ? askedTerm : event.term;
@@ -208,7 +205,7 @@ function electionFromRecord(record: TermRecord, from: string | null): Election {
   };
 }
 
-/** Converts milestones into phase durations. Members' clocks may differ slightly, so durations are clamped at zero. */
+/** Converts the end times of the phases into durations. Members' clocks may differ slightly, so a negative duration is replaced by zero. */
 function computePhases(
   startedAtMs: number,
   milestones: Milestones,

@@ -6,7 +6,7 @@ import type { NoticeSeverity } from './notices.ts';
 /** Maximum number of events that the page keeps. */
 export const EVENTS_MAX = 1000;
 
-/** Appends the incoming events, skipping IDs that were already seen and dropping the oldest beyond the limit. */
+/** Appends the incoming events, skipping IDs that were already seen. Only the newest `MAX_EVENTS` events are kept. */
 export function appendEvents(
   events: readonly ClusterEvent[],
   incoming: readonly ClusterEvent[],

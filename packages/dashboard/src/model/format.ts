@@ -25,7 +25,7 @@ export function formatDuration(ms: number): string {
     : `${Math.floor(minutes / 1440)} d ${Math.floor((minutes % 1440) / 60)} h`;
 }
 
-/** Formats a rate per second. Null, for an unknown rate, becomes a dash. */
+/** Formats a rate per second. An unknown rate (null) is shown as a dash. */
 export function formatRate(perSecond: number | null): string {
   if (perSecond === null) return '–';
   if (perSecond > 0 && perSecond < 10) return perSecond.toFixed(1).replace('.0', '');

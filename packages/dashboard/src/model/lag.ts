@@ -2,7 +2,7 @@
 
 import type { MemberStatus } from '../../../server/src/api/types.ts';
 
-/** The stages that WAL passes on its way to a replica. */
+/** The stages that WAL goes through on its way from the primary to a replica, as in pg_stat_replication. */
 const STAGES = ['sent', 'written', 'flushed', 'replayed'] as const;
 export type ReplicationStageName = (typeof STAGES)[number];
 
@@ -25,7 +25,7 @@ export function parseOptionalLsn(text: string | null): bigint | null {
   return match ? (BigInt(`0x${match[1]}`) << 32n) | BigInt(`0x${match[2]}`) : null;
 }
 
-/** Returns the lag of each stage as the primary reports it. Falls back to the replica's own receive and replay LSNs. */
+/** Returns the lag of each stage as reported by the primary. If the primary has not reported the stages, the lag is computed from the replica's own receive and replay LSNs. */
 export function computeStageLags(
   primary: MemberStatus | undefined,
   replica: MemberStatus,

@@ -12,7 +12,7 @@ export interface HealthNotice {
   readonly text: string;
 }
 
-/** The state of the page's connection to the supervisor. */
+/** The state of the page's connection to the supervisor, the process that serves the HTTP API. */
 export type ConnectionState =
   | { readonly kind: 'connecting' }
   | { readonly kind: 'live' }

@@ -7,7 +7,7 @@ import type { DashboardOperation } from '../api/operation.ts';
 export interface OperationPreview {
   readonly title: string;
   readonly steps: readonly string[];
-  /** Why the operation would be refused, and what to do about it. Null if it is allowed. */
+  /** The reason why the API would refuse the operation, and the suggested remedy. Null if the operation is allowed. */
   readonly refusal: { readonly message: string; readonly action: string } | null;
   readonly confirmLabel: string;
   readonly buttonStyle: 'plain' | 'danger';

@@ -1,8 +1,8 @@
-// Keeps a sliding window of status samples, and computes statement rates from their counters for the charts.
+// Keeps a sliding window of status samples for the charts, and computes statement rates from the counters in those samples.
 
 import type { StatusDocument, StatusSample } from '../../../server/src/api/types.ts';
 
-/** The part of one status document that the charts need, with the rates derived from it. */
+/** The part of one status document that the charts need, plus the statement rates since an earlier sample. */
 export interface ChartSample extends StatusSample {
   readonly rates: StatementRates | null;
 }
@@ -22,7 +22,7 @@ export interface StatementRates {
 export const SAMPLE_WINDOW_MS = 300_000;
 /** Caps the number of samples if the page polls faster than usual. */
 export const SAMPLES_MAX = 900;
-/** Minimum interval for computing a rate. Over a shorter one, polling jitter would dominate. */
+/** Minimum interval for computing a rate. Over a shorter interval, polling jitter would dominate. */
 const RATE_INTERVAL_MIN_MS = 1900;
 /**
  * Maximum interval for computing a rate. Longer gaps between samples occur when the tab was suspended or the supervisor
@@ -30,7 +30,7 @@ const RATE_INTERVAL_MIN_MS = 1900;
  */
 const RATE_INTERVAL_MAX_MS = 10_000;
 
-/** Appends a sample, and drops those that are too old or exceed the limit. */
+/** Appends a sample. Drops the samples that are older than `SAMPLE_WINDOW_MS`, and keeps at most `MAX_SAMPLES`. */
 export function appendSample(
   samples: readonly ChartSample[],
   status: StatusDocument,
@@ -58,7 +58,7 @@ function toSample(earlier: readonly ChartSample[], status: StatusDocument, atMs:
   return withRates(earlier, sampleWithoutRates);
 }
 
-/** Prepends the server's samples from before the page was opened. */
+/** Prepends the samples that the server recorded before the page was opened. */
 export function prependPastSamples(
   samples: readonly ChartSample[],
   past: readonly StatusSample[],

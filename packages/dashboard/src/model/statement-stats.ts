@@ -6,13 +6,13 @@ import type { RoutedStatement, StatementSample } from '../../../server/src/api/t
 export interface StatementStats {
   readonly text: string;
   readonly kind: RoutedStatement['kind'];
-  /** Estimated total, extrapolated from the sample. */
+  /** The estimated number of executions, extrapolated from the samples. */
   readonly count: number;
   readonly sumMs: number;
   readonly maxMs: number;
   /** The members that ran the statement. */
   readonly members: readonly string[];
-  /** The latest routing reason for each of those members. */
+  /** The latest routing reason for each member in `members`. */
   readonly reasons: Readonly<Record<string, string>>;
 }
 
@@ -21,9 +21,7 @@ export type StatementStatsOrder = 'slowest' | 'busiest';
 /** The least frequent entries are dropped beyond this limit. */
 const MAX_ENTRIES = 500;
 
-/**
- * Adds a sample to the statistics. A busy router reports only some of its statements, so each is weighted accordingly.
- */
+/** Adds a sample to the statistics. A busy router samples only some of the statements it routes, so each sampled statement is weighted by the ratio of routed to sampled statements. */
 export function aggregateStatements(
   previous: ReadonlyMap<string, StatementStats>,
   { statements, seen }: StatementSample,

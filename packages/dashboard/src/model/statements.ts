@@ -14,7 +14,7 @@ export interface StatementFilter {
   readonly text: string;
 }
 
-/** Number of statements kept for filtering. A busy router fills this within seconds. */
+/** Number of statements kept for filtering. A busy router fills the list within seconds. */
 const MAX_STATEMENTS = 400;
 
 /** Adds a sample's statements to the list, which is ordered newest first. */
@@ -27,7 +27,7 @@ export function prependStatements(
   return [...incoming.reverse(), ...existing].slice(0, MAX_STATEMENTS);
 }
 
-/** Every word of the filter must occur in the statement's text, member or reason. */
+/** Returns the matching statements. Every word of the filter must occur in a statement's text, member or routing reason. */
 export function filterStatements(
   statements: readonly StatementListItem[],
   filter: StatementFilter,

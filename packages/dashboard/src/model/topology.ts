@@ -1,5 +1,4 @@
-// Computes the geometry of the topology diagram. Cards are HTML elements and arrows are SVG paths, in the same
-// coordinates.
+// Computes the geometry of the topology diagram. Each member is drawn as a card (an HTML element), and the arrows are SVG paths. Cards and arrows use the same coordinates.
 
 /** A rectangle in the diagram, in CSS pixels. */
 export interface Rect {
@@ -21,7 +20,7 @@ export interface Point {
   readonly y: number;
 }
 
-/** Members are side by side if they fit. Otherwise they are stacked, with the arrows in the margins. */
+/** The positions of the router and the member cards. The cards are placed side by side if they fit (`columns`). Otherwise they are stacked, with the arrows in the margins (`stack`). */
 export interface DiagramLayout {
   readonly kind: 'columns' | 'stack';
   readonly width: number;
@@ -38,7 +37,7 @@ const ROUTER = { maxWidth: 620, height: 94, stackHeight: 152 } as const;
 const ROUTER_ARROWS_HEIGHT = 72;
 const WAL_ARROWS_HEIGHT = 56;
 const WAL_ARROW_DEPTH = 32;
-/** Offset of a WAL arrow that is drawn beside the path that the other WAL arrows share, so that both stay visible. */
+/** Most WAL arrows overlap in one shared lane. An arrow in the separate lane is shifted by this many pixels so that it stays visible. */
 const SEPARATE_PATH_OFFSET = 9;
 const STACK = { left: 26, right: 22, routerGap: 40, gap: 34, maxWidth: 560 } as const;
 
@@ -104,10 +103,7 @@ export function computeRouterArrow(layout: DiagramLayout, index: number, traffic
   return { path, label: { x: round(to.x), y: to.y - 28 } };
 }
 
-/**
- * Returns the arrow from a replica's upstream to the replica. `source` and `replica` are card indexes. Healthy streams
- * from the primary use the `shared` route. Cascading, cloning and unhealthy streams use the `separate` route beside it.
- */
+/** Returns the WAL arrow from a replica's upstream to the replica. Both are given as indexes into `layout.cards`. Healthy streams from the primary are drawn in the `shared` lane. Cascading, cloning and unhealthy streams are drawn in the `separate` lane, which runs beside the shared lane. */
 export function computeReplicationArrow(
   layout: DiagramLayout,
   source: number,

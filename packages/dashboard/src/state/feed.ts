@@ -1,4 +1,4 @@
-// Keeps the dashboard's state up to date by polling the status and following the event stream.
+// Keeps the dashboard's state up to date by polling the status and reading the event stream.
 
 import { batch } from '@preact/signals';
 import type { ClusterEvent, EventKind } from '@understudy/core/cluster';
@@ -17,10 +17,7 @@ import * as store from './store.ts';
 const POLL_MS = 1000;
 /** A hidden page polls less often. */
 const POLL_HIDDEN_MS = 5000;
-/**
- * An event usually means that the status has changed, so a poll follows it. The poll waits this long, so that a burst
- * of events causes only one request.
- */
+/** An event usually means that the status has changed, so each event triggers a poll. The poll is delayed by this long, so that a burst of events causes only one request. */
 const POLL_AFTER_EVENT_MS = 40;
 const RECONNECT_MS = { min: 250, max: 4000 } as const;
 
@@ -51,7 +48,7 @@ export function startLiveUpdates(): void {
   document.addEventListener('visibilitychange', () => poller.pollSoon());
 }
 
-/** Polls the status at regular intervals, one request at a time, and earlier after `pollSoon`. */
+/** Polls the status at regular intervals, one request at a time. `pollSoon` brings the next poll forward. */
 class Poller {
   #wake: (() => void) | null = null;
   #pollRequested = false;
@@ -105,13 +102,13 @@ function markDisconnected(error: unknown): void {
   };
 }
 
-/** Failures are ignored, because the history only adds elections that are no longer in the event log. */
+/** Fetches the history of terms. Failures are ignored, because the history only adds elections that are no longer in the event log. */
 async function refreshHistory(): Promise<void> {
   const response = await fetchTermHistory().catch(() => null);
   if (response) store.termHistory.value = response.terms;
 }
 
-/** Fills the charts with samples from before the page was opened. On failure they start empty. */
+/** Fills the charts with samples from before the page was opened. If the request fails, the charts start empty. */
 async function loadPastSamples(): Promise<void> {
   const response = await fetchStatusSamples().catch(() => null);
   if (response) store.chartSamples.value = prependPastSamples(store.chartSamples.value, response.samples);
@@ -133,7 +130,7 @@ async function followEvents(onEvents: (events: readonly ClusterEvent[]) => void)
     onEvents(incoming);
   };
   for (;;) {
-    // The poller reports a lost connection, so this loop only reconnects.
+    // Errors are ignored here, because the status poller already reports a lost connection. This loop only has to reconnect.
     await streamEvents(store.clusterEvents.value.at(-1)?.id ?? null, handleEvents).catch(() => null);
     await sleep(waitMs);
     waitMs = Math.min(waitMs * 2, RECONNECT_MS.max);

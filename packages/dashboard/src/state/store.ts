@@ -1,5 +1,4 @@
-// The dashboard's global state, as signals. The live updates and the user's actions write them, and the views read
-// them.
+// The dashboard's global state, held in Preact signals. Live updates and user actions write the signals, and the views read them.
 
 import { computed, type ReadonlySignal, type Signal, signal } from '@preact/signals';
 import type { ClusterEvent, TermRecord } from '@understudy/core/cluster';
@@ -10,10 +9,7 @@ import type { EventFilter } from '../model/events.ts';
 import type { ConnectionState } from '../model/notices.ts';
 import type { ChartSample } from '../model/samples.ts';
 
-/**
- * The open dialog; there is at most one. The `unlock` dialog asks for the API token: `pendingOperation` continues once
- * the user has entered it, and `reason` explains why the previous token was rejected.
- */
+/** The open dialog; there is at most one. The `unlock` dialog asks for the API token. Its `pendingOperation` continues once the user has entered a token, and its `reason` explains why the previous token was rejected. */
 export type DialogState =
   | { readonly kind: 'none' }
   | { readonly kind: 'unlock'; readonly pendingOperation: DashboardOperation | null; readonly reason: string | null }
@@ -27,7 +23,7 @@ export const resourceUsage: Signal<ResourceUsageResponse | null> = signal(null);
 export const connectionState: Signal<ConnectionState> = signal<ConnectionState>({ kind: 'connecting' });
 export const chartSamples: Signal<readonly ChartSample[]> = signal<readonly ChartSample[]>([]);
 export const clusterEvents: Signal<readonly ClusterEvent[]> = signal<readonly ClusterEvent[]>([]);
-/** One record per term (the numbered period of one primary), oldest first. */
+/** One record per term (a numbered period with one primary), oldest first. */
 export const termHistory: Signal<readonly TermRecord[]> = signal<readonly TermRecord[]>([]);
 export const apiToken: Signal<string | null> = signal(null);
 export const activeDialog: Signal<DialogState> = signal<DialogState>({ kind: 'none' });
@@ -38,7 +34,7 @@ export const elections: ReadonlySignal<readonly Election[]> = computed(() =>
 );
 export const latestSample: ReadonlySignal<ChartSample | null> = computed(() => chartSamples.value.at(-1) ?? null);
 
-/** Opens the confirmation dialog for an operation, after asking for the token if there is none. */
+/** Opens the confirmation dialog for an operation. If no API token is set, first opens the dialog that asks for the token. */
 export function requestOperation(operation: DashboardOperation): void {
   activeDialog.value =
     apiToken.value === null

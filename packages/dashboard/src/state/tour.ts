@@ -10,7 +10,7 @@ export const tourState: Signal<TourStatus | null> = signal(null);
 export const selectedChapterId: Signal<string | null> = signal(null);
 /** The error message of the last request, if it failed. */
 export const tourErrorMessage: Signal<string | null> = signal(null);
-/** True while a request is running. Its response arrives only when the action has finished. */
+/** True while a tour request is pending. The server responds only when the requested action has finished. */
 export const isTourBusy: Signal<boolean> = signal(false);
 
 /** The user's answers, by chapter ID. */
@@ -32,7 +32,7 @@ const POLL_MS = 400;
  */
 const openCount: Signal<number> = signal(0);
 
-/** Opens the tour and polls its state until it is closed. A late response does not reopen it. */
+/** Opens the tour and polls its state until the tour is closed. A response that arrives after closing does not reopen the tour. */
 export async function openTour(): Promise<void> {
   const generation = openCount.value + 1;
   openCount.value = generation;
@@ -53,10 +53,7 @@ export async function playChapter(id: string, token: string): Promise<void> {
   await runTourRequest('POST', `tour/chapters/${id}`, token);
 }
 
-/**
- * Stops the tour's sample workload if it is running, and closes the tour. If the stop request fails, the tour stays
- * open to show the error.
- */
+/** Stops the tour's sample workload if the workload is running, then closes the tour. If the stop request fails, the tour stays open to show the error. */
 export async function closeTour(token: string | null): Promise<void> {
   tourErrorMessage.value = null;
   if (tourState.value?.state === 'on' && token !== null) await runTourRequest('DELETE', 'tour', token);

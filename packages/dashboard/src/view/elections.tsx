@@ -86,7 +86,7 @@ function electionTitle({ cause, from, to }: Election): string {
   return `${name}: ${from ?? '?'} → ${to ?? '…'}`;
 }
 
-/** Shows the phases as a bar, scaled to the slowest election, and as numbers. */
+/** Shows an election's phases twice: as a bar scaled to the slowest election, and as a list of durations. */
 function Phases({ election, longestMs, isNewest }: ElectionEntryProps): JSX.Element {
   const { phases } = election;
   const width = `${Math.max(4, (electionDurationMs(election) / longestMs) * 100)}%`;

@@ -8,7 +8,7 @@ import { useId, useRef } from 'preact/hooks';
 const MARGIN = 8;
 const WIDTH = 260;
 
-/** A term that shows its definition on hover, touch or keyboard focus. */
+/** A glossary word that shows its definition on hover, touch or keyboard focus. */
 export function GlossaryTerm({
   glossaryKey,
   children,
@@ -18,7 +18,7 @@ export function GlossaryTerm({
 }): JSX.Element {
   const id = useId();
   const tooltip = useRef<HTMLSpanElement>(null);
-  // Position the tooltip relative to the window, because cards clip their overflow.
+  // Position the tooltip relative to the window, because a member's card would clip a tooltip that overflows the card.
   const positionTooltip = ({ currentTarget }: TargetedEvent<HTMLElement>): void => {
     const { left, bottom } = currentTarget.getBoundingClientRect();
     tooltip.current!.style.left = `${Math.max(MARGIN, Math.min(left, window.innerWidth - WIDTH - MARGIN))}px`;

@@ -1,14 +1,11 @@
-// Preact hooks that follow the browser's colour scheme and the size of an element.
+// Preact hooks that track the browser's colour scheme and the size of an element.
 
 import type { RefObject } from 'preact';
 import { useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks';
 
 const DARK_SCHEME_QUERY = '(prefers-color-scheme: dark)';
 
-/**
- * Returns the user's preferred colour scheme and follows changes. Canvases need this because style sheets do not apply
- * to their content.
- */
+/** Returns the user's preferred colour scheme, and re-renders the component when the preference changes. Charts need this hook because style sheets do not apply to the content of a canvas. */
 export function useColorScheme(): 'dark' | 'light' {
   const [dark, setDark] = useState(() => matchMedia(DARK_SCHEME_QUERY).matches);
   useEffect(() => {
@@ -20,7 +17,7 @@ export function useColorScheme(): 'dark' | 'light' {
   return dark ? 'dark' : 'light';
 }
 
-/** Returns a ref and the current width of its element in CSS pixels. The width is 0 until the first layout. */
+/** Returns a ref to attach to an element, and that element's current width in CSS pixels. The width is 0 until the first layout. */
 export function useElementWidth<T extends HTMLElement>(): readonly [RefObject<T | null>, number] {
   const element = useRef<T>(null);
   const [width, setWidth] = useState(0);

@@ -8,7 +8,7 @@ import { formatTimeOfDay } from '../model/format.ts';
 import { SAMPLE_WINDOW_MS } from '../model/samples.ts';
 import { useColorScheme, useElementWidth } from './hooks.ts';
 
-/** One series of a chart. `color` names a CSS custom property, so that each colour scheme can define its own value. */
+/** One series of a chart. `color` is the name of a CSS custom property, so that the light and dark schemes can use different colours. */
 export interface ChartSeries {
   readonly name: string;
   readonly color: string;
@@ -19,7 +19,7 @@ interface LineChartProps {
   readonly lines: readonly ChartSeries[];
   /** The times in seconds, followed by the values of each series. */
   readonly columns: readonly (readonly (number | null)[])[];
-  /** The y axis extends at least this far, so that noise near zero looks flat. */
+  /** The y axis extends at least to this value, so that noise near zero looks flat. */
   readonly minAxisRange: number;
   readonly format: (value: number) => string;
   /** Spaces the y axis ticks by a power of two, so that byte sizes are round numbers in kB and MB. */

@@ -22,7 +22,6 @@ import { activeDialog, apiToken } from '../state/store.ts';
 import { ExplainCommand } from './explain-command.tsx';
 import { Icon } from './icons.tsx';
 
-/** Maximum number of rows. */
 const SHOWN_MAX = 60;
 const KIND_LABELS: Readonly<Record<StatementFilter['kind'], string>> = {
   all: 'All',
@@ -33,7 +32,7 @@ const KIND_LABELS: Readonly<Record<StatementFilter['kind'], string>> = {
 
 const VIEW_LABELS = { each: 'One by one', slowest: 'Slowest', busiest: 'Most frequent' } as const;
 
-/** Shows which server ran each statement, and why. The router samples statements only while a client is watching. */
+/** Shows which server ran each statement, and why. The router samples statements only while a viewer, such as this panel, is watching them. */
 export function StatementsPanel(): JSX.Element {
   const state = statementStreamState.value;
   return (

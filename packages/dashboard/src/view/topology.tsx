@@ -126,7 +126,7 @@ function walFlow(layout: DiagramLayout, source: number, index: number, member: M
   const isCopying = member.state === 'cloning' || member.state === 'rewinding';
   const usesSharedPath = state === 'flowing' && !isCopying && member.cascade === undefined;
   const arrow = computeReplicationArrow(layout, source, index, usesSharedPath ? 'shared' : 'separate');
-  // The stacked layout has no space for a label, and the card shows the same information.
+  // The stacked layout has no space for a label. The member's card shows the same information.
   const label = layout.kind === 'columns' ? walLabel(member) : null;
   return { key: `wal-${member.id}`, kind: isCopying ? 'copy' : 'wal', arrow, state, label };
 }

@@ -21,7 +21,7 @@ import { TextWithGlossary } from './glossary-tooltip.tsx';
 import { Icon } from './icons.tsx';
 import { MessageText } from './message-text.tsx';
 
-/** Opens or closes the tour, which appears above the diagram that it explains. */
+/** Opens or closes the tour. The tour appears above the topology diagram. */
 export function TourButton(): JSX.Element {
   return (
     <button
@@ -137,7 +137,7 @@ function Measurements({ chapter }: { readonly chapter: TourChapter }): JSX.Eleme
   );
 }
 
-/** A multiple-choice question. After a choice it shows the correct answer with an explanation. */
+/** A multiple-choice question. Once the user has chosen, the correct answer is shown with an explanation. */
 function Question({ chapter }: { readonly chapter: TourChapter }): JSX.Element {
   const selected = quizAnswers.value[chapter.id];
   const firstChoiceButton = useRef<HTMLButtonElement>(null);

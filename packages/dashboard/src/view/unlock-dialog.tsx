@@ -1,4 +1,4 @@
-// The dialog that asks for the API token, which is needed for every operation.
+// The dialog that asks for the API token. Every operation that changes the cluster needs the token.
 
 import type { JSX } from 'preact';
 import { useState } from 'preact/hooks';

@@ -4,11 +4,7 @@ import type { BackendConnection } from './connection.ts';
 import { StatementRefused } from './errors.ts';
 import { buildSettingsSql, SettingsSet } from './settings-set.ts';
 
-/**
- * PL/pgSQL and SQL functions cache the plans of their statements, and a plan contains constants as they were parsed
- * under the settings of that time. For example, '01/02/2020' is a different day under another DateStyle. The plans must
- * therefore be discarded when such settings change.
- */
+/** PL/pgSQL and SQL functions cache the plans of their statements. The constants in a plan were parsed under the settings in effect at planning time. For example, '01/02/2020' is a different day under another DateStyle. Cached plans must therefore be discarded when such settings change. */
 const DISCARD_PLANS = 'DISCARD PLANS';
 
 const INSUFFICIENT_PRIVILEGE = '42501';
@@ -19,10 +15,7 @@ export async function discardPlans(connection: BackendConnection): Promise<void>
   connection.hasStalePlans = false;
 }
 
-/**
- * Reapplies `wanted` after the client that holds the connection has reset its settings to the server's defaults. Cached
- * plans are not discarded, just as they would not be on a direct connection.
- */
+/** Applies `wanted` again after the connection's current client has reset the settings to the server's defaults. Cached plans are kept, as they would be on a direct connection to PostgreSQL. */
 export async function restoreSettings(connection: BackendConnection, wanted: SettingsSet): Promise<void> {
   await connection.query(buildSettingsSql(connection.appliedSettings, wanted) ?? '');
   connection.appliedSettings = wanted;
@@ -46,7 +39,7 @@ export async function applySettings(connection: BackendConnection, wanted: Setti
       !wanted.values.has('role')
     )
       throw error;
-    // Retry with the role set first, since it may have privileges that the login user lacks.
+    // Retry with the role set first, since that role may have privileges that the login user lacks.
     await run(buildSettingsSql(connection.appliedSettings, wanted, 'role'));
   }
   connection.hasStalePlans = false;

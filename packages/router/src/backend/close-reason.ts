@@ -1,5 +1,4 @@
-// Records how a backend connection ended. After a connection is lost, the router uses this to decide whether a
-// transaction may have committed, and whether only one session or the whole server went down.
+// Records how a backend connection ended. After a connection is lost, the router uses this record to decide whether a transaction may have committed, and whether only one session or the whole server went down.
 
 import type { Socket } from 'node:net';
 import { readErrorFields } from '@understudy/wire';
@@ -10,14 +9,11 @@ import { readErrorFields } from '@understudy/wire';
  */
 export type BackendNetworkPath = 'same-machine' | 'direct' | 'relayed';
 
-/**
- * Records which side closed a connection, whether the server gave a reason, and whether all of its output was read.
- * Together these can show that the backend did not commit; see {@link receivedAllOutput}.
- */
+/** Records which side closed a connection, whether the server gave a reason, and whether all of the backend's output was read. Together these facts can prove that the backend did not commit; see {@link receivedAllOutput}. */
 export class CloseReason {
   /** The network path to the backend, or null if it has not been determined yet. */
   networkPath: BackendNetworkPath | null;
-  /** The error that ended the connection, or null while it is open. */
+  /** The error that ended the connection, or null while the connection is open. */
   error: Error | null = null;
   /** The FATAL ErrorResponse with which the server ended the session, if any. */
   fatalError: Buffer | null = null;
@@ -26,9 +22,10 @@ export class CloseReason {
   /** True if the router destroyed the connection. */
   closedByRouter = false;
   /**
-   * How the input ended, or null while unknown. `ended`: the peer closed the connection in an orderly way, and
-   * everything that it sent was read. `reset`: the peer reset the connection, and everything that had arrived before
-   * that was read.
+   * How the input from the server ended, or null while unknown.
+   *
+   * - `ended`: the peer closed the connection in an orderly way, and everything that the peer sent was read.
+   * - `reset`: the peer reset the connection, and everything that arrived before the reset was read.
    */
   #endOfInput: 'ended' | 'reset' | null = null;
 
@@ -41,11 +38,7 @@ export class CloseReason {
     return this.error !== null && this.fatalError === null && !this.receivedCrashNotice && !this.closedByRouter;
   }
 
-  /**
-   * True if the backend has exited and all its output was read. The router queries a transaction's ID just before its
-   * COMMIT, and the backend sends the ID before it commits. So if this is true and no ID arrived, the transaction did
-   * not commit.
-   */
+  /** True if the backend has exited and all its output was read. The router queries a transaction's ID just before COMMIT, so a backend always sends the ID before it commits. If all output was read and no ID arrived, the transaction did not commit. */
   get receivedAllOutput(): boolean {
     if (this.error === null || this.closedByRouter) return false;
     // On the same machine no data is in transit, so everything that was sent has arrived.
@@ -63,10 +56,7 @@ export class CloseReason {
     if (error.syscall === 'read' && isReadBufferDrained(socket)) this.#endOfInput ??= 'reset';
   }
 
-  /**
-   * Treats the output received so far as complete, as after a connection reset. Call this only if nothing that the
-   * server does from now on can take effect.
-   */
+  /** Treats the output received so far as complete, as after a connection reset. Call this only if the server can no longer commit anything that the cluster would keep. */
   ignoreFurtherOutput(): void {
     this.#endOfInput = 'reset';
   }
@@ -92,9 +82,7 @@ const POSTMASTER_DEATH_ROUTINE = /Rsecure_(?:read|write)\0/;
 export function classifyFatalError(fatalError: Buffer): 'session' | 'server' | 'session-or-server' {
   const { code } = readErrorFields(fatalError);
   if (SESSION_TIMEOUT_CODES.has(code)) return 'session';
-  // For `session-or-server`, the caller pings the server to find out which. A ping would be misleading after the
-  // postmaster has died, because a restarted server may already accept connections at the same address. That case is
-  // therefore recognized from the error itself.
+  // For `session-or-server`, the caller pings the server to find out whether it is still up. If the postmaster has died, a ping would mislead, because a restarted server may already accept connections at the same address. The postmaster's death is therefore recognized from the error itself.
   return code === ADMIN_SHUTDOWN && !POSTMASTER_DEATH_ROUTINE.test(fatalError.toString('latin1'))
     ? 'session-or-server'
     : 'server';

@@ -1,4 +1,4 @@
-// Options for opening a backend connection, including the hook through which the client library logs in with pg.
+// Options for opening a backend connection, including a hook that lets the client library log in with the `pg` driver.
 
 import type { Socket } from 'node:net';
 import type { BackendCancelKey, ScramCredential } from '@understudy/wire';
@@ -12,10 +12,7 @@ export interface AuthenticatedSocket {
   readonly key: BackendCancelKey | null;
 }
 
-/**
- * A custom way to connect and log in. Rejects with LoginRefused or a network error. Data that the server sends after
- * its first ReadyForQuery must stay unread until the caller has received the result.
- */
+/** A custom way to connect and log in. Rejects with LoginRefused or a network error. The connector must not read any data that follows the server's first ReadyForQuery, because the caller reads that data from the returned socket. */
 export type BackendConnector = (
   request: Pick<BackendConnectOptions, 'address' | 'parameters' | 'timeoutMs' | 'signal'>,
 ) => Promise<AuthenticatedSocket>;
@@ -35,6 +32,6 @@ export interface BackendConnectOptions {
   /** If set, replaces the built-in login, and `credential` and `tls` are ignored. */
   readonly connect?: BackendConnector | null;
   readonly timeoutMs: number;
-  /** Aborts the attempt, so that a hung server cannot block work that could run elsewhere. */
+  /** Aborts the connection attempt, so that a hung server cannot block work that could run on another server. */
   readonly signal?: AbortSignal;
 }

@@ -1,6 +1,6 @@
-// One connection to a PostgreSQL backend. It logs in, splits the input into messages and matches each message to the
-// request that it answers. Responses to internal queries are handled here. All others go to the connection's current
-// owner: a session, the pool, or a lane (which multiplexes the reads of many clients on the connection).
+// One connection to a PostgreSQL backend. The connection logs in, splits the backend's output into messages, and matches each message to the request that it answers.
+//
+// Responses to internal queries (the router's own) are handled here. All other messages go to the connection's current owner, which is a client session, the pool, or a lane. A lane multiplexes the reads of many clients on one connection.
 
 import type { Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
@@ -36,14 +36,14 @@ import { dialServer, type ServerAddress } from './socket.ts';
 import { type BackendTlsCredentials, startBackendTls } from './tls.ts';
 import { WriteBuffer } from './write-buffer.ts';
 
-/** The current user of a connection. Its methods are called synchronously, in the order of the backend's messages. */
+/** The session, pool or lane that currently holds a connection. The owner's methods are called synchronously, in the order of the backend's messages. */
 export interface BackendConnectionOwner {
   /**
    * True if the owner is a single client's session. If the server terminates the backend (for example by
    * pg_terminate_backend), that session must end too. Other owners just take another connection.
    */
   readonly isSession?: true;
-  /** Called for each response message to a client message, or for a part of a row that spans chunks. */
+  /** Called for each backend message that responds to a client's message. A large row is delivered in several calls, one for each part. */
   onResponse(
     from: BackendConnection,
     progress: ResponseStatus,
@@ -54,7 +54,7 @@ export interface BackendConnectionOwner {
   ): void;
   /** Called for asynchronous messages: notices, notifications and parameter changes. */
   onAsyncMessage(from: BackendConnection, type: number, chunk: Buffer, start: number, end: number): void;
-  /** Called after all messages of a chunk, so that the owner can flush its output. */
+  /** Called after all messages in a chunk of socket data have been delivered, so that the owner can flush its output. */
   onChunkEnd(from: BackendConnection): void;
   /** Called when the socket can take more bytes. */
   onDrain(from: BackendConnection): void;
@@ -62,7 +62,7 @@ export interface BackendConnectionOwner {
   onLost(from: BackendConnection, reason: Error): void;
 }
 
-/** The pool that a connection belongs to. It is the owner while the connection is idle. */
+/** The pool that a connection belongs to. The pool is also the connection's owner while the connection is idle. */
 export interface ConnectionOwningPool extends BackendConnectionOwner {
   readonly waitingCount: number;
   /** Number of checked-out connections. */
@@ -74,28 +74,25 @@ export interface ConnectionOwningPool extends BackendConnectionOwner {
   /** True if clients are waiting for a connection to this server. */
   readonly isExhausted: boolean;
   release(connection: BackendConnection): void;
-  /**
-   * Called when a client uses currval() or lastval(), since other clients of the pool will probably do so too. The pool
-   * then tries harder to give each session the connection that it used last.
-   */
+  /** Called when a client uses currval() or lastval(), since other clients of the pool will probably do so too. From then on, the pool tries harder to give each session the same connection as last time. */
   enableSequenceAffinity(): void;
   readonly hasSequenceAffinity: boolean;
 }
 
-/** A session that may still call currval() or lastval(). */
+/** The session whose values currval() and lastval() return on a connection. It may call them until it has ended. */
 export interface SequenceUsingSession {
   readonly hasEnded: boolean;
 }
 
 const STREAMED_MESSAGE_TYPES: ReadonlySet<number> = new Set([BackendMessageType.dataRow, BackendMessageType.copyData]);
-/** Smaller rows that span chunks are reassembled with one copy. Larger ones are forwarded in parts as they arrive. */
+/** A row of at least this size is forwarded in parts as they arrive. A smaller row that spans chunks is reassembled first, with one copy. */
 const STREAMED_FROM_BYTES = 128 * 1024;
-/** Size limit for messages other than rows and COPY data. PostgreSQL never comes close to it. */
+/** Size limit for messages other than rows and COPY data. Real messages from PostgreSQL are far smaller. */
 const MAX_MESSAGE_BYTES = 64 * 1024 * 1024;
 /** Maximum number of rows kept from an internal query. */
 const MAX_INTERNAL_ROWS = 1000;
 
-/** As the first statement of a multi-statement query, this applies to the query's implicit transaction. */
+/** When this is the first statement of a multi-statement query, it applies to the query's implicit transaction. */
 const READ_COMMITTED_SQL = 'SET TRANSACTION ISOLATION LEVEL READ COMMITTED';
 const NEEDS_NO_SNAPSHOT_PATTERN = /^(?:$|ROLLBACK|DISCARD ALL)/;
 
@@ -124,58 +121,46 @@ export class BackendConnection implements FrameHandler {
   appliedSettings: SettingsSet = SettingsSet.EMPTY;
   /** Names of the custom settings that have been set, and are therefore defined, on this backend. */
   readonly customSettingNames: Set<string> = new Set();
-  /** Names of the settings whose default comes from the startup message, the role or the database. */
+  /** Names of the settings that were given a default at login, by the startup message or by the configuration of the role or the database. */
   readonly loginSettingNames: Set<string>;
   readonly writeBuffer: WriteBuffer;
   readonly socket: Socket;
   /** Current values of the parameters that the server reports. */
   parameters: ReadonlyMap<string, string> = new Map();
-  /** The pool that the connection belongs to, and the time at which it was last returned there. */
+  /** The pool that the connection belongs to. */
   pool: ConnectionOwningPool | null = null;
+  /** Time at which the connection was last returned to its pool. */
   idleSinceMs = 0;
   /** True until the connection is first returned to its pool. */
   isNew = true;
   readonly openedAtMs: number = performance.now();
-  /**
-   * True from checkout until the session receives its first response on this connection. If the backend is terminated
-   * before that, the termination was aimed at a previous user of the connection.
-   */
+  /** True from checkout until the session receives its first response on this connection. If the backend is terminated during that time, the termination was meant for a session that used the connection earlier. */
   isAwaitingFirstResponse = true;
   /** True if the connection has responded to a query since the current session checked it out. */
   isConfirmedAlive = false;
   /** The session that used this connection last. */
   lastSession: object | null = null;
-  /** The session that may have used sequences here last. currval() and lastval() return its values. */
+  /** The most recent session that may have used sequences on this connection. currval() and lastval() return that session's values. */
   sequenceOwner: SequenceUsingSession | null = null;
-  /**
-   * True if user-defined code has run here. Such code may have changed settings that the router cannot discover by
-   * querying the backend (custom settings of extensions). Only RESET ALL reverts those.
-   */
+  /** True if user-defined code has run on this connection. Such code may have changed settings that the router cannot discover by querying the backend (custom settings of extensions). Only RESET ALL reverts those. */
   mayHaveUntrackedSettings = false;
-  /** True if functions may have cached plans here under other settings than the current ones. */
+  /** True if functions on this backend may hold cached plans that were made under different settings. */
   hasStalePlans = false;
   /**
-   * The search path under which server-side functions may first have run here, or null if the connection is unused. A
-   * function keeps the table types that it resolved on its first run, so the connection may not suit a session with
-   * another search path. The value becomes `several`, which matches no session, if the connection has been used with
-   * different paths in a database where that matters.
+   * The search path in effect when server-side functions may first have run on this connection, or null if the connection is unused. A function keeps the table types that it resolved on its first run, so the connection may not suit a session with another search path.
+   *
+   * The special value `several` matches no session. It is set once the connection has been used with different search paths, in a database whose functions can be affected by the difference.
    */
   functionSearchPath: string | null = null;
-  /** The only session that has used this connection, or null if there were none or several. */
+  /** The only session that has used this connection. Null if the connection is unused or has served several sessions. */
   onlySession: object | null = null;
-  /**
-   * Number of cancel requests that the server may not have processed yet. `onCancelsDone` is called when it drops to
-   * zero.
-   */
+  /** Number of cancel requests that the server may not have processed yet. `onCancelsDone` is called when the number drops to zero. */
   pendingCancels = 0;
   onCancelsDone: (() => void) | null = null;
   /** True if the server or the network closed the connection for a reason that is not specific to this session. */
   closedUnexpectedly = false;
   readonly closeReason: CloseReason;
-  /**
-   * Identifies the current run of the server, which changes with every restart or crash recovery. Null if it has not
-   * been queried yet.
-   */
+  /** Identifies the current run of the server. The ID changes with every restart or crash recovery. Null if it has not been queried yet. */
   serverIncarnation: ServerRunId | null = null;
   /** Called once when either side closes the connection. */
   onClosed: (() => void) | null = null;
@@ -189,20 +174,14 @@ export class BackendConnection implements FrameHandler {
   #login: { exchange: BackendLogin; done: (error: Error | null) => void } | null = null;
   readonly #tls: BackendTlsCredentials | null;
   readonly #timeoutMs: number;
-  /**
-   * The serialized startup parameters. They are part of {@link nameResolutionKey}, because they determine the default
-   * settings and the user name, which the search path can refer to as `$user`.
-   */
+  /** The serialized startup parameters. They are part of {@link nameResolutionKey}, because they determine the default settings and the user name (`$user` in a search path). */
   readonly #startupParametersKey: string;
   #cachedResolutionKey: { readonly applied: SettingsSet; readonly name: string } | null = null;
   /** True while the socket is closed and a ping is determining whether the whole server is down. */
   #isPingingAfterClose = false;
   #isMidRow = false;
   #lastResponse: PendingResponse | undefined;
-  /**
-   * Set by {@link abandonWithin}. While it is set, any further data from the server is discarded and this function is
-   * called to close the connection.
-   */
+  /** Set by {@link abandonWithin}. If more data then arrives from the server, the data is discarded and this function is called to close the connection. */
   #abandonNow: (() => void) | null = null;
 
   private constructor(options: BackendConnectOptions, socket: Socket) {
@@ -342,10 +321,7 @@ export class BackendConnection implements FrameHandler {
     });
   }
 
-  /**
-   * A SERIALIZABLE READ ONLY DEFERRABLE transaction waits for other serializable transactions to end. Returns true if
-   * the session's defaults might make an internal query wait like that.
-   */
+  /** Returns true if the session's default settings might make an internal query SERIALIZABLE READ ONLY DEFERRABLE. Such a query would block until other serializable transactions have ended. */
   #mayWaitForSafeSnapshot(sql: string): boolean {
     if (this.status !== 'I' || this.pendingResponses.size > 0 || NEEDS_NO_SNAPSHOT_PATTERN.test(sql)) return false;
     return this.parameters.get('default_transaction_read_only') === 'on';
@@ -399,12 +375,9 @@ export class BackendConnection implements FrameHandler {
   }
 
   /**
-   * Abandons the connection as soon as the server closes it or sends more data, or after `withinMs`. Waiting gives the
-   * server a chance to close the connection first, in which case {@link CloseReason.receivedAllOutput} can show that
-   * unanswered statements did not commit.
+   * Abandons the connection as soon as the server closes it or sends more data, or after `withinMs`. Waiting gives the server a chance to close the connection first, in which case {@link CloseReason.receivedAllOutput} can show that unanswered statements did not commit.
    *
-   * @param isObsolete Returns true if nothing that the server does from now on can take effect. The output received so
-   *   far then counts as complete.
+   * @param isServerObsolete Returns true if the server can no longer commit anything that the cluster would keep. The output received so far then counts as complete.
    */
   abandonWithin(reason: Error, withinMs: number, isObsolete: () => boolean): void {
     if (this.closeReason.error !== null || this.#abandonNow !== null) return;
@@ -472,7 +445,7 @@ export class BackendConnection implements FrameHandler {
       case BackendMessageType.errorResponse:
         if (chunk.subarray(start, end).includes('VFATAL\0'))
           this.closeReason.fatalError = Buffer.from(chunk.subarray(start, end));
-        // An error with no pending response explains why the server is about to close the connection.
+        // If no response is pending, the error is the server's explanation of why it is about to close the connection.
         if (this.pendingResponses.size === 0) {
           this.owner?.onAsyncMessage(this, type, chunk, start, end);
           return;
@@ -503,10 +476,7 @@ export class BackendConnection implements FrameHandler {
     if (!head.isInternal) this.owner?.onResponse(this, 'partial', type, chunk, start, end);
   }
 
-  /**
-   * Handles the response to an internal message. An error goes to the message's own handler if it has one. Otherwise it
-   * goes to the client, because the error makes the server skip the client's statement.
-   */
+  /** Handles the response to an internal message. An error goes to the message's `onError` handler if there is one. Otherwise the error goes to the client, because the server will skip the client's statement as a result. */
   #onInternalResponse(
     head: PendingResponse,
     progress: ResponseStatus,

@@ -1,8 +1,6 @@
 // Determines whether a lost connection belonged to the backend that crashed its server.
 //
-// When a backend crashes or is killed for lack of memory, PostgreSQL terminates all other sessions with a 57P02 notice
-// (quickdie() in postgres.c). The crashed backend sends nothing. Its statement may have caused the crash, and would
-// then crash another server too if it were retried.
+// When a backend crashes or is killed for lack of memory, PostgreSQL terminates all other sessions with a 57P02 notice (quickdie() in postgres.c). The crashed backend itself closes silently, without any error message. The statement that it was running may have caused the crash, so retrying that statement could crash another server too.
 
 import { performance } from 'node:perf_hooks';
 import type { Address } from '@understudy/core/routing';
@@ -16,7 +14,7 @@ const crashNoticeTimes = new Map<string, number>();
 const silentCloseTimes = new Map<string, number[]>();
 
 const MAX_ADDRESSES = 1_000;
-/** The other sessions receive their crash notice within this time. */
+/** After a backend crashes, the server's other sessions receive their crash notice within this time. */
 const CRASH_WINDOW_MS = 250;
 const POLL_INTERVAL_MS = 10;
 
@@ -43,11 +41,9 @@ export function recordCloseWithoutError(server: Address): void {
 }
 
 /**
- * Resolves to true if the connection that closed without an error message at `closedAtMs` (monotonic clock) belonged to
- * a backend that crashed.
+ * Resolves to true if the connection that closed without an error message at `closedAtMs` (monotonic clock) belonged to a backend that crashed.
  *
- * @param hasNewPrimary Returns true if another server now accepts writes as the primary. A failover takes longer than
- *   the delivery of crash notices, so there is then no point in waiting for one.
+ * @param hasNewPrimary Returns true if another server now accepts writes as the primary. The wait for a crash notice then ends early: a failover takes longer than the delivery of a notice, so any notice would already have arrived.
  */
 export async function didBackendCrash(
   server: Address,

@@ -1,4 +1,4 @@
-// Prepared statements for queries that the router runs frequently, such as position probes.
+// Prepared statements for queries that the router runs frequently, such as those that read a server's WAL position.
 
 import { type ErrorFields, frontend } from '@understudy/wire';
 import type { BackendConnection } from './connection.ts';
@@ -8,10 +8,7 @@ type Rows = (string | null)[][];
 
 let lastQueryId = 0;
 
-/**
- * A query that the router runs repeatedly on its internal connections. It is prepared on first use on each connection,
- * because parsing and planning would cost more than executing it.
- */
+/** A query that the router runs repeatedly on its internal connections. The query is prepared once per connection, on first use, because parsing and planning it each time would cost more than executing it. */
 export class PreparedInternalQuery {
   readonly #parseMessage: Buffer;
   readonly #executeMessages: Buffer;

@@ -1,4 +1,4 @@
-// The client side of the startup and authentication exchange with a server. It does no I/O.
+// The client side of the startup and authentication exchange with a server. This module does no I/O.
 
 import { randomBytes } from 'node:crypto';
 import {
@@ -15,7 +15,7 @@ import {
   type ScramSalt,
 } from '@understudy/wire';
 
-/** Thrown when the server rejects a login. `fields` holds its ErrorResponse. */
+/** Thrown when the server rejects a login. `fields` holds the server's ErrorResponse. */
 export class LoginRefused extends Error {
   override readonly name = 'LoginRefused';
   readonly fields: ErrorFields;
@@ -33,10 +33,7 @@ export type LoginStep =
 
 const WAIT: LoginStep = { kind: 'wait' };
 
-/**
- * State machine for one login to a server, with SCRAM-SHA-256 or trust authentication. Pass each message to
- * `handleMessage` until it returns `ready`. Throws LoginRefused or ProtocolError on failure.
- */
+/** State machine for one login to a server, with SCRAM-SHA-256 or trust authentication. Pass each server message to `handleMessage` until the result is `ready`. Throws LoginRefused or ProtocolError on failure. */
 export class BackendLogin {
   readonly parameters: Map<string, string> = new Map();
   key: BackendCancelKey | null = null;

@@ -1,5 +1,4 @@
-// Matches a backend's messages to the messages that were sent to it. The router mixes internal messages with the
-// client's, so it must know which message each response belongs to.
+// Matches a backend's responses to the messages that were sent to that backend. The router mixes its own ("internal") messages with the client's, so it must track which message each response belongs to.
 
 import { BackendMessageType, type ErrorFields, ProtocolError } from '@understudy/wire';
 import { Deque } from './deque.ts';
@@ -48,14 +47,11 @@ export interface PendingResponse {
   readonly rows: (string | null)[][] | null;
   /** Receives the response messages of an internal message. */
   readonly onMessage?: (type: number, chunk: Buffer, start: number, end: number) => void;
-  /**
-   * For a client message that the router modified: maps each response message to the one that the client receives, or
-   * to null to drop it.
-   */
+  /** Set if the router modified the client's message. Returns the message that the client receives in place of `frame`, or null to drop `frame`. */
   readonly rewrite?: (frame: Buffer) => Buffer | null;
-  /** For an internal message that is meant to fail: the error that the client receives in place of the server's. */
+  /** Set for an internal message that is meant to fail. The client receives this error in place of the server's error. */
   readonly replacementError?: Buffer;
-  /** Receives the error of an internal message. If this is absent, the error goes to the client. */
+  /** Receives the error of an internal message. Without this handler, the error goes to the client. */
   readonly onError?: (fields: ErrorFields) => void;
 }
 
@@ -75,7 +71,7 @@ export const PENDING_RESPONSE_BY_KIND: Readonly<Record<ResponseKind, PendingResp
   function: clientResponse('function'),
 };
 
-/** Used when the statement is already prepared on the backend, so that the router sends ParseComplete itself. */
+/** Used when the statement is already prepared on the backend. The router then skips the Parse and sends ParseComplete to the client itself. */
 export const SYNTHETIC_PARSE_COMPLETE: PendingResponse = PENDING_RESPONSE_BY_KIND.synthetic;
 
 /** The effect of one backend message on the queue of pending responses. */
@@ -84,7 +80,7 @@ export type ResponseStatus =
   | 'partial'
   /** The message completes the first pending response. */
   | 'completed'
-  /** The first pending message failed, and everything up to the next Sync is skipped. */
+  /** The message is an error. After an extended-protocol message has failed, the server skips everything up to the next Sync. */
   | 'failed'
   /** ReadyForQuery. */
   | 'ready';
@@ -97,12 +93,9 @@ export type ResponseStatus =
  */
 export class PendingResponses {
   readonly #queue = new Deque<PendingResponse>();
-  /** True while the server is in copy-in mode and no message that ends it has been sent. */
+  /** True from CopyInResponse until the router sends a message that ends the COPY. */
   #isCopyingIn = false;
-  /**
-   * Number of Syncs that the server ignored because they arrived during a COPY. The requests that they ended are
-   * completed by the next ReadyForQuery instead.
-   */
+  /** Number of Syncs that the server ignored because they arrived during a COPY. An ignored Sync gets no ReadyForQuery of its own, so its request is completed by the next ReadyForQuery. */
   #ignoredSyncs = 0;
   /** True if the running simple Query or function call has failed and its ReadyForQuery is outstanding. */
   #hasQueryFailed = false;
@@ -128,10 +121,7 @@ export class PendingResponses {
     return this.#queue.peek();
   }
 
-  /**
-   * True from CopyInResponse until the end of the data is sent. The server then accepts only COPY messages, and ignores
-   * Sync.
-   */
+  /** True from CopyInResponse until the end of the data is sent. During that time the server accepts only COPY messages, and ignores Sync. */
   get isCopyingIn(): boolean {
     return this.#isCopyingIn;
   }
@@ -143,10 +133,7 @@ export class PendingResponses {
     return last !== undefined && (last.kind === 'sync' || last.kind === 'query' || last.kind === 'function');
   }
 
-  /**
-   * True while a COPY FROM STDIN is unfinished: either its data has not ended, or the server ignored its Sync and no
-   * new one has been sent. The server sends no ReadyForQuery until it receives more messages.
-   */
+  /** True while a COPY FROM STDIN is unfinished: either the data has not ended, or the server ignored a Sync during the COPY and no new Sync has been sent. In both cases the server sends no ReadyForQuery until it receives more messages. */
   get isMidCopy(): boolean {
     return this.#isCopyingIn || (this.#ignoredSyncs > 0 && !this.endsWithReadyForQuery);
   }
@@ -177,7 +164,7 @@ export class PendingResponses {
     return ignored;
   }
 
-  /** Removes the first pending response and returns true if it is synthetic. */
+  /** If the first pending response is synthetic, removes it and returns true. Otherwise returns false. */
   takeSynthetic(): boolean {
     if (this.#queue.peek()?.kind !== 'synthetic') return false;
     this.#shift();
@@ -186,8 +173,7 @@ export class PendingResponses {
 
   /** Records that CopyDone or CopyFail was sent. */
   recordCopyEnd(): void {
-    // Outside a COPY the server ignores this message. But a pending statement may still turn out to be a COPY, so mark
-    // the place in the queue where its data ends.
+    // Outside a COPY the server ignores CopyDone and CopyFail. But a pending statement may still turn out to be a COPY, so mark the place in the queue where the COPY data would end.
     if (!this.#isCopyingIn && this.#queue.size > 0) this.#queue.push(PENDING_RESPONSE_BY_KIND['copy-end']);
     this.#isCopyingIn = false;
   }
@@ -249,10 +235,7 @@ export class PendingResponses {
     this.#isCopyingIn = false;
   }
 
-  /**
-   * Handles CopyInResponse. Messages that were already sent after the COPY statement reach the server in copy-in mode.
-   * It ignores Syncs among them, until the data ends or a message arrives that is invalid in that mode.
-   */
+  /** Handles CopyInResponse. Messages that were pipelined after the COPY statement reach the server while it is in copy-in mode. The server ignores every Sync among those messages, until the data ends or a message arrives that is invalid in copy-in mode. */
   #beginCopy(): void {
     const [head, ...rest] = this.#queue.clear() as [PendingResponse, ...PendingResponse[]];
     const end = rest.findIndex(({ kind }) => kind !== 'sync' && kind !== 'synthetic');

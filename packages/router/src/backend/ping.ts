@@ -1,4 +1,4 @@
-// Checks whether a server accepts connections without logging in, like libpq's PQping.
+// Checks, without logging in, whether a server accepts connections. This works like libpq's PQping.
 
 import type { Socket } from 'node:net';
 import { BackendMessageType, readErrorFields, startupMessage } from '@understudy/wire';
@@ -11,11 +11,9 @@ const NOT_ACCEPTING_CODES: ReadonlySet<string> = new Set(['57P01', '57P02', '57P
 const pendingPings = new Map<string, Promise<boolean>>();
 
 /**
- * Resolves to true if the server accepts new sessions. Sends a startup message and disconnects at the first response.
- * Concurrent calls for one address share a single attempt.
+ * Resolves to true if the server accepts new sessions. Sends a startup message and disconnects at the first response. Concurrent calls for one address share a single attempt.
  *
- * A server that is shutting down rejects new sessions before it terminates existing ones. A true result after a session
- * was terminated therefore means that the server is not shutting down.
+ * A server that is shutting down rejects new sessions before it terminates existing ones. So if a session was terminated and the server still accepts new ones, the cause was not a shutdown.
  */
 export function serverAcceptsConnections(
   address: ServerAddress,

@@ -1,19 +1,14 @@
-// Tracks which statements are prepared on each backend connection, and translates the router's statement names back to
-// the client's in errors and notices.
+// Tracks which statements are prepared on each backend connection, and translates the router's statement names back to the client's in errors and notices.
 //
-// A sync group is the run of extended-protocol messages up to a Sync. After an error, the server skips the rest of the
-// group.
+// A "sync group" is a sequence of extended-protocol messages up to a Sync. After an error, the server skips the rest of the group.
 
 import type { CachedStatement } from '@understudy/core/sql';
 import { type ErrorFields, errorResponse, FRAME_HEADER_BYTES, FrontendMessageType, frontend } from '@understudy/wire';
 import { type BackendPreparedStatement, type CachedQueryText, STATEMENT_NAME_PREFIX } from './query-text-cache.ts';
 
-/**
- * A statement that a client prepared with a Parse message. On backends it has a name chosen by the router, so that one
- * client can use it on several backends and several clients can share it on one.
- */
+/** A statement that a client prepared with a Parse message. On backends the statement has a name chosen by the router. This lets one client use the statement on several backends, and lets several clients share it on one backend. */
 export interface ClientPreparedStatement {
-  /** '' for the unnamed statement. */
+  /** The name that the client gave the statement. Empty for the unnamed statement. */
   readonly clientName: string;
   readonly text: CachedQueryText;
   /**
@@ -22,12 +17,9 @@ export interface ClientPreparedStatement {
    */
   backendStatement: BackendPreparedStatement | null;
   readonly classification: CachedStatement;
-  /** The statement that already had this name when this one was parsed. PostgreSQL rejects that with 42P05. */
+  /** The earlier statement that already had this name, if any. PostgreSQL rejects a Parse with a duplicate name with 42P05. */
   readonly conflictsWith: ClientPreparedStatement | null;
-  /**
-   * If the text is a DEALLOCATE, the statement that it deallocates. The text sent to backends uses that statement's
-   * backend name.
-   */
+  /** If the text is a DEALLOCATE, this is the statement to be deallocated. The text sent to backends uses that statement's backend name. */
   readonly deallocates: ClientPreparedStatement | null;
   /** Whether a backend has accepted the Parse. */
   state: 'pending' | 'accepted' | 'refused';
@@ -35,10 +27,7 @@ export interface ClientPreparedStatement {
   parsedFromCache: boolean;
 }
 
-/**
- * Escapes a name that the client uses without having prepared it, so that it cannot match one of the router's statement
- * names.
- */
+/** Escapes a statement name that the client refers to but never prepared, so that the name cannot match one of the router's statement names. */
 export function escapeReservedStatementName(clientName: string): string {
   return clientName.startsWith(STATEMENT_NAME_PREFIX) ? `?${clientName}` : clientName;
 }
@@ -55,16 +44,15 @@ const CONFIRMED = -1;
 /**
  * The result of preparing a statement on a backend.
  *
- * - `prepared`: the statement now exists there.
+ * - `prepared`: the statement now exists on the backend.
  * - `absent`: the Parse failed or was skipped.
- * - `mismatched`: a statement now exists under that name, but its description is not the expected one, so it must be
- *   closed.
+ * - `mismatched`: the statement was created, but with unexpected parameter types or result columns, so it must be closed.
  */
 export type PrepareOutcome = 'prepared' | 'absent' | 'mismatched';
 
 /** Tracks the statements that are prepared on one backend connection, and evicts the least recently used. */
 export class BackendStatementCache {
-  /** State of the internal transaction ID query, or null if its Parse has not been sent. */
+  /** State of the router's prepared query for the current transaction ID (XID). Null if no Parse has been sent for that query. */
   #xidQuery: { isReady: boolean } | null = null;
   readonly #entries = new Map<number, CacheEntry>();
   /**
@@ -72,10 +60,7 @@ export class BackendStatementCache {
    * accepted it).
    */
   #unnamed: { readonly statement: ClientPreparedStatement; syncGroup: number } | null = null;
-  /**
-   * True if the transaction may have changed settings that affect parsing to values that the router does not know. No
-   * statements are shared until the transaction ends.
-   */
+  /** True if the transaction may have changed a setting that affects parsing, and the router does not know the new value. No statements are shared until the transaction ends. */
   hasUnknownSettings = false;
   /**
    * True if names may resolve differently than in other sessions, because the transaction has changed the schema, the
@@ -102,10 +87,7 @@ export class BackendStatementCache {
     return this.#xidQuery?.isReady ?? false;
   }
 
-  /**
-   * Records that the transaction ID query is being prepared. Call the returned function with the outcome, which is
-   * ignored if the query was forgotten in between.
-   */
+  /** Records that the transaction ID query is being prepared. Call the returned function with the outcome. The outcome is ignored if {@link forgetXidQuery} was called in the meantime. */
   addXidQuery(): (ok: boolean) => void {
     const xidQuery = { isReady: false };
     this.#xidQuery = xidQuery;
@@ -114,7 +96,7 @@ export class BackendStatementCache {
     };
   }
 
-  /** Call this after user code has run, since it may have deallocated any statement. */
+  /** Marks the transaction ID query as not prepared. Call this after user code has run, since that code may have deallocated any statement. */
   forgetXidQuery(): void {
     this.#xidQuery = null;
   }
@@ -124,11 +106,7 @@ export class BackendStatementCache {
     this.mayResolveNamesDifferently = false;
   }
 
-  /**
-   * True if the next message can use the statement. A Parse that the backend has not confirmed yet counts only within
-   * its own sync group. If that Parse fails or is skipped, the rest of its group is skipped too, but a later group
-   * would run without the statement.
-   */
+  /** True if the next message can use the statement. While the backend has not confirmed the statement's Parse, only messages in the same sync group can use it. If the Parse fails or is skipped, the server skips those messages too, whereas a later group would run without the statement. */
   has(statement: BackendPreparedStatement): boolean {
     const entry = this.#entries.get(statement.id);
     if (entry === undefined || (entry.syncGroup !== CONFIRMED && entry.syncGroup !== this.#syncGroup)) return false;
@@ -136,7 +114,7 @@ export class BackendStatementCache {
     return true;
   }
 
-  /** True if this is the unnamed statement for the next message, under the same conditions as {@link has}. */
+  /** True if `statement` is the backend's unnamed statement and the next message can use it. An unconfirmed Parse is treated as in {@link has}. */
   hasUnnamed(statement: ClientPreparedStatement): boolean {
     const unnamed = this.#unnamed;
     return (
@@ -144,10 +122,7 @@ export class BackendStatementCache {
     );
   }
 
-  /**
-   * Records that the statement is being parsed as the unnamed statement. Call the returned function with the outcome.
-   * If the Parse was skipped, the backend may still hold another client's unnamed statement, which must not be used.
-   */
+  /** Records that `statement` is being parsed as the backend's unnamed statement. Call the returned function with the outcome. If the Parse failed or was skipped, the record is dropped, because the backend may still hold another client's unnamed statement. */
   setUnnamed(statement: ClientPreparedStatement): (ok: boolean) => void {
     const unnamed = { statement, syncGroup: this.#syncGroup };
     this.#unnamed = unnamed;
@@ -190,10 +165,7 @@ export class BackendStatementCache {
     this.#syncGroup += 1;
   }
 
-  /**
-   * Removes and returns the statements to close now: those whose description turned out different, and the least
-   * recently used ones over `limit`.
-   */
+  /** Removes and returns the statements that must be closed now: any that were `mismatched` (see {@link PrepareOutcome}), and the least recently used ones if there are more than `limit`. */
   takeStatementsToClose(limit: number): readonly BackendPreparedStatement[] {
     if (this.#entries.size > limit) this.#evictLeastRecentlyUsed(this.#entries.size - Math.ceil(limit * 0.9));
     if (this.#toClose.length === 0) return NO_STATEMENTS;
@@ -218,15 +190,12 @@ const NO_STATEMENTS: readonly BackendPreparedStatement[] = [];
 /** A Close message for a statement that does not exist. The backend responds with CloseComplete as usual. */
 export const NOOP_CLOSE_MESSAGE: Buffer = frontend.close({ kind: 'statement', name: `${STATEMENT_NAME_PREFIX}none` });
 
-/**
- * SQLSTATEs whose message names a prepared statement: it does not exist, it already exists, or Bind has the wrong
- * number of parameters.
- */
+/** SQLSTATEs of errors that name a prepared statement: the statement does not exist, the statement already exists, or a Bind has the wrong number of parameters. */
 const STATEMENT_NAME_ERROR_CODES: ReadonlySet<string> = new Set(['26000', '42P05', '08P01']);
 
 const BACKEND_NAME_PATTERN = new RegExp(`"(?:${STATEMENT_NAME_PREFIX}\\d+)?"`);
 
-/** The messages of a request, with the statements that they refer to. */
+/** The protocol messages of one request, each with the statement that it refers to. */
 type StatementMessages = readonly { readonly type: number; readonly statement: ClientPreparedStatement | null }[];
 
 /**
@@ -262,26 +231,17 @@ export function restoreClientStatementNamesInError(
   return errorResponse({ ...fields, message });
 }
 
-/**
- * Returns a filter for the messages that can have caused an error: a conflicting Parse for 42P05, and a Bind for 08P01.
- * This narrows down the client's name, since several client names can map to one backend name.
- */
+/** Returns a filter that selects the messages that may have caused the error: a conflicting Parse for 42P05, and a Bind for 08P01. Several client names can map to one backend name, so the filter helps to pick the right client name. */
 function mayHaveCausedError(code: string): (message: StatementMessages[number]) => boolean {
   if (code === '42P05') return ({ statement }) => statement !== null && statement.conflictsWith !== null;
   return ({ type }) => code !== '08P01' || type === FrontendMessageType.bind;
 }
 
 const UNNAMED = '<unnamed>';
-/**
- * Matches the unnamed statement in log messages, which name the protocol message (exec_parse_message and others in
- * src/backend/tcop/postgres.c).
- */
+/** Matches `<unnamed>` in log messages such as "parse <unnamed>: …" (written by exec_parse_message and others in src/backend/tcop/postgres.c). */
 const LOGGED_UNNAMED = /((?:^|\0M|ms  )(?:parse |bind |execute |bind <unnamed> to ))<unnamed>(?=[:\0])/;
 
-/**
- * Returns the notice with the client's statement names in place of the backend's, as they appear in log messages, or
- * null if it contains none. All other bytes stay unchanged, whatever their encoding.
- */
+/** Returns the notice with the client's statement names in place of the backend's, or null if no name needs replacing. Such names occur in log messages. All other bytes stay unchanged, whatever their encoding. */
 export function restoreClientStatementNamesInNotice(
   chunk: Buffer,
   start: number,

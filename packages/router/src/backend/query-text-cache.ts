@@ -6,17 +6,14 @@ import type { CachedStatement, SqlClassifier } from '@understudy/core/sql';
 import { frontend } from '@understudy/wire';
 import { isSameDescription, type StatementDescription } from './statement-description.ts';
 
-/**
- * Prefix of the statement names that the router uses on backends. A client cannot reach these statements: if it uses
- * such a name, it gets the usual error for an unknown statement.
- */
+/** Prefix of the statement names that the router uses on backends. A client that uses such a name cannot reach the router's statement, and gets the usual error for an unknown statement. */
 export const STATEMENT_NAME_PREFIX = 'understudy_';
-/** Limits of the cache: the number of texts, and the size of one. Longer texts are rarely sent twice. */
+/** Limits of the cache: the number of texts, and the size of a single text. Texts over that size are rarely sent twice. */
 const MAX_TEXTS = 10_000;
 const MAX_TEXT_BYTES = 16 * 1024;
 /** Limit of the total size of all cached texts. */
 const MAX_TOTAL_BYTES = 16 * 1024 * 1024;
-/** An unnamed statement is prepared on backends once its text has been seen this many times. */
+/** Once the text of a client's unnamed statement has been seen this many times, the router prepares it on backends as a named statement. */
 const MIN_USES_TO_PREPARE = 2;
 /**
  * Maximum number of shared statements per text. Different settings, tenants and schema versions produce different
@@ -25,17 +22,10 @@ const MIN_USES_TO_PREPARE = 2;
 const MAX_STATEMENTS_PER_TEXT = 8;
 /** Maximum number of parse results per text. There is one for each combination of user, search path and role. */
 const MAX_PARSE_RESULTS_PER_TEXT = 64;
-/**
- * How long the result of parsing a text is assumed to stay valid. Schema changes that pass through this router
- * invalidate it immediately ({@link QueryTextCache.invalidateParseResults}); this limit covers changes made elsewhere.
- */
+/** How long the result of parsing a text is assumed to stay valid. A schema change that passes through this router invalidates parse results immediately ({@link QueryTextCache.invalidateParseResults}). This time limit covers schema changes made elsewhere. */
 export const PARSE_RESULT_TTL_MS = 100;
 
-/**
- * A prepared statement as it exists on backends, under a name chosen by the router. All clients that received the same
- * description (parameter types and result columns) for a text share one instance. It can be prepared again on any
- * backend, where it either gets the same parameter types or fails.
- */
+/** A prepared statement as it exists on backends, under a name chosen by the router. All clients that received the same description (parameter types and result columns) for a text share one instance. Preparing the statement on another backend either yields the same parameter types or fails. */
 export class BackendPreparedStatement {
   /** Unique within the process. */
   readonly id: number;
@@ -43,7 +33,7 @@ export class BackendPreparedStatement {
   readonly text: CachedQueryText;
   /** A key for the settings that affect parsing. A statement is shared only between sessions with the same key. */
   readonly parseSettingsKey: string;
-  /** Null if no backend has parsed it yet. */
+  /** The parameter types and result columns, or null if no backend has parsed the statement yet. */
   description: StatementDescription | null;
   #parseMessage: Buffer | null = null;
   #describeMessage: Buffer | null = null;
@@ -57,7 +47,7 @@ export class BackendPreparedStatement {
     this.description = description;
   }
 
-  /** The Parse message with the backend name, and the parameter types from the first time that the text was parsed. */
+  /** The Parse message that prepares this statement under its backend name. It specifies the parameter types that the server chose when the statement was first parsed. */
   get parseMessage(): Buffer {
     if (this.description === null)
       return frontend.encodeParseWithName(this.backendStatementName, this.text.textAndParameterTypes);
@@ -95,14 +85,11 @@ export interface CachedQueryText {
   readonly textBytes: number;
   readonly hash: number;
   classification: CachedStatement;
-  /** The classifier's generation when `classification` was computed. The text is classified again once that changes. */
+  /** The classifier's generation when `classification` was computed. The text is classified again when the generation changes. */
   classifierGeneration: number;
   /** True if the text has a constant that depends on the time of parsing, such as `'today'::date`. */
   readonly hasTimeLiteral: boolean;
-  /**
-   * True for FETCH and EXECUTE. Their result columns are those of the cursor or prepared statement that they name, and
-   * are fixed at parse time. That name may later refer to something else, so such a text cannot be reused.
-   */
+  /** True for FETCH and EXECUTE. Their result columns come from the named cursor or prepared statement, and are fixed at parse time. The name may later refer to another cursor or statement, so a statement prepared from such a text cannot be reused. */
   readonly usesCursorOrStatementColumns: boolean;
   /** Number of times that the text was received. */
   useCount: number;
@@ -125,7 +112,7 @@ export interface ParseCacheCounts {
   reused: number;
 }
 
-/** A bounded cache of one database's query texts, keyed by content. The least recently used are evicted first. */
+/** A bounded cache of one database's query texts, keyed by content. The least recently used texts are evicted first. */
 export class QueryTextCache {
   readonly #classifier: SqlClassifier;
   readonly #nextId: () => number;
@@ -139,11 +126,7 @@ export class QueryTextCache {
   #catalogVersion = 0;
   #epoch = 0;
 
-  /**
-   * @param isSharingDisabled Returns true if prepared statements must not be reused in this database. That is the case
-   *   if a plan may embed session-specific values (see `CatalogSnapshot`), or if statements can differ in ways that
-   *   their descriptions do not show.
-   */
+  /** @param isSharingDisabled Returns true if prepared statements must not be reused in this database. That is the case if a plan may embed session-specific values (see `CatalogSnapshot`), or if two statements with the same text and description can still have different result types. */
   constructor(
     classifier: SqlClassifier,
     nextId: () => number,
@@ -197,11 +180,9 @@ export class QueryTextCache {
   }
 
   /**
-   * Call this when the schema has definitely changed. Statements already prepared on backends are no longer shared with
-   * later Parse messages.
+   * Call this when the schema has definitely changed. Statements already prepared on backends are no longer reused for later Parse messages.
    *
-   * PostgreSQL reparses a statement when an object that it uses changes, but not when one of its names comes to mean
-   * something else: a table earlier in the search path, a better overload, or a reassigned enum label.
+   * PostgreSQL reparses a prepared statement when an object that the statement uses changes. It does not reparse when a name in the statement comes to refer to something else, such as a new table earlier in the search path, a better overload, or a reassigned enum label.
    */
   invalidateStatements(): void {
     this.invalidateParseResults();
@@ -228,10 +209,7 @@ export class QueryTextCache {
     return !hasTimeLiteral && !usesCursorOrStatementColumns && !this.#isSharingDisabled();
   }
 
-  /**
-   * Returns the statement that resulted when a backend recently parsed the text, or null if there is no such result or
-   * it is no longer valid.
-   */
+  /** Returns the statement that a backend recently produced by parsing the text. Returns null if there is no such parse result, or if the result is no longer valid. */
   findRecentParse(text: CachedQueryText, nameResolutionKey: string, nowMs: number): BackendPreparedStatement | null {
     const result = text.parseResults.get(nameResolutionKey);
     return result !== undefined &&
@@ -257,8 +235,9 @@ export class QueryTextCache {
   }
 
   /**
-   * Records that a backend parsed the text with this description, and returns the matching statement. `stateWhenSent`
-   * describes the moment at which the Parse was sent. Pass null if the result must not be shared.
+   * Records that a backend parsed the text with this description, and returns the matching statement.
+   *
+   * @param stateWhenSent The state at the moment when the Parse was sent, or null if the result must not be shared.
    */
   recordParse(
     text: CachedQueryText,
@@ -358,7 +337,7 @@ export class QueryTextCache {
   }
 }
 
-/** True if an unnamed statement is worth preparing: its text recurs, and it is a single query or DML statement. */
+/** True if a client's unnamed statement is worth preparing as a named one: its text recurs, and consists of a single query or DML statement. */
 export function isWorthPreparing(text: CachedQueryText): boolean {
   if (text.useCount < MIN_USES_TO_PREPARE) return false;
   const { statements } = text.classification.parsed;

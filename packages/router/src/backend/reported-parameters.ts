@@ -1,11 +1,9 @@
-// Interned sets of the parameters that a server reports with ParameterStatus.
+// Immutable sets of the parameters that a server reports with ParameterStatus. The sets are interned, so that clients and backends with equal values share one object.
 
 /** Parameter values reported through ParameterStatus messages, by name. */
 export type ReportedParameters = ReadonlyMap<string, string>;
 
-/**
- * Maximum number of distinct sets that are interned, so that clients and backends with equal values share one object.
- */
+/** Maximum number of interned sets. */
 const MAX_INTERNED = 1_000;
 const interned = new Map<string, ReportedParameters>();
 

@@ -11,11 +11,7 @@ interface SocketInternals {
   readonly writableLength?: number;
 }
 
-/**
- * Writes directly to the socket's file descriptor, which avoids the request object and callback of a stream write.
- * Returns the number of bytes written. The caller passes the rest to `socket.write`, which also reports any error.
- * Returns 0 unless the socket is unencrypted, has a descriptor and has nothing queued.
- */
+/** Writes directly to the socket's file descriptor, which avoids the request object and callback of a stream write. Returns the number of bytes written. The caller must pass the remaining bytes to `socket.write`, which is also where any error is reported. Writes nothing and returns 0 if the socket is encrypted, has no descriptor or has data queued. */
 export function tryWriteSync(socket: object, bytes: Buffer, start: number, end: number): number {
   const { _handle: handle, encrypted, connecting, writableLength } = socket as SocketInternals;
   if (encrypted === true || connecting !== false || writableLength !== 0) return 0;
@@ -28,7 +24,7 @@ export function tryWriteSync(socket: object, bytes: Buffer, start: number, end: 
   }
 }
 
-/** The writable side of a socket, or of its in-process substitute. */
+/** The writable side of a socket, or of an in-memory stream that stands in for a socket. */
 export interface WritableSocket {
   readonly writable: boolean;
   readonly writableNeedDrain: boolean;
@@ -40,7 +36,7 @@ export interface WritableSocket {
 
 /** Up to this size, copying into one buffer is cheaper than a vectored write. */
 const MAX_COPY_BYTES = 16 * 1024;
-/** Up to this size, copying byte by byte is faster than creating a view. */
+/** Up to this size, copying byte by byte is faster than `Buffer.copy`, which creates a view. */
 const MAX_BYTEWISE_COPY = 96;
 
 /**
@@ -74,10 +70,7 @@ export class WriteBuffer {
     this.addRange(part, 0, part.length);
   }
 
-  /**
-   * Writes the collected bytes. Returns false if the socket's buffer is full, in which case the caller should pause
-   * until it drains.
-   */
+  /** Writes the collected bytes. Returns false if the socket's buffer is full, in which case the caller should pause until the socket drains. */
   flush(): boolean {
     const first = this.#first;
     if (first === null) return !this.#socket.writableNeedDrain;

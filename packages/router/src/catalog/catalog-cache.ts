@@ -1,8 +1,6 @@
-// Keeps a snapshot of one database's catalog up to date. The SQL classifier uses it to find out whether a statement can
-// write through a function, view or other object.
+// Keeps a snapshot of one database's catalog up to date. The SQL classifier uses the snapshot to find out whether a statement can write through a function, view or other object.
 //
-// A loop polls a cheap fingerprint of the catalog, and reloads the snapshot when the fingerprint changes or the router
-// has seen DDL. The loop stops when the database is no longer used.
+// A loop polls a cheap fingerprint of the catalog, and reloads the snapshot when the fingerprint changes or the router has seen DDL. The loop stops when the database is no longer used.
 
 import { performance } from 'node:perf_hooks';
 import {
@@ -25,17 +23,14 @@ const POLL_INTERVAL_MS = 1_000;
 const POLL_BACKOFF_FACTOR = 20;
 /** The pause between reloads is at least this many times the duration of the last reload. */
 const RELOAD_BACKOFF_FACTOR = 1;
-/**
- * When estimating whether a reload is worth waiting for, assume that it may be up to this many times faster than the
- * last one.
- */
+/** When estimating whether a reload is worth waiting for, assume that it may be up to this many times faster than the previous reload. */
 const MAX_RELOAD_SPEEDUP = 3;
 /** Names that were not found are looked up again after this long. */
 const MISSING_NAMES_TTL_MS = 10_000;
 const MAX_MISSING_NAMES = 1_000;
 /** Polling stops when no client has used the database for this many polls. */
 const MAX_IDLE_POLLS = 60;
-/** Long enough for a catalog of any size. */
+/** Long enough to read even a very large catalog. */
 const QUERY_TIMEOUT_MS = 30_000;
 
 const SERVER_REMOVED_ERROR = new Error('the server is no longer part of the cluster');
@@ -56,10 +51,12 @@ const AMBIGUOUS_COLLATIONS_SQL = `WITH columns AS NOT MATERIALIZED (
   WHERE own.attcollation <> other.attcollation LIMIT 1`;
 
 /**
- * Like the query above, for domains. A RowDescription reports a domain as its base type, so two domains over the same
- * type look alike. Finds columns of same-named relations that differ in their domain, and domain names that exist in
- * several schemas (a cast or function may return them). Different base types need no check, because the RowDescription
- * shows them.
+ * Like the query above, but for domains. A RowDescription reports a domain as its base type, so two domains over the same type look alike. The query finds two things:
+ *
+ * 1. Columns of same-named relations that differ in their domain.
+ * 2. Domain names that exist in several schemas, since a cast or function may return such a domain.
+ *
+ * Different base types need no check, because the RowDescription shows them.
  */
 const AMBIGUOUS_DOMAINS_SQL = `WITH domains AS MATERIALIZED (SELECT oid, typname, typbasetype FROM pg_type WHERE oid >= 16384 AND typtype = 'd' AND NOT pg_is_other_temp_schema(typnamespace)),
   columns AS NOT MATERIALIZED (
@@ -79,10 +76,7 @@ export interface CatalogCacheOptions {
   readonly onUpdate: () => void;
 }
 
-/**
- * Caches the catalog of one database and detects changes to it. Holds an internal connection to the primary while
- * clients use the database.
- */
+/** Caches the catalog of one database and detects catalog changes. While clients use the database, the cache holds an internal connection, preferably to the primary. */
 export class CatalogCache {
   /** Gives the SQL classifier access to the current snapshot. */
   readonly facts: LatestCatalogFacts = new LatestCatalogFacts();
@@ -91,23 +85,24 @@ export class CatalogCache {
   #fingerprint: string | null = null;
   #hasRules = true;
   #typesDependOnSearchPath = false;
-  /** Number of schema changes that this router has seen, and how many of them the snapshot reflects. */
+  /** Number of schema changes that this router has seen. Starts at 1, so that the first poll loads the catalog. */
   #invalidations = 1;
+  /** Number of those schema changes that the snapshot reflects. */
   #handledInvalidations = 0;
   /** True if the catalog has not been polled recently, or if a detected change could not be loaded. */
   #needsCheck = true;
-  /** Unknown names that statements use, to be resolved by the next poll. */
+  /** Names that statements use but the snapshot lacks. The next poll looks them up. */
   readonly #requestedNames = new Set<string>();
-  /** Names that have been looked up recently. If the snapshot still lacks such a name, it does not exist. */
+  /** Names that have been looked up recently. If such a name is still not in the snapshot, no object has that name. */
   readonly #missingNames = new Set<string>();
   #missingNamesClearedAtMs = 0;
   readonly #loadWaiters = new Set<() => void>();
   #wasUsedSinceLastPoll = true;
   #connection: BackendConnection | null = null;
   #isPolling = false;
-  /** True if the connection was closed on request. The next statement reopens it. */
+  /** True if polling is suspended because of {@link disconnect} or because the database was dropped. The next statement in the database resumes polling. */
   #isDisconnected = false;
-  /** True if the last poll failed. Statements then do not wait for the next one. */
+  /** True if the last poll failed. Statements then do not wait for the next poll. */
   #lastPollFailed = false;
   #stopped = false;
   #lastLoadAtMs = Number.NEGATIVE_INFINITY;
@@ -130,16 +125,12 @@ export class CatalogCache {
     return this.#isPolling;
   }
 
-  /** True if a rule may rewrite a DML statement into several statements, each with its own result. */
+  /** True if a rewrite rule (CREATE RULE) may turn a DML statement into several statements, each with its own result. */
   get mayHaveRules(): boolean {
     return this.isStale || this.#hasRules;
   }
 
-  /**
-   * True if the result columns of one query text can have other collations or domains under another search path. A
-   * RowDescription does not show such a difference, but the server would refuse to execute a statement that was
-   * prepared under the other path. Prepared statements then cannot be shared.
-   */
+  /** True if the collations or domains of a query's result columns can depend on the search path. A RowDescription does not show such a difference, yet the server refuses to execute a prepared statement whose result type has changed in this way. Prepared statements then cannot be shared. */
   get typesDependOnSearchPath(): boolean {
     return this.#typesDependOnSearchPath;
   }
@@ -168,26 +159,26 @@ export class CatalogCache {
     return (this.isStale || requested.length > 0) && !this.#lastPollFailed;
   }
 
-  /** True if all these names were looked up and do not exist. They are temporary tables or mistakes. */
+  /** True if all these names were looked up and are not in the catalog. Such names are temporary tables or typos. */
   areKnownMissing(names: readonly string[]): boolean {
     return names.every(name => this.#loadingSinceMs === null && this.#missingNames.has(name));
   }
 
-  /** Closes the connection to the database until the next statement runs in it. */
+  /** Closes the connection to the database. It is reopened when the next statement runs in the database. */
   disconnect(): void {
     this.#isDisconnected = true;
     this.#connection?.destroy(new Error('nobody may be connected to the database'));
     this.#interruptSleep?.();
   }
 
-  /** Drops the connection if its server has left the topology, since it may never respond. */
+  /** Drops the connection if its server has left the topology, since that server may never respond. */
   onTopology(): void {
     const { host, port } = this.#connection?.address ?? {};
     if (!this.#options.servers().some(server => server.host === host && server.port === port))
       this.#connection?.destroy(SERVER_REMOVED_ERROR);
   }
 
-  /** True if a reload may finish within `ms`, judging by the duration of the last one. */
+  /** True if a reload may finish within `ms`, judging by the duration of the previous reload. */
   mayLoadWithin(ms: number): boolean {
     const now = performance.now();
     return (this.#loadingSinceMs ?? now) + this.#lastLoadDurationMs - now <= MAX_RELOAD_SPEEDUP * ms;
@@ -195,7 +186,7 @@ export class CatalogCache {
 
   /** Resolves when the catalog has been loaded, when loading fails, or after `timeoutMs`. */
   waitForLoad(timeoutMs: number): Promise<void> {
-    // Use a real timer, so that a caller that retries in a loop does not starve the event loop.
+    // A stopped cache never loads again. Wait for the timeout anyway, so that a caller that retries in a loop does not starve the event loop.
     if (this.#stopped) return new Promise(resolve => void setTimeout(resolve, timeoutMs).unref());
     return new Promise(resolve => {
       const done = (): void => {
@@ -208,7 +199,7 @@ export class CatalogCache {
     });
   }
 
-  /** Records a schema change made through this router or another worker. */
+  /** Records a schema change that a client made through the router, in this worker thread or another. */
   invalidate(): void {
     this.#invalidations += 1;
     this.#interruptSleep?.();
@@ -282,10 +273,7 @@ export class CatalogCache {
     throw failure;
   }
 
-  /**
-   * Checks the fingerprint and reloads if necessary. Returns the duration of the fingerprint query alone, in
-   * milliseconds, because only that query is repeated regularly.
-   */
+  /** Checks the fingerprint and reloads if necessary. Returns the duration of the fingerprint query in milliseconds. The reload is not counted, because only the fingerprint query runs on every poll. */
   async #poll(connection: BackendConnection): Promise<number> {
     const timer = setTimeout(
       () => connection.destroy(new Error('the catalogue was not read in time')),
@@ -314,10 +302,7 @@ export class CatalogCache {
     return this.isStale || this.#requestedNames.size > 0;
   }
 
-  /**
-   * Reloads the snapshot, and marks it stale if that fails. A snapshot normally stays in use while no server responds,
-   * but here it is already known to be outdated.
-   */
+  /** Reloads the snapshot, and marks it stale if the reload fails. After a failed poll the old snapshot normally stays in use, but here the snapshot is already known to be outdated. */
   async #loadOrMarkStale(connection: BackendConnection): Promise<void> {
     try {
       await this.#load(connection);

@@ -12,7 +12,7 @@ import { CatalogCache } from './catalog-cache.ts';
 
 /** Maximum number of databases whose state is cached. */
 const MAX_DATABASES = 100;
-/** Maximum number of prepared transaction names that are remembered. The oldest are evicted first. */
+/** Maximum size of the set of two-phase transactions that changed the schema. The oldest are evicted first. */
 const MAX_PREPARED_DDL_NAMES = 1_000;
 
 function toFunctionOverrides({ functions }: Pick<RouterOptions, 'functions'>): FunctionOverrides {
@@ -24,7 +24,7 @@ export interface DatabaseCaches {
   readonly classifier: SqlClassifier;
   readonly queryTexts: QueryTextCache;
   readonly catalog: CatalogCache;
-  /** The client that logged in last. Its credentials are used if the router's role may not connect. */
+  /** The client that logged in last. The catalog is read with this client's credentials if the router's own role may not connect to the database. */
   lastClient: ClientIdentity;
 }
 
@@ -36,9 +36,7 @@ export class DatabaseRegistry {
   /** Shared with the classifiers, and therefore updated in place. */
   readonly #overrides: FunctionOverrides;
   readonly #databases = new Map<string, DatabaseCaches>();
-  /**
-   * Names of two-phase transactions that changed the schema before they were prepared. These names are cluster-wide.
-   */
+  /** Names (GIDs) of two-phase transactions that changed the schema before PREPARE TRANSACTION. One set covers all databases, because GIDs are cluster-wide. */
   readonly #preparedTransactionsWithDdl = new Set<string>();
   #lastStatementId = 0;
   /** Parse cache counts for all databases since the router started. */
@@ -62,10 +60,7 @@ export class DatabaseRegistry {
     for (const { catalog } of this.#databases.values()) catalog.onTopology();
   }
 
-  /**
-   * Returns the state of the database that a client has logged in to. On first use, creates it and starts loading the
-   * catalog.
-   */
+  /** Returns the caches of the database that a client has logged in to. On first use, creates the caches and starts loading the catalog. */
   get(name: string, lastClient: ClientIdentity): DatabaseCaches {
     const existing = this.#databases.get(name);
     if (existing !== undefined) {
@@ -104,7 +99,7 @@ export class DatabaseRegistry {
     database?.catalog.invalidate();
   }
 
-  /** Records a PREPARE TRANSACTION. Returns true if other workers need to be notified. */
+  /** Records a PREPARE TRANSACTION. Returns true if the other worker threads must record it too. */
   recordPreparedTransaction(name: string, hasDdl: boolean): boolean {
     if (!hasDdl) return this.#preparedTransactionsWithDdl.delete(name);
     if (this.#preparedTransactionsWithDdl.size >= MAX_PREPARED_DDL_NAMES)
@@ -128,10 +123,7 @@ export class DatabaseRegistry {
     this.#databases.clear();
   }
 
-  /**
-   * Drops a database's caches. Sessions that still refer to them are left without a catalog snapshot, so their
-   * statements run on the primary.
-   */
+  /** Drops a database's caches. Sessions that still use the dropped caches have no catalog snapshot, so their statements run on the primary. */
   #evict(name: string): void {
     const database = this.#databases.get(name);
     this.#databases.delete(name);

@@ -1,9 +1,8 @@
-// Detects through Linux's /proc whether a process has started or reaped any child since a snapshot.
-// `IdlePrimaryDetector` uses it to watch the postmaster.
+// Uses Linux's /proc to detect whether a process has started or reaped any child since a snapshot was taken. `IdlePrimaryDetector` watches the postmaster in this way.
 
 import { closeSync, openSync, readFileSync, readSync } from 'node:fs';
 
-/** One read of a proc(5) file returns at most a page, so a list of this length may be truncated. */
+/** One read of a proc(5) file returns at most a page, so a list of children that reaches this length may be truncated. */
 const MAX_READ_BYTES = 4000;
 /** Field indexes in /proc/PID/stat, counted from the field after the command name. */
 const STAT_FIELD = { state: 0, parent: 1, childMinorFaults: 8 } as const;
@@ -13,12 +12,9 @@ type ProcFiles = readonly [children: number, stat: number];
 const buffer = Buffer.allocUnsafeSlow(MAX_READ_BYTES);
 
 /**
- * The children of a single-threaded process at one moment, and a check whether it has had any other child since.
+ * A snapshot of the children of a single-threaded process. The snapshot can tell whether the process has started any child since.
  *
- * A new child that is still alive appears in the kernel's list of children. A new child that has already exited is not
- * in that list, but before it was removed, its page faults were added to the parent's `cminflt` counter in
- * /proc/PID/stat (wait_task_zombie in kernel/exit.c). Comparing both files therefore detects every new child. A check
- * costs two reads and wakes no other process.
+ * A new child that is still alive appears in the kernel's list of children. A new child that has already exited is missing from that list. However, the kernel adds a child's page faults to the parent's `cminflt` counter in /proc/PID/stat before removing the child from the list (wait_task_zombie in kernel/exit.c). Comparing both the list and the counter therefore detects every new child. A check costs two reads and wakes no other process.
  */
 export class ChildProcessSnapshot {
   readonly #files: ProcFiles;
@@ -31,11 +27,7 @@ export class ChildProcessSnapshot {
     this.#stat = readProcFile(files[1]);
   }
 
-  /**
-   * Takes a snapshot of process `pid` and its siblings. The caller must close it. Returns null if the parent is not
-   * sleeping, or if the system does not provide the data (it is not Linux, hides other users' processes, or does not
-   * count page faults).
-   */
+  /** Takes a snapshot of process `pid` and its siblings. The caller must close the snapshot. Returns null if their parent is not sleeping, or if the system does not provide the data (it is not Linux, hides other users' processes, or does not count page faults). */
   static forSiblingsOf(pid: number): ChildProcessSnapshot | null {
     const files: number[] = [];
     try {
@@ -63,8 +55,7 @@ export class ChildProcessSnapshot {
    */
   isUnchanged(): boolean {
     try {
-      // Read the list of children first. A child that leaves the list before this read sees it has already been added
-      // to the page fault counter, so the second read detects it.
+      // The order of the two reads matters. If a new child has already left the list of children, the kernel has also added its page faults to the counter, so the second read detects the child.
       return readProcFile(this.#files[0]) === this.#children && readProcFile(this.#files[1]) === this.#stat;
     } catch {
       return false;

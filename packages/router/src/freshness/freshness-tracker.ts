@@ -1,18 +1,11 @@
-// Tracks how far each server is in the WAL, so that a read goes to a replica only if that replica has replayed
-// everything the read must see. The routing decision itself is a pure function in core. This file supplies its inputs
-// and does the waiting.
+// Tracks the WAL position of each server, so that a read goes to a replica only if that replica has replayed everything the read must see. The routing decision itself is a pure function in the core package. This file supplies that function's inputs and does the waiting.
 //
-// When a strong read starts, it takes a read barrier: the ID of the next probe of the primary. A probe fetches the
-// primary's current WAL insert position. Because the probe is sent after the read started, its result covers every
-// commit acknowledged before the read. That result becomes the read's floor, the minimum position that a replica must
-// have replayed. One probe serves all reads that started before it was sent, much like raft's read index. Replicas are
-// polled for their replay positions, rapidly while reads wait and slowly otherwise. If no replica reaches the floor
-// within `freshWaitMs`, the read goes to the primary or fails, as configured.
+// A "probe" is a query for the primary's current WAL insert position. A read at consistency level `strong` starts by taking a "read barrier", which is the ID of the next probe. That probe is sent after the read started, so its result is at or past every commit that was acknowledged before the read. The result becomes the read's "floor": the minimum position that a replica must have replayed. One probe serves all reads that started before the probe was sent, much like raft's read index. Replicas are polled for their replay positions, rapidly while reads wait and slowly otherwise. If no replica reaches the floor within `freshWaitMs`, the read goes to the primary or fails, as configured.
 //
-// Two optimizations hide the round trip to the primary. A speculative read is sent to a replica while the probe is
-// still in flight, and its response is withheld until the probe confirms that the replica was fresh enough. And if the
-// primary is on this machine and provably idle (`IdlePrimaryDetector`), the previous position is reused without a
-// probe.
+// Two optimizations hide the round trip to the primary:
+//
+// 1. A speculative read is sent to a replica while the probe is still in flight. The replica's response is withheld until the probe confirms that the replica was fresh enough.
+// 2. If the primary is on this machine and provably idle (`IdlePrimaryDetector`), the previous position is reused without a query.
 
 import { performance } from 'node:perf_hooks';
 import type { MemberId } from '@understudy/core/cluster';
@@ -74,29 +67,20 @@ import type { SharedCommitCounter } from './shared-commit-counter.ts';
 
 /** Polling interval while no read is waiting. */
 const SLOW_POLL_MS = 250;
-/**
- * After this many polls without a read, only every `IDLE_POLL_DIVISOR`th poll runs. That is still often enough for
- * replicas to count as healthy.
- */
+/** After this many polls without a read, polling slows down by the factor `IDLE_POLL_DIVISOR`. Replicas are then still polled often enough to count as healthy. */
 const POLLS_UNTIL_IDLE = 20;
 const IDLE_POLL_DIVISOR = 4;
-/**
- * The primary is probed this long after a commit, even if no read needs it. If the primary then dies, the router still
- * knows which position replicas must reach to show that commit.
- */
+/** The primary is probed this long after a commit, even if no read needs the result. If the primary then dies, the router still knows the position that a replica must reach for the commit to be visible. */
 const POST_COMMIT_PROBE_MS = 5;
-/**
- * Replica lag is measured against samples of the primary's position, so it is only as accurate as those are frequent.
- * While `bounded` reads are running, at least this many samples are taken per `maxLagMs`.
- */
+/** Replica lag is measured against samples of the primary's position, so its accuracy depends on the sampling rate. While reads at consistency level `bounded` are running, at least this many samples are taken per `maxLagMs`. */
 const SAMPLES_PER_MAX_LAG = 4;
-/** Latency outliers are checked every this many slow polls, which is once a second. */
+/** Number of slow polls between two checks for replicas with unusually high latency. This makes one check per second. */
 const POLLS_PER_OUTLIER_CHECK = 4;
 
-/** After a speculative read has missed a commit, reads wait for the probe instead of speculating for this long. */
+/** Speculative reads are suspended for this long after one of them turns out to be stale. In the meantime, reads wait for their probe. */
 const SPECULATION_BACKOFF_MS = 50;
 
-/** A read that was sent to a replica before its barrier was resolved. */
+/** A read that was sent to a replica before the probe of its barrier had completed. */
 export interface SpeculativeReplicaRead {
   readonly server: RoutableServer;
   /** The position that the replica was known to have reached when it was chosen. */
@@ -107,11 +91,7 @@ export interface SpeculativeReplicaRead {
 /** A routing decision to wait until a server reports its position. */
 type WaitDecision = Extract<RouteDecision, { readonly kind: 'wait-probe' | 'wait-replay' }>;
 
-/**
- * Probes the primary, polls the replicas, stores their positions and wakes the reads that wait for them. Probes that
- * raise the floor are sent only at startup, when a read or token needs one, or after a commit. Other probes only
- * measure replica lag.
- */
+/** Probes the primary, polls the replicas, stores their positions and wakes the reads that wait for those positions. A probe raises the floor only if it was sent at startup, after a commit, or on behalf of a read or a session token. Other probes only measure replica lag. */
 export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   readonly #options: RouterOptions;
   #policy: ReadPolicy;
@@ -136,10 +116,7 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
   #noSpeculationUntilMs = 0;
   /** Histograms of wait times, by reason. One read may wait first for a probe of the primary and then for a replica. */
   readonly waitHistograms: Map<RouteReason, Histogram> = new Map();
-  /**
-   * The cluster's system identifier from pg_control, in decimal. Session tokens contain it, so that a token from
-   * another cluster is rejected. Null until a primary has reported it.
-   */
+  /** The cluster's system identifier from pg_control, in decimal. Session tokens (which carry a session's floor to another connection) include the identifier, so that a token from another cluster is rejected. Null until a primary has reported it. */
   systemIdentifier: string | null = null;
 
   constructor(
@@ -199,10 +176,7 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
     return buildRouterView({ topology, replicas, primary, consistencyState: this.#causality, policy: this.#policy });
   }
 
-  /**
-   * Returns the primary as a load-balancing candidate if `readsOnPrimary` is `share`, otherwise null. Its load
-   * statistics are kept while it remains the primary on the same timeline.
-   */
+  /** Returns the primary as a load-balancing candidate if `readsOnPrimary` is `share`, otherwise null. The candidate keeps its load statistics as long as the same server is primary on the same timeline. */
   #getPrimaryCandidate({ primary, ...topology }: Topology, nowMs: number): ReplicaState | null {
     if (this.#policy.readsOnPrimary !== 'share' || primary.kind === 'absent') return null;
     const previous = this.#primaryCandidate;
@@ -274,10 +248,7 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
 
   // ---- Queries from sessions
 
-  /**
-   * Creates the barrier for a read that starts now. Other clients may have just committed, and only the next probe is
-   * guaranteed to cover those commits.
-   */
+  /** Creates the barrier for a read that starts now. Other clients may have just committed, and only the next probe is guaranteed to return a position past those commits. */
   createBarrier(): ReadBarrier {
     this.#pollsSinceLastRead = 0;
     if (this.#commitCounter.checkForOtherWorkerCommits()) recordOtherWorkerCommit(this.#causality);
@@ -290,11 +261,7 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
     return floor === null && !isProbeAnswered(this.probes, probeId);
   }
 
-  /**
-   * Chooses a replica for a strong read whose barrier is still pending. Usually nothing has been written since the last
-   * probe, so the read can run immediately as long as its response is withheld until validation. Returns null if
-   * speculation is not possible or unlikely to succeed.
-   */
+  /** Chooses a replica for a strong read whose barrier is still pending. Usually nothing has been written since the last probe, so the read can run immediately. The caller must withhold the response until {@link validateSpeculativeRead} returns `fresh`. Returns null if speculation is not possible or unlikely to succeed. */
   planSpeculativeRead(
     request: ReadRoutingOptions,
     barrier: ReadBarrier,
@@ -310,11 +277,7 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
     return { server: decision.replica.server, position: decision.replica.position, barrier };
   }
 
-  /**
-   * Requests the probe that will validate a speculative read, while the replica executes the read. If the primary is
-   * idle and other reads are in flight, nothing is requested yet: {@link validateSpeculativeRead} checks for idleness
-   * when a response arrives, and that one check covers several reads.
-   */
+  /** Requests the probe that will validate a speculative read, so that the probe runs while the replica executes the read. If the primary is idle and other reads are in flight, no probe is requested yet. Instead, {@link validateSpeculativeRead} checks that the primary is still idle when a response arrives, and that one check validates several reads. */
   startValidation({ barrier }: SpeculativeReplicaRead): void {
     const canDefer = this.#primaryProber?.isPrimaryIdle === true && this.#view.candidates.some(hasReadsInFlight);
     if (!canDefer) this.#primaryProber?.requestProbe(barrier.probeId);
@@ -387,11 +350,7 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
     );
   }
 
-  /**
-   * Resolves to true once the replica has replayed up to the barrier, or to false after `freshWaitMs`. Resolves to true
-   * immediately if no newer position can be learned: there is no primary, the topology is stale, this is a standby
-   * cluster, or the tracker has stopped.
-   */
+  /** Resolves to true once replica `id` has replayed up to the barrier's floor, or to false after `freshWaitMs`. Resolves to true immediately if no newer position can be learned: there is no primary, the topology is stale, this is a standby cluster, or the tracker has stopped. */
   async waitUntilReplayed(id: MemberId, barrier: ReadBarrier): Promise<boolean> {
     const deadlineMs = performance.now() + this.#options.freshWaitMs;
     for (;;) {
@@ -419,10 +378,7 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
     }
   }
 
-  /**
-   * Returns the routing inputs with the floor of this barrier in place of the latest floor, so that commits made after
-   * the read started do not delay the read. Also stores the floor in the barrier once its probe has completed.
-   */
+  /** Returns the routing inputs with this barrier's floor in place of the latest floor, so that commits made after the read started do not delay the read. As a side effect, sets `barrier.floor` if the barrier's probe has completed. */
   #viewFor(barrier: ReadBarrier): RouterView {
     const { probes, probeId, floor } = this.#causality;
     if (barrier.floor === null && isProbeAnswered(probes, barrier.probeId)) barrier.floor = floor;
@@ -433,10 +389,7 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
     return withReadBarrier(this.#view, barrier);
   }
 
-  /**
-   * Returns the floor that covers all of the session's reads and writes, for its token. Returns null while a probe is
-   * outstanding; call again after {@link waitForNextProbe}.
-   */
+  /** Returns the floor to put in the session's token: a position at or past everything that the session has read or written. Returns null while a probe is outstanding; call again after {@link waitForNextProbe}. */
   sessionFloor(session: SessionConsistencyState): LsnFloor | null {
     const required = computeFreshnessRequirement({ kind: 'session' }, session, this.#view, performance.now());
     if (required.kind === 'floor' && required.requiredReplicaId === null && required.floor.lsn > 0n)
@@ -453,7 +406,7 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
     return this.#waiters.waitForProbeShared(probeId, this.#policy.freshWaitMs);
   }
 
-  /** Resolves when a pending barrier is resolved or a replica reaches the barrier's floor, or after `freshWaitMs`. */
+  /** If the barrier is pending, waits for its probe to complete. Otherwise waits for a replica to reach the barrier's floor. Resolves after `freshWaitMs` at the latest. */
   waitForProgress(barrier: ReadBarrier): Promise<void> {
     if (this.#stopped || this.isBarrierPending(barrier)) return this.waitForBarrier(barrier);
     const done = this.#waiters.waitForReplay((barrier.floor ?? this.#causality.floor).lsn, this.#policy.freshWaitMs);
@@ -488,10 +441,7 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
     }
   }
 
-  /**
-   * Upper bound, in milliseconds, of how far the clocks of replicas on other machines are behind the primary's. A read
-   * that uses the current time on such a replica could miss rows that have just become due on the primary.
-   */
+  /** Upper bound, in milliseconds, on how far the clocks of replicas on other machines are behind the primary's clock. On such a replica, a read with a condition like `created_at <= now()` could miss rows that the primary would return. */
   get maxReplicaClockLagMs(): number {
     const primary = this.#primaryProber;
     if (primary === null) return 0;
@@ -528,8 +478,7 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
     const now = performance.now();
     const position = { timeline, lsn };
     const { topology } = this.#view;
-    // A replica that replayed past the point at which the current timeline forked off has diverged, so its LSNs cannot
-    // be compared with the primary's.
+    // A replica has diverged if it replayed an older timeline past the point at which the current timeline forked off. Its LSNs then cannot be compared with the primary's.
     const isOnCurrentHistory = hasReachedLsnFloor(position, { timeline: currentTimeline(topology), lsn: 1n }, topology);
     const observation = {
       position,

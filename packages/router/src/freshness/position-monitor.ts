@@ -47,16 +47,13 @@ export interface ReplayStatus {
   readonly paused: boolean;
 }
 
-/** A connection to one server, as the router's role, for position queries. It reconnects on demand. */
+/** A connection to one server for position queries. It logs in with the router's own role, and reconnects on demand. */
 export class WalPositionMonitor {
   readonly server: RoutableServer;
   readonly clock: ClockOffsetEstimator = new ClockOffsetEstimator();
   readonly #options: RouterOptions;
   #connection: BackendConnection | null = null;
-  /**
-   * The primary's timeline, cached per connection. A primary cannot change its timeline while a connection to it stays
-   * open.
-   */
+  /** The primary's timeline, cached per connection. The timeline cannot change while the connection stays open. */
   #cachedTimeline: { readonly connection: BackendConnection; readonly timeline: number } | null = null;
   /**
    * Whether fast-path function calls work on this server. A pooler between the router and the server may not support
@@ -82,7 +79,7 @@ export class WalPositionMonitor {
     return this.#connection?.cancelKey?.processId ?? null;
   }
 
-  /** Runs any other query and returns its rows as text. Rejects on a server error or a timeout. */
+  /** Runs arbitrary SQL on the monitor's connection and returns the rows as text. Rejects on a server error or a timeout. */
   query(sql: string): Promise<(string | null)[][]> {
     return this.#withTimeout(connection => connection.query(sql));
   }
@@ -125,11 +122,7 @@ export class WalPositionMonitor {
     return text === null || text === undefined ? null : { lsn: parseLsn(text), paused: row?.[1] === 't' };
   }
 
-  /**
-   * On PostgreSQL 19 and later, waits on the replica until it has replayed up to `lsn` or `timeoutMs` has passed, which
-   * avoids polling. WAIT FOR LSN ignores timelines, so the caller must confirm the position with {@link
-   * fetchReplayStatus}. Returns false if the server is older or not connected yet.
-   */
+  /** Blocks in WAIT FOR LSN until the replica has replayed up to `lsn` or `timeoutMs` has passed, which avoids polling. WAIT FOR LSN ignores timelines, so the caller must confirm the position with {@link fetchReplayStatus}. Returns false without waiting if the server is older than PostgreSQL 19 or not connected yet. */
   async waitForReplay(lsn: Lsn, timeoutMs: number): Promise<boolean> {
     const version = Number.parseInt(this.#connection?.parameters.get('server_version') ?? '0', 10);
     if (version < WAIT_FOR_LSN_VERSION) return false;
@@ -137,7 +130,7 @@ export class WalPositionMonitor {
     return true;
   }
 
-  /** Returns the system identifier, which all servers of a cluster share. Returns null if the role may not read it. */
+  /** Returns the system identifier, which all servers of a cluster share. Returns null if the router's role lacks the privilege to read it. */
   async fetchSystemIdentifier(): Promise<string | null> {
     try {
       return (await this.query(SYSTEM_IDENTIFIER_QUERY))[0]?.[0] ?? null;
@@ -180,10 +173,7 @@ export class WalPositionMonitor {
     }
   }
 
-  /**
-   * Destroys the connection if the last query has been pending for too long, and otherwise sets the timer again. One
-   * shared timer is cheaper than one per query, since most queries complete long before it fires.
-   */
+  /** Destroys the connection if the last query has been pending for too long, and otherwise restarts the watchdog timer. One shared timer is cheaper than a timer per query, since most queries complete long before the timeout. */
   #closeIfUnresponsive(): void {
     this.#watchdog = null;
     if (this.#pendingQueries === 0) return;

@@ -1,5 +1,4 @@
-// Probes the primary for its WAL position on behalf of `FreshnessTracker`, batching the requests of concurrent reads.
-// The result of a probe becomes the floor: the minimum LSN that a replica must have replayed to serve those reads.
+// Probes the primary (queries its WAL position) on behalf of `FreshnessTracker`. Concurrent reads share one probe. The result becomes the floor: the minimum LSN that a replica must have replayed to serve those reads.
 
 import { performance } from 'node:perf_hooks';
 import type { Lsn } from '@understudy/core/cluster';
@@ -18,32 +17,29 @@ import { WalPositionMonitor } from './position-monitor.ts';
 import { WalFlushTrigger } from './wal-flush-trigger.ts';
 
 /**
- * `floor`: a read or a commit needs the primary's current position, and the result raises the floor. `sample`: the
- * position is used only to measure replica lag.
+ * Why the primary is probed.
+ *
+ * - `floor`: a read or a commit needs the primary's current position, and the result raises the floor.
+ * - `sample`: the position is used only to measure replica lag.
  */
 export type PrimaryProbePurpose = 'floor' | 'sample';
 
+/** Supplies the shared state that a {@link PrimaryProber} needs, and receives its results. Implemented by `FreshnessTracker`. */
 export interface PrimaryProberOwner {
   readonly probes: ProbeCounters;
   readonly lag: LagTracker;
   /** The lowest position that a read is waiting for, or null. */
   readonly lowestAwaitedLsn: Lsn | null;
-  /**
-   * Counts of `floor` probes that were completed by querying the primary (`asked`), and without a query because the
-   * primary was known to be idle (`proven`). The keys appear in `SHOW understudy.stats`.
-   */
+  /** Counts of `floor` probes. `asked` counts those that queried the primary. `proven` counts those that needed no query, because the primary was known to be idle. Both keys appear in `SHOW understudy.stats`. */
   readonly probeCountsByMethod: { asked: number; proven: number };
-  /** Returns the pooled client connections to the server. */
+  /** Returns the router's pooled connections to the server, on which clients' statements run. */
   connectionsTo(server: RoutableServer): Iterable<BackendConnection>;
   /** Called when probe `probeId` has completed. */
   onProbeResult(probeId: number, position: TimelinePosition): void;
   onSystemIdentifier(systemIdentifier: string): void;
 }
 
-/**
- * Probes one primary during one term (the period between two changes of primary). Only one probe is in flight at a
- * time, and its result serves all reads that started before it was sent.
- */
+/** Probes one primary during one term (the period between two changes of primary). Only one probe is in flight at a time. A probe's result serves all reads that started before the probe was sent. */
 export class PrimaryProber {
   readonly server: RoutableServer;
   readonly term: number;
@@ -52,7 +48,7 @@ export class PrimaryProber {
   readonly #idleDetector: IdlePrimaryDetector;
   readonly #owner: PrimaryProberOwner;
   #inFlightPurpose: PrimaryProbePurpose | null = null;
-  /** True if a floor was requested that the probe in flight does not cover. */
+  /** True if a `floor` probe was requested and the probe in flight cannot serve that request, because it was sent too early or is only a `sample`. */
   #needsAnotherProbe = false;
   /** True if a probe is scheduled for the end of this event loop iteration. */
   #isScheduled = false;
@@ -73,10 +69,7 @@ export class PrimaryProber {
     return this.#monitor.clock;
   }
 
-  /**
-   * Sends a probe and resolves when it has completed or failed. If a probe is already in flight, returns immediately,
-   * and a `floor` probe is sent after that one.
-   */
+  /** Sends a probe and resolves when it has completed or failed. If another probe is already in flight, resolves immediately. In that case a `floor` probe is sent once the other probe completes, and a `sample` probe is dropped. */
   async probe(purpose: PrimaryProbePurpose): Promise<void> {
     if (this.#ended) return;
     if (this.#inFlightPurpose !== null) {
@@ -92,10 +85,7 @@ export class PrimaryProber {
     if (needsAnotherProbe && succeeded) this.requestProbe(this.#owner.probes.lastSentId + 1);
   }
 
-  /**
-   * Ensures that probe `probeId`, or a later one, is sent. Sending is deferred to the end of this event loop iteration,
-   * so that one probe serves all reads that start in it.
-   */
+  /** Ensures that probe `probeId`, or a later one, is sent. Sending is deferred to the end of this event loop iteration, so that one probe serves all reads that start during the iteration. */
   requestProbe(probeId: number): void {
     if (this.#inFlightPurpose !== null)
       this.#needsAnotherProbe ||= this.#inFlightPurpose === 'sample' || probeId > this.#owner.probes.lastSentId;
@@ -110,17 +100,14 @@ export class PrimaryProber {
     if (!this.tryCompleteWithoutQuery()) void this.probe('floor');
   };
 
-  /** True if the last floor was obtained without a query, so that the next one probably will be too. */
+  /** True if the last floor was obtained without a query. The next floor then probably needs no query either. */
   get isPrimaryIdle(): boolean {
     return this.#isPrimaryIdle;
   }
 
-  /**
-   * Completes a probe without querying the primary, if the primary is known to be idle. Returns false if that is not
-   * possible.
-   */
+  /** Completes a probe without querying the primary, if the primary is known to be idle. Returns false if a query is needed. */
   tryCompleteWithoutQuery(): boolean {
-    // Probes must complete in ID order, so none may be in flight.
+    // Probes must complete in ID order, so this shortcut applies only while no probe is in flight.
     const position = this.#inFlightPurpose === null ? this.#idleDetector.positionIfIdle() : null;
     this.#isPrimaryIdle = position !== null;
     if (position === null) return false;
@@ -138,8 +125,7 @@ export class PrimaryProber {
   /**
    * Queries the primary's position. Returns false if the prober has ended in the meantime.
    *
-   * A `sample` probe does not raise the floor. On a quiet primary, the newest WAL records may not have been sent to any
-   * replica yet, and reads would wait for them needlessly.
+   * A `sample` probe does not raise the floor. On a quiet primary, the newest WAL records may not have been sent to any replica yet, and a higher floor would make reads wait needlessly for those records.
    */
   async #sendProbe(purpose: PrimaryProbePurpose): Promise<boolean> {
     const probeId = purpose === 'floor' ? recordProbeSent(this.#owner.probes) : null;
@@ -148,7 +134,7 @@ export class PrimaryProber {
     // position was at that time.
     const sentAtMs = performance.now();
     const position = await this.#idleDetector.probe();
-    // A late response may come from a former primary, or from before a restart.
+    // Discard the response if the prober has ended, because it may come from a former primary or from before a restart.
     if (this.#ended) return false;
     this.#owner.lag.recordPrimaryLsn(position.lsn, sentAtMs);
     if (probeId !== null) this.#owner.onProbeResult(probeId, position);

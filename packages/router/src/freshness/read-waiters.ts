@@ -1,4 +1,4 @@
-// Wait queues for reads that cannot be routed yet. `FreshnessTracker` wakes them as the servers report their positions.
+// Wait queues for reads that cannot be routed yet. `FreshnessTracker` wakes the reads as the servers report their WAL positions.
 
 import { performance } from 'node:perf_hooks';
 import type { Lsn } from '@understudy/core/cluster';
@@ -6,17 +6,14 @@ import { WaitQueue } from '@understudy/core/routing';
 
 type WakeCallback = () => void;
 
-/**
- * Reads that wait for a probe of the primary's WAL position to complete, or for a replica to reach their floor (the
- * minimum LSN that a read must see). A new position wakes only the reads that it satisfies.
- */
+/** Holds the reads that are waiting for one of two events: a probe (a query for the primary's WAL position) completes, or a replica reaches the minimum LSN that the read must see. Each reported position wakes only the reads that were waiting for it or for an earlier one. */
 export class ReadWaiters {
   readonly #probeWaiters: WaitQueue<number, WakeCallback>;
   readonly #replayWaiters: WaitQueue<Lsn, WakeCallback>;
   #sharedWait: { readonly probeId: number; readonly done: Promise<void> } | null = null;
   #timer: { readonly atMs: number; readonly handle: NodeJS.Timeout } | null = null;
 
-  /** @param capacity Maximum number of waiters in each queue. Further reads simply wait for their timeout. */
+  /** @param capacity Maximum number of waiters in each queue. When a queue is full, a further read is woken only by its timeout. */
   constructor(capacity: number) {
     this.#probeWaiters = new WaitQueue(capacity);
     this.#replayWaiters = new WaitQueue(capacity);
@@ -82,8 +79,7 @@ export class ReadWaiters {
   #armTimer(expiresAtMs: number): void {
     if (this.#timer !== null && this.#timer.atMs <= expiresAtMs) return;
     if (this.#timer !== null) clearTimeout(this.#timer.handle);
-    // Unref the timer: it may outlive the waiters, and must not keep the process alive then. While clients are waiting,
-    // their own connections keep the process alive.
+    // The timer may outlive the waiters, so it must not keep the process alive. While clients are waiting, their own connections keep the process alive.
     const handle = setTimeout(() => this.#expire(), Math.max(0, expiresAtMs - performance.now())).unref();
     this.#timer = { atMs: expiresAtMs, handle };
   }

@@ -10,15 +10,16 @@ import {
 import type { RouterOptions } from '../options.ts';
 import { type ReplayStatus, WalPositionMonitor } from './position-monitor.ts';
 
-/** Polling interval while a read is waiting. It does not apply to a replica that is paused or unresponsive. */
+/** Polling interval while a read is waiting. A replica that is paused or unresponsive is not polled at this rate. */
 const FAST_POLL_MS = 1;
 /** Maximum duration of a WAIT FOR LSN on the replica. */
 const WAIT_ON_REPLICA_MS = 50;
 
+/** Supplies the position that a {@link ReplicaPoller} waits for, and receives the poll results. Implemented by `FreshnessTracker`. */
 export interface ReplicaPollerOwner {
   /** The lowest position that a read is waiting for, or null. */
   readonly lowestAwaitedLsn: Lsn | null;
-  /** Reports a poll result. `timeline` is the timeline that the replica was known to follow when the poll was sent. */
+  /** Reports a poll result. `timeline` is the replica's last known timeline at the time the poll was sent. */
   onReplay(state: ReplicaState, probeId: number, timeline: number, replay: ReplayStatus): void;
 }
 
@@ -52,8 +53,7 @@ export class ReplicaPoller {
     const replay = await this.#fetchStatus().catch(() => null);
     this.#isPolling = false;
     if (this.#ended) return;
-    // The poll failed, so the replica may have restarted. After a restart it may have replayed less than before, so its
-    // last known position is no longer valid.
+    // The poll failed, so the replica may have restarted. A restart can move the replay position backwards, so the last known position is no longer valid.
     if (replay === null) this.state.observedAtMs = Number.NEGATIVE_INFINITY;
     else if (!replay.paused && this.#owner.lowestAwaitedLsn !== null)
       setTimeout(() => this.#pollIfAwaited(this.#owner.lowestAwaitedLsn), FAST_POLL_MS);

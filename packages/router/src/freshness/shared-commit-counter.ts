@@ -1,21 +1,17 @@
 // Lets the worker threads of one proxy notice each other's commits.
 
-/**
- * The number of commits acknowledged by all workers of a proxy, in shared memory. A worker increments it before it
- * acknowledges a commit. Another worker that later starts a `strong` read sees the change, and queries the primary's
- * WAL position again so that the read sees that commit.
- */
+/** The number of commits acknowledged by all workers of a proxy, in shared memory. A worker increments the counter before acknowledging a commit. When another worker later starts a read at consistency level `strong`, it notices the change and queries the primary's WAL position again. The read therefore sees the commit. */
 export class SharedCommitCounter {
   readonly #count: BigInt64Array;
   #lastSeen: bigint;
 
-  /** The default argument is for a proxy with a single worker. */
+  /** Omit `memory` if the proxy has a single worker. */
   constructor(memory: SharedArrayBuffer = SharedCommitCounter.allocateMemory()) {
     this.#count = new BigInt64Array(memory);
     this.#lastSeen = Atomics.load(this.#count, 0);
   }
 
-  /** Allocates the shared memory. Call it once and pass the result to every worker. */
+  /** Allocates the shared memory. Call this once and pass the result to every worker. */
   static allocateMemory(): SharedArrayBuffer {
     return new SharedArrayBuffer(BigInt64Array.BYTES_PER_ELEMENT);
   }

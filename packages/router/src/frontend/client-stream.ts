@@ -1,6 +1,4 @@
-// The output side of a client connection. It buffers outgoing messages, and tracks the ParameterStatus values and the
-// process ID that the client has received, so that the client appears to talk to a single backend although many serve
-// it.
+// The output side of a client connection. This module buffers outgoing messages, and tracks the ParameterStatus values and the process ID that the client has received. The client thus sees what looks like a single backend, although many backends serve it.
 
 import { canScanSqlBytes } from '@understudy/core/sql';
 import { backend, FRAME_HEADER_BYTES } from '@understudy/wire';
@@ -15,7 +13,7 @@ const BACKSLASH = 92;
 /** Maximum size of the notifications that are deferred until the end of a transaction. */
 const MAX_DEFERRED_BYTES = 1024 * 1024;
 
-/** The client connection as a session uses it: a socket, or an in-process equivalent. */
+/** The client connection as a session uses it: a socket, or an in-memory stream that stands in for a socket. */
 export interface ClientSocket extends WritableSocket {
   on(event: 'data', listener: (chunk: Buffer) => void): unknown;
   on(event: 'close' | 'drain' | 'error', listener: () => void): unknown;
@@ -27,11 +25,11 @@ export interface ClientSocket extends WritableSocket {
   setTimeout(ms: number, onTimeout: () => void): unknown;
 }
 
-/** Buffers the output to one client, and remembers the parameter values reported to it. */
+/** Buffers the output to one client, and remembers the parameter values that the client has received. */
 export class ClientStream {
   readonly #out: WriteBuffer;
   #reportedParameters: ReportedParameters = NO_REPORTED_PARAMETERS;
-  /** The values reported at startup, to which RESET returns. */
+  /** The values reported at startup. RESET restores these values. */
   #startupParameters: ReportedParameters = NO_REPORTED_PARAMETERS;
   /** The parameter values for which `#canScanAnySql` was last computed; see {@link canScanSql}. */
   #scanCheckedParameters: ReportedParameters = NO_REPORTED_PARAMETERS;
@@ -55,11 +53,7 @@ export class ClientStream {
     this.#out.add(key);
   }
 
-  /**
-   * Forwards a notification. `backendPid` is the process ID of the backend that serves this client. If that backend
-   * also sent the notification, its process ID is replaced with the ID from the client's BackendKeyData, so that the
-   * client recognizes notifications from its own session.
-   */
+  /** Forwards a notification. `backendPid` is the process ID of the backend that serves this client. If the NOTIFY was run by that same backend, the sender's process ID is replaced with the ID from the client's BackendKeyData. This lets the client recognize notifications from its own session. */
   notify(chunk: Buffer, start: number, end: number, backendPid: number | undefined): void {
     if (chunk.readInt32BE(start + FRAME_HEADER_BYTES) !== backendPid) return this.#out.addRange(chunk, start, end);
     const rewritten = Buffer.from(chunk.subarray(start, end));
@@ -67,10 +61,7 @@ export class ClientStream {
     this.#out.add(rewritten);
   }
 
-  /**
-   * Like {@link notify}, but deferred until the client's transaction ends. PostgreSQL never delivers notifications
-   * inside a transaction.
-   */
+  /** Like {@link forwardNotification}, but deferred until the client's transaction ends. PostgreSQL never delivers notifications inside a transaction. */
   notifyLater(chunk: Buffer, start: number, end: number, backendPid: number | undefined): void {
     const frame = Buffer.from(chunk.subarray(start, end));
     this.#deferredBytes += frame.length;
@@ -106,20 +97,14 @@ export class ClientStream {
     if (this.#startupParameters === NO_REPORTED_PARAMETERS) this.#startupParameters = parameters;
   }
 
-  /**
-   * Sends ParameterStatus with the startup value for each of these parameters (lower-case names), unless the client
-   * already has that value.
-   */
+  /** For each parameter in `names` (lowercase), sends a ParameterStatus with its startup value, unless the client already has that value. */
   sendResetParameters(names: ReadonlySet<string>): void {
     for (const [name, value] of this.#startupParameters)
       if (names.has(name.toLowerCase()) && this.recordReportedParameter(name, value))
         this.#out.add(backend.parameterStatus(name, value));
   }
 
-  /**
-   * Returns true if scanning the SQL text byte by byte gives the same tokens as the server's lexer, under the client's
-   * current `client_encoding` and `standard_conforming_strings`.
-   */
+  /** Returns true if the router can tokenize this SQL text byte by byte and get the same tokens as the server's lexer. That depends on the client's current `client_encoding` and `standard_conforming_strings`. */
   canScanSql(text: Buffer, start: number, end: number): boolean {
     if (this.#scanCheckedParameters !== this.#reportedParameters) {
       this.#scanCheckedParameters = this.#reportedParameters;

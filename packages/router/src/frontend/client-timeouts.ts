@@ -10,7 +10,7 @@ export type ClientActivity = 'idle' | 'in-transaction' | 'active';
 /** A client that is subject to timeouts. */
 export interface ClientWithTimeouts {
   readonly activity: ClientActivity;
-  /** Number of requests received so far. A change restarts the timeout even if the activity is the same. */
+  /** Number of requests received so far. The timeout restarts whenever this count changes, even if `activity` does not. */
   readonly requestCount: number;
   fail(failure: RouterFailure): void;
   cancel(): Promise<void>;

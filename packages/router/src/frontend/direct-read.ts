@@ -1,5 +1,4 @@
-// A fast path for reading from client sockets that bypasses Node's stream machinery. It relies on undocumented
-// internals, and is not used where they are missing.
+// A fast path for reading from client sockets that bypasses Node's stream machinery. The fast path relies on undocumented internals, and is disabled on runtimes that lack them.
 
 import { Socket } from 'node:net';
 
@@ -27,11 +26,9 @@ const ONREAD_SYMBOLS = ((): { readonly buffer: symbol; readonly callback: symbol
 })();
 
 /**
- * Delivers incoming data directly to `onChunk`, bypassing the socket's stream, which allocates 64 KiB and takes an
- * extra tick per read. This enables Node's `onread` option, which has no public API for accepted sockets. Pausing, end
- * and errors work as usual.
+ * Delivers incoming data directly to `onChunk`. This bypasses the socket's stream, which allocates 64 KiB and takes an extra tick per read. The function turns on Node's `onread` option, which has no public API for accepted sockets. Pausing and the `end` and `error` events work as usual.
  *
- * Returns false unless the socket is unencrypted and has no unread data. The caller must then use `data` events.
+ * Returns false if the socket is encrypted or has unread data, or if the runtime lacks the internals. The caller must then use `data` events.
  */
 export function enableDirectSocketRead(socket: object, onChunk: (chunk: Buffer) => void): boolean {
   const internals = socket as SocketInternals;

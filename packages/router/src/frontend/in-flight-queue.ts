@@ -50,17 +50,14 @@ const RESERVED_NAME_SQLSTATE = '42602';
 /** A request that has failed on this many servers is not retried. */
 export const MAX_REQUEST_ATTEMPTS = 3;
 
-/** Up to this much of the response to a committing request is withheld until the commit is confirmed. */
+/** For a request that commits, up to this many bytes of the response are withheld until the commit is confirmed. */
 const MAX_WITHHELD_BYTES = 64 * 1024;
 
 /** Receives the events of a session's in-flight requests. */
 export interface InFlightObserver {
-  /** The client is about to learn from the primary that a transaction has committed. */
+  /** The primary has reported a commit, and the report is about to be forwarded to the client. */
   onCommitSeen(): void;
-  /**
-   * A notification has arrived, which implies that its sender has committed. Returns the name of the `ClientStream`
-   * method that should deliver the notification.
-   */
+  /** A NOTIFY message has arrived, which implies that the notifying transaction has committed. Returns the name of the `ClientStream` method that should deliver the notification. */
   onNotification(): 'notify' | 'notifyLater';
   /** The response to a request is complete. Called before its ReadyForQuery is sent to the client. */
   onResponseComplete(entry: InFlightRequest, status: TransactionStatus): void;
@@ -68,13 +65,11 @@ export interface InFlightObserver {
   onReadyForQueryForwarded(entry: InFlightRequest, status: TransactionStatus): void;
   /** A replica rejected a request that the primary may accept. */
   onReplicaRefusal(entry: InFlightRequest, cause: ErrorFields): void;
-  /** A request failed because of state that earlier clients left on the connection. It will be retried. */
+  /** A request failed because of state that earlier clients left on the connection. The request will be retried. */
   onDirtyConnection(entry: InFlightRequest): void;
   /** The responses to these requests were discarded. The requests must be retried in this order. */
   onRetry(requests: readonly ClientRequest[], from: BackendConnection): void;
-  /**
-   * A connection was lost with the requests `inFlight` on it. `retrying` holds those that were already due for a retry.
-   */
+  /** A connection was lost. `inFlight` holds the requests that were still running on it. `retrying` holds earlier requests whose responses had already been discarded for a retry. */
   onConnectionLost(
     from: BackendConnection,
     inFlight: readonly InFlightRequest[],
@@ -83,16 +78,13 @@ export interface InFlightObserver {
   ): void;
   /** The server ended the session, and its error was forwarded to the client. */
   onSessionEnded(): void;
-  /** More data can be sent to a backend, because its socket has drained or it is waiting for COPY data. */
+  /** More data can be sent to a backend, because its socket has drained or the backend is waiting for COPY data. */
   onBackendDrained(): void;
   /** Returns true if closing this connection would lose any session state. */
   hasStateOn(connection: BackendConnection): boolean;
   /** Returns true if the session has set this extension or application setting. */
   hasCustomSetting(name: string): boolean;
-  /**
-   * Returns the startup settings that the request resets. The backend logged in without the client's startup values, so
-   * the ParameterStatus that it sends for these settings is wrong for the client.
-   */
+  /** Returns the settings that the request resets and that the client set in its startup message. The backend logged in without the client's startup values, so after the reset it reports its own defaults in ParameterStatus, whereas the client expects its startup values. */
   getResetSettings(entry: InFlightRequest): ResetStartupSettings;
   /** Flushes output to the client, and pauses the backends on backpressure. */
   flushClient(): void;
@@ -135,9 +127,9 @@ export class InFlightQueue implements BackendConnectionOwner {
   #observer: InFlightObserver = NOOP_OBSERVER;
   readonly #client: ClientStream;
   readonly #entries = new Deque<InFlightRequest>();
-  /** Requests whose responses were discarded, collected until the last of them has completed. */
+  /** Requests whose responses were discarded. They are retried together once no request is in flight. */
   #retrying: ClientRequest[] = [];
-  /** Returns true if the open transaction wrote before the requests now in flight. */
+  /** Returns true if the open transaction has written anything, not counting the requests now in flight. */
   readonly #transactionHasWritten: () => boolean;
 
   constructor(client: ClientStream, transactionHasWritten: () => boolean) {
@@ -169,10 +161,7 @@ export class InFlightQueue implements BackendConnectionOwner {
     this.#entries.push(entry);
   }
 
-  /**
-   * Removes the first request. Used when a request is split between two servers, after the first server has responded
-   * to the router's hidden Sync.
-   */
+  /** Removes the first request. Used when a request is split between two servers: the router ends the first part with a Sync of its own, and calls this once the first server has responded to that Sync. */
   dropHead(): void {
     this.#entries.shift();
   }
@@ -198,9 +187,7 @@ export class InFlightQueue implements BackendConnectionOwner {
     switch (progress) {
       case 'partial':
       case 'completed':
-        // A CommandComplete may show the client that a commit has happened (only the implicit commit at Sync comes
-        // later). Record the commit before forwarding the message, so that any read that the client then triggers will
-        // see it.
+        // A CommandComplete may reveal a commit to the client. (The exception is the implicit commit at Sync, which happens after CommandComplete.) Record the commit before forwarding the message, so that any read that the client starts in reaction sees the committed data.
         if (type === BackendMessageType.commandComplete) {
           entry.hasCompletedStatement = true;
           entry.completedCount += 1;
@@ -214,8 +201,7 @@ export class InFlightQueue implements BackendConnectionOwner {
         return;
       case 'failed':
         this.#onError(entry, chunk, start, end);
-        // An internal extended-protocol command that preceded the request has failed. The backend now skips every
-        // message up to the next Sync, including the client's simple Query, so send a Sync.
+        // The router sent an extended-protocol command of its own ahead of the request, and that command has failed. The backend now skips every message up to the next Sync, including the client's simple Query, so send a Sync.
         if (from.pendingResponses.size === 0 && entry.request.kind !== 'extended' && !from.isLost) {
           from.expectResponse(PENDING_RESPONSE_BY_KIND.sync);
           from.writeBuffer.add(frontend.SYNC);
@@ -297,7 +283,7 @@ export class InFlightQueue implements BackendConnectionOwner {
       return;
     }
     if (fields.severity === 'FATAL') {
-      // If a statement has completed, it may have been committed.
+      // The request counts as aborted only if nothing can have been committed. A commit is possible if a statement has completed, or if the request can commit internally, as a procedure can.
       entry.abortedByFatal =
         !entry.hasCompletedStatement && !(entry.statusBefore === 'I' && mayCommitInternally(entry.request));
       // Do not forward a shutdown error (class 57P0, except the idle session timeout 57P05). The connection is about to
@@ -317,10 +303,7 @@ export class InFlightQueue implements BackendConnectionOwner {
     else this.#client.add(withClientNames);
   }
 
-  /**
-   * Returns true for a single autocommit statement on the primary of which the client has seen nothing. It can be
-   * retried on another connection.
-   */
+  /** Returns true if the request is a single autocommit statement on the primary, and the client has received none of its response. */
   #canRetryOnAnotherPrimaryConnection({
     connection,
     statusBefore,
@@ -337,7 +320,7 @@ export class InFlightQueue implements BackendConnectionOwner {
     );
   }
 
-  /** Marks all in-flight requests for a retry, which starts once the backend has responded to all of them. */
+  /** Marks all in-flight requests for a retry. The retry starts once the backend has responded to all of them. */
   #markForRetry(): void {
     for (const other of this.#entries) {
       other.willRetry = true;
@@ -359,8 +342,7 @@ export class InFlightQueue implements BackendConnectionOwner {
       this.#client.add(entry.withheldCommandComplete);
     this.#entries.shift();
     this.#observer.onResponseComplete(entry, connection.status);
-    // The backend ignores a Sync that arrives among COPY data. A request that ended in such a Sync gets no
-    // ReadyForQuery of its own, so it completes together with this one.
+    // The backend ignores a Sync that arrives among COPY data. A request that ended in such a Sync gets no ReadyForQuery of its own, so complete it now, together with `entry`.
     for (let ignoredSyncs = connection.pendingResponses.takeIgnoredSyncs(); ignoredSyncs > 0; ignoredSyncs--) {
       const next = this.#entries.shift();
       if (next !== undefined) this.#observer.onResponseComplete(next, connection.status);
@@ -403,17 +385,14 @@ export class InFlightQueue implements BackendConnectionOwner {
     }
     switch (type) {
       case BackendMessageType.noticeResponse:
-        // The backend warns that it stopped waiting for synchronous replication, so the commit may not be on any
-        // standby. Report that as an error. The routine name is matched because it does not depend on the server's
-        // language.
+        // The backend warns that it stopped waiting for synchronous replication, so the commit may not be on any standby. Report the warning to the client as an error. Match on the routine name, which unlike the message text is never translated.
         if (activeEntry !== undefined && chunk.subarray(start, end).includes('SyncRepWaitForLSN'))
           activeEntry.replacementError = commitNotReplicatedError();
         else if (activeEntry === undefined ? from.role === 'primary' : !activeEntry.willRetry)
           this.#forwardNotice(activeEntry, chunk, start, end);
         return;
       case BackendMessageType.parameterStatus:
-        // Ignore ParameterStatus from an idle replica. It results from a configuration reload, which the replica may
-        // perform at a different time than the primary.
+        // Ignore ParameterStatus from an idle replica. The message results from a configuration reload, which the replica may perform at a different time than the primary.
         if (activeEntry === undefined && from.role === 'replica') return;
         // PostgreSQL sends ParameterStatus after the commit and after CommandComplete. To keep that order, pass on the
         // withheld CommandComplete first.
@@ -436,15 +415,14 @@ export class InFlightQueue implements BackendConnectionOwner {
         this.#client[this.#observer.onNotification()](chunk, start, end, from.cancelKey?.processId);
         return;
       default:
-        // An unsolicited error only explains why the connection is about to close. It does not concern the client.
+        // An unsolicited error only explains why the backend connection is about to close, so it is not forwarded.
         return;
     }
   }
 
   #forwardParameterStatus(entry: InFlightRequest | undefined, chunk: Buffer, start: number, end: number): void {
     const { name, value } = backend.readParameterStatus(chunk, start, end);
-    // After a RESET the backend reports its own default, but the client must see its startup value, which `#onReady`
-    // sends.
+    // After a RESET the backend reports its own default, but the client expects the value from its startup message. `#onReady` sends that value instead.
     if (entry !== undefined && this.#observer.getResetSettings(entry).has(name.toLowerCase())) return;
     if (name !== 'in_hot_standby' && this.#client.recordReportedParameter(name, value))
       this.#client.addRange(chunk, start, end);
@@ -471,7 +449,7 @@ export class InFlightQueue implements BackendConnectionOwner {
 
   onChunkEnd(from: BackendConnection): void {
     const entry = this.#entries.peek();
-    // A client that sent Flush before its Sync is waiting for these messages.
+    // The request has no Sync yet, so the client may have sent Flush and be waiting for the withheld messages.
     if (entry !== undefined && !entry.request.complete) this.#sendWithheld(entry);
     // During a COPY, let the session send its next queued request, which may contain the Sync that the backend is
     // waiting for.
@@ -483,11 +461,7 @@ export class InFlightQueue implements BackendConnectionOwner {
     this.#observer.onBackendDrained();
   }
 
-  /**
-   * Returns true if a pg_terminate_backend() was probably aimed at another client that used the pooled connection
-   * earlier. An operator picks a backend by what it was running a while ago, so a statement that has only just started
-   * is unlikely to be the target.
-   */
+  /** Returns true if a pg_terminate_backend() was probably aimed at another client that used the pooled connection earlier. An operator chooses the backend from pg_stat_activity some time before terminating it, so a statement that has only just started is unlikely to be the target. */
   #isTerminationMisdirected(from: BackendConnection): boolean {
     const entry = this.#entries.peek();
     const hasState = this.#observer.hasStateOn(from);
@@ -517,20 +491,14 @@ export class InFlightQueue implements BackendConnectionOwner {
   }
 }
 
-/**
- * Drops the RowDescription of a write that failed. For a simple Query, PostgreSQL describes the columns of a write only
- * after it has run to completion (FillPortalStore in pquery.c).
- */
+/** Drops the withheld RowDescription of a failed write that the client sent as a simple Query. The router ran the write through the extended protocol, which describes the columns up front. For a simple Query, PostgreSQL describes them only after the write has run to completion (FillPortalStore in pquery.c). */
 function dropRowDescription(entry: InFlightRequest): void {
   if (entry.hasCompletedStatement || entry.withheldMessages === null || entry.request.statements[0]?.kind !== 'write')
     return;
   entry.withheldMessages = entry.withheldMessages.filter(message => message[0] !== BackendMessageType.rowDescription);
 }
 
-/**
- * Returns true if the last withheld message is the RowDescription of an unfinished write. For a simple Query, notices
- * from its triggers come before that message.
- */
+/** Returns true if the last withheld message is the RowDescription of a write that is still running, and that the router converted from a simple Query to the extended protocol. For a simple Query, PostgreSQL sends notices from the write's triggers before the RowDescription. */
 function hasEarlyRowDescription(entry: InFlightRequest): boolean {
   return (
     isConvertedToExtended(entry) &&
@@ -541,9 +509,7 @@ function hasEarlyRowDescription(entry: InFlightRequest): boolean {
 }
 
 /**
- * When a library is loaded, PostgreSQL removes the unknown settings that have the library's prefix, and warns about
- * each. Earlier clients of the connection may have set them. Returns the setting's name for such a warning, and null
- * for any other notice.
+ * When a library is loaded, PostgreSQL removes the unknown settings that have the library's prefix, and warns about each. These settings may come from earlier clients of the connection. Returns the setting's name for such a warning, and null for any other notice.
  *
  * Source: MarkGUCPrefixReserved in src/backend/utils/misc/guc.c, EmitWarningsOnPlaceholders before PostgreSQL 15
  */

@@ -1,5 +1,8 @@
-// Responds to requests that no backend sees: router commands, transaction control before the first statement, requests
-// that follow a lost transaction, and errors raised by the router.
+// Responds to the requests that are not sent to any backend:
+// - `SET understudy.…` and `SHOW understudy.…` (router commands)
+// - transaction control, such as BEGIN, before the transaction's first statement
+// - requests that arrive after the session's transaction was lost with its connection
+// - requests that the router fails with an error of its own
 
 import { backend, type TransactionStatus } from '@understudy/wire';
 import type { ReportedParameters } from '../backend/reported-parameters.ts';
@@ -21,10 +24,7 @@ import type { ClientStream } from './client-stream.ts';
 import { runRouterCommands } from './router-commands.ts';
 import type { SessionContext } from './session-context.ts';
 
-/**
- * Deliberately invalid SQL, used to abort a transaction. A syntax error is raised before the backend takes a snapshot,
- * and a snapshot taken now could be stale on a lagging replica. The wording is for readers of the server log.
- */
+/** Deliberately invalid SQL, used to abort a transaction. A syntax error is used because it is raised before the backend takes a snapshot; on a lagging replica, a snapshot taken now could be stale. The text is written for readers of the server log. */
 const INVALID_SQL = 'a statement of this transaction has failed in the router';
 
 /** Sends one client the responses that the router generates itself. */
@@ -40,9 +40,10 @@ export class LocalResponder {
   }
 
   /**
-   * Responds to the request and returns null, or returns a promise if the response is not available yet. The promise
-   * resolves to results for {@link sendResults}, a failure for {@link failStatement}, or null if the caller must call
-   * this method again.
+   * Responds to the request and returns null, or returns a promise if the response is not available yet. The promise resolves to one of:
+   * - results, which the caller passes to {@link sendResults}
+   * - a failure, which the caller passes to {@link failStatement}
+   * - null, in which case the caller calls this method again
    */
   respond(request: ClientRequest): Promise<readonly LocalStatementResult[] | RouterFailure | null> | null {
     if (request.skipped) {
@@ -52,8 +53,7 @@ export class LocalResponder {
       request.sentMessageCount = request.messages.length;
       return null;
     }
-    // Handle BEGIN before reporting lost session state. Drivers do not wait for the response to BEGIN, so if it failed,
-    // the statements pipelined behind it would run in autocommit mode.
+    // Handle BEGIN before reporting lost session state. Drivers do not wait for the response to BEGIN, so if BEGIN failed, the statements pipelined behind it would run in autocommit mode.
     if (this.#state.isDeferredTransactionControl(request)) {
       this.sendResults(request, [commandTagResult(this.#state.applyDeferredTransactionControl(request))]);
       return null;
@@ -77,29 +77,20 @@ export class LocalResponder {
     if (this.#state.status === 'I') this.#client.flushNotifications();
     for (const message of encodeLocalResponse(request, results, this.#state.status)) this.#client.add(message);
     for (const { statement } of request.messages) if (statement !== null) statement.state = 'accepted';
-    // The request has no Sync yet, and its remaining messages may be meant for a backend. Reset it, so that they are
-    // routed as a new request.
+    // The request has no Sync yet, and the messages still to come may be meant for a backend. Reset the request, so that those messages are routed as a new one.
     if (!request.complete)
       Object.assign(request, createRequest(request.kind, request.arrivedAtMs), { queuedBytes: request.queuedBytes });
     request.sentMessageCount = request.messages.length;
   }
 
-  /**
-   * Puts the open transaction into the failed state on its backend. No request may be in flight. The caller must send
-   * no request until this resolves, because the way a request is sent depends on the transaction status that the
-   * backend reports.
-   */
+  /** Puts the open transaction into the failed state on its backend. Call this only when no request is in flight, and send no request until it resolves, because the way a request is sent depends on the transaction status that the backend reports. */
   async abortBackendTransaction(request: ClientRequest): Promise<void> {
     const connection = this.#state.transaction?.connection;
     if (connection?.status === 'T' && request.sentMessageCount === 0)
       await connection.query(INVALID_SQL).catch(() => undefined);
   }
 
-  /**
-   * Fails the request like an ordinary statement error if the backend's transaction has failed ({@link
-   * abortBackendTransaction}), so that the client can still roll back to a savepoint. Otherwise behaves like {@link
-   * fail}.
-   */
+  /** Fails the request. If the backend's transaction is already in the failed state (see {@link abortBackendTransaction}), the failure acts as an ordinary statement error, so the client can still roll back to a savepoint. Otherwise this behaves like {@link fail}. */
   failStatement(request: ClientRequest, failure: RouterFailure): void {
     const { transaction, routerSettingScopes, settings } = this.#state;
     const connection = transaction?.connection ?? null;
@@ -129,10 +120,7 @@ export class LocalResponder {
     this.sendError(request, failure, this.#state.status);
   }
 
-  /**
-   * Sends the error and skips the rest of the request. If the failure reverted settings on a backend,
-   * `backendParameters` holds that backend's ParameterStatus values, and those that changed are sent to the client.
-   */
+  /** Sends the error and skips the rest of the request. If the failure reverted settings on a backend, pass that backend's ParameterStatus values as `backendParameters`. The values that changed are then sent to the client. */
   sendError(
     request: ClientRequest,
     failure: RouterFailure,

@@ -17,7 +17,7 @@ import type { ClientRequest } from '../requests/client-request.ts';
 import { MAX_REQUEST_ATTEMPTS } from './in-flight-queue.ts';
 import type { SessionComponents } from './session-components.ts';
 
-/** Tracks the wait of the request at the head of a session's queue. */
+/** Tracks what the request at the head of a session's queue is waiting for. */
 export class RequestWaiter {
   readonly #components: SessionComponents;
   readonly #onResume: () => void;
@@ -62,9 +62,9 @@ export class RequestWaiter {
   }
 
   /**
-   * Blocks the queue until `condition` resolves. The condition must need no cleanup if it is abandoned, like a wait for
-   * a replica's WAL replay. A cancel from the client fails the request at once, unless earlier requests are in flight,
-   * in which case the cancel goes to their backend.
+   * Blocks the queue until `condition` resolves, for example until a replica has replayed enough WAL. A cancel abandons `condition`, so it must need no cleanup.
+   *
+   * A cancel from the client fails the request at once. If earlier requests are in flight, the cancel goes to their backend instead.
    */
   blockOnCancellable(request: ClientRequest, condition: Promise<void>): 'blocked' {
     if (this.#components.inFlight.size > 0) return this.blockOn(condition);
@@ -97,10 +97,7 @@ export class RequestWaiter {
     queue.markDispatched(request);
   }
 
-  /**
-   * Waits for a topology change, for at most `maxWaitMs`. Fails the request if too many requests are waiting, or if its
-   * hold timeout (the longest time that a request may wait for a primary) has expired.
-   */
+  /** Waits for a topology change, for at most `maxWaitMs`. Fails the request if too many requests are waiting, or if it arrived more than `holdTimeoutMs` ago (the longest time that a request may wait for a primary). */
   async waitForTopology(request: ClientRequest, maxWaitMs: number = Number.POSITIVE_INFINITY): Promise<void> {
     const { topologyTracker, options, stats } = this.#components.context;
     const remainingMs = request.arrivedAtMs + options.holdTimeoutMs - performance.now();

@@ -1,6 +1,6 @@
-// Executes `SET understudy.…` and `SHOW understudy.…`, which the router handles without a backend. This includes
-// `understudy.token`. A token encodes a session's floor (the minimum LSN that its reads must see), so that another
-// session can adopt it for read-your-writes consistency.
+// Executes `SET understudy.…` and `SHOW understudy.…`, which the router handles without a backend.
+//
+// One of these variables is `understudy.token`, the consistency token. It encodes a session's floor: the minimum LSN that the session's reads must see. A client gets read-your-writes across sessions by showing the token in one session and setting it in another.
 
 import {
   applyConsistencyToken,
@@ -24,10 +24,10 @@ import type { SessionContext } from './session-context.ts';
 const commandError = (sqlState: string, message: string): RouterFailure =>
   new RouterFailure({ severity: 'ERROR', code: sqlState, message });
 
-/** A result, or a promise of one that must be collected from other workers. */
+/** A command's result. It is a promise if the data must be collected from other workers. */
 type CommandResult = LocalStatementResult | Promise<LocalStatementResult>;
 
-/** Runs a request that consists of router commands. Returns `wait` if the primary must be probed first. */
+/** Runs a request that consists of router commands. Returns `wait` if the router must first query (probe) the primary for its current WAL position. */
 export function runRouterCommands(
   request: ClientRequest,
   state: SessionState,
@@ -61,8 +61,7 @@ function runRouterCommand(
     }
     case 'show': {
       const sourceCluster = getStandbyClusterSource(context.topologyTracker.topology);
-      // In a standby cluster, the newest commits happen in the source cluster. No WAL position available here covers
-      // everything that the session may have seen, so no token can be issued.
+      // A standby cluster replicates from a source cluster, where the newest commits happen. No WAL position in the standby cluster covers everything that the session may have seen, so no token can be issued.
       if (command.variable === 'token' && sourceCluster !== null) return standbyClusterConsistencyError(sourceCluster);
       const token = command.variable === 'token' ? formatSessionToken(state, context) : '';
       return token === null
@@ -76,7 +75,7 @@ function runRouterCommand(
   }
 }
 
-/** Raises the session's floor, so that its reads see everything that the token's session saw. */
+/** Executes `SET understudy.token`. Raises this session's floor, so that its reads see everything that the session that issued the token had seen. */
 export function applyToken(
   text: string,
   state: SessionState,
@@ -91,10 +90,7 @@ export function applyToken(
   return commandTagResult('SET');
 }
 
-/**
- * Returns the session's floor as a token. Returns null if the floor or the cluster's system identifier is not known
- * until the primary has been probed.
- */
+/** Returns the session's floor as a token. Returns null if the floor or the cluster's system identifier is still unknown; the next probe of the primary supplies them. */
 function formatSessionToken(state: SessionState, { freshness }: SessionContext): string | null {
   const floor = freshness.sessionFloor(state.causality);
   const { systemIdentifier } = freshness;

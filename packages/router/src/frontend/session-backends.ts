@@ -1,5 +1,6 @@
-// Checks backend connections out of the pools for one session, and returns or cleans them when the session is done with
-// them. Also has the functions that audit a backend, that is, query it for the session state that it holds.
+// Checks backend connections out of the pools for one session, and returns them, cleaned if necessary, when the session no longer needs them.
+//
+// This file also has the functions that audit a backend. An audit is a query that finds out which session state, such as settings and temporary tables, the backend holds.
 
 import type { RoutableServer } from '@understudy/core/routing';
 import type { BackendConnection, BackendConnectionOwner } from '../backend/connection.ts';
@@ -24,12 +25,9 @@ export class SessionBackends {
   readonly #context: SessionContext;
   readonly #owner: BackendConnectionOwner;
   readonly #user: PoolUser;
-  /** The pool user with which the session's connections log in. */
+  /** The credentials and login settings with which the session's connections log in. The same as `#user` until {@link switchLoginSettings} is called. */
   #loginUser: PoolUser;
-  /**
-   * The client's startup settings, if the session uses connections that log in with them. Null if it uses the ordinary
-   * shared connections, which log in without client settings.
-   */
+  /** The settings that the session's connections pass to the server at login, taken from the client's startup message. Null if the session uses the ordinary shared connections, which log in without client settings. */
   #loginSettings: SettingsSet | null = null;
   #primary: BackendConnection | null = null;
   #replica: BackendConnection | null = null;
@@ -37,10 +35,7 @@ export class SessionBackends {
   /** Number of requests sent since the last checkout. */
   #requestsSinceCheckout = 0;
   #ended = false;
-  /**
-   * Set to a role if the session's next connection for that role must be newly opened, because state that other clients
-   * left on pooled connections would affect it.
-   */
+  /** The server role (primary or replica) for which the next checkout must open a new connection, because state that other clients left on pooled connections would affect this session. Null if any connection will do. */
   #roleNeedingNewConnection: ServerRole | null = null;
   /**
    * True if a new connection to the primary is preferred, because other clients may still call currval() or lastval()
@@ -56,18 +51,12 @@ export class SessionBackends {
     user.clientCount += 1;
   }
 
-  /**
-   * Returns true if the session's connections log in with exactly these settings. This can become false later: when a
-   * role or database default changes on the server, its old value is added to the client's startup settings.
-   */
+  /** Returns true if the session's connections log in with exactly these settings. The result can change during a session, because the client's startup settings can grow: when a role or database default changes on the server, the old default is added to them. */
   usesLoginSettings(settings: SettingsSet): boolean {
     return this.#loginSettings?.equals(settings) === true;
   }
 
-  /**
-   * Switches to connections that log in with these settings. Current connections are released, so they must hold no
-   * session state.
-   */
+  /** Switches to connections that log in with these settings. The current connections go back to their pools, so the caller must ensure that they hold no session state. */
   switchLoginSettings(settings: SettingsSet): void {
     this.forEach(connection => this.release(connection));
     this.#loginUser = derivePoolUserWithSettings(this.#user, settings.values);
@@ -112,10 +101,10 @@ export class SessionBackends {
   }
 
   /**
-   * Like {@link tryAcquire}, for the primary. Prefers the connection that has this session's sequence state (the values
-   * of currval() and lastval()), and then a connection whose sequence state no other client may need. While the pool
-   * has few connections, returns null so that a new one is opened, instead of taking a connection with another client's
-   * sequence state.
+   * Like {@link tryAcquire}, for the primary, but takes account of sequence state (the values of currval() and lastval()). In order of preference, it returns:
+   * 1. the connection that holds this session's sequence state
+   * 2. a connection that holds no sequence state that another client may need
+   * 3. null if the pool has few connections, so that the caller opens a new one; otherwise a connection that holds another client's sequence state
    */
   tryAcquirePrimary(
     server: RoutableServer,
@@ -184,7 +173,7 @@ export class SessionBackends {
     this.#context.pools.release(connection);
   }
 
-  /** Releases the connection, and makes the next checkout for its role use one that no client has used. */
+  /** Returns the connection to its pool, and makes the next checkout for the same server role use a connection that no client has used. */
   replaceWithNew(connection: BackendConnection): void {
     this.release(connection);
     this.#roleNeedingNewConnection = connection.role;
@@ -195,10 +184,7 @@ export class SessionBackends {
     if (this.#replica === connection) this.#replica = null;
   }
 
-  /**
-   * Disposes of the connections after the client has disconnected. A clean connection goes back to its pool. A busy one
-   * is closed, which PostgreSQL handles like any lost client. Others are cleaned first, if that is possible.
-   */
+  /** Disposes of the connections after the client has disconnected. A clean connection goes back to its pool. A busy connection is closed, which PostgreSQL handles like any lost client. An idle connection that holds session state is reset and then pooled, or closed if a reset cannot remove the state. */
   end(state: SessionState): void {
     if (!this.#ended) this.#user.clientCount -= 1;
     this.#ended = true;
@@ -209,8 +195,7 @@ export class SessionBackends {
     if (replica !== null) this.#context.pools.release(replica);
     if (primary === null) return;
     const isClean = primary.isIdle && !state.pins.isPinned && !state.pins.needsAudit && !state.settings.needsReadBack;
-    // A connection that still needs an audit is closed too: code that ran on it may have defined custom setting names,
-    // and DISCARD ALL does not remove those.
+    // A connection that still needs an audit is also closed: server-side code may have defined custom settings on it, and DISCARD ALL does not remove their names.
     if (isClean || primary.pendingResponses.size > 0 || state.pins.preventsBackendReuse || state.pins.needsAudit) {
       if (isClean) this.#context.pools.release(primary);
       else {
@@ -258,10 +243,7 @@ export async function readBackSettings(connection: BackendConnection, { settings
   );
 }
 
-/**
- * Audits the connection, and updates the session's settings and pins (the state, such as temporary tables, that ties
- * the session to this backend). `namesSetByCode` holds the custom settings that the database's functions set.
- */
+/** Audits the connection, and updates the session's settings and pins. A pin is state, such as a temporary table, that ties the session to this backend. `settingNamesSetByFunctions` lists the custom settings that functions in the database are known to set. */
 export async function auditSessionState(
   connection: BackendConnection,
   state: SessionState,
@@ -288,7 +270,7 @@ export async function auditSessionSettings(
       code: 'XX000',
       message: 'the audit of a session was not answered',
     });
-  // A name that the connection did not have before was defined by this session.
+  // A custom setting that is new on this connection must have been defined by this session.
   for (const name of result.customSettings.keys())
     if (!connection.customSettingNames.has(name)) customSettingNames.add(name);
   for (const name of result.customSettings.keys()) connection.customSettingNames.add(name);
@@ -298,8 +280,7 @@ export async function auditSessionSettings(
     connection.loginSettingNames,
   );
   if (result.pins.includes('temporary objects')) connection.statementCache.hasTempObjects = true;
-  // Functions can run DEALLOCATE ALL, but cannot drop a single statement, because they do not know the router's names.
-  // So the backend has either all of its prepared statements or none.
+  // Server-side functions can run DEALLOCATE ALL. They cannot deallocate a single statement, because the router prepares statements under names of its own. The backend therefore has either all of its prepared statements or none.
   if (!result.hasPreparedStatements) connection.statementCache.forgetAll();
   return result;
 }

@@ -24,9 +24,9 @@ export interface AdminTableProvider {
 export type RouterPeerMessage =
   /** DDL has run in the database, so prepared statements and the cached catalog may be stale. */
   | { readonly kind: 'definition-changed'; readonly database: string }
-  /** A transaction was prepared for two-phase commit. Any client may commit it, together with any DDL that it ran. */
+  /** A transaction was prepared for two-phase commit. Any client may now commit it, which also commits any DDL that the transaction ran. */
   | { readonly kind: 'prepared'; readonly name: string; readonly hasChangedCatalog: boolean }
-  /** A statement is about to run that requires its database to have no other connections. */
+  /** Idle connections must be closed, because a session is about to run a statement, such as DROP DATABASE, that fails if its target database has other connections. */
   | { readonly kind: 'close-idle' };
 
 /** The services shared by all sessions of one router. */

@@ -33,11 +33,7 @@ export function encodeStartupError(error: Error): Buffer {
   return new RouterFailure({ ...fields, severity: 'FATAL' }).toErrorResponse();
 }
 
-/**
- * Returns the parameters to report to a new session. They come from the cache, else from the primary, else from a
- * replica, so that logins continue without a primary just as reads do. Throws `RouterFailure`, or the error with which
- * a server rejected the login or the settings.
- */
+/** Returns the parameters to report to a new session. Tries the cache, then the primary, then the replicas, so that clients can still log in and read while there is no primary. Throws `RouterFailure`, or the error with which a server rejected the login or the settings. */
 export async function getInitialParameterStatus(
   context: SessionContext,
   backends: SessionBackends,
@@ -81,8 +77,7 @@ async function fetchInitialParameterStatus(
           await connection.query('');
           return connection.parameters;
         } finally {
-          // Do not pool a replica connection that has client settings. A replica accepts some settings, such as a
-          // serializable default isolation level, under which every later query fails.
+          // Close a replica connection on which the client's settings were applied, instead of pooling it. A replica accepts some settings that make every later query fail, such as a default isolation level of serializable.
           if (role === 'replica' && settings.values.size > 0) connection.destroy(new Error('used for a greeting only'));
           else if (backends.user.connectionSharing === 'shared') backends.release(connection);
         }

@@ -36,7 +36,7 @@ const SWEEP_INTERVAL_MS = 25;
  */
 const MIN_RUNS = 3;
 const MAX_MEAN_MS = 5;
-/** Number of CPU cores that a server is assumed to have. */
+/** Number of CPU cores that a server is assumed to have. Used by {@link estimateDurationOnIdleServerMs}. */
 const ASSUMED_CORES = 2;
 const MAX_MEAN_BYTES = 16 * 1024;
 const MAX_REQUEST_BYTES = 8 * 1024;
@@ -53,20 +53,20 @@ export interface MultiplexedReadSubmission {
   readonly listener: MultiplexedReadListener;
   readonly server: RoutableServer;
   readonly role: ServerRole;
-  /** The election term of the current primary. Connections to the primary of an earlier term are not used. */
+  /** The election term of the current primary; the number increases with each election. Connections opened to the primary of an earlier term are not used. */
   readonly term: number;
   readonly user: PoolUser;
   readonly settings: SettingsSet;
   readonly sendContext: SendContext;
 }
 
-/** The group used by the last read to a server, with the properties that selected it. */
+/** The lane group that served the last read sent to a server, with the properties that selected the group. */
 interface CachedGroup extends Pick<MultiplexedReadSubmission, 'role' | 'term' | 'user' | 'settings'> {
   readonly key: string;
   readonly group: LaneGroup;
 }
 
-/** The most recent reads of the current event loop turn, which are sent to one lane in a single write. */
+/** Consecutive reads of the current event loop turn that go to the same lane. They are sent in a single socket write. */
 interface Batch extends Pick<MultiplexedReadSubmission, 'user' | 'settings'> {
   readonly lane: MultiplexedLane;
   readCount: number;
@@ -98,10 +98,7 @@ interface PendingLane {
  */
 export type MultiplexedLaneOpenResult = 'open' | 'cancelled' | 'failed';
 
-/**
- * Exchanges the connection for a new one if earlier clients defined custom setting names on it, which the lane's
- * clients must not see.
- */
+/** Exchanges the connection for a new one if earlier clients defined custom settings on it. The lane's clients must not see those settings. */
 async function replaceIfOtherClientsDefinedSettings(
   connection: BackendConnection,
   { values }: SettingsSet,
@@ -112,7 +109,7 @@ async function replaceIfOtherClientsDefinedSettings(
   return await pool.acquire('new').connection;
 }
 
-/** Applies the lane's settings, after resetting any that server-side code may have changed without an audit. */
+/** Applies the lane's settings. If server-side code may have changed settings without the router's knowledge, resets all settings first. */
 async function prepareConnection(connection: BackendConnection, settings: SettingsSet): Promise<void> {
   if (connection.mayHaveUntrackedSettings) await resetSettings(connection);
   await applySettings(connection, settings);
@@ -147,7 +144,7 @@ export function canMultiplex(request: ClientRequest, settings: SettingsSet): boo
   for (const text of request.texts)
     if (!text.parsed.isMultiplexable || !isQuickAndSmall(text) || readsConnectionAddress(text)) return false;
   for (const name of TIMEOUT_SETTINGS) if (settings.values.has(name)) return false;
-  // The client receives server log messages, which would reveal the router's names for prepared statements.
+  // A client that receives server log messages would see the router's internal names for prepared statements in them.
   if (settings.receivesLogMessages) return false;
   return request.kind === 'query' || (request.kind === 'extended' && request.messages.every(isStatelessMessage));
 }
@@ -161,9 +158,7 @@ function isQuickAndSmall({ runStats }: CachedStatement): boolean {
   );
 }
 
-/**
- * Returns true if the statement queries the connection's network address. A lane may use a Unix socket, which has none.
- */
+/** Returns true if the statement queries the connection's network address. A lane may use a Unix socket, which has no such address. */
 function readsConnectionAddress({ parsed }: CachedStatement): boolean {
   for (const { name } of parsed.functions)
     if (name.startsWith('inet_server_') || name.startsWith('inet_client_')) return true;
@@ -239,9 +234,9 @@ export class MultiplexedLaneManager {
   /**
    * Sends a read on a lane to the given server, and returns the queued read.
    *
-   * Returns a promise if no lane has capacity but one is being opened; the read can be sent once it resolves to `open`.
-   * Waiting matters: if reads fell back to dedicated connections meanwhile, a burst of clients would empty the pool
-   * before the first lane had a connection. Returns null if no lane has capacity and none is being opened.
+   * If no lane has capacity but one is being opened, returns a promise; the caller sends the read again once it resolves to `open`. The caller must wait, because if reads fell back to dedicated connections meanwhile, a burst of clients would empty the pool before the first lane had a connection.
+   *
+   * Returns null if no lane has capacity and none is being opened.
    */
   send(submission: MultiplexedReadSubmission): MultiplexedLaneRead | Promise<MultiplexedLaneOpenResult> | null {
     if (this.#options.lanes === 'off') return null;
@@ -263,17 +258,14 @@ export class MultiplexedLaneManager {
     return read;
   }
 
-  /**
-   * Returns the server for which a batch with this user and these settings is being collected, if the batch can take
-   * another read. Otherwise returns null.
-   */
+  /** Returns the server that the current batch goes to, if the batch has this user and these settings and can take another read. Otherwise returns null. */
   getBatchServer(user: PoolUser, settings: SettingsSet): MemberId | null {
     const batch = this.#batch;
     if (batch === null || batch.user !== user || !batch.settings.equals(settings)) return null;
     return batchHasCapacity(batch) ? batch.lane.connection.member : null;
   }
 
-  /** Most reads to a server use the same group as the previous one, so that group is cached. */
+  /** Returns the read's lane group. Most reads use the same group as the previous read to the same server, so the last group is cached. */
   #findGroup(submission: MultiplexedReadSubmission): LaneGroup {
     const last = this.#lastGroup.get(submission.server);
     if (
@@ -332,8 +324,7 @@ export class MultiplexedLaneManager {
         group.lanes.push(this.#createLane(connection, group, sendContext));
         return 'open';
       })
-      // If the lane cannot be opened, the waiting reads fall back to dedicated connections. Any error is reported to
-      // the client from there.
+      // If the lane cannot be opened, the waiting reads fall back to dedicated connections. The error can be dropped here: if it recurs on a dedicated connection, the client receives it then.
       .catch((error: unknown) =>
         error instanceof CheckoutSuperseded || error instanceof RouterFailure ? 'cancelled' : 'failed',
       )
@@ -378,10 +369,7 @@ export class MultiplexedLaneManager {
     if (this.#groups.size === 0) this.#stopSweeper();
   }
 
-  /**
-   * Returns true if clients are waiting for a connection of this pool, or for a free slot on its server. Checking once
-   * per sweep is often enough.
-   */
+  /** Returns true if clients are waiting for a connection from the lane's pool, or for a free connection slot on the lane's server. Checking once per sweep is often enough. */
   #isNeededByPool({ connection }: MultiplexedLane): boolean {
     return connection.pool?.isExhausted ?? false;
   }

@@ -1,11 +1,10 @@
-// A lane is a multiplexed connection: one backend connection on which the quick autocommit reads of many clients are
-// pipelined, each with its own Sync. Batching reads this way saves system calls and backend wake-ups, and needs far
-// fewer connections than one per client.
+// A lane is a multiplexed connection: one backend connection on which the quick autocommit reads of many clients are pipelined, each with its own Sync. Batching reads this way saves system calls and backend wake-ups, and needs far fewer connections than one per client.
 //
-// PostgreSQL responds in order, so a FIFO queue matches responses to reads. Each response is buffered until its
-// ReadyForQuery. The client has therefore seen nothing if the read must be retried on a dedicated connection, which
-// happens when the connection is lost, the response is too large, the text must be parsed again, or a slow read blocks
-// the head of the line.
+// PostgreSQL responds in order, so a FIFO queue matches responses to reads. Each response is buffered until its ReadyForQuery, so a read can be retried on a dedicated connection without the client noticing. A read is retried when:
+// - the lane's connection is lost
+// - the response is too large to buffer
+// - the read's SQL must be parsed again
+// - a slow read ahead of it blocks the lane
 
 import { performance } from 'node:perf_hooks';
 import { BackendMessageType, type ErrorFields, ProtocolError, readErrorFields } from '@understudy/wire';
@@ -32,9 +31,11 @@ export interface MultiplexedReadListener {
 }
 
 /**
- * Why a read was removed from its lane. `lost`: the connection was lost. `shed`: the read was queued behind a slow one.
- * `too-large`: its response exceeded the buffer limit. `anew`: it failed after its Parse was answered from the cache,
- * so a backend must parse it again. These values appear in the retry statistics.
+ * Why a read was removed from its lane. These values appear in the retry statistics.
+ * - `lost`: the connection was lost.
+ * - `shed`: the read was queued behind a slow read.
+ * - `too-large`: the response exceeded the buffer limit.
+ * - `anew`: the read failed after the router had answered its Parse message from the cache, so a backend must parse the SQL again.
  */
 export type ReadEvictionReason = 'lost' | 'shed' | 'too-large' | 'anew';
 
@@ -44,15 +45,10 @@ export type ReadEvictionReason = 'lost' | 'shed' | 'too-large' | 'anew';
  */
 export interface MultiplexedLaneRead {
   readonly request: ClientRequest;
-  /**
-   * Null once the client has received another response or has disconnected. The rest of the response is then discarded.
-   */
+  /** Null once the read has been completed or evicted, or no longer has a client waiting for it. Any further response data is discarded. */
   listener: MultiplexedReadListener | null;
   readonly sentAtMs: number;
-  /**
-   * The buffered response. The latest range of bytes is still in `chunk`, `start` and `end`, so that adjacent messages
-   * can be merged into one buffer.
-   */
+  /** The buffered response, except for the latest range of bytes. That range is kept in `chunk`, `start` and `end`, so that an adjacent message can extend it instead of adding a buffer. */
   readonly responseBuffers: Buffer[];
   chunk: Buffer | null;
   start: number;
@@ -66,38 +62,28 @@ export interface MultiplexedLaneRead {
  * applies.
  */
 const MAX_RESPONSE_BYTES = 256 * 1024;
-/** Bounds of the depth limit, which is the number of reads a lane may have in flight. */
+/** Bounds of the in-flight limit, which is the number of reads that a lane may have in flight. */
 const MIN_DEPTH = 4;
 const MAX_DEPTH = 256;
-/**
- * A read should complete within this time, so the depth limit is this time divided by the backend's mean service time
- * per read. Queueing time is deliberately ignored: when reads queue because the machine is saturated, moving them to
- * dedicated connections would only lower throughput.
- */
+/** A read should complete within this time, so the in-flight limit is this time divided by the backend's mean service time per read. Queueing time is deliberately ignored: when reads queue because the machine is saturated, moving them to dedicated connections would only lower throughput. */
 const TARGET_LATENCY_MS = 50;
 /** Service time assumed before the lane has measured any read. */
 const INITIAL_SERVICE_MS = 1;
 /** Weight of the newest read in the moving average. */
 const SERVICE_TIME_WEIGHT = 1 / 16;
-/**
- * Reads from one turn of the event loop share a lane as long as the backend can finish them within this time. More
- * reads are better spread over several backends.
- */
+/** Reads from one turn of the event loop share a lane as long as the backend can finish them within this time. Further reads may go to another lane, so that several backends work in parallel. */
 const MAX_BATCH_MS = 4;
 /** When the first read has blocked the lane for this long, the reads behind it are retried elsewhere. */
 const STALL_THRESHOLD_MS = 100;
 
-/**
- * A backend connection shared by the autocommit reads of many clients. Any response that does not match the order of
- * the reads exactly destroys the connection, because the next row could belong to another client.
- */
+/** A backend connection shared by the autocommit reads of many clients. If a response cannot be matched to a read, the lane destroys the connection, because it could otherwise deliver one client's rows to another. */
 export class MultiplexedLane implements BackendConnectionOwner {
   readonly connection: BackendConnection;
   readonly #sendContext: SendContext;
   readonly #reads = new Deque<MultiplexedLaneRead>();
   readonly #onEmpty: (lane: MultiplexedLane) => void;
   readonly #onClosed: (lane: MultiplexedLane) => void;
-  /** When the first read reached the head of the queue. */
+  /** The time at which the read now at the head of the queue reached that position. */
   #headSinceMs = 0;
   #meanServiceMs = INITIAL_SERVICE_MS;
   /** The lane accepts no new reads, and closes when those in flight have completed. */
@@ -153,7 +139,7 @@ export class MultiplexedLane implements BackendConnectionOwner {
     return read;
   }
 
-  /** Evicts all reads behind the first one if that has run for {@link STALL_THRESHOLD_MS} or longer. */
+  /** If the first read has run for {@link STALL_THRESHOLD_MS} or longer, evicts all the reads behind it. */
   evictQueuedReadsIfStalled(nowMs: number): void {
     if (this.#reads.size === 0 || nowMs - this.#headSinceMs < STALL_THRESHOLD_MS) return;
     let isFirst = true;
@@ -163,7 +149,7 @@ export class MultiplexedLane implements BackendConnectionOwner {
     }
   }
 
-  /** Closes the connection immediately. Its reads are retried elsewhere. */
+  /** Closes the connection immediately. The reads in flight are retried elsewhere. */
   destroy(reason: Error): void {
     this.connection.destroy(reason);
   }

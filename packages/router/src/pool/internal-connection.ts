@@ -59,7 +59,7 @@ export async function tryEachPassword(
 /** SQLSTATEs for: the database does not exist, the role may not connect to it, or it accepts no connections. */
 const DATABASE_UNAVAILABLE_CODES: ReadonlySet<string> = new Set(['3D000', '42501', '55000']);
 
-/** Opens an internal connection as a client's role, for a database that the router's role may not connect to. */
+/** Opens an internal connection as a client's role. Used when the router's own role may not connect to the database. */
 export function connectAsClientRole(
   address: ServerAddress,
   { user, keys }: ClientIdentity,

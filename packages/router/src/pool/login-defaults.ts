@@ -12,19 +12,15 @@ const DATABASE_OID_SQL =
 const ROLE_SETTINGS_SQL = `SELECT * FROM pg_catalog.pg_db_role_setting AS s
   WHERE s.setdatabase OPERATOR(pg_catalog.=) ANY (ARRAY[0, ${DATABASE_OID_SQL}])
     AND s.setrole OPERATOR(pg_catalog.=) ANY (ARRAY[0, (SELECT r.oid FROM pg_catalog.pg_roles AS r WHERE r.rolname OPERATOR(pg_catalog.=) SESSION_USER)])`;
-/**
- * Selects a hash of those entries (the version of the defaults), the database's OID, and the columns that {@link
- * recordConnectionInfo} parses.
- */
+/** Selects a hash of the `ROLE_SETTINGS_SQL` rows, which serves as the version of the defaults. Also selects the database's OID, and the columns that {@link recordConnectionInfo} parses. */
 const DEFAULTS_VERSION_SQL = `SELECT pg_catalog.hashtextextended(pg_catalog.json_agg(s ORDER BY s.setdatabase, s.setrole)::pg_catalog.text, 0), ${DATABASE_OID_SQL}, ${CONNECTION_INFO_COLUMNS}
   FROM (${ROLE_SETTINGS_SQL}) AS s`;
 /**
- * Selects the login default of every user-settable setting, and whether it comes from ALTER ROLE or ALTER DATABASE
- * rather than from the configuration.
+ * Selects the login default of every setting that a user may change, and whether that default comes from ALTER ROLE or ALTER DATABASE rather than from the configuration file.
  *
- * Per-transaction settings and the like have no default of their own and are excluded. `role` and custom settings are
- * not in pg_settings and are added separately; for custom settings, later entries take precedence. Settings of an
- * extension that is not loaded yet are excluded, because they may be superuser-only.
+ * - Per-transaction settings and the like are excluded, because they have no default of their own.
+ * - `role` and custom settings are added separately, because pg_settings does not list them. If a custom setting has several entries, the last one wins.
+ * - Settings of an extension that is not loaded yet are excluded, because they may be superuser-only.
  */
 const DEFAULT_VALUES_SQL = `SELECT pg_catalog.json_object_agg(name, pg_catalog.json_build_array(value, is_given, is_custom) ORDER BY of_role, of_database) FROM (
   SELECT pg_catalog.lower(s.name), s.reset_val, s.source OPERATOR(pg_catalog.=) ANY ('{global,database,user,database user}'::pg_catalog.text[]), false, false, false
@@ -57,23 +53,19 @@ interface DefaultsSnapshot {
 }
 
 /**
- * The default settings that the first connection of a pool user (a group of clients with equivalent logins) had. On a
- * direct connection, a client keeps its defaults after ALTER ROLE … SET or ALTER DATABASE … SET. But pooled connections
- * that are opened after such a change have the new defaults, so this class computes the settings that restore the
- * original ones.
+ * Remembers the default settings found on the first connection of a pool user (a group of clients with equivalent logins), and computes the overrides that restore them.
+ *
+ * A client connected directly to PostgreSQL keeps its defaults after ALTER ROLE … SET or ALTER DATABASE … SET. Pooled connections opened after such a change have the new defaults, so they need the overrides to behave the same way.
  */
 export class LoginDefaults {
   #original: DefaultsSnapshot | null = null;
   #overrides: SettingsSet = SettingsSet.EMPTY;
   #latest: DefaultsSnapshot | null = null;
   readonly #parent: LoginDefaults | null;
-  /** True if a connection of a derived pool (see the constructor) had other defaults than the original ones. */
+  /** True if a connection of a derived pool (see the constructor) had defaults that differ from the original ones. */
   #changedInDerivedPool = false;
 
-  /**
-   * @param parent Given for a derived pool, whose connections log in with one client's own settings. It holds the
-   *   defaults of that client's original login, and is notified when this pool finds that the defaults have changed.
-   */
+  /** @param parent Passed only for a derived pool, which is a pool whose connections log in with one client's own settings. `parent` holds the defaults of that client's original login, and is notified when the derived pool finds that the defaults have changed. */
   constructor(parent: LoginDefaults | null = null) {
     this.#parent = parent;
   }
@@ -83,7 +75,7 @@ export class LoginDefaults {
     return this.#overrides;
   }
 
-  /** True if some connections have other defaults than the first login. Not all such differences can be overridden. */
+  /** True if some connections have defaults that differ from those of the first connection. `overrides` cannot undo every such difference. */
   get haveChanged(): boolean {
     return this.#changedInDerivedPool || this.#latest?.version !== this.#original?.version;
   }
@@ -100,8 +92,7 @@ export class LoginDefaults {
       connection.end();
       throw new DatabaseReplacedError();
     }
-    // Record the network path now. If the connection is lost during its first commit, the router needs that path to
-    // decide whether it received all of the backend's output.
+    // Record the connection's network path (direct, or through a proxy or NAT) right away. If the connection is lost during its first commit, the router uses the path to decide whether all of the backend's output has arrived.
     recordConnectionInfo(connection, connectionInfo);
     const knownSnapshot = [this.#original, this.#latest].find(snapshot => snapshot?.version === version);
     const { values } = knownSnapshot ?? (await this.#loadSnapshot(connection, version));
@@ -123,9 +114,7 @@ export class LoginDefaults {
   #onDerivedSnapshot({ version, values }: DefaultsSnapshot): void {
     if (this.#original === null || this.#original.version === version) return;
     this.#changedInDerivedPool = true;
-    // Always treat DateStyle as explicitly set. The client's DateStyle may specify only the output format or only the
-    // field order. The other component then comes from the role's or database's default, although pg_settings.source
-    // does not show that.
+    // Always treat DateStyle as explicitly set. DateStyle has two components, the output format and the field order, and the client may have specified only one. The other then comes from the role's or database's default, although pg_settings.source does not show that.
     const current: DefaultValues = { ...values, datestyle: [values['datestyle']?.[0] ?? null, true] };
     this.#overrides = this.#overrides.with(diffLoginDefaults(this.#original.values, current));
   }
@@ -139,7 +128,7 @@ export function diffLoginDefaults(original: DefaultValues, current: DefaultValue
     const [currentValue, isExplicit] = current[name] ?? [name.includes('.') ? null : value, false];
     if (value !== null && currentValue !== value && (wasExplicit || isExplicit)) overrides.set(name, value);
   }
-  // A custom setting that did not exist originally cannot be undefined again, so it is set to ''.
+  // A custom setting that was added after the original login cannot be removed from the connection, so set it to ''.
   for (const [name, [, , isCustom]] of Object.entries(current))
     if (isCustom && !(name in original)) overrides.set(name, '');
   return overrides;

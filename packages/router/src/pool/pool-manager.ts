@@ -19,10 +19,7 @@ export interface PoolStatsRow {
   readonly waiting: number;
 }
 
-/**
- * After a failover, this many connections per pool of the old primary are opened in advance, for at most `WARM_POOLS`
- * pools. Other pools connect on demand.
- */
+/** After a failover, the router opens this many connections to the new primary in advance for each pool that the old primary had, up to `MAX_PREWARMED_POOLS` pools. Other pools connect on demand. */
 const WARM_CONNECTIONS = 2;
 const WARM_POOLS = 16;
 
@@ -35,10 +32,7 @@ export class PoolManager {
   readonly #pools = new Map<string, BackendPool>();
   readonly #budgets = new Map<string, ServerConnectionBudget>();
   readonly #waitForReplay: WaitForReplicaReplay;
-  /**
-   * Users that had a pool on the previous primary. Their connections to the next primary are opened before it starts
-   * taking writes.
-   */
+  /** Users that had a pool on the previous primary. Connections for them are opened to the next primary before that server accepts writes. */
   readonly #usersToWarm = new Map<string, PoolUser>();
   #idleSweepTimer: NodeJS.Timeout;
 
@@ -63,8 +57,7 @@ export class PoolManager {
     const key = `${server.id} ${server.host} ${server.port} ${role} ${role === 'primary' ? term : 0} ${user.signature}`;
     let pool = this.#pools.get(key);
     if (pool === undefined) {
-      // A new pool often means that a role's settings have changed, so that new clients no longer use its old pool.
-      // Close the idle connections that the old pool no longer needs.
+      // A new pool often means that a role's settings have changed, and that new clients no longer use the role's old pool. Close the idle connections that the old pool no longer needs.
       for (const other of this.#pools.values()) other.closeSurplusIdle();
       pool = new BackendPool({ server, role, term, user }, this.#options, this.#getBudget(server), this.#waitForReplay);
       this.#pools.set(key, pool);
@@ -120,12 +113,9 @@ export class PoolManager {
   }
 
   /**
-   * Closes all idle connections, and marks the others to be closed on release.
+   * Closes all idle connections, and marks the others to be closed when they return to their pool.
    *
-   * PostgreSQL drops, renames, moves or copies a database only if no other session is connected to it, and waits five
-   * seconds for them to leave (CountOtherDBBackends in procarray.c). The router's unused connections must not block
-   * that. This includes connections that become free a moment later, such as those shared by multiplexed reads and
-   * those being cleaned after their client left.
+   * PostgreSQL drops, renames, moves or copies a database only if no other session is connected to it, and waits five seconds for such sessions to leave (CountOtherDBBackends in procarray.c). The router's unused connections must not block these statements. Busy connections are marked because some become unused a moment later, such as those shared by multiplexed reads and those being cleaned after their client left.
    */
   invalidateAllConnections(): void {
     for (const pool of this.#pools.values()) pool.invalidateConnections();

@@ -21,7 +21,7 @@ import { type CheckoutMode, PoolWaiter } from './waiter.ts';
 /** A pending checkout of a connection. */
 export interface PendingCheckout {
   readonly connection: Promise<BackendConnection>;
-  /** Leaves the queue. A connection that is being opened for this checkout goes to the pool. */
+  /** Removes the checkout from the queue. If a connection is already being opened for the checkout, that connection goes to the pool. */
   readonly cancel: () => void;
 }
 
@@ -31,33 +31,21 @@ export interface ServerConnectionBudget {
   readonly pools: Set<BackendPool>;
 }
 
-/**
- * Maximum number of connections being opened at once. Each costs the server a new process, and the first few usually
- * clear a burst of waiters. If more are needed, they are still opened as fast as the server can start them.
- */
+/** Maximum number of connections being opened at once. Each costs the server a new process, and the first few are usually enough to serve a burst of waiters. The limit does not slow down growth of the pool, because the next connection is opened as soon as an earlier one is ready. */
 const MAX_CONCURRENT_OPENS = 4;
 /**
  * Up to this pool size, each writing session gets the same connection every time, so that an application with few
  * clients can use currval() and lastval() as on a direct connection.
  */
 const DEFAULT_AFFINITY_CONNECTIONS = 8;
-/**
- * Lanes give up a connection when a session has waited this long and they hold more than one in `CONNECTIONS_PER_LANE`
- * connections.
- */
+/** When a session has waited this long, lanes give up a connection if they hold more than 1/`POOL_CONNECTIONS_PER_LANE` of the pool. */
 const LANE_YIELD_AFTER_MS = 250;
 const CONNECTIONS_PER_LANE = 8;
 /** After a server reports too many connections, no new one is opened for this long. */
 const REFUSAL_BACKOFF_MS = 500;
-/**
- * A closed connection counts against the server's limits until its backend has exited. After closing one to make room,
- * the pool waits this long before it opens another.
- */
+/** After closing a connection to make room, the pool waits this long before it opens another, because the closed connection counts against the server's limits until its backend has exited. */
 const BACKEND_EXIT_MS = 20;
-/**
- * If a client's role can no longer log in, no new connection can be opened for it. The client then waits this long for
- * an existing connection. The wait is limited because other sessions may never release theirs.
- */
+/** If a client's role can no longer log in, no new connection can be opened for that client. The client then waits this long for an existing connection. The wait is limited because the sessions that hold those connections may never return them. */
 const REVOKED_LOGIN_WAIT_MS = 1_000;
 const TOO_MANY_CONNECTIONS = '53300';
 /**
@@ -126,9 +114,11 @@ export class BackendPool implements ConnectionOwningPool {
   }
 
   /**
-   * True if lanes should give a connection back for waiting sessions. Normally they need not: a short queue clears
-   * quickly, and closing a lane would add all its reads to the queue. They must if they hold more than half of the
-   * pool, or if they hold a sizable share and a session has waited long.
+   * True if a lane must give its connection back to the pool for the sake of waiting sessions. This is the case if:
+   * - lanes hold more than half of the pool, or
+   * - lanes hold more than 1/`POOL_CONNECTIONS_PER_LANE` of the pool, and a session has waited for `LANE_YIELD_AFTER_MS`.
+   *
+   * Otherwise lanes keep their connections: a short queue clears quickly, and closing a lane would add all of its reads to the queue.
    */
   get lanesMustReleaseConnection(): boolean {
     const firstWaiter = this.#waiters.peek();
@@ -144,7 +134,7 @@ export class BackendPool implements ConnectionOwningPool {
     this.#laneCount += change;
   }
 
-  /** True if clients are waiting in this pool, or in another pool because the server's limit is reached. */
+  /** True if clients are waiting in this pool. Also true if the server's connection limit is reached and clients are waiting in another pool of that server. */
   get isExhausted(): boolean {
     if (this.#waiters.size > 0) return true;
     if (this.#budget.connectionCount < this.#options.maxServerConnections) return false;
@@ -156,19 +146,13 @@ export class BackendPool implements ConnectionOwningPool {
     return this.#size === 0 && this.#waiters.size === 0;
   }
 
-  /**
-   * True if a connection can be given to a lane without starving sessions that need a dedicated one. Even if sessions
-   * are waiting, a small share of the pool may go to lanes, because each lane takes many reads out of the queue.
-   */
+  /** True if a connection can be given to a lane without starving sessions that need a connection of their own. Even if sessions are waiting, a small share of the pool may go to lanes, because each lane takes many reads out of the queue. */
   get canSpareForLane(): boolean {
     if (this.#waiters.size > 0) return (this.#laneCount + 1) * CONNECTIONS_PER_LANE <= this.#size;
     return this.#idle.length > 0 || this.#size < this.#options.poolSize / 2;
   }
 
-  /**
-   * Checks out an idle connection without waiting. Prefers a suitable one that already has these settings, then any
-   * suitable one, then any. Returns null if the caller must queue.
-   */
+  /** Checks out an idle connection without waiting. Prefers a connection that satisfies `isSuitable` and already has these settings, then one that only satisfies `isSuitable`, then any idle connection. Returns null if the caller must queue. */
   tryAcquire(
     settings: SettingsSet,
     isSuitable: (connection: BackendConnection) => boolean = acceptAny,
@@ -181,11 +165,7 @@ export class BackendPool implements ConnectionOwningPool {
     );
   }
 
-  /**
-   * Like {@link tryAcquire}, for a session that uses sequences. The values of currval() and lastval() are stored per
-   * backend, so this prefers the session's previous connection, then a connection whose values no connected session may
-   * still need. May return null despite idle connections, if opening a new one is better.
-   */
+  /** Like {@link tryAcquire}, for a session that uses sequences. The values of currval() and lastval() are stored per backend, so the first choice is the session's previous connection. The second choice is a connection that holds no such values for any session that is still connected. If there is neither and the pool is small, returns null even if there are idle connections, so that a new one is opened. */
   tryAcquireWithAffinity(
     session: SequenceUsingSession,
     settings: SettingsSet,
@@ -201,8 +181,7 @@ export class BackendPool implements ConnectionOwningPool {
       this.#takeIdle('tcp', settings, c => hasNoSequenceOwner(c) && isSuitable(c)) ??
       this.#takeIdle('tcp', null, hasNoSequenceOwner);
     if (found !== null || this.#size < this.#affinityLimit) return found;
-    // The sequence values of another session must be overwritten. Sessions read them soon after writing, so the
-    // connection that has been idle the longest is the safest choice.
+    // Every suitable idle connection holds another session's sequence values, which this session may overwrite. Sessions read those values soon after writing, so the connection that has been idle the longest is the safest choice.
     const index = this.#hasSequenceAffinity ? this.#idle.findIndex(({ address }) => address.socket === undefined) : -1;
     return index < 0 ? this.tryAcquire(settings, isSuitable) : (this.#idle.splice(index, 1)[0] ?? null);
   }
@@ -275,8 +254,7 @@ export class BackendPool implements ConnectionOwningPool {
       connection.end();
       return;
     }
-    // A replica connection on which user-defined code has run is closed rather than reset. This is rare, because such
-    // code runs on a replica only if a client forces it.
+    // A replica connection on which user-defined code has run is closed rather than reset. This is rare, because such code runs on a replica only if the client explicitly routes it there.
     const isUnusable =
       !this.#reusableConnections.has(connection) ||
       !connection.isIdle ||
@@ -308,7 +286,7 @@ export class BackendPool implements ConnectionOwningPool {
     this.#isServingWaiters = false;
   }
 
-  /** Tries to serve the first waiter. Returns true if the caller should continue with the next. */
+  /** Tries to serve the first waiter. Returns true if the caller should continue with the next waiter. */
   #serveFirstWaiter(): boolean {
     const waiter = this.#waiters.peek();
     if (waiter === undefined) return false;
@@ -356,10 +334,7 @@ export class BackendPool implements ConnectionOwningPool {
     this.serveWaiters();
   }
 
-  /**
-   * True if the pool may keep `count` idle connections. If the role has changed and new clients use another pool, this
-   * one keeps at most one idle connection per remaining client.
-   */
+  /** True if the pool may keep `count` idle connections. If the role has changed and new clients use another pool, this pool keeps at most one idle connection per remaining client. */
   #mayKeepIdle(count: number): boolean {
     const { isCurrent, clientCount } = this.key.user;
     return isCurrent || count <= clientCount;
@@ -419,10 +394,7 @@ export class BackendPool implements ConnectionOwningPool {
     return this.#budget.connectionCount < maxServerConnections + reservedSlots;
   }
 
-  /**
-   * Per-role and per-database connection limits also count idle connections of other pools, so close one of those.
-   * Returns false if there is none.
-   */
+  /** Closes an idle connection of another pool with the same role or database, because such connections count against PostgreSQL's per-role and per-database connection limits. Returns false if there is none. */
   #evictFromRelatedPool(): boolean {
     const { identity, database } = this.key.user;
     for (const other of this.#budget.pools) {
@@ -455,10 +427,7 @@ export class BackendPool implements ConnectionOwningPool {
     }
   }
 
-  /**
-   * Handles a failure to open a connection. The waiter is queued again if an existing connection may serve it or room
-   * could be made. Otherwise it fails with the error.
-   */
+  /** Handles a failure to open a connection. The waiter is queued again if an existing connection may serve it later, or if closing another pool's connection has made room. Otherwise the waiter fails with the error. */
   #onOpenFailed(waiter: PoolWaiter, error: Error): void {
     if (waiter.mode === 'prefer-new' && !this.#closed && this.#size > this.#laneCount) {
       waiter.mode = 'tcp';
@@ -478,18 +447,14 @@ export class BackendPool implements ConnectionOwningPool {
     else if (isFull && (hasMadeRoom || this.#size > 0)) {
       const pauseMs = hasMadeRoom ? BACKEND_EXIT_MS : REFUSAL_BACKOFF_MS;
       this.#openBackoffUntilMs = performance.now() + pauseMs;
-      // Add a millisecond, because a timer can fire that much early. The backoff would then still apply, and nothing
-      // would serve the waiters afterwards.
+      // Add a millisecond, because a timer can fire that much early. If it did, the backoff would still apply, and no later event would serve the waiters.
       setTimeout(() => this.serveWaiters(), pauseMs + 1).unref();
       this.#waiters.unshiftAll([waiter]);
     } else waiter.fail(error);
     this.serveWaiters();
   }
 
-  /**
-   * Ensures that no currently open connection is handed out again. When a server dies, its backends exit one by one, so
-   * a request sent to a surviving backend would be lost too. Only a new connection shows that the server is alive.
-   */
+  /** Ensures that no currently open connection is handed out again. Used, among other cases, when a connection closes unexpectedly: the backends of a dying server exit one by one, so a request sent to one that is still running would be lost too. Only a new connection proves that the server is alive. */
   invalidateConnections(): void {
     this.#reusableConnections = new WeakSet();
     this.closeIdle(Number.POSITIVE_INFINITY);
@@ -501,7 +466,7 @@ export class BackendPool implements ConnectionOwningPool {
     if (index >= 0) this.#idle.splice(index, 1);
     else if (connection.closedUnexpectedly) for (const pool of this.#budget.pools) pool.invalidateConnections();
     this.#adjustSize(-1);
-    // Waiters in any pool of this server may have been blocked by its connection limit.
+    // Waiters in any pool of this server may have been blocked by the server's connection limit.
     for (const pool of this.#budget.pools) pool.serveWaiters();
   }
 

@@ -6,10 +6,7 @@ import { performance } from 'node:perf_hooks';
 const UNLOCK_AFTER_MS = 2_000;
 const UNLOCKED_FOR_MS = 10_000;
 
-/**
- * Decides when a pool may use its role's reserved connection slots. They stay unused as long as ordinary connections
- * are released quickly.
- */
+/** Decides when a pool may use its role's reserved connection slots. The slots stay unused as long as ordinary connections return to the pool quickly. */
 export class ReservedConnectionSlots {
   /** Called when the reserved slots may have become available, so that the pool tries to serve its waiters again. */
   readonly #onUnlock: () => void;
@@ -21,10 +18,7 @@ export class ReservedConnectionSlots {
     this.#onUnlock = onUnlock;
   }
 
-  /**
-   * Returns how many of the `count` reserved slots may be used now, given that the first waiter has waited since
-   * `sinceMs`.
-   */
+  /** Returns how many of the `count` reserved slots may be used now. `queuedAtMs` is the time at which the pool's first waiter was queued. */
   availableSlots(sinceMs: number, count: number): number {
     if (count === 0) return 0;
     const now = performance.now();

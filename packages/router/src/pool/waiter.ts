@@ -8,16 +8,15 @@ import { poolQueueTimeoutError } from '../errors.ts';
  * The kind of connection that a checkout asks for.
  *
  * - `tcp`: a TCP connection.
- * - `unix-socket`: a Unix socket connection if possible. It is cheaper for both ends, but inet_server_port() and
- *   similar functions return null on it, so it is used only for multiplexed reads.
+ * - `unix-socket`: a Unix socket connection if possible. Such a connection is cheaper for both ends, but inet_server_port() and similar functions return null on it, so it is used only for multiplexed reads.
  * - `new`: a TCP connection that has never been used.
- * - `prefer-new`: like `new`, unless the server has no room for another connection.
+ * - `prefer-new`: like `new` if there is room for another connection, otherwise like `tcp`.
  */
 export type CheckoutMode = 'tcp' | 'unix-socket' | 'new' | 'prefer-new';
 
 /** A pending request for a pooled connection, with a timeout. */
 export class PoolWaiter {
-  /** The pool may relax the mode if it cannot be satisfied. */
+  /** The pool changes `prefer-new` to `tcp` if it cannot open a new connection. */
   mode: CheckoutMode;
   readonly queuedAtMs: number = performance.now();
   /** Rejects with RouterFailure on timeout, or with the error passed to {@link fail}. */

@@ -1,6 +1,4 @@
-// Decides what a client receives for requests that were in flight on a lost server, when neither replay nor commit
-// status resolution applies. A request is retried, reported as rolled back (57P01), or reported as having an unknown
-// outcome (08007).
+// Decides what a client receives for requests that were in flight on a lost server. Used when the router can neither replay the transaction nor look up whether it committed. A request is retried, reported as rolled back (57P01), or reported as having an unknown outcome (08007).
 
 import { isEndOfTransaction } from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
@@ -33,14 +31,12 @@ export type LostRequestOutcome =
   | { readonly kind: 'failed'; readonly failure: RouterFailure; readonly status: TransactionStatus };
 
 /**
- * Returns one outcome for each request that was in flight on a lost server, in order. The requests are classified
- * together: if any of them commits, the outcome of all is unknown, because the server may have run them all before it
- * failed.
+ * Returns one outcome for each request that was in flight on a lost server, in order. The requests are classified together: if any of them may commit, the outcome of all is unknown, because the server may have run them all before it failed.
  *
  * @param status transaction status before the first request
  * @param transactionHasWritten whether the open transaction may have written before these requests
- * @param role the server's role; a replica commits nothing, so no outcome there is unknown
- * @param reason human-readable explanation of why the requests could be neither replayed nor resolved
+ * @param role the server's role; a replica commits nothing, so on a replica the outcome is never unknown
+ * @param reason human-readable explanation, for the error message, of why the router could not recover the requests
  */
 export function classifyLostRequests(
   lost: readonly LostRequest[],
@@ -77,11 +73,7 @@ export function classifyLostRequests(
   });
 }
 
-/**
- * Returns true if the requests start with BEGIN and all belong to that transaction. This happens when a driver
- * pipelines BEGIN with the first statement. There is no recorded transaction to replay yet, so the requests are simply
- * resent, provided that they have no effects outside the database (see `SessionRecovery.verifyLostBegin`).
- */
+/** Returns true if the first request opens a transaction and no request ends it. This happens when a driver pipelines BEGIN with the first statement. There is no recorded transaction to replay yet, so the requests are simply resent, provided that they have no effects outside the database (see `SessionRecovery.verifyLostBegin`). */
 export function isSingleNewTransaction(lost: readonly LostRequest[]): boolean {
   const [first] = lost;
   return (
@@ -91,10 +83,7 @@ export function isSingleNewTransaction(lost: readonly LostRequest[]): boolean {
   );
 }
 
-/**
- * Returns true for requests outside a transaction that only read, prepare statements or change settings. These have the
- * same result wherever they run.
- */
+/** Returns true for a request outside a transaction that only reads, prepares statements or changes settings. Such a request has the same result on any server. */
 function isSafeToRetry(request: ClientRequest, role: 'primary' | 'replica'): boolean {
   if (role === 'replica' && isRead(request)) return true;
   return (

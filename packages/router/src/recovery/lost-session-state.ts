@@ -1,5 +1,4 @@
-// Determines what requests may have done on a server that was lost and can no longer be queried. The requests are
-// classified again using the catalog of the next primary, which shows what their functions and views do.
+// Determines what requests may have done on a server that was lost and can no longer be queried. The requests are classified again using the catalog of the next primary, which has the definitions of the functions and views that the requests use.
 
 import { performance } from 'node:perf_hooks';
 import type { SessionComponents } from '../frontend/session-components.ts';
@@ -27,24 +26,20 @@ export const mayHaveChangedSessionState = (
     components,
   );
 
-/** Resolves to true if a request that was lost with its server may have written there. */
+/** Resolves to true if a request may have written to its server before that server was lost. */
 export const lostRequestMayHaveWritten = (
   lostRequest: ClientRequest,
   components: CatalogComponents,
 ): Promise<boolean> =>
   anyMatchesWithCurrentCatalog([lostRequest], request => mayWrite(request) || mayWriteUndetected(request), components);
 
-/**
- * Resolves to true if any request satisfies `predicate` when classified with an up-to-date catalog. Waits for the
- * catalog if necessary, and also resolves to true if `holdTimeoutMs` passes first.
- */
+/** Resolves to true if any request satisfies `predicate` when classified with an up-to-date catalog. Waits for the catalog if necessary. If the catalog is not available within `holdTimeoutMs`, assumes the worst and resolves to true. */
 async function anyMatchesWithCurrentCatalog(
   requests: readonly ClientRequest[],
   predicate: (request: ClientRequest) => boolean,
   { classifier, catalog, context }: CatalogComponents,
 ): Promise<boolean> {
-  // A statement with names that the catalog cache has not resolved is assumed to do anything, so it matches. Keep
-  // trying until a primary has resolved those names.
+  // A statement that uses names unknown to the catalog cache is assumed to have every possible effect, so it satisfies `predicate`. Keep trying until those names have been looked up on a primary.
   const deadlineAtMs = performance.now() + context.options.holdTimeoutMs;
   for (;;) {
     for (const request of requests) {

@@ -1,14 +1,10 @@
-// Transaction replay: continues an open transaction on another server, after a failover or when a read-only transaction
-// must leave its replica.
+// Transaction replay: continues an open transaction on another server, after a failover or when a read-only transaction must leave its replica.
 //
-// `OpenTransaction` records each request with a digest of the response that the client received. Replay begins a new
-// transaction, pipelines the recorded requests and compares the digests. If all match, the client has seen nothing that
-// the new transaction would not have shown, so it can continue and notices only a pause. If one differs, the caller
-// discards the connection and the client gets 40001.
+// `OpenTransaction` records each request with a digest of the response that the client received. Replay begins a new transaction, pipelines the recorded requests and compares the digests. If all digests match, the new transaction has returned exactly what the client already saw, so the client can continue and notices only a pause. If a digest differs, the caller discards the connection and the client gets a serialization failure (40001).
 //
-// Two adjustments avoid needless mismatches. INSERTs reuse their original sequence values. At READ COMMITTED, plain
-// reads before the first write are skipped, because each had its own snapshot. The caller must first check that the
-// transaction had no effects outside the database.
+// Two adjustments avoid needless mismatches. First, INSERTs reuse their original sequence values. Second, at READ COMMITTED, plain reads before the first write are skipped, because each had its own snapshot.
+//
+// Before a replay, the caller must check that the transaction had no effects outside the database.
 
 import { onlyReadsCommittedRows, type SqlClassifier, type Statement } from '@understudy/core/sql';
 import { BackendMessageType } from '@understudy/wire';
@@ -28,7 +24,7 @@ import { rewriteInsertsToReuseSequenceValues } from '../state/sequence-values.ts
 
 const FAILING_QUERY = `SELECT 'this transaction had failed on another server'::pg_catalog.int4`;
 
-/** Puts the connection's open transaction into the failed state, unless it is there already. */
+/** Puts the connection's open transaction into the failed state, unless it has already failed. */
 export async function forceTransactionIntoFailedState(connection: BackendConnection): Promise<void> {
   if (connection.status !== 'E') await connection.query(FAILING_QUERY).catch(() => undefined);
 }
@@ -53,13 +49,10 @@ export type ReplayOutcome =
   | { readonly kind: 'lost'; readonly cause: Error };
 
 /**
- * Replays the recorded requests on an idle connection, and compares the responses with those that the client received.
- * The connection's owner is restored afterwards. Unless the outcome is `same`, the caller must discard the connection,
- * because a partly replayed transaction may be open on it.
+ * Replays the recorded requests on an idle connection, and compares the responses with those that the client received. The connection's owner is restored afterwards. Unless the outcome is `same`, the caller must discard the connection, because a partly replayed transaction may be open on it.
  *
  * @param sequenceMode whether inserted rows reuse the sequence values that the client has seen
- * @param purpose `end` if a read-only transaction is replayed only so that the client can commit or roll it back. Its
- *   plain reads are then skipped.
+ * @param purpose `end` if a read-only transaction is replayed only so that the client can commit it or roll it back. The transaction's plain reads are then skipped.
  */
 export async function replayTransaction(
   transaction: OpenTransaction,
@@ -76,8 +69,7 @@ export async function replayTransaction(
     if (transaction.modes !== null) {
       queueBegin(transaction, connection);
       const mayChangeModes = recorded.some(({ request }) => request.statements.some(setsTransactionModes));
-      // After a transaction's first query, PostgreSQL rejects changes to its modes. If the original transaction had run
-      // a query, use a SELECT here, so that the same holds even if that query is not replayed.
+      // After a transaction's first query, PostgreSQL rejects changes to the transaction modes (such as the isolation level). If the original transaction had run a query, read the isolation level with SELECT, which counts as a query, rather than with SHOW. Mode changes are then rejected even if the original query is not replayed.
       const hasRunQuery = !mayChangeModes && recorded.some(({ request }) => request.destination === 'replica');
       const [isolation] = await connection.query(
         hasRunQuery ? `SELECT pg_catalog.current_setting('transaction_isolation')` : 'SHOW transaction_isolation',
@@ -90,8 +82,7 @@ export async function replayTransaction(
   }
   if (recorded.length === 0) return { kind: 'same' };
   const requests = recorded.map(each => rewritten.get(each) ?? each.request);
-  // If the first request contains the BEGIN, send that request alone. If it failed before opening the transaction,
-  // requests pipelined behind it would run in autocommit mode.
+  // If the first request contains the BEGIN, send that request alone. Otherwise, if it failed before opening the transaction, the requests pipelined behind it would run in autocommit mode.
   const lastUnbatchedIndex = transaction.modes === null ? 1 : 0;
   const batchStarts = recorded.flatMap(({ followsFailure }, i) =>
     i <= lastUnbatchedIndex || followsFailure ? [i] : [],
@@ -116,7 +107,7 @@ export async function replayTransaction(
   return connection.isLost ? { kind: 'lost', cause: new Error('the connection was lost') } : { kind: 'same' };
 }
 
-/** Returns true if the statement may change the transaction's modes. A nested BEGIN can do that too. */
+/** Returns true if the statement may change the transaction modes. This includes a BEGIN inside an open transaction. */
 function setsTransactionModes(statement: Statement): boolean {
   if (statement.kind === 'transaction') return statement.control.kind === 'begin';
   return (
@@ -149,7 +140,7 @@ function replayBatch(
     const { owner } = connection;
     connection.owner = new ReplayVerifier(recorded, outcome => {
       connection.owner = owner;
-      // The previous owner must learn that the connection is lost.
+      // Notify the previous owner that the connection is lost.
       if (outcome.kind === 'lost') owner?.onLost(connection, outcome.cause);
       resolve(outcome);
     });

@@ -1,6 +1,4 @@
-// The asynchronous steps of recovering a session after its server was lost. `RequestOutcomeHandler` marks and requeues
-// the affected requests. When one reaches the head of the queue, the dispatcher calls the matching method here to
-// resolve its commit, check that it may be retried, or replay its transaction.
+// The asynchronous steps of recovering a session after its server was lost. `RequestOutcomeHandler` marks and requeues the affected requests. When such a request reaches the head of the queue, the dispatcher calls a method of `SessionRecovery` to find out whether the request committed, to check that it may be retried, or to replay its transaction.
 
 import { performance } from 'node:perf_hooks';
 import { isEndOfTransaction } from '@understudy/core/sql';
@@ -31,7 +29,7 @@ import { areAllReplayable, forceTransactionIntoFailedState, replayTransaction } 
  */
 const CATALOG_POLL_MS = 200;
 
-/** Recovers the request at the head of a session's queue after its server, or its transaction's server, was lost. */
+/** Recovers the request at the head of a session's queue after the loss of the server that was running the request or its transaction. */
 export class SessionRecovery {
   readonly #components: SessionComponents;
   readonly #waiter: RequestWaiter;
@@ -41,10 +39,7 @@ export class SessionRecovery {
     this.#waiter = waiter;
   }
 
-  /**
-   * Fails the request if its backend crashed while running it. Otherwise a query that exhausts memory, for example,
-   * would be retried and crash one server after another.
-   */
+  /** Fails the request if its backend crashed while running it. Without this check, a query that exhausts memory, for example, would be retried and would crash one server after another. */
   async failIfCausedCrash(
     request: ClientRequest,
     { server, atMs, primaryTerm }: NonNullable<ClientRequest['crashSuspicion']>,
@@ -94,10 +89,7 @@ export class SessionRecovery {
     queue.markDispatched(request);
   }
 
-  /**
-   * Closes the connection that was used to query the commit status. It listens on the channels from before the
-   * session's uncommitted LISTEN and UNLISTEN commands were reverted.
-   */
+  /** Closes the connection that was used to query the commit status. That connection listens on the wrong channels: it was set up before the session's uncommitted LISTEN and UNLISTEN commands were reverted. */
   #discardPrimaryConnection(): void {
     const { backends } = this.#components;
     const { primary } = backends;
@@ -107,11 +99,7 @@ export class SessionRecovery {
     primary.destroy(new Error('it listens on other channels than its session'));
   }
 
-  /**
-   * Resolves the commit status, allowing for writes outside the database. A write to a foreign table, for example,
-   * assigns no local transaction ID, and is committed on the remote server before the local transaction. If there may
-   * have been such a write, a missing or rolled-back ID proves nothing, and the status is unknown.
-   */
+  /** Resolves the commit status, allowing for writes outside the database. A write to a foreign table, for example, gets no local transaction ID, and the remote server commits it before the local transaction commits. If such a write is possible, the status is unknown when the transaction has no ID or was rolled back locally. */
   async #resolveStatus(request: ClientRequest, commit: LostCommit): Promise<CommitStatus> {
     const { state, catalog } = this.#components;
     const { transaction } = state;
@@ -126,21 +114,14 @@ export class SessionRecovery {
       : { kind: 'unknown', reason: externalEffectReason };
   }
 
-  /**
-   * Checks whether functions called by completed requests may have changed settings on the lost server before the
-   * router could read them back. If so, the client's next request fails, so that it does not run with the wrong
-   * settings.
-   */
+  /** Checks whether completed requests called functions that may have changed settings on the lost server. The router can no longer query that server for the new values. If settings may have changed, the client's next request fails, so that it does not run with the wrong settings. */
   async checkUnauditedRequests(): Promise<void> {
     const { state } = this.#components;
     if (await mayHaveChangedSessionState(state.unauditedRequests.splice(0), this.#components))
       state.recordSettingsLost();
   }
 
-  /**
-   * Uses the next primary's catalog to check that a lost request that looked like a read did not write. If it may have
-   * written, it fails with an unknown outcome.
-   */
+  /** Checks that a lost request that looked like a read did not write, using the next primary's catalog. If the request may have written, it fails with an unknown outcome. */
   async verifyLostRead(request: ClientRequest): Promise<void> {
     const mayHaveWritten = await lostRequestMayHaveWritten(request, this.#components);
     request.isUnverifiedRead = false;
@@ -148,10 +129,7 @@ export class SessionRecovery {
       this.#waiter.fail(request, commitOutcomeUnknownError('it may have written by way of a view or a function'));
   }
 
-  /**
-   * Checks a transaction whose requests were all in flight, including its BEGIN, when the primary was lost. The
-   * requests are resent only if they have no effects outside the database. Otherwise the first one fails.
-   */
+  /** Handles a transaction whose requests, including its BEGIN, were all in flight when the primary was lost. The requests are resent only if they have no effects outside the database. Otherwise the request with the BEGIN fails. */
   async verifyLostBegin(begin: ClientRequest): Promise<void> {
     const { context, queue } = this.#components;
     const sentRequests = [...queue]
@@ -172,7 +150,7 @@ export class SessionRecovery {
     return request.arrivedAtMs + this.#components.context.options.holdTimeoutMs;
   }
 
-  /** Returns why a request that was rolled back with the lost primary cannot be retried, or null if it can. */
+  /** For a request that was rolled back when the primary was lost, returns why it cannot be retried, or null if it can be. */
   async #findNoRetryReason(request: ClientRequest): Promise<string | null> {
     const { transaction, hasUnresolvedLoss, routerSettings } = this.#components.state;
     if (routerSettings.continuity !== 'on') return `understudy.continuity is ${routerSettings.continuity}`;
@@ -194,7 +172,7 @@ export class SessionRecovery {
     deadlineAtMs: number,
   ): Promise<string | null> {
     const { classifier, catalog } = this.#components;
-    // The cached catalog may be older than the one under which the requests ran.
+    // The cached catalog may lack DDL that the server had already applied when the requests ran.
     const usedStaleCatalog =
       catalog.facts.snapshot !== null && requests.some(({ request }) => request.usedStaleCatalog);
     while (!areAllReplayable(requests, classifier) || (usedStaleCatalog && catalog.isStale)) {
@@ -217,13 +195,10 @@ export class SessionRecovery {
     }
   }
 
-  /**
-   * Replays the transaction on this connection. The transaction continues there if every response matches what the
-   * client received. Otherwise the request fails.
-   */
+  /** Replays the transaction on `connection`. If every response matches what the client received, the transaction continues on that connection. Otherwise the request fails. */
   async replayOn(request: ClientRequest, transaction: OpenTransaction, connection: BackendConnection): Promise<void> {
     const { sendContext, backends, state, catalog, queue } = this.#components;
-    // The lost server may have executed every request of the transaction that was sent to it.
+    // Also check the requests that were sent but not answered, because the lost server may have executed them.
     const sentRequests = [...queue].filter(each => each.attempts > 0 && (each === request || each.inTransaction));
     const toReplay = [...transaction.recorded, ...sentRequests.map(each => ({ request: each }))];
     const noRetryReason = transaction.hasBeenOnPrimary
@@ -235,7 +210,7 @@ export class SessionRecovery {
     }
     if (transaction.recorded.some(({ returnedRows }) => returnedRows.length > 0))
       await this.#awaitCatalog(this.#waitDeadlineMs(request));
-    // If the session ended during the waits above, its connection was released and may belong to another client by now.
+    // If the session ended during the waits above, its connection was returned to the pool and may belong to another client by now.
     if (backends.hasEnded || connection.isLost) return;
     // Reusing the original sequence values is safe only if no function in the database calls currval() or lastval().
     // Such a function would get a value that differs from the one in the replayed row.

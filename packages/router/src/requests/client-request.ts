@@ -39,11 +39,9 @@ export interface ClientMessage {
 }
 
 /**
- * The messages that PostgreSQL treats as one implicit transaction: a simple Query, a function call, or
- * extended-protocol messages up to a Sync. A request runs on one server.
+ * The messages that PostgreSQL treats as one implicit transaction: a simple Query, a function call, or extended-protocol messages up to a Sync. A request runs on one server.
  *
- * A request is incomplete until its Sync arrives, but a client may ask for responses earlier with Flush. If it has only
- * prepared statements by then, or is in a replica transaction, the part up to the Flush becomes a request of its own.
+ * An extended-protocol request is incomplete until its Sync arrives, but a client may ask for responses earlier with Flush. The messages up to the Flush become a request of their own if they only prepare statements, or if the session is in a transaction on a replica.
  */
 export interface ClientRequest {
   readonly kind: 'query' | 'extended' | 'function';
@@ -56,28 +54,26 @@ export interface ClientRequest {
    * ReadyForQuery, because the client's own Sync is still to come.
    */
   endsInFlush: boolean;
-  /** The preceding part, split off at a Flush, while its outcome is still pending. */
+  /** If the preceding messages were split off at a Flush, the request that holds them. Null once that request's outcome is known. */
   previousPart: ClientRequest | null;
   /** Number of messages already sent to a backend. */
   sentMessageCount: number;
-  /**
-   * The classified SQL texts that the request parses or executes, in order. One text may contain several statements.
-   */
+  /** The classified SQL texts that the request refers to, in order, whether it executes them or only prepares them. One text may contain several statements. */
   readonly texts: CachedStatement[];
-  /** The texts that the request executes. */
+  /** The subset of `texts` that the request executes. */
   readonly executedTexts: CachedStatement[];
   /**
    * The classifier's generation when the first text was classified. If the generation has changed since, the request
    * must be classified again.
    */
   classifierGeneration: number;
-  /** The statements that the request executes. */
+  /** The individual SQL statements in `executedTexts`. */
   readonly statements: Statement[];
   /** The effects that the executed statements have on the session. */
   readonly effects: SessionEffect[];
   /** The kind of server that the request needs. */
   destination: QueryDestination;
-  /** The request executes a portal or function call whose text the router does not know. */
+  /** The request executes a portal whose SQL text the router does not know, or is a fast-path function call. */
   runsUnknownSql: boolean;
   /** Why the request must go to the primary from now on. Null if a replica is still allowed. */
   primaryReason: string | null;
@@ -89,7 +85,7 @@ export interface ClientRequest {
    * The read barrier, which defines the commits that a read must see. Null until the request is first routed as a read.
    */
   barrier: ReadBarrier | null;
-  /** For a request sent in parts: the number of messages that it had when `barrier` was last taken. */
+  /** For a request that is sent in parts: the length of `messages` when `barrier` was last set. */
   barrierMessageCount: number;
   /** When the request began to wait for a fresh replica, on the monotonic clock. 0 before that. */
   replicaWaitStartMs: number;
@@ -97,40 +93,29 @@ export interface ClientRequest {
   primaryWaitStartMs: number;
   /** Bytes of this request that count toward the size of the session's queue. */
   queuedBytes: number;
-  /** How often the request was sent to a server. Repeated losses from the same server failure count once. */
+  /** Number of times that the request was sent to a server. If one server failure causes several lost attempts, they count as one. */
   attempts: number;
   /** Number of failed attempts to get a connection for the request. */
   connectFailures: number;
-  /** The server with which the request was last lost, and when that failure began (monotonic clock). */
+  /** The server on which the request's connection was last lost, and the time of the first loss in that failure (monotonic clock). */
   lastConnectionLoss: { readonly member: string; readonly atMs: number } | null;
   /** The request must not be multiplexed again. */
   needsDedicatedConnection: boolean;
-  /**
-   * Set if the connection closed without an error while the request was running, so that the request may have crashed
-   * the server. `primaryTerm` is null for a replica.
-   */
+  /** Set if the connection closed without an error message while the request was running, which suggests that the request crashed the server. `primaryTerm` is the primary's election term at that time, or null if the server was a replica. */
   crashSuspicion: { readonly server: ServerAddress; readonly atMs: number; readonly primaryTerm: number | null } | null;
-  /** The request's commit was lost with its server. Its status must be resolved before anything else. */
+  /** Set if the server was lost before it confirmed the request's commit. The router must find out whether the commit succeeded before it does anything else with the request. */
   lostCommit: LostCommit | null;
-  /**
-   * The request looks like a read, and was lost with a primary before the catalog confirmed that it writes nothing.
-   * That must be checked before a retry.
-   */
+  /** The request looks like a read, and was in flight when the primary was lost. Before a retry, the catalog must confirm that the request writes nothing. */
   isUnverifiedRead: boolean;
-  /** The request begins a transaction and was lost with a primary. It must be checked for replayability first. */
+  /** The request begins a transaction, and was in flight when the primary was lost. Before a retry, the router must check that the transaction had no effects outside the database. */
   isLostBegin: boolean;
-  /** Returns the internal commands to run right after one of the request's statements. Null if there are none. */
+  /** A function that returns the router's own commands to run right after a given statement of the request. Null if the request needs no such commands. */
   injectedCommands: ((statement: Statement) => readonly string[]) | null;
   /** The request was sent inside a transaction, where a failed statement cannot be retried. */
   inTransaction: boolean;
-  /**
-   * The meaning of the texts may have just changed. The backend must parse them even if it already has them prepared.
-   */
+  /** The backend must parse the SQL texts even if it already has them prepared, because their meaning may have just changed. */
   mustReparse: boolean;
-  /**
-   * On the backend that received the request, one of its statements has other result columns than were described to the
-   * client.
-   */
+  /** On the backend that received the request, one of the statements has result columns that differ from those described to the client. */
   resultTypeChanged: boolean;
   /**
    * The first prepared statement that can no longer run as described to the client, with its error. Determined just
@@ -148,12 +133,9 @@ export interface ClientRequest {
   usedStaleCatalog: boolean;
   /** The request has already waited once for the catalog, and does not wait again. */
   hasWaitedForCatalog: boolean;
-  /** COPY data or part of a long batch was sent and not retained, so the request cannot be replayed. */
+  /** The request cannot be replayed, because COPY data or part of a long batch was discarded after it was sent. */
   isTruncated: boolean;
-  /**
-   * The request is DDL, and has already waited until the router took locks on the primary on behalf of the reads
-   * running on replicas.
-   */
+  /** The request is DDL and has already waited once for the router to protect the reads running on replicas, which the router does by taking their locks on the primary. */
   hasWaitedForReplicaReads: boolean;
 }
 
@@ -201,10 +183,7 @@ export function createRequest(kind: ClientRequest['kind'], arrivedAtMs: number):
   };
 }
 
-/**
- * Returns true if the request has only prepared and described statements so far. Statements can be prepared again on
- * any backend, so the messages that execute them may go to another server.
- */
+/** Returns true if the request so far contains only Parse and statement Describe messages, and none has been sent. Statements can be prepared again on any backend, so the later messages that execute them may go to another server. */
 export function onlyPreparesStatements({ messages, sentMessageCount }: ClientRequest): boolean {
   return (
     sentMessageCount === 0 &&
@@ -221,11 +200,7 @@ export function onlyPreparesStatements({ messages, sentMessageCount }: ClientReq
  */
 const SAME_FAILURE_WINDOW_MS = 1000;
 
-/**
- * Records that the request's connection was lost. The number of attempts is limited, because a request during which one
- * server after another fails may be causing the failures. A repeated loss from the same server failure does not count
- * as an attempt.
- */
+/** Records that the request's connection was lost. A repeated loss in the same server failure does not count as an attempt. Attempts are limited because a request that is running each time a server fails may be causing the failures. */
 export function recordConnectionLoss(request: ClientRequest, member: string, nowMs: number): void {
   const { lastConnectionLoss } = request;
   if (lastConnectionLoss?.member === member && nowMs - lastConnectionLoss.atMs < SAME_FAILURE_WINDOW_MS)
@@ -266,10 +241,7 @@ export function addStatementText(request: ClientRequest, text: CachedStatement, 
 /** A request with this many executions counts as a batch, which may have millions of rows. */
 const BATCH_THRESHOLD = 64;
 
-/**
- * Returns true if the text was executed recently, and nothing since then affected the session or the transaction.
- * Recording it again would add no information.
- */
+/** Returns true if the request executed the same text recently, and nothing since then affected the session or the transaction. Recording the text again would add no information. */
 function isRepetition({ executedTexts }: ClientRequest, text: CachedStatement): boolean {
   for (let i = executedTexts.length - 1; i >= executedTexts.length - BATCH_THRESHOLD; i--) {
     const { effects, statements } = (executedTexts[i] as CachedStatement).parsed;
@@ -279,10 +251,7 @@ function isRepetition({ executedTexts }: ClientRequest, text: CachedStatement): 
   return false;
 }
 
-/**
- * Frees the sent messages, except the first, of a batch that is too long to replay. Call this only after the client has
- * seen part of the response, when a retry is impossible anyway.
- */
+/** Frees the sent messages, except the first, of a batch that is too large to keep for replay. Call this only after the client has seen part of the response, when a retry is impossible anyway. */
 export function dropSentMessages(request: ClientRequest): void {
   if (request.bytes <= MAX_RETAINED_BYTES) return;
   request.messages.splice(1, request.sentMessageCount - 1);
@@ -290,7 +259,7 @@ export function dropSentMessages(request: ClientRequest): void {
   request.isTruncated = true;
 }
 
-/** Classifies the request again if the catalog has changed since it arrived or since its statements were prepared. */
+/** Classifies the request again if the catalog has changed since its SQL texts were classified. */
 export function reclassifyRequest(request: ClientRequest, classifier: SqlClassifier): void {
   if (request.classifierGeneration === classifier.generation || request.texts.length === 0) return;
   const [texts, executedTexts] = [request.texts.splice(0), request.executedTexts.splice(0)];
@@ -306,7 +275,7 @@ export function reclassifyRequest(request: ClientRequest, classifier: SqlClassif
 
 function mergeDestinations(a: QueryDestination, b: QueryDestination): QueryDestination {
   if (a === b) return a;
-  // A read together with a session change: only the primary can serve both.
+  // If the request both reads and changes session state, it must run on the primary.
   if (a === 'session' || b === 'session')
     return a === 'replica' || b === 'replica' ? 'primary' : stricterDestination(a, b);
   return stricterDestination(a, b);
@@ -320,10 +289,7 @@ export function containsDeallocateAll(text: CachedStatement): boolean {
 export const isDeallocateAllEffect = (effect: SessionEffect): boolean =>
   (effect.kind === 'deallocate' && effect.name === null) || (effect.kind === 'discard' && effect.target === 'all');
 
-/**
- * Returns true if the request may write although it is not classified as a write: it ran with a stale catalog, uses
- * cursors, or counts as a read only because of a hint. Later reads must wait for such a request.
- */
+/** Returns true if the request may write although it is not classified as a write: it ran with a stale catalog, uses cursors, or counts as a read only because of a routing hint. Later reads must treat such a request as a write and wait for it. */
 export function mayWriteUndetected(request: ClientRequest): boolean {
   if (request.usedStaleCatalog) return true;
   return request.texts.some(
@@ -333,10 +299,7 @@ export function mayWriteUndetected(request: ClientRequest): boolean {
   );
 }
 
-/**
- * Returns true if the request's SQL contains only read statements. It may still write through the functions and views
- * that it uses.
- */
+/** Returns true if the request's SQL contains only read statements. The request may still write through the functions and views that it uses. */
 export function isSyntacticallyRead({ complete, texts }: ClientRequest): boolean {
   const isRead = ({ kind, reason }: Statement): boolean =>
     kind === 'read' || (kind === 'copy' && reason.code !== 'copy-in');
@@ -347,7 +310,7 @@ export function isSyntacticallyRead({ complete, texts }: ClientRequest): boolean
   );
 }
 
-/** Returns the functions and relations that the request names and the catalog cache has not resolved yet. */
+/** Returns the names of the functions and relations that the request uses and that the catalog cache has not resolved yet. */
 export function getUnresolvedCatalogNames(request: ClientRequest): readonly string[] {
   if (request.texts.every(({ parsed }) => parsed.unknownRelations.length === 0 && parsed.unknownFunctions.length === 0))
     return NO_NAMES;
@@ -359,11 +322,7 @@ export function getUnresolvedCatalogNames(request: ClientRequest): readonly stri
 
 const NO_NAMES: readonly string[] = [];
 
-/**
- * Returns true if the statement is a DO block or a CALL, or if the catalog shows that it reaches user code through a
- * function or relation (the reason codes ending in `-leads`). Apart from triggers, only such statements can have
- * arbitrary effects.
- */
+/** Returns true if the statement is a DO block or a CALL, or if the catalog shows that it reaches user code through a function or relation (its classification `reason.code` then ends in `-leads`). Apart from triggers, only such statements can have arbitrary effects. */
 export function runsUserCode({ reason }: Statement): boolean {
   return reason.code === 'do-block' || reason.code === 'call' || reason.code.endsWith('-leads');
 }
@@ -378,10 +337,7 @@ export function getIndirectSessionEffects(request: ClientRequest): SideEffectLev
   return runsUnseenCode || request.texts.some(text => text.parsed.sideEffects === 'state') ? 'state' : 'nothing';
 }
 
-/**
- * Returns true if the request may change data. Only statements known to be reads, session commands and transaction
- * control cannot.
- */
+/** Returns true if the request may change data. Returns false only if all its statements are known to be reads, session commands or transaction control. */
 export function mayWrite(request: ClientRequest): boolean {
   return request.kind === 'function' || request.runsUnknownSql || statementsMayWrite(request);
 }
@@ -397,12 +353,9 @@ export function isOnlySetOrShow({ complete, texts }: ClientRequest): boolean {
   return complete && texts.length > 0 && texts.every(text => text.parsed.statements.every(isSetOrShow));
 }
 
-/**
- * Returns true if the request may commit something once a backend has it, so that losing it leaves the outcome in
- * doubt.
- */
+/** Returns true if the request may commit a write. If the connection is lost after such a request was sent, the outcome is in doubt. */
 export function mayCommit(request: ClientRequest, statusBefore: TransactionStatus, wroteBefore: boolean): boolean {
-  // A hint makes a statement count as a read for routing, but if it runs on the primary it can still write.
+  // A routing hint makes a statement count as a read, but the statement can still write if it runs on the primary.
   const hasReplicaHint = request.texts.some(text => text.parsed.reason.code === 'hint-replica');
   if (
     statementsMayCommitWrite(
@@ -433,7 +386,7 @@ export function predictTransactionStatus(request: ClientRequest, statusBefore: T
   return transactionStateAfter(request.statements, statusBefore);
 }
 
-/** Returns true if the request only continues existing portals, which took their snapshot when they were bound. */
+/** Returns true if the request only fetches from existing portals. Such a request takes no new snapshot, because each portal took its own when it was bound. */
 export function onlyFetchesFromPortals({ kind, messages }: ClientRequest): boolean {
   return (
     kind === 'extended' &&
@@ -455,10 +408,7 @@ export function referencedStatements({ texts }: ClientRequest): readonly Stateme
   return texts.flatMap(text => text.parsed.statements);
 }
 
-/**
- * Returns true if the client may fetch from one of the request's portals later, because it is named or was not read to
- * the end.
- */
+/** Returns true if the client may fetch from one of the request's portals later, because the portal is named or was not read to the end. */
 export function leavesPortalInUse({ messages }: ClientRequest): boolean {
   let hasUnexecutedBind = false;
   return messages.some(({ type, chunk, start, end, targetsPortal }) => {
@@ -488,10 +438,7 @@ export function mayHaveExternalEffects(request: ClientRequest): boolean {
   return mayWrite(request) && !isReplayable(request);
 }
 
-/**
- * Returns true if the request sets transaction modes or imports a snapshot, which PostgreSQL rejects once the
- * transaction has taken a snapshot. Even a DISCARD or a Parse takes one.
- */
+/** Returns true if the request sets transaction modes or imports a snapshot. PostgreSQL rejects both once the transaction has taken a snapshot, which even a DISCARD or a Parse does. */
 export const mustRunBeforeFirstSnapshot = ({ effects, statements: [first] }: ClientRequest): boolean =>
   (first?.kind === 'transaction' && first.control.kind === 'begin') ||
   effects.some(({ kind }) => kind === 'import-snapshot' || kind === 'set-transaction');

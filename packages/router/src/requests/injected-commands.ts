@@ -1,5 +1,4 @@
-// Injects internal commands between a client's statements, in the same transaction. The router uses this to restore the
-// client's startup settings after a RESET. The client sees no response to an injected command unless it fails.
+// Adds the router's own commands between a client's statements, in the same transaction. The router uses these internal commands to restore the client's startup settings after a RESET. The client sees no response to an internal command unless the command fails.
 
 import { findStatementEnds } from '@understudy/core/sql';
 import { BackendMessageType, FRAME_HEADER_BYTES, frontend } from '@understudy/wire';
@@ -16,10 +15,7 @@ const HIDDEN_RESPONSES: readonly PendingResponse[] = (['close', 'parse', 'bind',
   }),
 );
 
-/**
- * Injects a command into an extended-protocol request. It uses its own statement and portal name, so that the client's
- * unnamed ones survive.
- */
+/** Sends an internal command in the middle of an extended-protocol request. The command uses its own statement and portal name, so that the client's unnamed statement and portal survive. */
 export function injectExtendedCommand(command: string, connection: BackendConnection): void {
   connection.writeBuffer.add(frontend.close({ kind: 'statement', name: INJECTED_STATEMENT_NAME }));
   connection.writeBuffer.add(frontend.parse(INJECTED_STATEMENT_NAME, command));
@@ -29,10 +25,7 @@ export function injectExtendedCommand(command: string, connection: BackendConnec
   for (const expected of HIDDEN_RESPONSES) connection.expectResponse(expected);
 }
 
-/**
- * Sends a simple Query with `commands[i]` inserted after statement i. `expected` sees only the responses to the
- * client's statements.
- */
+/** Sends the client's simple Query with the internal commands `commands[i]` added after statement i. The response handler `expected` receives only the responses to the client's statements. */
 export function sendQueryWithInjections(
   { chunk, start, end }: ClientMessage,
   commands: readonly (readonly string[])[],
@@ -41,10 +34,7 @@ export function sendQueryWithInjections(
 ): void {
   const text = chunk.subarray(start + FRAME_HEADER_BYTES, end);
   const parts = [chunk.subarray(start, start + FRAME_HEADER_BYTES)];
-  /**
-   * One element per expected CommandComplete: the length of the injected command that produces it, or 0 for a statement
-   * of the client.
-   */
+  /** One element per expected CommandComplete: the text length of the internal command, or 0 for one of the client's statements. */
   const injectedLengths: number[] = [];
   let copiedUpTo = 0;
   for (const [i, statementEnd] of findStatementEnds(text.subarray(0, -1)).entries()) {
@@ -68,7 +58,7 @@ export function sendQueryWithInjections(
   connection.expectResponse({ ...expected, rewrite, onDone: ok => expected.onDone?.(ok, completedClientStatements) });
 }
 
-/** Moves the error's position back by `characters`. All other fields stay unchanged, in any encoding. */
+/** Moves the position field of an ErrorResponse back by `characters`, so that the position refers to the client's original text. The other fields keep their bytes, whatever the encoding. */
 function shiftErrorPosition(error: Buffer, characters: number): Buffer {
   const fields = error
     .toString('latin1', FRAME_HEADER_BYTES)

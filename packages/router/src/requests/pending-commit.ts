@@ -1,4 +1,4 @@
-// The data that the router keeps about a commit in flight, so that its status can be resolved if the primary is lost.
+// The data that the router keeps about a commit in flight. If the primary is lost, the router uses this data to find out whether the transaction committed.
 
 import type { ServerRunId } from '@understudy/core/routing';
 
@@ -9,19 +9,16 @@ export interface PendingCommit {
    * responded.
    */
   xid: string | null | undefined;
-  /**
-   * When the ID is queried: inside an explicit transaction, or after an autocommit statement, whose result precedes the
-   * ID.
-   */
+  /** When the transaction ID is queried: `before-commit` in an explicit transaction, and `after-statement` for an autocommit statement. In the second case, the statement's result arrives before the ID. */
   readonly idQueryTiming: 'before-commit' | 'after-statement';
-  /** The commit runs the query of a WITH HOLD cursor, which may be the transaction's first write. */
+  /** True if COMMIT will run the query of a WITH HOLD cursor. That query may be the transaction's first write. */
   readonly mayWriteAtCommit?: boolean;
   /** The election term and the timeline of the primary to which the commit was sent. */
   readonly term: number;
   readonly timeline: number;
 }
 
-/** A commit whose server was lost before confirming it. */
+/** A commit that was still unconfirmed when the connection to the server was lost. */
 export interface LostCommit extends PendingCommit {
   readonly xid: string | null;
   /** The withheld response to an autocommit statement, without ReadyForQuery. Null for an explicit COMMIT. */
@@ -31,6 +28,6 @@ export interface LostCommit extends PendingCommit {
    * `BackendConnection`.
    */
   readonly serverRun: ServerRunId | null;
-  /** The transaction is already known to have rolled back. */
+  /** True if the transaction is already known to have rolled back. */
   readonly isRolledBack: boolean;
 }

@@ -53,10 +53,7 @@ export const RESULT_TYPE_CHANGED_ERROR: ErrorFields = {
 };
 export const RESULT_TYPE_CHANGED_FRAME: Buffer = errorResponse(RESULT_TYPE_CHANGED_ERROR);
 
-/**
- * The description of any utility command, which has no parameters and no columns at this stage. PostgreSQL only stores
- * its text (stmt_requires_parse_analysis in analyze.c).
- */
+/** The description used for all utility commands. At Parse time they have no parameters and no columns, because PostgreSQL only stores their text (stmt_requires_parse_analysis in analyze.c). */
 const EMPTY_DESCRIPTION: StatementDescription = { parameterTypes: Buffer.alloc(2), resultColumnsHash: '' };
 const ANALYZED_KINDS: ReadonlySet<string> = new Set(['read', 'write', 'unknown']);
 
@@ -156,17 +153,12 @@ export function sendParse(message: ClientMessage, statement: ClientPreparedState
   });
 }
 
-/**
- * A cached parse is safe only if the request can be retried unnoticed when the result columns turn out to have changed.
- */
+/** Returns true if the request can be retried without the client noticing. Only such a request may rely on a cached Parse result, because the result columns may turn out to have changed. */
 function isRetryable(request: ClientRequest): boolean {
   return request.complete && !request.inTransaction;
 }
 
-/**
- * Call this after a request has failed. Returns true, and marks the request, if it relied on a cached parse and must be
- * retried with a real one.
- */
+/** Call this after a request has failed. If one of its Parse messages was answered from the cache, marks the request so that a retry sends the Parse to the backend, and returns true. Returns false if the request was already marked. */
 export function markForReparse(request: ClientRequest): boolean {
   if (
     request.mustReparse ||
@@ -205,16 +197,13 @@ function expectParseAndDescribe(
   connection.expectResponse(createDescribeResponseHandler(parseResponse, onDescription));
 }
 
-/**
- * Closes the statement on the backend before it is prepared, because an earlier attempt to prepare it may have left its
- * name in use.
- */
+/** Closes the statement on the backend. Called before preparing the statement, because an earlier attempt may have left the name in use. */
 function closeBackendStatement(statement: BackendPreparedStatement, connection: BackendConnection): void {
   connection.writeBuffer.add(statement.closeMessage);
   connection.expectResponse(HIDDEN_CLOSE_RESPONSE);
 }
 
-/** Prepares the statement on the backend if necessary, and returns its name there. */
+/** Prepares the statement on the backend if necessary, and returns the backend's name for the statement. */
 export function ensurePrepared(statement: ClientPreparedStatement, target: SendTarget): string {
   const { connection } = target;
   const { backendStatement } = statement;
@@ -222,8 +211,7 @@ export function ensurePrepared(statement: ClientPreparedStatement, target: SendT
     return backendStatement.backendStatementName;
   if (connection.statementCache.hasUnnamed(statement)) return '';
   if (backendStatement !== null) return ensurePreparedWithName(statement, target).backendStatementName;
-  // The client parsed this statement earlier in the request, and it became the backend's unnamed statement. A later
-  // Parse has replaced it, so parse it again.
+  // The client parsed this statement earlier in the request, as the backend's unnamed statement. A later Parse has replaced the unnamed statement, so parse the text again.
   connection.writeBuffer.add(frontend.encodeParseWithName('', statement.text.textAndParameterTypes));
   connection.expectResponse({ ...HIDDEN_PARSE_RESPONSE, onDone: connection.statementCache.setUnnamed(statement) });
   return '';
@@ -339,11 +327,7 @@ export function sendDeallocateParse(
   });
 }
 
-/**
- * Returns the request's statements that are not prepared on this backend and whose result columns were already
- * described to the client. Unless the request only reads, the caller must check before it runs that those columns are
- * unchanged.
- */
+/** Returns the request's statements that are not prepared on this backend and whose result columns were already described to the client. Before sending a request that may write, the caller must check that those columns are unchanged. */
 export function findStatementsToValidate(
   { messages, invalidStatement }: ClientRequest,
   connection: BackendConnection,
@@ -369,10 +353,7 @@ export function findStatementsToValidate(
 
 const NO_STATEMENTS: readonly ClientPreparedStatement[] = [];
 
-/**
- * Prepares the statements on an idle connection. Returns the first one that PostgreSQL would refuse to run, or null if
- * all are valid. Rejects with `StatementRefused` if this failed the open transaction or was cancelled.
- */
+/** Prepares the statements on an idle connection. Returns the first statement that PostgreSQL would refuse to run, or null if all are valid. Rejects with `StatementRefused` if preparing aborted the open transaction or was cancelled. */
 export async function validateStatements(
   statements: readonly ClientPreparedStatement[],
   connection: BackendConnection,
@@ -397,8 +378,7 @@ export async function validateStatements(
   });
   if (firstInvalid === null) return null;
   const error = firstInvalid.outcome === 'mismatched' || rejection === null ? RESULT_TYPE_CHANGED_ERROR : rejection;
-  // Throw if the error failed the open transaction, or is of class 57 (such as a cancel), which concerns the whole
-  // request and not one statement.
+  // Throw in two cases that concern the whole request rather than one statement: the error aborted the open transaction, or its SQLSTATE is of class 57 (such as a cancel).
   if (connection.status === 'E' || error.code.startsWith('57')) throw toQueryError(error);
   return { statement: firstInvalid.statement, error: errorResponse(error), connection };
 }

@@ -1,4 +1,4 @@
-// Recognizes errors that are specific to a replica, after which a read is retried on the primary.
+// Recognizes errors that occur only because a read ran on a replica. The router retries such a read on the primary.
 
 import type { ErrorFields } from '@understudy/wire';
 

@@ -27,10 +27,7 @@ const MESSAGES_PER_EXECUTION = 6;
 
 /** The consumer of a client's requests, implemented by the session. */
 export interface RequestReceiver {
-  /**
-   * Called when a request is complete, and also when an incomplete request must be dispatched as far as it has arrived
-   * (after a Flush, or because of its size). It is then called again for each further part.
-   */
+  /** Called when a request is complete. Also called for each part of an incomplete request that must be dispatched early, either after a Flush or because the request is large. */
   onRequest(request: ClientRequest): void;
   /** CopyData, CopyDone or CopyFail for the running statement. */
   onCopy(message: ClientMessage): void;
@@ -40,12 +37,9 @@ export interface RequestReceiver {
    */
   consumeLoneSync(message: ClientMessage): boolean;
   onTerminate(): void;
-  /** Returns true if all requests before this one have completed. With null, all requests received so far. */
+  /** Returns true if all requests before `request` have completed. If `request` is null, checks all requests received so far. */
   isDrainedBefore(request: ClientRequest | null): boolean;
-  /**
-   * Returns true if all earlier requests have completed, and this one belongs to a transaction that is on a replica or
-   * may start on one.
-   */
+  /** Returns true if all earlier requests have completed, and `request` belongs to a transaction that is running on a replica or may start on a replica. */
   isInReplicaTransaction(request: ClientRequest): boolean;
   /**
    * Returns true if the classifier tokenizes this SQL text as the server does, given the client's encoding and
@@ -157,7 +151,7 @@ export class RequestReader implements FrameHandler {
     this.onFrame(type, chunk, start, end);
   }
 
-  /** COPY data that arrives before its statement was sent is queued behind that statement. */
+  /** Handles a COPY message. If the COPY statement has not been sent yet, the message is queued behind the statement. */
   #handleCopy(clientMessage: ClientMessage): void {
     const request = this.#openRequest;
     if (request !== null && request.sentMessageCount < request.messages.length) this.#add(request, clientMessage);
@@ -205,7 +199,7 @@ export class RequestReader implements FrameHandler {
     this.#receiver.onRequest(appendMessage(request, clientMessage));
   }
 
-  /** Removes the statement names that executing this text deallocates. */
+  /** Removes the names of the prepared statements that `sql` deallocates when it is executed. */
   #applyDeallocations(
     sql: CachedStatement,
     target: ClientPreparedStatement | null,
@@ -284,8 +278,7 @@ export class RequestReader implements FrameHandler {
     if (this.#mustWaitForName(target.statement)) return false;
     const statement = this.#statementNames.get(target.statement);
     this.#portals.set(target.portal, statement);
-    // A portal ends with its transaction, but this class does not see transactions end, so it bounds the map by
-    // evicting the oldest portal. That is safe, because an Execute of an unknown portal goes to the primary.
+    // A portal ends with its transaction, but this class does not see transactions end. To bound the map, evict the oldest portal. Eviction is safe, because an Execute of an unknown portal goes to the primary.
     if (this.#portals.size > MAX_PORTALS) this.#portals.delete(this.#portals.keys().next().value as string);
     const request = this.#currentRequest();
     if (statement !== null) this.#addPrepared(request, statement, false);
@@ -335,14 +328,12 @@ export class RequestReader implements FrameHandler {
     const request = this.#openRequest;
     // The request is empty right after it was split at a previous Flush, so there is nothing to flush.
     if (request === null || request.messages.length === 0) return;
-    // In a replica transaction, split the request at each Flush. The router can then check for each part whether the
-    // replica is fresh enough and whether it can run that part.
+    // In a replica transaction, split the request at each Flush. The router can then check for each part whether the replica is fresh enough and is able to run the part.
     const canSplitOnReplica =
       request.sentMessageCount === 0 &&
       (request === this.#replicaContinuation || this.#receiver.isInReplicaTransaction(request)) &&
       canEndWithSync(request);
-    // Also split a request that has only prepared statements, unless more messages follow in the same chunk, which
-    // means that the client is not waiting for the responses.
+    // Also split a request that only prepares statements. The exception is when more messages follow in the same chunk, because the client is then not waiting for the responses.
     if (canSplitOnReplica || (onlyPreparesStatements(request) && end === chunk.length)) {
       request.endsInFlush = true;
       request.complete = true;
@@ -384,21 +375,14 @@ export class RequestReader implements FrameHandler {
   }
 }
 
-/**
- * For a request in an open transaction, returns true if the router can insert a Sync at this point without changing the
- * outcome. It cannot during a COPY, where the backend ignores a Sync, or if further messages have followed the end of
- * the transaction.
- */
+/** For a request in an open transaction, returns true if the router can insert a Sync at this point without changing the outcome. Returns false during a COPY, because the backend would ignore the Sync. Also returns false if further messages follow the statement that ends the transaction. */
 function canEndWithSync({ statements, messages }: ClientRequest): boolean {
   if (statements.some(({ reason }) => reason.code === 'copy-in')) return false;
   const endIndex = statements.findIndex(isEndOfTransaction);
   return endIndex < 0 || (endIndex === statements.length - 1 && messages.at(-1)?.type === FrontendMessageType.execute);
 }
 
-/**
- * Returns the statement name if the text is a single `DEALLOCATE name`, and null otherwise. The name must be
- * translated, because the backend may know the statement by another one.
- */
+/** Returns the statement name if the text is a single `DEALLOCATE name`, and null otherwise. The name must be translated, because the statement may have a different name on the backend. */
 function getDeallocatedName({ parsed }: CachedStatement): string | null {
   const effect = parsed.statements.length === 1 ? parsed.effects[0] : undefined;
   return effect?.kind === 'deallocate' ? effect.name : null;

@@ -45,11 +45,9 @@ export interface SendContext {
 }
 
 /**
- * Writes the request's unsent messages to a backend, using the backend's names for prepared statements, and registers
- * the expected responses. Statements that the backend lacks are prepared first.
+ * Writes the request's unsent messages to a backend, using the backend's names for prepared statements, and registers the expected responses. Statements that the backend lacks are prepared first.
  *
- * `beforeSync` may add internal messages just before the Sync. A simple Query is then converted to the extended
- * protocol, because it would otherwise commit before they run. It must be a single statement without parameters.
+ * `beforeSync` may add internal messages just before the Sync. If `beforeSync` is given, a simple Query is converted to the extended protocol, because the Query would otherwise commit before the internal messages run. Such a Query must be a single statement without parameters.
  */
 export function sendRequest(
   request: ClientRequest,
@@ -75,8 +73,7 @@ export function sendRequest(
   }
   request.sentMessageCount = request.messages.length;
   request.invalidStatement = null;
-  // After DEALLOCATE ALL or DISCARD ALL, forget the backend's prepared statements as soon as the command is sent, so
-  // that requests pipelined behind it prepare them again.
+  // After DEALLOCATE ALL or DISCARD ALL, forget the backend's prepared statements as soon as the command is sent. Requests pipelined behind the command will then prepare their statements again.
   if (request.effects.length > 0 && request.texts.some(containsDeallocateAll)) connection.statementCache.forgetAll();
 }
 
@@ -92,7 +89,7 @@ export function requestMayCacheUnshareablePlans({ texts }: ClientRequest, { snap
   );
 }
 
-/** A DO block is not in the catalog, so the router must assume that it changes the role or other settings. */
+/** The catalog has no information about the body of a DO block, so the router must assume that the block changes the role or other settings. */
 const isDoBlock = ({ reason }: Statement): boolean => reason.code === 'do-block';
 
 /**
@@ -135,7 +132,7 @@ function changesRole(effect: SessionEffect): boolean {
   );
 }
 
-/** Returns true if, after this effect, the backend may parse texts differently than its known settings imply. */
+/** Returns true if the effect may change a setting that influences parsing, so that the router's record of the backend's parser settings is no longer reliable. */
 function changesParsing(effect: SessionEffect): boolean {
   switch (effect.kind) {
     case 'set':
@@ -200,11 +197,10 @@ function sendExecute(message: ClientMessage, target: SendTarget): void {
   const { statement } = message;
   const { request, connection } = target;
   if (statement !== null && statement.deallocates !== null) prepareForDeallocate(statement.deallocates, target);
-  // If a row limit suspends the portal, rows that it has changed become visible only when the backend handles the next
-  // Parse (exec_parse_message in postgres.c). That Parse must therefore not be answered from the cache.
+  // If a row limit suspends the portal, the rows that the portal has changed become visible only when the backend handles the next Parse (exec_parse_message in postgres.c). The next Parse must therefore not be answered from the cache.
   connection.statementCache.mustParse = hasRowLimit(message);
   forwardUnchanged(message, connection, withNameChange(PENDING_RESPONSE_BY_KIND.execute, message));
-  // DEALLOCATE ALL drops the backend's statements, so later messages of the same request must prepare theirs again.
+  // DEALLOCATE ALL drops the backend's statements, so later messages of the same request must prepare their statements again.
   if (statement !== null && containsDeallocateAll(statement.classification)) connection.statementCache.forgetAll();
   if (request.injectedCommands === null || statement === null) return;
   for (const command of statement.classification.parsed.statements.flatMap(request.injectedCommands))
@@ -234,9 +230,7 @@ function sendParseMessage(message: ClientMessage, target: SendTarget): void {
     else sendDeallocateParse(statement, deallocates, target);
     return;
   }
-  // The client is reusing a statement name. To get the duplicate-name error at the right position in the pipeline, make
-  // the backend raise it: first prepare an empty text under a new backend name, then send the client's text under that
-  // same name. An empty text is accepted even in a failed transaction.
+  // The client is preparing a statement under a name that is already in use. To get the duplicate-name error at the right position in the pipeline, make the backend raise the error: first prepare an empty text under a new backend name, then send the client's text under that same name. An empty text is accepted even in a failed transaction.
   statement.backendStatement = target.textCache.createUnsharedStatement(
     statement.text,
     connection.appliedSettings.parseSettingsKey,
@@ -291,8 +285,7 @@ function sendQuery(message: ClientMessage, target: SendTarget): void {
   connection.statementCache.endSyncGroup();
   const expected = withNameChange(PENDING_RESPONSE_BY_KIND.query, message);
   if (request.injectedCommands !== null) {
-    // A Query is always the last message of its request, so its text is the last one. Nothing is injected after a lone
-    // DISCARD, because PostgreSQL rejects DISCARD ALL in a Query with several statements.
+    // A Query is always the last message of its request, so the Query's text is the last of `executedTexts`. No internal command is added after a lone DISCARD, because PostgreSQL rejects DISCARD ALL in a Query with several statements.
     const { statements = [], effects = [] } = request.executedTexts.at(-1)?.parsed ?? {};
     const commands = statements.map(request.injectedCommands);
     const isLoneDiscard = statements.length === 1 && effects[0]?.kind === 'discard';
@@ -304,12 +297,11 @@ function sendQuery(message: ClientMessage, target: SendTarget): void {
   connection.expectResponse(expected);
 }
 
-/** Ensures that the backend has the statement that a DEALLOCATE is about to drop. Returns its name on the backend. */
+/** Ensures that the statement that a DEALLOCATE is about to drop exists on the backend. Returns the backend's name for the statement. */
 function prepareForDeallocate(statement: ClientPreparedStatement, { connection, textCache }: SendTarget): string {
   const dropped = getOrCreateBackendStatement(statement, connection, textCache);
   if (connection.status !== 'E' && !connection.statementCache.has(dropped)) {
-    // Prepare an empty text under the statement's name. The real text could fail, because the objects in it may have
-    // been dropped, and after that error the backend would skip the DEALLOCATE.
+    // Prepare an empty text under the statement's name. The real text could fail to parse if it refers to dropped objects, and after that error the backend would skip the DEALLOCATE.
     connection.writeBuffer.add(dropped.closeMessage);
     connection.expectResponse(HIDDEN_CLOSE_RESPONSE);
     connection.writeBuffer.add(frontend.parse(dropped.backendStatementName, ''));
@@ -362,10 +354,7 @@ function sendDescribe(message: ClientMessage, target: SendTarget): void {
   connection.expectResponse(PENDING_RESPONSE_BY_KIND.describe);
 }
 
-/**
- * Closes the backend's unnamed statement. Used when the client refers to an unnamed statement that it does not have, so
- * that it gets an error and not another client's statement.
- */
+/** Closes the backend's unnamed statement. Used when a client that has no unnamed statement refers to one. The client must get an error, and not run another client's statement. */
 function closeUnnamed(connection: BackendConnection): void {
   connection.statementCache.dropUnnamed();
   connection.writeBuffer.add(CLOSE_UNNAMED);
@@ -385,10 +374,7 @@ function sendForMissingStatement(message: ClientMessage, connection: BackendConn
   );
 }
 
-/**
- * Sends the client's Close. A prepared statement is not really closed, because other clients may share it: the backend
- * gets a no-op Close, and keeps the statement until it is evicted for disuse.
- */
+/** Handles the client's Close. A prepared statement is not really closed, because other clients may share it. The backend gets a no-op Close instead, and keeps the statement until the statement cache evicts it. */
 function sendClose(message: ClientMessage, connection: BackendConnection): void {
   if (message.targetsPortal) return forwardUnchanged(message, connection, PENDING_RESPONSE_BY_KIND.close);
   if (message.statement === null) return sendForMissingStatement(message, connection);

@@ -1,10 +1,6 @@
-// Delivers the request at the head of a session's queue. The dispatcher runs any pending recovery step, gets the route
-// from `decideRoute`, and checks out either a dedicated connection or a lane (a connection on which the reads of many
-// clients are multiplexed). It makes the connection's state match the session before `RequestSender` writes to it. A
-// pinned session, which has state such as temporary tables on its primary connection, keeps that connection.
+// Sends the request at the head of a session's queue to a server. The dispatcher runs any pending recovery step, gets the route from `decideRoute`, and checks out either a dedicated connection or a lane (a connection on which the reads of many clients are multiplexed). The dispatcher then makes the connection's state match the session, and `RequestSender` writes the request. A session that has state such as temporary tables on its primary connection is pinned: it keeps that connection.
 //
-// A step that must wait returns `blocked`. The session then calls `dispatch` again, which decides from the current
-// state, so no decision is carried across a wait.
+// A step that must wait returns `blocked`. The session later calls `dispatch` again, which starts over from the current state, so no decision is carried across a wait.
 
 import { performance } from 'node:perf_hooks';
 import {
@@ -200,11 +196,7 @@ export class RequestDispatcher {
     );
   }
 
-  /**
-   * Switches to connections that log in with the client's startup settings, if the router could not restore those
-   * settings after a RESET in this request. A shared connection would be left with the server's defaults (see
-   * resets.ts).
-   */
+  /** Switches the session to connections that pass the client's startup settings at login. This is needed if the request may run a RESET after which the router could not restore those settings. On a shared connection, such a RESET would leave the server's defaults in place (see resets.ts). */
   #switchLoginSettingsIfResetPossible(request: ClientRequest): void {
     const { catalog, backends, state } = this.#components;
     const { startupSettings } = state.settings;
@@ -250,10 +242,7 @@ export class RequestDispatcher {
     return catalog.mayLoadWithin(freshWaitMs) ? catalog.waitForLoad(freshWaitMs) : null;
   }
 
-  /**
-   * Makes DDL wait for reads running on replicas, as it would on a single server. Otherwise the replicas would cancel
-   * those reads when they replay the DDL. Returns null if there is nothing to wait for.
-   */
+  /** Makes DDL wait for reads running on replicas, as it would on a single server. Otherwise the replicas would cancel those reads while replaying the DDL. Returns null if there is nothing to wait for. */
   #awaitLocksForReplicaReads(request: ClientRequest): Promise<void> | null {
     const { context, inFlight } = this.#components;
     if (request.hasWaitedForReplicaReads || inFlight.size > 0 || !request.statements.some(changesTables)) return null;
@@ -351,8 +340,7 @@ export class RequestDispatcher {
       return Promise.resolve();
     }
     if (this.#hasOtherClientsPlans(connection)) return this.#discardPlans(connection);
-    // If this commit were lost, its outcome could not be determined, because its transaction ID cannot be queried. To
-    // reduce that risk, first check that the connection did not die while it was idle in the pool.
+    // The request may commit without the router learning its transaction ID. If the connection were then lost, the outcome would be unknown. To reduce that risk, first check that the connection did not die while idle in the pool.
     if (!connection.isConfirmedAlive && mayCommitWithoutTracking(request)) {
       connection.isConfirmedAlive = true;
       return connection.query('').then(() => undefined);
@@ -366,10 +354,7 @@ export class RequestDispatcher {
     return defineMissingSettingNames(connection, state);
   }
 
-  /**
-   * Returns true if server-side code has cached plans on this connection that were made for another client, and may
-   * embed values that were valid only for that client.
-   */
+  /** Returns true if server-side functions may have cached plans on this connection while running for another client. Such plans may embed values that were valid only for that client. */
   #hasOtherClientsPlans(connection: BackendConnection): boolean {
     const { catalog, backends } = this.#components;
     if (connection.lastSession === null || connection.lastSession === backends) return false;
@@ -381,10 +366,7 @@ export class RequestDispatcher {
     connection.lastSession = this.#components.backends;
   }
 
-  /**
-   * Returns true if functions on this connection first ran under another search path than the session's. PL/pgSQL
-   * resolves the table types of its variables once per connection, so they could refer to tables in the wrong schema.
-   */
+  /** Returns true if functions on this connection first ran under a search path that differs from the session's. PL/pgSQL resolves the table types of variables once per connection, so those types could refer to tables in the wrong schema. */
   #hasRowTypesFromOtherSearchPath({ functionSearchPath, lastSession, onlySession }: BackendConnection): boolean {
     const { catalog, backends, state } = this.#components;
     const isExclusiveToSession = onlySession === backends || (lastSession === backends && state.pins.isPinned);
@@ -415,10 +397,7 @@ export class RequestDispatcher {
     return mayReadCustomSettings(request, state.status !== 'I', catalog.facts.snapshot?.readsSettings ?? false);
   }
 
-  /**
-   * Applies the session's settings to the connection. If that fails on a connection that has another client's settings,
-   * for example because this role may not reset them, the connection is discarded and another one is used.
-   */
+  /** Applies the session's settings to the connection. On a connection that still has another client's settings, this can fail, for example because the session's role may not reset those settings. The connection is then discarded and another one is used. */
   async #applySessionSettings(connection: BackendConnection): Promise<void> {
     const { backends, state } = this.#components;
     const isPinnedHere = connection.lastSession === backends && state.pins.requiresReadsOnPrimary;
@@ -453,7 +432,7 @@ export class RequestDispatcher {
     }
   }
 
-  // ---- Reads for any server that is fresh enough
+  // ---- Reads that may run on any server that is fresh enough
 
   #dispatchRead(request: ClientRequest, requestedLevel: ConsistencyLevel | null): DispatchResult {
     const { context, state, backends, inFlight } = this.#components;
@@ -541,14 +520,14 @@ export class RequestDispatcher {
       : noServerAvailableError(describeRouteReason(reason));
   }
 
-  /** Sends a read that a replica could have run to the primary, on a lane if possible. */
+  /** Sends a read to the primary although it was eligible for a replica. Uses a lane if possible. */
   #readOnPrimary(request: ClientRequest, server: RoutableServer, reason: string): DispatchResult {
     const laneResult =
       this.#components.backends.primary === null ? this.#trySendToLane(request, server, 'primary', reason) : null;
     return laneResult ?? this.#sendToPrimary(request, reason);
   }
 
-  /** Returns null if the read needs a dedicated connection. */
+  /** Sends the read on a lane. Returns null if the read needs a dedicated connection. */
   #trySendToLane(
     request: ClientRequest,
     server: RoutableServer,
@@ -619,8 +598,7 @@ export class RequestDispatcher {
       await applySettings(connection, state.settings.current);
     } catch (error) {
       request.primaryReason = `${connection.member} does not take the session's settings: ${(error as Error).message}`;
-      // If even a connection without other settings rejects the session's settings, keep later reads on the primary
-      // too. Otherwise another client's settings may be the cause, so discard the connection.
+      // If the connection had no settings applied, the replica itself rejects the session's settings, so keep later reads on the primary too. Otherwise another client's settings may be the cause, so discard the connection.
       if (connection.isLost) return;
       if (connection.appliedSettings === SettingsSet.EMPTY) state.settingsRejectedByReplicas = state.settings.current;
       else connection.destroy(error as Error);
@@ -640,6 +618,6 @@ function rethrowUnlessLost(connection: BackendConnection, error: Error): void {
   if (!connection.isLost) throw error;
 }
 
-/** Code with session side effects may run SQL that the router has not seen, including currval() and lastval(). */
+/** Returns true if the request calls code with session side effects. Such code may run SQL that the router has not seen, including currval() and lastval(). */
 const mayRunDynamicSql = ({ texts }: ClientRequest): boolean =>
   texts.some(({ parsed }) => parsed.sideEffects === 'state' || parsed.sideEffects === 'unknown');

@@ -1,6 +1,4 @@
-// Finds long-running reads on replicas, and starts a shadow query for each: a sleeping copy of the read on the primary,
-// which holds the same locks. Operators can then see and cancel these reads on the primary, and DDL waits for them as
-// on a single server.
+// Finds long-running reads on replicas, and starts a shadow query for each. A shadow query is a copy of the read that takes the same locks on the primary and then sleeps. Operators can thus see and cancel these reads on the primary, and DDL waits for the reads as it would on a single server.
 
 import { performance } from 'node:perf_hooks';
 import { applySettings } from '../backend/apply-settings.ts';
@@ -21,15 +19,9 @@ export interface MonitoredSession {
 const SWEEP_INTERVAL_MS = 250;
 /** Each shadow query uses one connection to the primary. */
 const MAX_SHADOW_QUERIES = 20;
-/**
- * Before DDL, only reads that have run for this long get a shadow query. A quicker read finishes while the replica's
- * WAL replay is still waiting for it, so it is not cancelled.
- */
+/** Before DDL, only reads that have run for at least this long get a shadow query. A quicker read needs none: WAL replay on the replica waits for a while before cancelling a conflicting read, and the read finishes during that wait. */
 const MIN_READ_AGE_FOR_DDL_MS = 20;
-/**
- * Maximum time that DDL waits for shadow queries to start. They only protect reads, which is not worth delaying the DDL
- * for long.
- */
+/** Maximum time that DDL waits for shadow queries to start. Protecting reads is not worth a long delay of the DDL. */
 const DDL_WAIT_TIMEOUT_MS = 500;
 
 interface ShadowedRead {
@@ -60,10 +52,7 @@ export class LongReadMonitor {
     this.#shadowedReads.clear();
   }
 
-  /**
-   * Makes running replica reads lock their tables on the primary too. Call this before DDL. Returns null if there are
-   * no such reads.
-   */
+  /** Starts shadow queries for the running replica reads, so that their tables are locked on the primary too. Call this before DDL. Returns null if there are no such reads. */
   protectReadsFromDdl(): Promise<void> | null {
     const started = this.#shadowLongReads(MIN_READ_AGE_FOR_DDL_MS).map(
       entry => this.#shadowedReads.get(entry)?.started,
@@ -84,7 +73,7 @@ export class LongReadMonitor {
     }
   }
 
-  /** Shadows the replica reads that have run for at least `minAgeMs`, and returns them. */
+  /** Starts shadow queries for the replica reads that have run for at least `minAgeMs`, and returns those reads. */
   #shadowLongReads(minAgeMs: number): readonly InFlightRequest[] {
     const cutoffMs = performance.now() - minAgeMs;
     const longReads: InFlightRequest[] = [];

@@ -1,10 +1,6 @@
-// The session's side of multiplexed reads. A quick autocommit read is sent on a lane, a connection shared with other
-// clients, and its response arrives fully buffered. A session has at most one such read in flight.
+// The session's side of multiplexed reads. A quick autocommit read is sent on a lane, a connection shared with other clients, and its response arrives fully buffered. A session has at most one such read in flight.
 //
-// A read may be speculative. A `strong` read must see every commit acknowledged before it began, and finding that WAL
-// position takes a probe of the primary. To avoid two round trips in sequence, the read goes to a replica while the
-// probe is still in flight. The response is withheld until the probe shows that the replica was fresh enough. Otherwise
-// it is discarded and the read is routed again.
+// A read may be speculative. A read at the `strong` consistency level must see every commit acknowledged before the read began. To learn that WAL position, the router sends a probe query to the primary. To avoid two round trips in sequence, the read goes to a replica while the probe is still in flight. The response is withheld until the probe shows that the replica was fresh enough. If the replica was behind, the response is discarded and the read is routed again.
 
 import { performance } from 'node:perf_hooks';
 import type { RoutableServer } from '@understudy/core/routing';
@@ -22,9 +18,7 @@ import { hasResetCustomSettings, mayReadCustomSettings } from '../state/custom-s
 import { toStatementSample } from '../state/in-flight-request.ts';
 import { recordReplicaRefusal } from './replica-refusal.ts';
 
-/**
- * A client counts as pipelining for this many requests after the last one that it sent without waiting for a response.
- */
+/** After a client has pipelined a request, it is treated as a pipelining client for this many further requests. */
 const PIPELINING_WINDOW = 64;
 /** Size recorded for a response that was too large for a lane. The real size is unknown. */
 const TOO_LARGE_BYTES = 1024 * 1024;
@@ -50,7 +44,7 @@ export class MultiplexedReader implements MultiplexedReadListener {
     return this.#read !== null;
   }
 
-  /** Records a new request. `isPipelined` means that it arrived before the previous one completed. */
+  /** Records the arrival of a request. `isPipelined` is true if the request arrived before the previous one completed. */
   recordArrival(isPipelined: boolean): void {
     if (isPipelined) this.#pipeliningCountdown = PIPELINING_WINDOW;
     else if (this.#pipeliningCountdown > 0) this.#pipeliningCountdown -= 1;
@@ -67,18 +61,14 @@ export class MultiplexedReader implements MultiplexedReadListener {
     const { hasSessionDependentPlans = false, hasAmbiguousDeclarations = false } = catalog.facts.snapshot ?? {};
     if (hasSessionDependentPlans || hasAmbiguousDeclarations || requestMayCacheUnshareablePlans(request, catalog.facts))
       return false;
-    // A lane's connection defines only the custom setting names that currently have a value. A setting that this client
-    // has set and reset would read as NULL there, instead of ''.
+    // A lane's connection defines only the custom setting names that currently have a value. On a lane, a setting that this client has set and then reset would therefore read as NULL instead of ''.
     return (
       !hasResetCustomSettings(state) ||
       !mayReadCustomSettings(request, false, catalog.facts.snapshot?.readsSettings ?? false)
     );
   }
 
-  /**
-   * Sends the read on a lane. Returns a promise if a lane is being opened; the request must be dispatched again when it
-   * resolves. With `speculativeRead`, the response is withheld until it is known to be fresh enough.
-   */
+  /** Sends the read on a lane. Returns a promise if a lane is still being opened; the caller must dispatch the request again when the promise resolves. With `speculativeRead`, the response is withheld until the replica is known to have been fresh enough. */
   send(
     request: ClientRequest,
     server: RoutableServer,
@@ -110,7 +100,7 @@ export class MultiplexedReader implements MultiplexedReadListener {
     return 'sent';
   }
 
-  /** Waits for a lane that is being opened. If it does not open, the read uses a dedicated connection. */
+  /** Waits for a lane that is being opened. If the lane does not open, the read uses a dedicated connection. */
   async #awaitLane(
     request: ClientRequest,
     server: RoutableServer,
@@ -128,9 +118,7 @@ export class MultiplexedReader implements MultiplexedReadListener {
     request.connectFailures += 1;
   }
 
-  /**
-   * Detaches from the read in flight, so that its response is discarded. Returns its request, or null if there is none.
-   */
+  /** Abandons the read in flight, so that its response is discarded. Returns the read's request, or null if no read is in flight. */
   abandon(): ClientRequest | null {
     const read = this.#read;
     if (read === null) return null;

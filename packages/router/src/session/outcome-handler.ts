@@ -1,11 +1,9 @@
-// Handles the outcome of a session's in-flight requests. When a request completes, this updates the session state, the
-// statistics and the minimum LSN that later reads must see. After a transaction that may have changed session state, it
-// audits the backend: it queries the settings and the pins (state such as temporary tables that ties the session to the
-// backend).
+// Handles the outcome of a session's in-flight requests. When a request completes, the handler updates the session state, the statistics and the minimum LSN that later reads must see. After a transaction that may have changed session state, the handler audits the backend. An audit queries the session's settings and its pins (state such as temporary tables that ties the session to the backend).
 //
-// When a connection is lost, there are three cases. If nothing can have committed and the transaction is replayable,
-// the requests are requeued. If each in-doubt commit can be resolved, the requests are requeued with a marker for
-// `SessionRecovery`. Otherwise `classifyLostRequests` decides which requests are retried and which fail.
+// When a connection is lost, there are three cases:
+// 1. Nothing can have committed and the transaction can be replayed: the requests are requeued.
+// 2. The status of every in-doubt commit can be looked up: the requests are requeued with a marker for `SessionRecovery`.
+// 3. Otherwise, `classifyLostRequests` decides which requests are retried and which fail.
 
 import { performance } from 'node:perf_hooks';
 import type { SideEffectLevel, Statement, TransactionControl } from '@understudy/core/sql';
@@ -48,10 +46,7 @@ import {
 } from '../state/resets.ts';
 import { recordReplicaRefusal } from './replica-refusal.ts';
 
-/**
- * Maximum number of unaudited requests that are remembered. If their server is lost, they are classified again to
- * determine whether session state was lost with it.
- */
+/** Maximum number of unaudited requests that are remembered. If the connection is lost before the audit, these requests are classified again to determine whether any session state was lost. */
 const MAX_UNAUDITED_REQUESTS = 100;
 
 /**
@@ -64,7 +59,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
   readonly #loop: SessionLoop;
   /** True while the primary is being queried for the session state that a finished transaction left. */
   isAuditingPrimary = false;
-  /** Code that ran on a replica may have changed session settings there. */
+  /** True if code that ran on a replica may have changed session settings on the replica's connection. */
   #replicaNeedsAudit = false;
   /** Requests that may have changed session state since the last audit. */
   #unauditedRequests: ClientRequest[] = [];
@@ -73,16 +68,13 @@ export class RequestOutcomeHandler implements InFlightObserver {
    * been audited yet.
    */
   #finishedUnauditedCount = 0;
-  /**
-   * A finished transaction may have changed settings, but they have not been read back, because further requests have
-   * been in flight on its backend ever since.
-   */
+  /** True if a finished transaction may have changed settings and the new values have not been read back yet. Reading back is postponed while further requests are in flight on the backend. */
   #needsSettingsReadBack = false;
-  /** The requests being retried need a connection that no client has used. */
+  /** True if the requests being retried need a connection that no client has used. */
   #needsNewConnection = false;
-  /** Number of connections lost so far. The session loop compares it to detect a loss during a dispatch. */
+  /** Number of connections lost so far. The session loop compares the count before and after a dispatch to detect a loss. */
   lostConnectionCount = 0;
-  /** The open transaction has run DDL. Other sessions see the change when it commits. */
+  /** True if the open transaction has run DDL. Other sessions see the change when the transaction commits. */
   #hasChangedCatalog = false;
 
   constructor(components: SessionComponents, waiter: RequestWaiter, loop: SessionLoop) {
@@ -178,16 +170,12 @@ export class RequestOutcomeHandler implements InFlightObserver {
     else if (status === 'I' && !isOnlySetOrShow(request)) freshness.recordPrimaryRead(state.causality);
   }
 
-  /**
-   * COMMIT PREPARED counts as a catalog change only if the prepared transaction ran DDL. Counting every one would
-   * invalidate the cache too often.
-   */
+  /** Records whether a prepared transaction ran DDL. COMMIT PREPARED counts as a catalog change only in that case, because counting every COMMIT PREPARED would invalidate the catalog cache too often. */
   #trackTwoPhaseCommit(control: TransactionControl, { failed }: InFlightRequest): void {
     const { databases, peers } = this.#components.context;
     if (control.kind === 'commit-prepared')
       this.#hasChangedCatalog ||= databases.preparedTransactionHasDdl(control.name);
-    // The name of a prepared transaction can be reused. If PREPARE TRANSACTION failed, the name may still belong to an
-    // earlier transaction, whose record of DDL must not be cleared.
+    // The name of a prepared transaction can be reused. If PREPARE TRANSACTION failed, the name may still belong to an earlier transaction. Do not clear the record that the earlier transaction ran DDL.
     if (control.kind !== 'prepare-transaction' || (failed && !this.#hasChangedCatalog)) return;
     if (databases.recordPreparedTransaction(control.name, this.#hasChangedCatalog))
       peers.broadcast({ kind: 'prepared', name: control.name, hasChangedCatalog: this.#hasChangedCatalog });
@@ -216,7 +204,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     this.#finishedUnauditedCount = 0;
   }
 
-  /** After a transaction, blocks the queue until its effect on the session state is known. */
+  /** Blocks the queue until the finished transaction's effect on the session state is known. */
   #afterPrimaryTransaction(primary: BackendConnection): void {
     const { state } = this.#components;
     primary.statementCache.onTransactionEnd();
@@ -257,10 +245,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     }
   }
 
-  /**
-   * Rolls back a transaction that is still open on a connection although the session has abandoned it there, for
-   * example to replay it on the primary.
-   */
+  /** Rolls back the transaction that is open on this connection. Used when the session gives up the connection in the middle of a transaction, for example to replay the transaction on the primary. */
   rollBackAbandonedTransaction(connection: BackendConnection): void {
     connection.statementCache.onTransactionEnd();
     const work = connection
@@ -269,7 +254,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     this.#waiter.blockOn(work.catch((error: unknown) => connection.destroy(error as Error)));
   }
 
-  /** After a read-only transaction on a replica, queries that replica for any session settings that it changed. */
+  /** After a read-only transaction on a replica, queries the replica for any session settings that the transaction changed. */
   #afterReplicaTransaction(replica: BackendConnection): void {
     const { state, backends, catalog } = this.#components;
     const { settings } = state;
@@ -293,10 +278,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     recordReplicaRefusal(this.#components, request, connection, cause);
   }
 
-  /**
-   * A library that another client loaded on this connection has reserved the prefix of one of the session's settings.
-   * Retry on a new connection, and pin the session to it.
-   */
+  /** Called when a library that another client loaded on this connection has reserved the prefix of one of the session's settings. The request is retried on a new connection, and the session is pinned to the new connection. */
   onDirtyConnection(): void {
     this.#components.state.pins.add('loaded libraries');
     this.#needsNewConnection = true;
@@ -306,8 +288,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     const { context, state, queue, backends } = this.#components;
     for (let i = 0; i < requests.length; i++) context.freshness.onReadAbandoned(from.member);
     if (state.transaction?.connection === from) state.transaction.connection = null;
-    // Only the first request failed. The attempt does not count for the later ones, and they are classified again,
-    // because the failure may have shown that one of their statements writes.
+    // Only the first request failed, so this attempt does not count against the later requests. They are classified again, because the failure may have revealed that a statement which they also use is a write.
     for (const laterRequest of requests.slice(1)) {
       laterRequest.attempts -= 1;
       laterRequest.classifierGeneration = -1;
@@ -392,8 +373,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     if (lost.some(({ request }) => request.attempts >= MAX_REQUEST_ATTEMPTS))
       return 'its statement was lost with several servers';
     if (from.role === 'replica') return null;
-    // Requests that follow the end of the transaction would simply be resent, without the checks that a replay makes.
-    // They must therefore have no effects outside the database.
+    // Requests that follow the end of the transaction would simply be resent, without the checks that a replay makes. Resending is safe only if those requests have no effects outside the database.
     const transactionEndIndex = lost.findIndex(({ statusAfter }) => statusAfter === 'I');
     if (
       !isRolledBack &&
@@ -405,10 +385,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     return pins.hasBackendState ? `the session held ${pins.description} there` : null;
   }
 
-  /**
-   * Requeues the requests, so that their commits are resolved in order as soon as there is a primary. Any session state
-   * on the lost backend is gone, and the client gets an error for that after these requests.
-   */
+  /** Requeues the requests, so that the status of their commits is looked up in order as soon as there is a primary. If session state was lost with the backend, the client gets an error about the lost state after these requests have completed. */
   #requeueForResolution(
     from: BackendConnection,
     toResolve: readonly RequestToResolve[],
@@ -459,8 +436,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
       if (outcome === undefined) return;
       context.freshness.onReadFailed(connection.member, 'started');
       recordConnectionLoss(request, connection.member, performance.now());
-      // Retry an aborted request only if all later ones are retried too. Otherwise their errors, which are sent now,
-      // would reach the client before this request's response.
+      // Retry an aborted request only if all later requests are retried too. Otherwise the errors for the later requests, which are sent now, would reach the client before this request's response.
       const isAborted = lost.slice(i).every(each => wasAbortedByServer(each, cause));
       if (!entry.willRetry && !isAborted && outcome.kind === 'failed')
         responder.sendError(request, entry.replacementError ?? outcome.failure, outcome.status);
@@ -502,8 +478,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
       ? SettingsSet.EMPTY
       : state.settings.startupSettings;
     if (entry.failed) return findResetStartupSettings(getCommittedDiscardEffects(entry), startupSettings);
-    // If the router restored the startup settings right after the RESET and the request also ran functions, those may
-    // have changed the settings again. The backend's ParameterStatus is then correct, and must be forwarded.
+    // If the router restored the startup settings right after the RESET and the request also ran functions, the functions may have changed the settings again. The backend's ParameterStatus is then correct, and must be forwarded.
     const trustsBackendReport =
       entry.request.injectedCommands !== null &&
       entry.request.executedTexts.some(text => text.parsed.sideEffects !== 'nothing');
@@ -515,10 +490,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
   }
 }
 
-/**
- * Returns a human-readable reason why lost requests outside a recorded transaction cannot be replayed. It assumes that
- * they cannot, and does not check.
- */
+/** Returns a human-readable reason why lost requests cannot be replayed, for requests outside a transaction that was recorded for replay. The caller has already determined that replay is impossible. */
 function explainNoRetry(lost: readonly InFlightRequest[], continuity: string): string {
   if (continuity !== 'on') return `understudy.continuity is ${continuity}`;
   if (lost.length > 1) return 'several statements had been sent at once';
@@ -526,10 +498,7 @@ function explainNoRetry(lost: readonly InFlightRequest[], continuity: string): s
   return 'it may have done what reaches beyond the database';
 }
 
-/**
- * Returns a human-readable reason why the status of a lost commit cannot be resolved. It assumes that it cannot, and
- * does not check.
- */
+/** Returns a human-readable reason why the status of a lost commit cannot be resolved. This function only words the reason; the caller decides whether it applies. */
 function explainUnknownCommit({ commit, responseStarted }: InFlightRequest, lostCount: number): string {
   if (lostCount > 1) return 'several statements had been sent at once';
   if (commit === null) return 'it was not known in time which transaction it was';
@@ -538,19 +507,13 @@ function explainUnknownCommit({ commit, responseStarted }: InFlightRequest, lost
     : 'the server had not told yet which transaction it was';
 }
 
-/**
- * A lost request, with the commit to resolve before it is completed or retried. `lostCommit` is null if there is none.
- */
+/** A lost request and its in-doubt commit, which must be resolved before the request is completed or retried. `lostCommit` is null if the request has no such commit. */
 interface RequestToResolve {
   readonly request: ClientRequest;
   readonly lostCommit: LostCommit | null;
 }
 
-/**
- * Pairs each lost request with the commit that must be resolved for it. This is possible if each request was an
- * autocommit transaction, except that the first may be the COMMIT of an explicit one. Returns null if any request
- * cannot be resolved, or if none may have committed.
- */
+/** Pairs each lost request with its in-doubt commit. Every request must be an autocommit transaction, except that the first may be the COMMIT of an explicit transaction. Returns null if the outcome of any request cannot be determined, or if no request can have committed. */
 function planCommitResolution(lost: readonly InFlightRequest[]): readonly RequestToResolve[] | null {
   const toResolve: RequestToResolve[] = [];
   // Once a request is known not to have committed, the backend has not reached the later ones either.
@@ -583,7 +546,7 @@ function planCommitResolution(lost: readonly InFlightRequest[]): readonly Reques
 const mayAutocommit = (request: ClientRequest): boolean =>
   mayCommit(request, 'I', false) || (request.usedStaleCatalog && isSyntacticallyRead(request));
 
-/** Returns true for a request that counts as a write only because its names are not in the catalog cache yet. */
+/** Returns true for a request that is treated as a write only because the functions or relations that it names are not in the catalog cache yet. */
 const isReadWithUnknownNames = (request: ClientRequest): boolean =>
   isSyntacticallyRead(request) &&
   getUnresolvedCatalogNames(request).length > 0 &&
@@ -601,10 +564,7 @@ function createLostCommit(
   return { ...pending, xid, response, serverRun: connection.serverIncarnation, isRolledBack };
 }
 
-/**
- * Returns true if the backend committed nothing of the request and did not start any later one. Either it reported that
- * it aborted the statement, or it exited without sending the transaction ID, which it sends before it commits.
- */
+/** Returns true if the backend committed nothing of the request and did not start any later request. There are two kinds of evidence: (1) the backend reported that it aborted the statement, or (2) the backend exited without sending the transaction ID, which is always sent before the commit. */
 function isKnownNotCommitted({ abortedByFatal, responseStarted, commit, connection }: InFlightRequest): boolean {
   return (
     !responseStarted &&
@@ -612,12 +572,7 @@ function isKnownNotCommitted({ abortedByFatal, responseStarted, commit, connecti
   );
 }
 
-/**
- * Returns true if the server ended the session before it completed the first statement of a transaction, so that the
- * request can be retried. This happens at shutdown, or when an operator terminates a connection that this client has
- * only just checked out. A backend that has committed never sends the termination error alone: it reports the commit
- * first, or sends nothing (ProcessInterrupts in postgres.c, SyncRepWaitForLSN in syncrep.c).
- */
+/** Returns true if the server ended the session before the first statement of a transaction completed, so that the request can be retried. This happens at shutdown, or when an operator terminates a connection that this client has only just checked out. A backend that has committed never sends only the termination error. Such a backend either reports the commit first or sends nothing (ProcessInterrupts in postgres.c, SyncRepWaitForLSN in syncrep.c). */
 function wasAbortedByServer(entry: InFlightRequest, cause: Error): boolean {
   const { request, abortedByFatal, responseStarted, statusBefore, hasCompletedStatement } = entry;
   if (hasCompletedStatement || mayCommitInternally(request)) return false;
@@ -639,10 +594,7 @@ function mayChangeCatalog({ reason }: Statement): boolean {
   return reason.code === 'ddl' || reason.code === 'do-block';
 }
 
-/**
- * Records the duration and response size of a single-statement request. These decide whether the statement may later be
- * multiplexed with other clients' reads on one connection.
- */
+/** Records the duration and response size of a single-statement request. These measurements decide whether the statement may later be multiplexed with other clients' reads on one connection. */
 function recordRequestExecution({ request, connection, bytes }: InFlightRequest, durationMs: number): void {
   const [text] = request.texts;
   if (text !== undefined && request.statements.length === 1)

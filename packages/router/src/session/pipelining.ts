@@ -9,13 +9,10 @@ import type { SessionSettings } from '../state/session-settings.ts';
 
 /** Decides whether a session's next request may be pipelined, or must wait for the outstanding responses. */
 export class PipelineGate {
-  /** An in-flight request changes a session setting. */
+  /** True if an in-flight request changes a session setting. */
   #hasPendingSet = false;
 
-  /**
-   * Returns true if the request must wait. Call this before sending each request. `previous` is the preceding request,
-   * if that is still in flight.
-   */
+  /** Returns true if the request must wait. Call this before sending each request. `previous` is the preceding request, or undefined if no request is in flight. */
   mustWait(request: ClientRequest, previous: InFlightRequest | undefined, settings: SessionSettings): boolean {
     this.#hasPendingSet =
       previous !== undefined && (this.#hasPendingSet || previous.request.effects.some(changesSessionSetting));
@@ -23,8 +20,7 @@ export class PipelineGate {
     // Wait if the previous request will be retried, so that responses stay in order. An incomplete request also waits
     // behind a replica read: if the read had to be retried on the primary, this request could not be resent with it.
     if (previous.willRetry || (!request.complete && previous.connection.role === 'replica')) return true;
-    // Changed settings are read back from the backend only while nothing is in flight, so wait for that. Otherwise, if
-    // the server failed, the new values would be lost and this request would be retried without them.
+    // Wait until changed settings have been read back from the backend, which happens only while nothing is in flight. Otherwise, if the server failed, the new values would be lost and this request would be retried without them.
     if (previous.statusAfter === 'I' && (this.#hasPendingSet || settings.needsReadBack)) return true;
     return findResetStartupSettings(previous.request.effects, settings.startupSettings).size > 0;
   }

@@ -1,6 +1,4 @@
-// Keeps work that began on a replica there while the replica is fresh enough for each statement, and moves it to the
-// primary otherwise. The dispatcher calls it for each request of a read-only transaction, and for each continuation of
-// a partly sent request.
+// Keeps work that began on a replica on that replica, as long as the replica is fresh enough for each statement. Otherwise the work moves to the primary. `RequestDispatcher` calls this module for each request of a read-only transaction, and for each continuation of a partly sent request.
 
 import { performance } from 'node:perf_hooks';
 import { getStandbyClusterSource } from '@understudy/core/routing';
@@ -40,17 +38,13 @@ export class ReplicaTransactionDispatcher {
     this.#outcomeHandler = outcomeHandler;
   }
 
-  /**
-   * Dispatches a request of the transaction that is open on this replica. At READ COMMITTED, each statement must see
-   * what was committed before it began.
-   */
+  /** Dispatches a request of the transaction that is open on the replica `connection`. Freshness is checked per request, because at READ COMMITTED each statement must see everything that was committed before the statement began. */
   dispatchInTransaction(request: ClientRequest, connection: BackendConnection): DispatchResult {
     const { context, state, inFlight } = this.#components;
     if (!this.#takesNewSnapshot(request) || this.#isReplicaFreshEnough(request, connection))
       return this.#sender.send(request, connection, 'in a read-only transaction');
     if (inFlight.size > 0) return 'blocked';
-    // Wait briefly for the replica to catch up, and then move to the primary. A transaction that cannot be replayed on
-    // the primary would fail instead, so it waits longer.
+    // Wait briefly for the replica to catch up, and then move to the primary. If the transaction cannot be replayed on the primary, moving would fail it, so wait longer in that case.
     const { freshWaitMs, holdTimeoutMs } = context.options;
     const waitResult = this.#waitForWalReplay(
       request,
@@ -108,10 +102,7 @@ export class ReplicaTransactionDispatcher {
     return 'blocked';
   }
 
-  /**
-   * Rolls the transaction back on its replica, so that it is replayed on the primary. Fails the request if the
-   * transaction cannot be replayed.
-   */
+  /** Rolls the transaction back on the replica, so that the next dispatch replays the transaction on the primary. Fails the request if the transaction cannot be replayed. */
   moveToPrimary(request: ClientRequest, from: BackendConnection, reason: string): DispatchResult {
     const { context, state, responder } = this.#components;
     const { transaction } = state;

@@ -1,5 +1,4 @@
-// The last step of dispatch: writes a request to the connection chosen for it. It first replays or begins the
-// transaction and validates prepared statements where necessary, and adds the query for the transaction ID to a commit.
+// The last step of dispatch: writes a request to the chosen connection. Where necessary, the sender first begins or replays the transaction and validates prepared statements. Before a commit, the sender adds a query for the transaction ID.
 
 import { performance } from 'node:perf_hooks';
 import { recordDuration } from '@understudy/core/routing';
@@ -57,16 +56,13 @@ export class RequestSender {
     return this.#components.inFlight.last?.statusAfter ?? this.#components.state.status;
   }
 
-  /** Returns true if the open transaction has run on a server that it has since left. */
+  /** Returns true if the open transaction has lost or left the backend on which it ran, so that it must be replayed before this request is sent. */
   needsReplay(request: ClientRequest): boolean {
     const { transaction } = this.#components.state;
     return transaction?.connection === null && (transaction.recorded.length > 0 || request.attempts > 0);
   }
 
-  /**
-   * Sends the request, or its messages that have arrived since the last call. Returns `blocked` if a replay or a
-   * validation must finish first.
-   */
+  /** Sends the request. If the request is already partly sent, sends the messages that have arrived since. Returns `blocked` if a replay or a validation must finish first. */
   send(request: ClientRequest, connection: BackendConnection, reason: string): DispatchResult {
     const { context, sendContext, recordRoute, state, backends, inFlight } = this.#components;
     let commit: PendingCommit | null = null;
@@ -84,9 +80,7 @@ export class RequestSender {
         const toValidate = findStatementsToValidate(request, connection);
         if (toValidate.length > 0 && inFlight.size > 0) return 'blocked';
         if (toValidate.length > 0) {
-          // If validation rejects a statement, the error must fail the client's transaction, so open the transaction
-          // first. The exception is a request that sets transaction modes, which PostgreSQL would reject after
-          // validation had taken a snapshot.
+          // If validation rejects a statement, the error must abort the client's transaction, so open the transaction first. The exception is a request that sets transaction modes: validation takes a snapshot, after which PostgreSQL would reject the new modes.
           if (isTransactionWithoutBackend && !mustRunBeforeFirstSnapshot(request))
             beginTransactionOn(transaction, connection);
           return this.#waiter.blockOn(this.#validateThenResume(request, toValidate, connection));
@@ -149,10 +143,7 @@ export class RequestSender {
     return 'dispatched';
   }
 
-  /**
-   * Checks, before the request runs, that its prepared statements still have the result types that were described to
-   * the client. A request that may write cannot simply have its response discarded afterwards.
-   */
+  /** Checks that the request's prepared statements still have the result types that were described to the client. The check must precede the request, because a write cannot be undone by discarding its response. */
   async #validateThenResume(
     request: ClientRequest,
     statements: readonly ClientPreparedStatement[],
@@ -171,14 +162,14 @@ export class RequestSender {
     } catch (error) {
       if (connection.isLost) return;
       if (!(error instanceof StatementRefused) || connection.status !== 'E') throw error;
-      // The transaction has failed on its backend, where the client can still roll back to a savepoint.
+      // The transaction is now in the failed state on its backend. The client can still roll back to a savepoint.
       state.transaction?.disableReplay('a statement of it could not be prepared');
       responder.sendError(request, new RouterFailure(error.fields), 'E', connection.parameters);
       queue.markDispatched(request);
     }
   }
 
-  /** Records how long the request waited for a primary, if it did. */
+  /** Records how long the request waited for a primary. Does nothing if the request did not wait. */
   recordPrimaryWaitTime(request: ClientRequest): void {
     if (request.primaryWaitStartMs === 0) return;
     recordDuration(this.#components.context.stats.holds, performance.now() - request.primaryWaitStartMs);

@@ -1,5 +1,4 @@
-// The routing decision for a request, as a pure function of the request, the session and the current context. It
-// chooses the kind of destination. Topology and freshness then select the server.
+// The routing decision for a request, as a pure function of the request, the session and the current context. The decision is only the kind of destination. The dispatcher then selects the server from the topology and the replicas' freshness.
 
 import { type ConsistencyLevel, EVENTUAL_CONSISTENCY } from '@understudy/core/routing';
 import {
@@ -22,7 +21,7 @@ export type Route =
   | { readonly kind: 'await' }
   /** Send more of a request whose first messages are already on a backend. */
   | { readonly kind: 'continue' }
-  /** The router responds itself. */
+  /** The router answers the request without a backend. */
   | { readonly kind: 'router' }
   /** Send to the replica on which the transaction is open. */
   | { readonly kind: 'transaction-replica' }
@@ -34,11 +33,11 @@ export type Route =
 
 /** The state of the pipeline and the cluster at the time of a routing decision. */
 export interface RouteContext {
-  /** The session has requests in flight. */
+  /** True if the session has requests in flight. */
   readonly hasInFlight: boolean;
-  /** Transaction status after those requests, if all succeed. */
+  /** The transaction status after the in-flight requests, if all succeed. */
   readonly status: TransactionStatus;
-  /** Role of the server on which a transaction will be open after those requests. Null if there is none. */
+  /** Role of the server on which a transaction will be open after the in-flight requests. Null if no transaction will be open on a server. */
   readonly transactionServerRole: 'primary' | 'replica' | null;
   /** Whether the cluster accepts writes, or is a standby of another cluster. */
   readonly clusterMode: 'read-write' | 'standby';
@@ -58,8 +57,7 @@ export function decideRoute(request: ClientRequest, state: SessionState, context
   if (status !== 'I') return routeInTransaction(request, state, context);
   const reason = state.findPrimaryReason(request);
   if (reason !== null) return { kind: 'primary', reason };
-  // The request is incomplete, and its later messages may need the primary. Start it there if those messages would have
-  // to share state with the earlier ones: settings changed by functions, or a transaction-wide snapshot.
+  // The request is incomplete, and its later messages may need the primary. Start the request on the primary if the later messages would have to share state with the earlier ones: settings changed by functions, or a transaction-wide snapshot.
   if (
     !request.complete &&
     (state.usesTransactionSnapshot || request.texts.some(text => text.parsed.sideEffects !== 'nothing'))
@@ -69,7 +67,7 @@ export function decideRoute(request: ClientRequest, state: SessionState, context
   // A standby cluster has no writable primary, so run SET and SHOW on any replica. The router reads the new values back
   // and applies them to other servers.
   if (clusterMode === 'standby' && isOnlySetOrShow(request)) return { kind: 'read', level: EVENTUAL_CONSISTENCY };
-  // Nothing can write in a standby cluster, whatever code a read calls.
+  // Nothing can write in a standby cluster, so a replica may run any read, whichever functions the read calls.
   if (clusterMode === 'standby' && isSyntacticallyRead(request)) return { kind: 'read', level: null };
   return { kind: 'primary', reason: describeDestinationReason(request) };
 }
@@ -82,8 +80,7 @@ function routeInTransaction(
   const { transaction } = state;
   // In a failed transaction, every server returns the same error.
   const willBeRejected = status === 'E' && !exitsFailedTransactionAndContinues(referencedStatements(request));
-  // A transaction cannot leave its replica in the middle of a request, and the rest of an incomplete request may need
-  // the primary. So move the transaction now, unless it has a REPEATABLE READ snapshot, which the move would lose.
+  // A transaction cannot leave its replica in the middle of a request, and the rest of an incomplete request may need the primary. Therefore move the transaction now, unless moving would lose its REPEATABLE READ snapshot.
   const mayGetStuckOnReplica =
     !request.complete && transaction?.replayDisabledReason === null && !state.runsUnderExistingSnapshot(request);
   const canRunOnReplica =
@@ -91,7 +88,7 @@ function routeInTransaction(
     willBeRejected ||
     (request.primaryReason === null && !mayGetStuckOnReplica && canRunInReplicaTransaction(request));
   if (transactionServerRole === 'replica') {
-    // The transaction was chained (AND CHAIN) to a read-only one on this replica, but is not read-only itself.
+    // This transaction was started by AND CHAIN from a read-only transaction on this replica, but is not read-only itself.
     if (
       status === 'T' &&
       transaction !== null &&
@@ -123,7 +120,7 @@ export function canRunInReplicaTransaction(request: ClientRequest): boolean {
   );
 }
 
-/** Returns a human-readable reason for the kind of server that the request needs. */
+/** Returns a human-readable explanation of the request's `destination`, for example why the request needs the primary. */
 export function describeDestinationReason(request: ClientRequest): string {
   const text = request.texts.find(t => t.parsed.destination === request.destination) ?? request.texts[0];
   return describeClassificationReason(text?.parsed.reason ?? { code: 'empty', detail: '' });

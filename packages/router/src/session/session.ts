@@ -1,5 +1,4 @@
-// One client's session and its main loop. The session parses the client's messages into requests, queues them, and has
-// the dispatcher send them in order. It also handles cancellation, topology changes and backpressure.
+// One client's session and its main loop. The session parses the client's messages into requests, queues them, and has the dispatcher send them in order. The session also handles cancellation, topology changes and backpressure.
 
 import { performance } from 'node:perf_hooks';
 import type { SessionConsistencyState } from '@understudy/core/routing';
@@ -32,12 +31,9 @@ import { MultiplexedReader } from './multiplexed-read.ts';
 import { RequestOutcomeHandler } from './outcome-handler.ts';
 
 const STREAMED_MESSAGE_TYPES: ReadonlySet<number> = new Set([FrontendMessageType.copyData]);
-/** A client that has not closed its side this long after the session ended is disconnected. */
+/** After the session has ended, the client has this long to close its side of the socket before it is disconnected. */
 const LINGER_MS = 5_000;
-/**
- * When a primary is replaced while a commit's transaction ID is still outstanding, the connection to it stays open for
- * at most this long.
- */
+/** After a primary change, maximum time that a connection to the former primary stays open to receive the transaction ID of a commit in flight. */
 const TRANSACTION_ID_TIMEOUT_MS = 5_000;
 /** Output from a server on the same machine arrives within this time, even under load. */
 const LOCAL_DELIVERY_MS = 200;
@@ -59,17 +55,13 @@ export interface SessionOptions {
   readonly onEnd: () => void;
 }
 
-/**
- * One client, from its first ReadyForQuery on. Requests are dispatched strictly in order, and are pipelined only to the
- * connection that is already busy. Every event that may unblock the queue calls {@link processQueue}, which decides
- * from the current state.
- */
+/** One client's session, from the first ReadyForQuery on. Requests are dispatched strictly in order, and are pipelined only on the connection that is running the previous request. Every event that may unblock the queue calls {@link processQueue}, which decides from the current state. */
 export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts, MonitoredSession {
   readonly #socket: ClientSocket;
   readonly #components: SessionComponents;
   readonly #scanner: FrameScanner;
   readonly #reader: RequestReader;
-  /** The latest election term in which the primary was seen accepting writes, and when that was first seen. */
+  /** The latest election term in which this session saw a writable primary, and the time at which it first saw that primary writable. */
   #writablePrimarySince = { term: 0, atMs: 0 };
   readonly #waiter: RequestWaiter;
   readonly #multiplexedReader: MultiplexedReader;
@@ -202,7 +194,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     const queued = queue.last;
     const entry = inFlight.last;
     if (queued !== undefined && queued.sentMessageCount === 0) {
-      // The data arrived before the CopyInResponse, so it is sent right behind its statement.
+      // The COPY statement is still queued, so append the data to its request. The data is then sent right behind the statement.
       queued.messages.push(message);
       queued.bytes += message.end - message.start;
       queue.enqueue(queued);
@@ -257,7 +249,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   // ---- Main loop
 
   processQueue(): void {
-    // A connection that breaks during a send re-enters this method. The running loop handles what remains.
+    // If a connection breaks during a send, this method is called recursively. The outer call's loop handles the remaining work.
     if (this.#isProcessingQueue) return;
     this.#isProcessingQueue = true;
     try {
@@ -297,7 +289,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     return request.complete;
   }
 
-  /** Returns true if the pipeline must pause, so that its connection can drain and go to a waiting client. */
+  /** Returns true if the pipeline must pause, so that the in-flight requests can complete and the connection can go to a waiting client. */
   #mustYieldConnection(): boolean {
     const { inFlight, backends } = this.#components;
     const last = inFlight.last;
@@ -325,10 +317,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
       backends.release(primary);
   }
 
-  /**
-   * Returns false if the idle connection to the primary can go back to its pool. Returns true if the session keeps it,
-   * or if it was closed here because of session state that the pool mode does not preserve.
-   */
+  /** Returns false if the caller may return the idle primary connection to its pool. Returns true in two cases: the session keeps the connection, or this method closed the connection because it held session state that the pool mode does not preserve. */
   #keepOrDiscardPrimary(primary: BackendConnection): boolean {
     const { context, backends, state } = this.#components;
     if (backends.user.connectionSharing === 'dedicated') return true;
@@ -373,10 +362,9 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   }
 
   /**
-   * Closes a connection to a former primary. If a commit's transaction ID is outstanding, waits for it first, because
-   * the ID decides whether the commit can be resolved. The wait is short: a hung primary is soon killed by its agent,
-   * or resumes after the new primary has started to accept writes. The backend sends the ID before it commits, so if no
-   * ID has arrived by then, the commit cannot be on the new primary.
+   * Closes a connection to a former primary. If a commit in flight has not received its transaction ID yet, waits for the ID first, because the commit's outcome cannot be looked up without it.
+   *
+   * The wait is short. A hung primary is either killed by its agent soon, or resumes only after the new primary has started to accept writes. The backend sends the ID before committing. If no ID has arrived when the new primary accepts writes, the new primary therefore cannot have the commit.
    */
   #abandonOldPrimary(connection: BackendConnection, cause: Error): void {
     const { head } = this.#components.inFlight;
@@ -384,8 +372,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
       head?.connection === connection && head.commit !== null && head.commit.xid === undefined;
     if (!awaitsTransactionId) return connection.destroy(cause);
     const { isFormerLost, primary } = this.#components.context.topologyTracker.topology;
-    // If the former primary's machine is lost, nothing more will arrive from it. Let the event loop read what has
-    // already arrived, and then close.
+    // If the former primary's machine is lost, no more data will arrive. Let the event loop read the data that has already arrived, and then close the connection.
     if (isFormerLost && primary.kind === 'open' && connection.closeReason.networkPath !== 'same-machine')
       setImmediate(() => setImmediate(() => connection.isLost || connection.destroy(cause)));
     connection.abandonWithin(
@@ -411,15 +398,12 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     return this.#components;
   }
 
-  /** True if the session is tied to its backend by state that it created there, such as temporary tables. */
+  /** True if the session is tied to its backend by state on that backend, such as temporary tables. */
   get pinned(): boolean {
     return this.#components.state.pins.isPinned;
   }
 
-  /**
-   * True if the session has an open transaction, state on its backend, or changed router settings, which a later user
-   * of this client connection would inherit. PostgreSQL settings are not considered.
-   */
+  /** True if a later user of this client connection would inherit an open transaction, state on the backend, or changed router settings. PostgreSQL settings are not considered. */
   get hasSessionState(): boolean {
     const { status, pins, routerSettingScopes } = this.#components.state;
     return status !== 'I' || pins.isPinned || !routerSettingScopes.isUnchanged;
@@ -431,10 +415,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     return state.status === 'I' ? 'idle' : 'in-transaction';
   }
 
-  /**
-   * Replaces the record of what the session has written and read, which determines what its next reads must see. Used
-   * when one connection serves several logical sessions.
-   */
+  /** Replaces the record of the WAL positions that the session has written and read. The session's next reads must see at least those positions. Used when one connection serves several logical sessions. */
   setCausality(causality: SessionConsistencyState): void {
     this.#components.state.causality = causality;
   }

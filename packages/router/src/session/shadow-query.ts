@@ -11,25 +11,18 @@ import type { ClientMessage, ClientRequest } from '../requests/client-request.ts
 import type { RecordedRequest } from '../state/open-transaction.ts';
 import type { SessionSettings } from '../state/session-settings.ts';
 
-/**
- * OFFSET is evaluated before the first row is fetched, so the statement sleeps where it would start to read. A day is
- * longer than any client waits for a statement.
- */
+/** Appended to the read. OFFSET is evaluated before the first row is fetched, so the statement sleeps just before it would start to read. The sleep lasts a day, which is longer than any client waits for a statement. */
 const SLEEP_CLAUSE = Buffer.from('\nOFFSET (SELECT 0 FROM pg_catalog.pg_sleep(86400))');
 const ZERO_BYTES = Buffer.alloc(3);
 const QUERY_CANCELED = '57014';
 
-/** Reports an operator's action on the shadow query, which must be applied to the real read. */
+/** Notified when an operator cancels or terminates the shadow query. The observer must do the same to the real read. */
 export interface ShadowQueryObserver {
   onCancel(): void;
   onTerminate(cause: ErrorFields): void;
 }
 
-/**
- * The sleeping copy of a replica read, on a primary connection of the same user. An operator who connects through the
- * router finds it in pg_stat_activity, and can cancel or terminate it by process ID. It holds the locks and snapshot
- * that the read would hold on the primary, so neither DDL nor vacuum forces the replica to cancel the read.
- */
+/** The sleeping copy of a replica read. It runs on the primary, as the same user as the read. An operator who connects through the router finds the shadow query in pg_stat_activity, and can cancel or terminate it by process ID. The shadow query holds the locks and snapshot that the read would hold on the primary, so neither DDL nor vacuum forces the replica to cancel the read. */
 export class ShadowQuery implements BackendConnectionOwner {
   readonly isSession = true;
   readonly #connection: BackendConnection;
@@ -74,7 +67,7 @@ export class ShadowQuery implements BackendConnectionOwner {
     this.#connection.destroy(new Error('the router stops'));
   }
 
-  /** Returns the connection to its pool. The query has left no state on it. */
+  /** Returns the connection to its pool. The shadow query leaves no session state behind. */
   #releaseConnection(): void {
     this.#isFinished = true;
     const connection = this.#connection;
@@ -94,7 +87,7 @@ export class ShadowQuery implements BackendConnectionOwner {
   ): void {
     if (progress !== 'failed' || this.#isFinished) return;
     const { severity, code } = readErrorFields(chunk, start, end);
-    // Ignore FATAL errors here. They close the connection, and `onLost` handles that.
+    // Ignore FATAL errors here. The server closes the connection after such an error, and `onLost` handles the close.
     if (severity !== 'ERROR') return;
     this.#isFinished = true;
     if (code === QUERY_CANCELED) this.#observer.onCancel();
@@ -114,11 +107,7 @@ export class ShadowQuery implements BackendConnectionOwner {
 /** The first PostgreSQL major version with transaction_timeout. */
 const TRANSACTION_TIMEOUT_VERSION = 17;
 
-/**
- * Returns the client's settings with statement and transaction timeouts disabled. A timeout of the shadow query would
- * be taken for an operator's cancel, and would cancel the real read. The real read enforces its own timeouts, which its
- * transaction may have raised.
- */
+/** Returns the client's settings with statement and transaction timeouts disabled. A timeout of the shadow query would be mistaken for an operator's cancel, and would cancel the real read. The real read is still subject to its own timeouts, which may be longer if its transaction changed them. */
 export function shadowQuerySettings({ parameters }: BackendConnection, clientSettings: SettingsSet): SettingsSet {
   const version = Number.parseInt(parameters.get('server_version') ?? '0', 10);
   return clientSettings.with([
@@ -129,10 +118,7 @@ export function shadowQuerySettings({ parameters }: BackendConnection, clientSet
   ]);
 }
 
-/**
- * Returns the session's settings plus the search path and role set by its open transaction, which determine the tables
- * that a query refers to.
- */
+/** Returns the session's settings, overlaid with any search path and role that the open transaction has set. Those two settings determine which tables a query refers to. */
 export function getSettingsInTransaction(
   recorded: readonly RecordedRequest[],
   { startupSettings, current }: SessionSettings,

@@ -6,18 +6,13 @@ import { FrontendMessageType } from '@understudy/wire';
 import { type ClientRequest, mustRunBeforeFirstSnapshot } from '../requests/client-request.ts';
 import type { SessionState } from '../state/session-state.ts';
 
-/**
- * Call this before an internal query that takes a snapshot. If the request sets its transaction's modes, returns a SET
- * TRANSACTION that sets them in advance, so that the client's statement changes nothing and is still accepted. Returns
- * '' if no such SQL is needed, and null if it would not help.
- */
+/** Call this before an internal query that takes a snapshot. If the request sets transaction modes, returns a SET TRANSACTION to run before the internal query. The client's own statement then changes nothing, so PostgreSQL still accepts it. Returns '' if no such SQL is needed, and null if setting the modes in advance would not help. */
 export function getEarlySetTransactionSql(
   request: ClientRequest,
   { hasBackendTransaction, transaction }: SessionState,
 ): string | null {
   if (!hasBackendTransaction || transaction?.hasRunQuery === true || !mustRunBeforeFirstSnapshot(request)) return '';
-  // If the request parses or binds another statement first, that takes a snapshot, and the client's SET TRANSACTION
-  // must fail as it would on a plain server.
+  // If the request first parses or binds another statement, that statement takes a snapshot. The client's SET TRANSACTION must then fail, as it would on a plain server.
   const executeIndex = request.messages.findIndex(({ type }) => type === FrontendMessageType.execute);
   const executed = request.messages[executeIndex]?.statement;
   const isFirstStatementToRun =

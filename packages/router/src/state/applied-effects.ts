@@ -1,4 +1,4 @@
-// Works out which session effects of a request actually took place when one of its statements failed.
+// Works out which of a request's session effects (such as SET, PREPARE or taking an advisory lock) actually took place when one of the request's statements failed.
 
 import type { SessionEffect, Statement } from '@understudy/core/sql';
 import { mayCommitInternally } from '../requests/client-request.ts';
@@ -13,7 +13,7 @@ const NON_TRANSACTIONAL_EFFECTS: ReadonlySet<SessionEffect['kind']> = new Set<Se
   'load',
   'random-seed',
   'pin-backend',
-  // A client that has read sequence state is likely to do so again, so it stays on the backend that has this state.
+  // A client that has read sequence state, as currval() does, is likely to do so again. The client therefore stays on the backend that holds the state.
   'read-sequence-state',
 ]);
 
@@ -23,11 +23,9 @@ const NON_TRANSACTIONAL_EFFECTS: ReadonlySet<SessionEffect['kind']> = new Set<Se
 export function getAppliedSessionEffects(entry: InFlightRequest): readonly SessionEffect[] {
   const { statements, effects } = entry.request;
   if (!entry.failed || effects.length === 0) return effects;
-  // The request may have committed some effects before the error, and those persist. Assume that all did. The router
-  // later queries the backend for the actual state.
+  // The request may have committed some effects before the error, and committed effects persist. Assume that all effects were committed. The router later queries the backend for the actual state.
   if (statements.some(({ kind }) => kind === 'transaction') || mayCommitInternally(entry.request)) {
-    // The exception is a DISCARD that did not run. Applying it would forget session state that the later query cannot
-    // detect.
+    // The exception is a DISCARD that did not run. If the router treated the DISCARD as applied, it would forget session state that the later query cannot detect.
     const notExecuted = new Set(
       statements.slice(entry.completedCount).flatMap(each => (each.kind === 'session' ? [each.effect] : [])),
     );
@@ -37,10 +35,7 @@ export function getAppliedSessionEffects(entry: InFlightRequest): readonly Sessi
   return [...getCommittedDiscardEffects(entry), ...effects.filter(({ kind }) => NON_TRANSACTIONAL_EFFECTS.has(kind))];
 }
 
-/**
- * Returns the effect of a completed DISCARD ALL at the start of the request. It commits by itself, so a later error
- * does not undo it (PreventInTransactionBlock in xact.c).
- */
+/** Returns the effect of a completed DISCARD ALL at the start of the request. DISCARD ALL commits immediately, so a later error does not undo it (PreventInTransactionBlock in xact.c). */
 export function getCommittedDiscardEffects({
   request,
   hasCompletedStatement,

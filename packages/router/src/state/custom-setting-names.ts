@@ -1,8 +1,6 @@
 // Keeps custom setting names (such as `app.tenant`) from leaking between clients that share a connection.
 //
-// Once a custom setting has been set, even for one transaction, the backend keeps its name until it exits. Reading it
-// then returns '' where it used to return NULL or an error (add_placeholder_variable in src/backend/utils/misc/guc.c).
-// The router therefore tracks the names that each session and each connection has defined.
+// Once a custom setting has been set, even for one transaction, the name stays defined until the backend exits. Reading the setting then returns '' instead of NULL or an error (add_placeholder_variable in src/backend/utils/misc/guc.c). The router therefore tracks the names that each session and each connection has defined.
 
 import type { SessionEffect } from '@understudy/core/sql';
 import type { BackendConnection } from '../backend/connection.ts';
@@ -24,11 +22,7 @@ export function customSettingNamesDefinedBy(effects: readonly SessionEffect[]): 
 
 const NO_NAMES: readonly string[] = [];
 
-/**
- * Returns true if the request may reveal which custom setting names are defined. That includes any request that keeps
- * the session on this connection (through a transaction, a temporary table or similar), because later statements could
- * then read them. `codeReadsSettings` means that functions in the database read settings.
- */
+/** Returns true if the request may reveal which custom setting names are defined. That includes any request that keeps the session on this connection (through a transaction, a temporary table or similar), because later statements could then read the settings. `codeReadsSettings` is true if any function in the database reads settings. */
 export function mayReadCustomSettings(
   { texts, statements, effects }: ClientRequest,
   inTransaction: boolean,

@@ -1,5 +1,4 @@
-// The record of a request that was sent to a backend and is not complete yet. It tracks how much of the response the
-// client has seen, which decides whether the request can still be retried.
+// The record of a request that was sent to a backend and is not complete yet. The record tracks how much of the response the client has received, because that determines whether the request can still be retried.
 
 import { BackendMessageType, type TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
@@ -17,12 +16,11 @@ export interface InFlightRequest {
   readonly sentAtMs: number;
   /** Human-readable reason for the choice of server. */
   readonly reason: string;
-  /** Transaction status before the request, and the expected status after it if nothing fails. */
+  /** Transaction status before the request. */
   readonly statusBefore: TransactionStatus;
+  /** Expected transaction status after the request, if nothing fails. */
   statusAfter: TransactionStatus;
-  /**
-   * Response messages withheld from the client while the request could still be retried. Null once they are released.
-   */
+  /** Response messages withheld from the client while the request could still be retried. Null when messages are no longer withheld. */
   withheldMessages: Buffer[] | null;
   /** An error that the client receives instead of the rest of the response. */
   replacementError: RouterFailure | null;
@@ -49,19 +47,13 @@ export interface InFlightRequest {
   bindCount: number;
   /** Number of CommandComplete messages received. */
   completedCount: number;
-  /**
-   * The CommandComplete of a simple Query that was converted to the extended protocol. It is withheld until the commit,
-   * because the client takes it to mean that the change is committed.
-   */
+  /** The CommandComplete of a simple Query that was converted to the extended protocol. The router withholds this message until the commit, because the sender of a simple Query treats CommandComplete as proof of the commit. */
   withheldCommandComplete: Buffer | null;
   /** The backend sent a FATAL error instead of a result, so the statement certainly did not take effect. */
   abortedByFatal: boolean;
   /** The rest of the client's request goes to another server. The router ends this part with a Sync of its own. */
   isSplit: boolean;
-  /**
-   * Set if the request ends in a commit whose status can be resolved after a loss. A short response is then withheld
-   * until it is complete.
-   */
+  /** Set if the request ends in a commit whose outcome the router can look up if the connection is lost. In that case the router withholds a short response until all of it has arrived. */
   readonly commit: PendingCommit | null;
 }
 
@@ -106,10 +98,7 @@ export function isConvertedToExtended({ request, commit }: InFlightRequest): boo
   return commit?.idQueryTiming === 'after-statement' && request.kind === 'query';
 }
 
-/**
- * Returns true for acknowledgements and descriptions, which precede any result. A request can be retried elsewhere as
- * long as only these have arrived.
- */
+/** Returns true for the message types that precede any result: acknowledgements and descriptions. A request can be retried on another server as long as only such messages have arrived. */
 export function isPreResultMessage(type: number): boolean {
   switch (type) {
     case BackendMessageType.parseComplete:
@@ -124,10 +113,7 @@ export function isPreResultMessage(type: number): boolean {
   }
 }
 
-/**
- * Returns true if a transaction that wrote may commit during the request or at its end. Another transaction may be open
- * afterwards.
- */
+/** Returns true if the request may have committed a write, even if another transaction is open afterwards. `wroteBefore` means that an earlier request of the same transaction may have written. */
 export function mayHaveCommitted(
   { connection, statusAfter, statusBefore, request }: InFlightRequest,
   wroteBefore: boolean,

@@ -32,24 +32,15 @@ export interface RecordedRequest {
   readonly digest: string;
   /** Rows returned by an INSERT, if they were kept; see sequence-values.ts. */
   readonly returnedRows: readonly Buffer[];
-  /**
-   * The transaction had already failed before this request. The cause may be something that a replay does not repeat,
-   * such as a router error or a skipped read, so the replay must fail the transaction itself.
-   */
+  /** True if the transaction had already failed before this request. The failure may have a cause that a replay does not repeat, such as a router error or a skipped read. The router must therefore put the replayed transaction into the failed state explicitly. */
   readonly followsFailure: boolean;
 }
 
-/**
- * A client's open transaction. It starts on a backend only with its first statement, because that statement determines
- * which server is needed. As long as its record is complete, the transaction can move to another server.
- */
+/** A client's open transaction. The router defers BEGIN until the first statement arrives, because that statement determines which server is needed. The transaction can move to another server as long as all its requests are recorded. */
 export class OpenTransaction {
-  /**
-   * The modes that the client declared. Null if BEGIN came together with other statements; that request is then the
-   * first one recorded.
-   */
+  /** The modes that the client declared. Null if BEGIN arrived in one request with other statements; that request is then the first recorded request. */
   #modes: TransactionModes | null;
-  /** Routing hints from the text that began the transaction. */
+  /** Routing hints from the SQL text that began the transaction. */
   readonly hints: RoutingHints;
   /**
    * Modes inherited through AND CHAIN from the previous transaction. Unlike other modes, they stay in effect if this
@@ -65,14 +56,11 @@ export class OpenTransaction {
   #replayDisabledReason: string | null = null;
   /** Transaction ID on the current backend (xid8, in decimal). Null if the backend has not reported one. */
   id: string | null = null;
-  /** The current backend has been queried for the transaction ID. */
+  /** True if the router has sent the current backend a query for the transaction ID. */
   isIdRequested = false;
-  /** A replay reused sequence values from another server, so currval() on the current backend does not return them. */
+  /** True if a replay reused sequence values that another server generated. currval() on the current backend does not return those values. */
   hasReusedSequenceValues = false;
-  /**
-   * The transaction's requests that may have changed session state which was not yet read back from the backend. Set
-   * only when the commit was lost.
-   */
+  /** Requests of this transaction that may have changed session state, and whose changes the router has not read back from the backend. Set only if the connection was lost during the commit. */
   unauditedRequests: readonly ClientRequest[] = [];
 
   constructor(
@@ -85,7 +73,7 @@ export class OpenTransaction {
     this.inheritedModes = inheritedModes;
   }
 
-  /** The connection on which the transaction is open. Null before it starts on a backend, and after it has left one. */
+  /** The connection on which the transaction is open. Null while the transaction is not open on any backend. */
   get connection(): BackendConnection | null {
     return this.#connection;
   }
@@ -113,7 +101,7 @@ export class OpenTransaction {
     if (this.#modes !== null) this.#modes = mergeTransactionModes(this.#modes, modes);
   }
 
-  /** The statements that begin the transaction on a backend. Empty if the first of {@link recorded} does that. */
+  /** The statements that begin the transaction on a backend. Empty if the first recorded request contains the BEGIN. */
   get beginStatements(): readonly string[] {
     return this.#modes === null
       ? []
@@ -154,12 +142,9 @@ export class OpenTransaction {
     this.#recorded.push({ request, digest, returnedRows, followsFailure });
   }
 
-  /**
-   * Records whether these statements took a snapshot or set the isolation level. When uncertain, assumes that the
-   * transaction has no fixed snapshot, which is safe because each read is then checked for freshness.
-   */
+  /** Records whether these statements took a snapshot or set the isolation level. When uncertain, this method assumes that the transaction has no fixed snapshot. That is safe, because the router then checks before each read that the replica is fresh enough. */
   trackSnapshot(statements: readonly Statement[], outcome: 'done' | 'failed'): void {
-    // If the statements also end a transaction, a read among them may have belonged to that earlier one.
+    // If the statements include the end of a transaction, a read among them may have belonged to the transaction that ended.
     this.#hasRunQuery ||= outcome === 'done' && statements.some(takesSnapshot) && !statements.some(isEndOfTransaction);
     for (const each of statements) {
       const command = each.kind === 'transaction' ? each.control : each.kind === 'session' ? each.effect : null;

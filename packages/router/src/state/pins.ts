@@ -1,13 +1,8 @@
-// Tracks pins: the state that ties a session to its backend on the primary, such as temporary tables, advisory locks
-// and LISTEN. A pinned session keeps its connection between transactions. The router infers pins from SQL, and confirms
-// them with an audit, a query that asks the backend which state it holds.
+// Tracks pins. A pin is state that ties a session to its backend on the primary, such as a temporary table, an advisory lock or a LISTEN. A pinned session keeps its connection between transactions. The router infers pins from the SQL and confirms them with an audit, which is a query for the session state that the backend holds.
 
 import type { SessionEffect } from '@understudy/core/sql';
 
-/**
- * A kind of session state that lives on the session's backend and cannot be recreated elsewhere. It is lost with the
- * primary. The values are shown to the client in error messages.
- */
+/** A kind of session state that lives on the session's backend and cannot be recreated elsewhere. Such state is lost when the primary fails. These strings are shown to the client in error messages. */
 export type BackendPinReason =
   | 'temporary objects'
   | 'advisory locks'
@@ -25,7 +20,7 @@ export interface SessionAuditResult {
   readonly channels: readonly string[];
   /** Every setting that was set in the session. */
   readonly settings: ReadonlyMap<string, string>;
-  /** The requested custom settings that have a value. */
+  /** The values of the custom settings that the audit queried by name. Settings without a value are absent. */
   readonly customSettings: ReadonlyMap<string, string>;
   /** The backend has protocol-level prepared statements. */
   readonly hasPreparedStatements: boolean;
@@ -51,10 +46,7 @@ const UNAUDITABLE_PINS: ReadonlySet<BackendPinReason> = new Set<BackendPinReason
   ...PERMANENT_PINS,
 ]);
 
-/**
- * The pins of one session. A statement that may create or drop such state sets `needsAudit`. The audit at the end of
- * the transaction then finds the actual state, including changes that were rolled back or made inside a function.
- */
+/** The pins of one session. A statement that may create or drop a pin sets `needsAudit`. The audit at the end of the transaction then finds the actual state, which accounts for rollbacks and for changes made inside functions. */
 export class BackendPins {
   readonly #pins = new Set<BackendPinReason>();
   /** Channels that the session listens on. They can be restored on a new primary. */
@@ -68,7 +60,7 @@ export class BackendPins {
     this.#pins.add(pin);
   }
 
-  /** Applies a statement's effect immediately and conservatively, until an audit corrects it. */
+  /** Applies a statement's effect immediately and conservatively. A later audit corrects the result. */
   applyEffect(effect: SessionEffect): void {
     const wasPinned = this.isPinned;
     const pin = pinCreatedBy(effect);
@@ -113,20 +105,14 @@ export class BackendPins {
     this.needsAudit = false;
   }
 
-  /**
-   * Records the end of a transaction. If its outcome is unknown, the session keeps the channels from both before and
-   * after the transaction until the next audit, because extra notifications are safer than missed ones.
-   */
+  /** Records the end of a transaction. If the outcome is unknown, the session keeps both the old and the new LISTEN channels until the next audit, because extra notifications are safer than missed ones. */
   recordTransactionEnd(outcome: 'committed' | 'unknown'): void {
     if (this.#channels === this.#channelsAtTransactionStart) return;
     this.#channelsAtTransactionStart =
       outcome === 'committed' ? this.#channels : new Set([...this.#channelsAtTransactionStart, ...this.#channels]);
   }
 
-  /**
-   * Reverts every LISTEN and UNLISTEN since the last end of a transaction, for example when the open one is lost.
-   * Returns true if there was any.
-   */
+  /** Reverts every LISTEN and UNLISTEN of the open transaction, for example because the transaction was lost. Returns true if there was anything to revert. */
   revertUncommittedChannels(): boolean {
     const hadChanges = this.#channels !== this.#channelsAtTransactionStart;
     this.#channels = this.#channelsAtTransactionStart;
@@ -167,7 +153,7 @@ export class BackendPins {
     return this.#pins.has(pin);
   }
 
-  /** Forgets all pins and channels, after the backend was closed. */
+  /** Forgets all pins and channels. Called after the backend was closed. */
   clear(): void {
     this.#pins.clear();
     this.#channels = NO_CHANNELS;

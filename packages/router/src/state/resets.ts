@@ -22,7 +22,7 @@ export type ResetStartupSettings = ReadonlyMap<string, 'session' | 'transaction'
 
 const NO_RESETS: ResetStartupSettings = new Map();
 
-/** RESET ALL does not affect these (GUC_NO_RESET_ALL in guc_tables.c). */
+/** RESET ALL does not affect these settings (GUC_NO_RESET_ALL in guc_tables.c). */
 const IDENTITY_SETTINGS: ReadonlySet<string> = new Set(['session_authorization', 'role']);
 
 function namesResetBy(effect: SessionEffect, startupSettings: SettingsSet): readonly string[] {
@@ -76,7 +76,7 @@ export function findResetsStillInEffect(
   );
 }
 
-/** Returns true if anything in the request runs, or may still arrive, after a RESET of a startup setting. */
+/** Returns true if the request resets a startup setting and may do further work after that RESET, including work in messages that have not arrived yet. */
 function continuesAfterReset(
   { statements, texts, executedTexts, complete }: ClientRequest,
   startupSettings: SettingsSet,
@@ -101,10 +101,7 @@ function usesSettings(statement: Statement): boolean {
   );
 }
 
-/**
- * Returns true if a function or DO block may reset one of the startup settings during the request or its transaction.
- * `resetByCode` holds the names that the database's functions reset.
- */
+/** Returns true if a function or DO block may reset one of the startup settings during the request or its transaction. `namesResetByFunctions` lists the settings that are reset by any function in the database. */
 export function functionsMayResetStartupSettings(
   request: ClientRequest,
   status: TransactionStatus,
@@ -126,10 +123,7 @@ export function functionsMayResetStartupSettings(
   return false;
 }
 
-/**
- * Returns the startup settings that a completed request may have left at the server's default. `resetByCode` is as in
- * {@link functionsMayResetStartupSettings}.
- */
+/** Returns the startup settings that a completed request may have left at the server's default. `namesResetByFunctions` lists the settings that are reset by any function in the database. */
 export function findSettingsPossiblyAtServerDefault(
   entry: InFlightRequest,
   resetByCode: ReadonlySet<string> | undefined,
@@ -173,16 +167,13 @@ const UNPRIVILEGED_SETTINGS: ReadonlySet<string> = new Set([
 
 const isDoBlock = ({ reason }: Statement): boolean => reason.code === 'do-block';
 
-/**
- * Settings that typically differ for each application process. They do not justify connections that log in with them,
- * because every process would get a separate pool.
- */
+/** Settings that typically differ for each application process. The router does not open separate connections to protect these settings from a RESET, because every process would then get its own pool. */
 const PER_PROCESS_SETTINGS: ReadonlySet<string> = new Set(['application_name']);
 
 /**
- * Returns the function for {@link ClientRequest.injectedCommands} that restores startup settings after a RESET.
- * `statusAfter` is the transaction status after the request. Returns null if nothing in the transaction runs after a
- * RESET, because the router then corrects the settings before the backend's next request.
+ * Returns a function that takes a statement and, if it is a RESET, returns the SET commands that restore the client's startup settings. The caller uses the function as {@link ClientRequest.injectedCommands}. `statusAfter` is the transaction status after the request.
+ *
+ * Returns null if nothing in the transaction runs after a RESET. In that case the router corrects the settings before the backend's next request.
  */
 export function createSettingRestoreCommands(
   request: ClientRequest,
@@ -206,13 +197,13 @@ export function createSettingRestoreCommands(
 /** SET takes the elements of these settings as separate values (GUC_LIST_QUOTE). */
 const LIST_SETTINGS: ReadonlySet<string> = new Set(['search_path', 'temp_tablespaces']);
 
-/** Uses SET and not set_config(), because a query would take the transaction's snapshot too early. */
+/** Builds a SET statement. SELECT set_config() is not used, because a query would take the transaction's snapshot too early. */
 function buildSetStatement(name: string, value: string, scope: 'session' | 'transaction'): string {
   const elements = LIST_SETTINGS.has(name) ? value.match(/"(?:[^"]|"")*"|[^\s,]+/g)?.map(unquoteIdentifier) : null;
   return `SET ${scope === 'transaction' ? 'LOCAL ' : ''}${quoteSettingName(name)} TO ${(elements ?? [value]).map(quoteAsciiLiteral).join(', ')}`;
 }
 
-/** Follows SplitIdentifierString in varlena.c. */
+/** Unquotes an identifier by the rules of SplitIdentifierString in varlena.c. */
 function unquoteIdentifier(identifier: string): string {
   return identifier.startsWith('"')
     ? identifier.slice(1, -1).replaceAll('""', '"')

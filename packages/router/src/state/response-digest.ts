@@ -28,7 +28,7 @@ export class ResponseDigest {
     this.#end = end;
   }
 
-  /** Length and CRC-32. Equal responses give equal values, and different ones almost never do. */
+  /** The digest: the length and the CRC-32. Equal responses have equal digests, and different responses almost never do. */
   get value(): string {
     this.#flushRange();
     return `${this.#bytes}:${this.#crc}`;

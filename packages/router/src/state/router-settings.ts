@@ -27,7 +27,7 @@ export interface LastRoute {
   readonly reason: string;
 }
 
-/** Returns the settings after a SET or RESET of anything but the token. */
+/** Returns the settings that result from a SET or RESET of one router setting. `understudy.token` is not handled here. */
 export function applyRouterSetting(
   routerSettings: RouterSettings,
   setting: Exclude<RouterSetting, { name: 'token' }>,
@@ -49,10 +49,7 @@ export function toConsistencyLevel(consistency: ConsistencyLevelName, maxLagMs: 
   return consistency === 'bounded' ? { kind: 'bounded', maxLagMs } : { kind: consistency };
 }
 
-/**
- * Returns the result of `SHOW understudy.…`. `token` is the session's read-your-writes token, which encodes the minimum
- * LSN that its reads must see.
- */
+/** Returns the result of `SHOW understudy.…`. `token` is the session's read-your-writes token, which encodes the minimum LSN that the session's reads must see. */
 export function showRouterVariable(
   variable: RouterShowVariable,
   routerSettings: RouterSettings,

@@ -1,6 +1,4 @@
-// Preserves sequence values across a transaction replay. An INSERT … RETURNING has shown the client the IDs of its new
-// rows, and on another server the sequence would generate different ones. The INSERT is therefore rewritten to use the
-// original values. As for every replayed statement, the response digest decides whether the result is the same.
+// Preserves sequence values across a transaction replay (the re-execution of an open transaction on another server after a failover). An INSERT … RETURNING has shown the client the IDs of the new rows, but on another server the sequence would generate different IDs. The router therefore rewrites the INSERT to use the original values. As for every replayed statement, the router then compares checksums to verify that the response is the same.
 
 import { rewriteInsertWithGeneratedValues } from '@understudy/core/sql';
 import {
@@ -21,10 +19,7 @@ import { HIDDEN_PARSE_RESPONSE } from '../requests/prepare.ts';
 import { changesNameResolution } from '../requests/send-request.ts';
 import type { RecordedRequest } from './open-transaction.ts';
 
-/**
- * Returns true if the request is exactly one INSERT, whose returned rows should be kept. A leading BEGIN is allowed,
- * because drivers send it with the first statement.
- */
+/** Returns true if the request is exactly one INSERT, in which case the caller should keep the returned rows. A leading BEGIN is allowed, because drivers send BEGIN together with the first statement. */
 export function mayReturnSequenceValues({
   complete,
   executedTexts,
@@ -54,8 +49,7 @@ export async function rewriteInsertsToReuseSequenceValues(
   connection: BackendConnection,
 ): Promise<ReadonlyMap<RecordedRequest, ClientRequest>> {
   const rewritten = new Map<RecordedRequest, ClientRequest>();
-  // The INSERTs are described before the replayed transaction begins. If the transaction changed the search path or the
-  // role, their table names could resolve to other tables here, so rewrite nothing.
+  // The INSERTs are described (with a Describe message) before the replayed transaction begins. If the transaction changed the search path or the role, a table name could resolve to the wrong table at this point, so rewrite nothing.
   if (recorded.some(({ request }) => request.effects.some(changesNameResolution))) return rewritten;
   for (const each of recorded) {
     if (each.returnedRows.length === 0) continue;
@@ -97,11 +91,9 @@ async function rewriteInsert(
 }
 
 /**
- * Returns true if the sequence will not hand out these values to another session. Usually it is already past them. If
- * the new primary never received the sequence's latest position, this function calls nextval() up to the highest value.
+ * Returns true if the sequence will not hand out `values` to another session. Usually the sequence has already advanced past them. If the new primary never received the sequence's latest position, this function calls nextval() until it reaches the highest of `values`.
  *
- * An advisory lock serializes the sessions that do this. An earlier session may advance the sequence past a later
- * session's values. That is safe, because the earlier session discards the values that it did not need.
+ * An advisory lock serializes the sessions that call this function. An earlier session may advance the sequence past a later session's values. That is safe, because the earlier session discards the values that it did not need.
  */
 async function reserveSequenceValues(
   values: readonly string[],
@@ -122,12 +114,12 @@ async function reserveSequenceValues(
   return neededValues.every(value => value < first || generatedValues.has(value));
 }
 
-/** Maximum number of values consumed to catch up with those that the client has seen. */
+/** Maximum number of nextval() calls made to advance a sequence to the values that the client has seen. */
 const MAX_NEXTVAL_CALLS = 1_000;
 /** First key of the advisory lock: `usdy` in ASCII, which applications are unlikely to use. */
 const ADVISORY_LOCK_KEY = 0x75_73_64_79;
 
-/** Builds the query for a table's uniquely indexed columns, each with the sequence that it owns, if any. */
+/** Builds the query for a table's uniquely indexed columns. Each row also names the sequence owned by the column, if there is one. */
 const buildSequenceColumnsQuery = (table: number): string => `SELECT a.attnum, a.attname,
     pg_catalog.pg_get_serial_sequence(a.attrelid::pg_catalog.regclass::pg_catalog.text, a.attname::pg_catalog.text)
   FROM pg_catalog.pg_attribute AS a
@@ -137,7 +129,7 @@ const buildSequenceColumnsQuery = (table: number): string => `SELECT a.attnum, a
 
 const NO_PARAMETER_TYPES: Buffer = Buffer.alloc(2);
 
-/** Returns the statement's text and parameter types, as they follow the name in a Parse message. */
+/** Returns the statement's text and parameter types, encoded as in a Parse message. */
 function getParseBody({
   kind,
   messages,

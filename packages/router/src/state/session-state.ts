@@ -1,7 +1,9 @@
-// The state of a client's session that is independent of any connection: its settings, its pins (state such as
-// temporary tables that ties it to one backend), its open transaction, and any loss of a transaction or of session
-// state that the client has yet to be told about. Because the router keeps this state, a session can change backends
-// between transactions and survive a failover.
+// The part of a client's session that is independent of any connection. Because the router keeps this state, a session can change backends between transactions and survive a failover. The state consists of:
+//
+// - the session's settings;
+// - its pins (state such as temporary tables that ties the session to one backend);
+// - its open transaction;
+// - any loss of a transaction or of session state that has not been reported to the client yet.
 
 import {
   type ConsistencyLevel,
@@ -72,17 +74,14 @@ const CONNECTION_BOUND_EFFECTS: ReadonlySet<SessionEffect['kind']> = new Set<Ses
 export class SessionState {
   readonly settings: SessionSettings;
   readonly pins: BackendPins = new BackendPins();
-  /** Custom setting names that the client has used. A dedicated backend would have them defined. */
+  /** Names of the custom settings that the client has used. On a direct connection to PostgreSQL, these settings would stay defined for the rest of the session. */
   readonly customSettingNames: Set<string> = new Set();
-  /**
-   * Completed requests whose server was lost before the router could query it for the session state that they may have
-   * changed.
-   */
+  /** Completed requests that may have changed session state. Their server was lost before the router could read the changes back. */
   readonly unauditedRequests: ClientRequest[] = [];
   causality: SessionConsistencyState = newSessionConsistencyState();
   readonly routerSettingScopes: RouterSettingScopes;
   lastRoute: LastRoute | null = null;
-  /** Settings that a replica rejected. Reads stay on the primary while they are in effect. */
+  /** Settings that a replica rejected. Reads stay on the primary as long as the session has exactly these settings. */
   settingsRejectedByReplicas: SettingsSet | null = null;
   /**
    * A read-only transaction needed the primary but could not leave its replica. Later transactions start on the
@@ -93,7 +92,7 @@ export class SessionState {
   status: TransactionStatus = 'I';
   /** The open transaction. Null if there is none, or if it was lost. */
   transaction: OpenTransaction | null = null;
-  /** The transaction on the replica leaves state on its connection that no other session may see. */
+  /** True if the open transaction has left state on its replica connection that no other session may see. */
   #dirtiesReplica = false;
   /** When the session last ran user code, which may have included DDL (monotonic clock). */
   #ranCodeAtMs = Number.NEGATIVE_INFINITY;
@@ -101,16 +100,13 @@ export class SessionState {
   transactionHasWritten = false;
   /** The open transaction may have written although no statement is classified as a write. */
   #mayHaveWrittenUndetected = false;
-  /**
-   * Null unless the transaction that the client believes to be open was lost. Otherwise shows whether the client has
-   * received the error yet.
-   */
+  /** Null unless the client's open transaction was lost with its connection. Otherwise the value shows whether the client has received the error yet. */
   #lostTransaction: 'unreported' | 'reported' | null = null;
   /** The modes that the next transaction gets if the client ends the lost one with AND CHAIN. */
   #modesAfterLostTransaction: TransactionModes = UNSPECIFIED_TRANSACTION_MODES;
   /** Human-readable reason why the lost transaction was not replayed. */
   #noReplayReason = '';
-  /** Human-readable list of other lost session state that has not been reported yet. */
+  /** Human-readable list of lost session state, other than the transaction, that has not been reported to the client yet. */
   #unreportedLostState = '';
 
   constructor(routerSettings: RouterSettings, settings: SessionSettings) {
@@ -126,10 +122,7 @@ export class SessionState {
     this.#ranCodeAtMs = nowMs;
   }
 
-  /**
-   * Returns true if the session recently ran code that may have changed the meaning of a text, so that cached parse
-   * results must not be used.
-   */
+  /** Returns true if cached parse results must not be used, because the session recently ran code that may have included DDL. */
   mustReparse(nowMs: number): boolean {
     return nowMs - this.#ranCodeAtMs < PARSE_RESULT_TTL_MS;
   }
@@ -147,11 +140,7 @@ export class SessionState {
     return null;
   }
 
-  /**
-   * Returns true if the open transaction may run on a replica. It must be read-only, and the session must have no state
-   * on the primary. In a standby cluster there is no such state, and every transaction is read-only unless it declares
-   * otherwise.
-   */
+  /** Returns true if the open transaction may run on a replica. The transaction must be read-only, and the session must have no state on the primary. In a standby cluster, sessions have no state on a primary, and every transaction is read-only unless it is declared READ WRITE. */
   mayRunOnReplica({ modes, hints }: OpenTransaction, clusterMode: 'read-write' | 'standby'): boolean {
     if (modes === null || hints.route === 'primary') return false;
     const { readOnly, ...defaults } = getDefaultTransactionModes(this.settings.current.values);
@@ -207,7 +196,7 @@ export class SessionState {
     return this.transaction?.connection?.role === 'replica';
   }
 
-  /** True if a transaction is open on a backend. A deferred BEGIN does not count, because it holds nothing there. */
+  /** True if a transaction is open on a backend. A BEGIN that the router has not yet sent to a backend does not count. */
   get hasBackendTransaction(): boolean {
     return this.status !== 'I' && this.transaction?.connection !== null;
   }
@@ -225,18 +214,14 @@ export class SessionState {
     return isDirty ? 'dirty' : 'clean';
   }
 
-  /**
-   * Updates the session after a request has completed on the primary. Returns true if it committed a transaction that
-   * may have written.
-   */
+  /** Updates the session after a request has completed on the primary. Returns true if the request committed a transaction that may have written. */
   applyPrimaryCompletion(entry: InFlightRequest, status: TransactionStatus, sideEffects: SideEffectLevel): boolean {
     const { request } = entry;
     for (const effect of this.#applyCompletedRequest(entry, status)) this.pins.applyEffect(effect);
     this.transactionHasWritten ||= mayWrite(request);
     this.#mayHaveWrittenUndetected ||= mayWriteUndetected(request);
     if (sideEffects === 'unknown') this.pins.add('settings that cannot be known');
-    // Query the backend's state after the transaction if functions may have changed it. For a pinned session, also do
-    // so if the pin may be gone: DDL can drop temporary objects, and user code can release locks.
+    // Query the backend's session state after the transaction if functions may have changed that state. Also query it if a pinned session may have lost its pin: DDL can drop temporary objects, and user code can release locks.
     this.pins.needsAudit ||=
       sideEffects !== 'nothing' ||
       (this.pins.isPinned && request.statements.some(s => s.reason.code === 'ddl' || runsUserCode(s)));
@@ -277,9 +262,7 @@ export class SessionState {
       this.transaction = null;
       return;
     }
-    // The request may have ended one transaction and begun the next. Session changes are read back only when no
-    // transaction is open, so a replay of the new transaction elsewhere would lack any changes made before it. Start a
-    // new replayable record only if there are none.
+    // The request may have ended one transaction and begun the next. The router reads session state back only when no transaction is open, so changes made before the new transaction are not known yet, and a replay on another server would lack them. The new transaction is therefore replayable only if the session state is unchanged.
     const isStateUnchanged = !this.settings.needsReadBack && !this.pins.needsAudit && request.effects.length === 0;
     const next = isStateUnchanged ? (this.#chainedTransaction(request) ?? this.#newlyBegunTransaction(request)) : null;
     if (next !== null) {
@@ -287,8 +270,7 @@ export class SessionState {
       next.connection = connection;
       return;
     }
-    // If the request ended a transaction and left another open, replay is disabled, because replaying the request would
-    // repeat what it committed. That holds even if no transaction was open before the request.
+    // If the request ended a transaction and left another open, disable replay, because replaying the request would repeat work that is already committed. This applies even if no transaction was open before the request.
     const followsEndedTransaction = request.statements.some(isEndOfTransaction);
     if (this.transaction === null || followsEndedTransaction) {
       this.transaction = new OpenTransaction(
@@ -303,10 +285,7 @@ export class SessionState {
     this.transaction.trackSnapshot(request.statements, failed ? 'failed' : 'done');
   }
 
-  /**
-   * Returns the transaction begun by COMMIT or ROLLBACK AND CHAIN, with the previous one's modes. Returns null if those
-   * are unknown.
-   */
+  /** Returns the transaction begun by COMMIT AND CHAIN or ROLLBACK AND CHAIN, which inherits the previous transaction's modes. Returns null if those modes are unknown. */
   #chainedTransaction(request: ClientRequest): OpenTransaction | null {
     const previous = this.transaction;
     if (previous === null || request.statements.length !== 1 || !request.statements.every(isEndOfTransaction))
@@ -323,10 +302,7 @@ export class SessionState {
     return mayHaveOtherModes ? null : new OpenTransaction(previous.modes, previous.hints, previous.modes);
   }
 
-  /**
-   * Returns the transaction begun by a BEGIN at the end of the request, outside any other transaction. Returns null if
-   * there is none, or if it has already run a statement.
-   */
+  /** If the request ends with a BEGIN that is outside any other transaction, returns the new transaction. Otherwise returns null. */
   #newlyBegunTransaction(request: ClientRequest): OpenTransaction | null {
     const last = request.statements.at(-1);
     if (last?.kind !== 'transaction' || last.control.kind !== 'begin') return null;
@@ -404,10 +380,7 @@ export class SessionState {
     this.settings.clearChangedNames();
   }
 
-  /**
-   * Applies the last request of a transaction that committed although its server was lost before confirming.
-   * `hasSideEffects` means that the transaction's code may have changed session state there.
-   */
+  /** Updates the session after a commit that succeeded although the server was lost before it could send the confirmation. The first argument is the transaction's last request. `hasSideEffects` means that the transaction's code may have changed session state on the lost server. */
   applyResolvedCommit({ statements, effects }: ClientRequest, hasSideEffects: boolean): void {
     for (const effect of effects) {
       if (!this.settings.applyEffect(effect)) this.pins.add('settings that cannot be known');
@@ -432,18 +405,12 @@ export class SessionState {
     this.#mayHaveWrittenUndetected = false;
   }
 
-  /**
-   * Records that the router rejected a request. As on a server, the transaction that it belongs to or begins has
-   * failed, so that pipelined statements behind it do not autocommit.
-   */
+  /** Records that the router rejected a request. As in PostgreSQL, the error fails the transaction that the request belongs to or begins. Otherwise the statements pipelined behind the request would autocommit. */
   markRequestRejected(request: ClientRequest): void {
     if (this.status !== 'I' || opensTransaction(request)) this.markLossReported('E');
   }
 
-  /**
-   * Records that the client has received the error for a lost request. `status` is the transaction status that it now
-   * assumes.
-   */
+  /** Records that the client has received the error for a lost request. `status` is the transaction status that the client now assumes. */
   markLossReported(status: TransactionStatus): void {
     this.status = status;
     this.#lostTransaction = status === 'I' ? null : 'reported';
@@ -509,10 +476,7 @@ const isChained = (statement: Statement): boolean =>
 
 const getHints = (request: ClientRequest): RoutingHints => request.texts[0]?.parsed.hints ?? NO_HINTS;
 
-/**
- * Returns true if the message cannot fail because of a missing or duplicate statement name, and is no DEALLOCATE. Other
- * messages must go to a backend, which produces the right response.
- */
+/** Returns true if the message cannot fail because of a missing or duplicate statement name, and is not a DEALLOCATE. Other messages must go to a backend, which produces the right response. */
 function hasValidStatementName({ type, statement, targetsPortal }: ClientMessage): boolean {
   if (statement === null)
     return type !== FrontendMessageType.bind && (type !== FrontendMessageType.describe || targetsPortal);

@@ -2,10 +2,7 @@
 
 import { type Histogram, histogramCount, newHistogram, recordDuration } from '@understudy/core/routing';
 
-/**
- * The reason why a held statement (one that waits for a primary) failed: no server became available in time, or too
- * many statements were already held.
- */
+/** Why a statement failed while waiting for a primary: no server became available in time (`timed-out`), or too many statements were already waiting (`full`). */
 export type PrimaryWaitFailureReason = 'timed-out' | 'full';
 
 /** Counters of one router since it started. */
@@ -13,14 +10,14 @@ export class RouterCounters {
   readonly reads: Map<string, number> = new Map();
   readonly retries: Map<string, number> = new Map();
   writes = 0;
-  /** Reads served on lanes (multiplexed connections). */
+  /** Reads served on lanes, which are connections that multiplex the reads of many sessions. */
   laneReads = 0;
   refusedLogins = 0;
   cancels = 0;
 
   /** Response times by member. */
   readonly responseTimes: Map<string, Histogram> = new Map();
-  /** Times for which statements were held while waiting for a primary. */
+  /** How long statements were held while they waited for a primary. */
   readonly holds: Histogram = newHistogram();
   readonly holdFailures: Record<PrimaryWaitFailureReason, number> = { 'timed-out': 0, full: 0 };
 

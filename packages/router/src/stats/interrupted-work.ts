@@ -1,4 +1,4 @@
-// Summarizes, after each failover, what happened to the transactions and statements that it interrupted.
+// Summarizes the outcomes of the transactions and statements that a failover interrupted.
 
 /**
  * Labels for the outcomes of work interrupted by the loss of a primary. The keys are causes in {@link
@@ -17,16 +17,10 @@ const OUTCOME_LABELS = {
 type Outcome = keyof typeof OUTCOME_LABELS;
 export type FailoverOutcomeCounts = Readonly<Partial<Record<Outcome, number>>>;
 
-/**
- * Delays of the two reports after a change of primary. The first covers most of the work. The second covers clients
- * that were idle in a transaction, which notice the failover only at their next statement.
- */
+/** Delays of the two reports after a change of primary. The first report covers most of the interrupted work. The second covers clients that were idle in a transaction, because they notice the failover only at their next statement. */
 const REPORT_DELAYS_MS = [3_000, 30_000];
 
-/**
- * Reports, some time after each change of primary, the outcomes of the work interrupted since the previous report.
- * Reports nothing if there was none.
- */
+/** Reports the outcomes of interrupted work some time after each change of primary. Each report covers the time since the previous report, and is skipped if no work was interrupted. */
 export class FailoverOutcomeReporter {
   readonly #retries: ReadonlyMap<string, number>;
   readonly #onReport: (term: number, counts: FailoverOutcomeCounts) => void;

@@ -38,7 +38,7 @@ export class PatroniPoller {
   }
 }
 
-/** Returns the members from the first API that lists any. Rejects with the last API's error if none does. */
+/** Queries the given Patroni API addresses in order, and returns the first non-empty list of members. If there is none, rejects with the error from the last address. */
 export async function fetchPatroniMembers(apis: readonly Address[]): Promise<readonly Address[]> {
   let failure: Error = new Error('no API is named');
   for (const api of apis) {

@@ -1,5 +1,4 @@
-// A topology source for clusters that Understudy does not manage. It derives the topology by polling each server for
-// its role.
+// Provides the topology of a cluster that Understudy does not manage, by polling each server for its role.
 
 import {
   type Address,
@@ -33,7 +32,7 @@ export function createPolledTopology(options: RouterOptions, source: ServerDisco
   }
 }
 
-/** Runs one {@link RolePoller} per server and combines their reports into a topology. */
+/** Runs one {@link ServerRolePoller} per server and combines the pollers' reports into a topology. */
 export class PolledTopology implements ProxyTopologySource, RolePollerOwner {
   /** Always null: an unmanaged cluster does not announce switchovers. */
   readonly drainingSwitchoverId: null = null;
@@ -75,7 +74,7 @@ export class PolledTopology implements ProxyTopologySource, RolePollerOwner {
     await Promise.all(initialPolls);
   }
 
-  /** No-op: polling the servers keeps the view current. */
+  /** Does nothing, because polling the servers keeps the topology current. */
   confirmUpToDate(): void {}
 
   stop(): void {

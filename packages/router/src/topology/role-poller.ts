@@ -13,10 +13,7 @@ import type { BackendConnection, BackendConnectionOwner } from '../backend/conne
 import type { RouterOptions } from '../options.ts';
 import { connectAsRouterRole } from '../pool/internal-connection.ts';
 
-/**
- * Polling intervals with and without a known primary. Without one, polling is faster so that a promotion is noticed
- * quickly.
- */
+/** Polling intervals with and without a known primary. While there is no primary, polling is faster so that a promotion is noticed quickly. */
 const POLL_INTERVAL_MS = 250;
 const NO_PRIMARY_POLL_INTERVAL_MS = 50;
 
@@ -27,10 +24,7 @@ export interface RolePollerOwner {
   onReport(id: string, report: ServerRoleReport | null): void;
 }
 
-/**
- * Polls one server on a persistent connection. It also polls immediately when the connection is lost, or when the
- * server reports a parameter change, which it does on promotion (in_hot_standby).
- */
+/** Polls one server at an interval, on a persistent connection. Two events trigger an immediate poll: the loss of the connection, and a ParameterStatus message, which the server sends on promotion (in_hot_standby). */
 export class ServerRolePoller implements BackendConnectionOwner {
   readonly address: Address;
   readonly id: string;
@@ -40,7 +34,7 @@ export class ServerRolePoller implements BackendConnectionOwner {
   #systemIdentifier: string | null = null;
   #timeline = 0;
   #isPolling = false;
-  /** True if an event that calls for a new poll occurred during the current one. */
+  /** True if another poll was requested while the current poll was running. */
   #needsAnotherPoll = false;
   #timer: NodeJS.Timeout | null = null;
   #ended = false;
@@ -64,7 +58,7 @@ export class ServerRolePoller implements BackendConnectionOwner {
     this.#isPolling = true;
     this.#needsAnotherPoll = false;
     let report = await this.#fetchReport().catch(() => null);
-    // A lost connection does not mean that the server is down, so try a new one.
+    // A lost connection does not mean that the server is down, so try again on a new connection.
     if (report === null && this.#needsAnotherPoll) report = await this.#fetchReport().catch(() => null);
     this.#isPolling = false;
     if (this.#ended) return;
@@ -147,10 +141,7 @@ export class ServerRolePoller implements BackendConnectionOwner {
   }
 }
 
-/**
- * Returns the server's system identifier, or null if the role may not read it. Without the identifier, a server that
- * belongs to another cluster cannot be detected.
- */
+/** Returns the server's system identifier, or null if the router's database role lacks the privilege to read it. Without the identifier, the router cannot detect a server that belongs to another cluster. */
 async function fetchSystemIdentifier(connection: BackendConnection): Promise<string | null> {
   try {
     return (await connection.query(SYSTEM_IDENTIFIER_QUERY))[0]?.[0] ?? null;

@@ -1,12 +1,13 @@
-// The agent's main loop. One agent runs beside each PostgreSQL server. In every iteration it observes the server,
-// publishes a member report to the store, calls the pure `decideNextActions` function, and hands the resulting actions
-// to the `ActionExecutor`.
+// The agent's main loop. One agent runs beside each PostgreSQL server. In every iteration the agent observes the server, publishes a member report to the store, calls the pure `decideNextActions` function, and hands the resulting actions to the `ActionExecutor`.
 //
-// The loop wakes on a timer and on every relevant change (a new cluster state, a report, the postmaster's exit). Slow
-// work runs in the background, so a hung server never blocks the loop.
+// The loop wakes on a timer and on every relevant change (a new cluster state, a report, the postmaster's exit). Slow work runs in the background, so a hung server never blocks the loop.
 //
-// In the cluster state, `rule` names the primary and the synchronous standbys of the current term (election number). An
-// `intent` is an operation that an operator has requested, such as a switchover.
+// Vocabulary:
+//
+// - A term is the number of an election. A member promises a term by agreeing to accept no WAL from a primary of a lower term.
+// - `rule`, in the cluster state, names the primary and the synchronous standbys of the current term. The rule is `established` once those standbys have flushed the new primary's WAL.
+// - An intent is an operation that an operator has requested, such as a switchover.
+// - A server is released when Understudy stops managing it and leaves it running.
 
 import type { EventKind, MemberReport, PostgresSettings, Store, UnsavedEvent } from '@understudy/core/cluster';
 import {
@@ -42,16 +43,10 @@ import { TransitionEventEmitter } from './transition-events.ts';
  * standbys have flushed a certain LSN.
  */
 const URGENT_INTERVAL_MS = 20;
-/**
- * Observation interval right after a promotion. The replicas connect within a few milliseconds, and all writes wait
- * until the agent has observed that.
- */
+/** Observation interval right after a promotion. The replicas connect within a few milliseconds, and all writes wait until the agent has observed their connections. */
 const POST_PROMOTION_INTERVAL_MS = 4;
 const POST_PROMOTION_WINDOW_MS = 100;
-/**
- * Observation interval while the postmaster is stopped by a signal (SIGSTOP). It is short so that the agent quickly
- * declares the server hung.
- */
+/** Observation interval while the postmaster is stopped by a signal (SIGSTOP). The interval is short so that the agent quickly declares the server hung. */
 const STOPPED_INTERVAL_MS = 50;
 /** The primary's agent keeps the short observation interval for this long after an action or a state change. */
 const RECENT_CHANGE_WINDOW_MS = 1000;
@@ -181,10 +176,7 @@ export class Agent {
     unwatch();
   }
 
-  /**
-   * Waits until something changes, an observation is due, or the primary's report becomes overdue. The deadline is
-   * recomputed after each timeout, because a report from the primary may have moved it.
-   */
+  /** Waits until something changes, an observation is due, or the primary's report becomes overdue. The deadline is recomputed after each timeout, because a new report from the primary may have postponed the deadline. */
   async #waitForNextIteration(iterationAtMs: number): Promise<void> {
     const remainingMs = (): number => {
       const view = this.#buildView();
@@ -212,7 +204,7 @@ export class Agent {
     this.wake();
   }
 
-  /** Switches to new passwords. A primary sets them on the managed roles, and a replica uses them for streaming. */
+  /** Switches to new passwords. A primary sets the passwords of the managed roles, and a replica uses the new ones for streaming. */
   applyCredentials(credentials: AgentOptions['credentials']): void {
     this.#deps.server.setCredentials(credentials);
     this.#maintenance.scheduleReconcileNow();
@@ -245,10 +237,7 @@ export class Agent {
     this.wake();
   }
 
-  /**
-   * Records a server that exited before it ever responded as a failed start. The next start is delayed, and repeated
-   * failures raise an alarm.
-   */
+  /** Records a failed start: the server exited before it ever responded. The next start is delayed, and repeated failures raise an alarm. */
   async #recordFailedStart(): Promise<void> {
     const failure = await this.#deps.server.describeStartFailure();
     this.#localState.recordRepair('failed', monotonicMs(), failure.code === 'start-failed' ? 'unknown' : 'environment');
@@ -261,12 +250,12 @@ export class Agent {
   }
 
   /**
-   * Starts an observation if the interval has passed or the postmaster has started or exited.
+   * Starts an observation if the interval has passed, or if the postmaster has started or exited. This method waits for the result only for a limited time. If the server hangs, the observation continues in the background.
    *
-   * A change in the store does not trigger an observation. The loop handles such a change at once using the last
-   * observation, even while a new one is running. While an action runs, no observation is needed here, because the
-   * executor observes the server when the action ends. The method waits for a limited time, so the observation of a
-   * hung server continues in the background.
+   * No observation is started in two cases:
+   *
+   * - After a change in the store. The loop handles the change at once, using the last completed observation.
+   * - While an action runs. The executor observes the server when the action ends.
    */
   async #observeIfDue(): Promise<void> {
     const intervalMs = this.#observeIntervalMs();
@@ -284,10 +273,7 @@ export class Agent {
       this.#idleMode.exit();
   }
 
-  /**
-   * Emits an event for a failed observation, unless the previous one failed with the same message. A persistent failure
-   * would otherwise produce four events per second and push all others out of the event log.
-   */
+  /** Emits an event for a failed observation, unless the previous observation failed with the same message. A persistent failure would otherwise produce four events per second and push all other events out of the event log. */
   #recordObserveResult(failure: Error | null): void {
     if (failure !== null && failure.message !== this.#lastObserveError?.message) {
       const isCorrupt = failure instanceof PostgresError && failure.code === 'data-directory-corrupt';
@@ -299,10 +285,7 @@ export class Agent {
     this.#lastObserveError = failure;
   }
 
-  /**
-   * True if the last observation began after the last action ended and after the member last promised a term (that is,
-   * agreed to accept no WAL from a primary of a lower term). Only then may the report count as a vote in an election.
-   */
+  /** True if the last observation began after the last action ended and after the member last promised a term. Only then may the member's report count as a vote in an election. */
   #isObservationCurrent(): boolean {
     return this.#monitor.validAsOfMs >= Math.max(this.#executor.lastActionEndedAtMs, this.#termPromisedAtMs);
   }
@@ -344,15 +327,12 @@ export class Agent {
     );
     this.#localState.recordCorruption(this.#maintenance.needsClone);
     if (decisions.length === 0 && !view.local.busy) this.#runHousekeeping(view.local.managedSlots ?? []);
-    // Alarms are not evaluated while the agent is busy, so the previous ones stay in effect.
+    // Alarms are not evaluated while the agent is busy, so the previous alarms stay in effect.
     if (!view.local.busy) this.#transitionEvents.updateAlarms(decisions);
     for (const decision of decisions) this.#executeDecision(decision);
   }
 
-  /**
-   * Must run before the report is published, because in idle mode the report announces that the next one will come
-   * later than usual.
-   */
+  /** Enters or leaves idle mode. Must run before the report is published, because in idle mode each report announces that the next report will come later than usual. */
   #updateIdleMode(now: number): void {
     const view = this.#buildView();
     this.#idleMode.update(view !== null && this.#monitor.isHealthy ? getLsnIfClusterIdle(view, now) : null);
@@ -376,11 +356,7 @@ export class Agent {
     };
   }
 
-  /**
-   * True if the server responded earlier but now refuses the agent's login, so that the last observation is out of
-   * date. The agent may still step down in favour of another primary, but must not base other changes on that
-   * observation. Always false on a member that must be cloned again.
-   */
+  /** True if the server responded earlier but now refuses the agent's login, which makes the last observation out of date. The agent may still step down in favour of another primary, but must not base other changes on that observation. Always false on a member that must be cloned again. */
   get #isObservationOutdatedByLoginError(): boolean {
     return this.#monitor.loginError !== null && !this.#monitor.hasNeverResponded && !this.#maintenance.needsClone;
   }
@@ -451,10 +427,14 @@ export class Agent {
   /**
    * Returns the time between observations.
    *
-   * Observations add load to a busy machine, so a member uses a short interval only while it waits for its own server
-   * to change. This applies to a starting server, a new primary that routers may not use yet, a primary whose
-   * synchronous standbys are being changed, and a replica that does not yet know where its WAL ends. The short interval
-   * is at least as long as the last observation took, so that the agent itself does not overload the machine.
+   * Observations add load to a busy machine, so a member uses a short interval only while it waits for its own server to change. That is the case for:
+   *
+   * - a starting server;
+   * - a new primary that routers may not use yet;
+   * - a primary whose synchronous standbys are being changed;
+   * - a replica that has not yet found the end of its WAL.
+   *
+   * The short interval is at least the duration of the last observation, so that the agent itself does not overload the machine.
    */
   #observeIntervalMs(): number {
     const { failover } = this.#options;
@@ -486,7 +466,7 @@ export class Agent {
       : extraIdleIntervalMs.replica;
   }
 
-  /** How long the walreceiver had received nothing from the primary when the last observation began. */
+  /** Time between the walreceiver's last message from the primary and the start of the last observation. */
   #primarySilenceAtLastObservationMs(): number {
     return this.#localState.primarySilentMs(this.#monitor.validAsOfMs);
   }
@@ -502,8 +482,7 @@ export class Agent {
       (!state?.rule?.established || this.#localState.confirmedTerm !== state.rule.term);
     const hasRecentChange =
       isElectedPrimary && monotonicMs() - Math.max(this.#lastActionStartedAtMs, changedAtMs) < RECENT_CHANGE_WINDOW_MS;
-    // A delayed replica may need its whole apply delay to find out where its WAL ends. No election waits for such a
-    // replica, so it needs no short interval.
+    // A delayed replica may need its whole apply delay to reach the end of its WAL. No election waits for such a replica, so a short interval is not needed.
     const isDelayed = this.#options.applyDelayMs > 0;
     const isWalEndUnknown =
       (server?.kind === 'starting' && !server.closed) ||

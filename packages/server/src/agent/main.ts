@@ -1,5 +1,4 @@
-// Entry point of the agent process. The process exits when its supervisor does and leaves PostgreSQL running, so that
-// the next agent can adopt it.
+// Entry point of the agent process. The agent exits when its supervisor exits. PostgreSQL keeps running in that case, and the next agent attaches to the running postmaster.
 
 import {
   type Account,
@@ -27,7 +26,7 @@ import { PromotionMarker } from './state/promotion-marker.ts';
 const CERTIFICATE_INTERVAL_MS = 10_000;
 
 function main(): void {
-  // The store's first messages may arrive before the `begin` command, so its channel needs a listener from the start.
+  // The store's first messages may arrive before the `begin` command, so the store channel needs a listener from the start.
   const link = linkToParent();
   const control = openChannel(link, 'control');
   const store = new RemoteStore(openChannel(link, 'store'));
@@ -109,10 +108,7 @@ async function startAgent(
   return agent;
 }
 
-/**
- * Installs a renewed certificate while the server runs. Existing connections continue, and new ones get the new
- * certificate.
- */
+/** Watches the certificate files and installs a renewed certificate while the server runs. Existing connections continue, and new connections get the new certificate. */
 function watchCertificate(
   account: Account | null,
   tlsFiles: TlsFilePaths,

@@ -11,15 +11,11 @@ export interface AgentOptions {
   /** The member's directory. */
   readonly directory: string;
   readonly provider: { readonly kind: 'embedded' } | { readonly kind: 'system'; readonly binDirectory: string };
-  /** Directory for copies of the embedded binaries that PostgreSQL's system account can access. */
+  /** Directory to which the embedded binaries are copied, so that PostgreSQL's system account can access them. */
   readonly binaryCopyDirectory: string;
   readonly credentials: Credentials;
   readonly failover: FailoverConfig;
-  /**
-   * Milliseconds added to the interval between the agent's iterations while the cluster is idle, by role. This also
-   * delays the member's reports. It is therefore 0 in setups where missing reports are the only way for the other
-   * members to detect that this machine has failed.
-   */
+  /** Milliseconds added to the interval between the agent's iterations while the cluster is idle, by role. The extra time also delays the member's reports. Both values are therefore 0 if the other members can detect a failure of this machine only from its missing reports. */
   readonly extraIdleIntervalMs: { readonly primary: number; readonly replica: number };
   /** The PostgreSQL settings that the operator has configured. */
   readonly postgres: PostgresSettings;
@@ -32,7 +28,7 @@ export interface AgentOptions {
 
 export type MessageToAgent =
   | { readonly kind: 'begin'; readonly options: AgentOptions }
-  /** The routers have drained for the switchover request with this ID: none has a transaction open on the primary. */
+  /** No router has a transaction open on the primary any more. `intentId` identifies the switchover request for which the routers drained their transactions. */
   | { readonly kind: 'drained'; readonly intentId: string }
   /** The operator has changed PostgreSQL's settings. */
   | { readonly kind: 'settings'; readonly postgres: PostgresSettings }

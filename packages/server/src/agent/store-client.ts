@@ -1,5 +1,4 @@
-// The agent's connection to the store. Members never communicate directly: each publishes its report to the store,
-// receives the others' reports from it, and changes the cluster state by compare-and-swap.
+// The agent's connection to the store that holds the cluster state. Members never communicate directly. Each member publishes its status report to the store, receives the other members' reports from the store, and changes the cluster state by compare-and-swap.
 
 import {
   type ClusterState,
@@ -43,10 +42,7 @@ export class AgentStoreClient {
   #sequence = 0;
   #lastPublished = { signature: '', atMs: Number.NEGATIVE_INFINITY, idleExtensionMs: 0 };
   #isChanging = false;
-  /**
-   * True while the outcome of a submitted change is unknown. It starts as true because a previous agent process may
-   * have left one.
-   */
+  /** True while the outcome of a submitted change is unknown. Initially true, because a previous agent process may have exited with a change in flight. */
   #hasChangeInDoubt = true;
   #changedAtMs = Number.NEGATIVE_INFINITY;
   #retryAtMs = 0;
@@ -71,10 +67,7 @@ export class AgentStoreClient {
     return this.#confirmedAtMs;
   }
 
-  /**
-   * Returns how long the store has confirmed no report, in milliseconds. The extra wait of idle mode is not counted,
-   * because no report was sent during it.
-   */
+  /** Returns the milliseconds since the last confirmed report was sent. An idle cluster reports less often; that deliberate extra delay (`idleExtensionMs`) is subtracted. */
   msSinceLastConfirmation(now: number): number {
     return Math.max(0, now - this.#confirmedAtMs - this.#lastPublished.idleExtensionMs);
   }
@@ -96,7 +89,7 @@ export class AgentStoreClient {
     return this.#changedAtMs;
   }
 
-  /** Starts watching the store. Returns a function that stops it. */
+  /** Starts watching the store. Returns a function that stops watching. */
   subscribe(): () => void {
     return this.#deps.store.watch({
       onState: versioned => this.#onState(versioned),
@@ -125,16 +118,13 @@ export class AgentStoreClient {
     if (!previous || reportSignature(previous.report) !== reportSignature(report)) this.#deps.onChange();
   }
 
-  /** Makes this member's report available to its own decisions at once, whether or not it is published. */
+  /** Adds this member's own report to the cache at once, whether or not the report gets published, so that the agent's next decision uses it. */
   recordOwnReport(report: MemberReport, now: number): void {
     this.#members.set(report.id, { report, lastSeenAtMs: now });
     this.#deps.localState.recordReport(report, now);
   }
 
-  /**
-   * Publishes the report at every heartbeat, and immediately if a field that affects other members' decisions has
-   * changed. `idleExtensionMs` is the time by which idle mode will delay the next report, and is published as `restMs`.
-   */
+  /** Publishes the report if a heartbeat is due, or if a field that affects other members' decisions has changed. `idleExtensionMs` is the extra delay before the next report while the cluster is idle. It is published as `restMs`. */
   publishReport(report: MemberReport, now: number, idleExtensionMs: number): void {
     const signature = reportSignature(report);
     const lastPublished = this.#lastPublished;
@@ -151,22 +141,16 @@ export class AgentStoreClient {
         this.#deps.localState.recordLeaseRenewal(now);
         if (now - this.#confirmedAtMs - lastPublished.idleExtensionMs > this.#options.failover.leaseMs)
           this.#reconnectedAtMs = monotonicMs();
-        // Use the send time. Other members' reports are known to be missing only up to that time, and a delayed
-        // response must not make those members appear unresponsive for longer than they were.
+        // Record when the report was sent, not when the confirmation arrived. The confirmation proves only that the store was reachable at the send time. Using the later time would overstate how long other members have been silent.
         this.#confirmedAtMs = Math.max(this.#confirmedAtMs, now);
-        // `sight` (the results of probing the other members) is set only while contact with the primary is lost. Each
-        // confirmation then extends the time for which the primary is known to have been missing, which may change the
-        // decision.
+        // `sight` (the results of probing the other members) is set only while contact with the primary is lost. In that state, each confirmation proves that the primary has been silent for longer, which may change the agent's decision.
         if (report.sight) this.#deps.onChange();
       },
       () => undefined,
     );
   }
 
-  /**
-   * Submits a state change by compare-and-swap. Does nothing while another change is in flight or just after the store
-   * has failed; `decide` will return the change again.
-   */
+  /** Submits a state change by compare-and-swap. Does nothing while another change is in flight, or just after a store request has failed. A skipped change is not lost, because the agent's next call of `decide` returns it again. */
   async submitChange(nextState: ClusterState, reason: string, inputs: AgentDecision['inputs']): Promise<void> {
     await this.#runChange(async current => {
       this.#changedAtMs = monotonicMs();
@@ -191,11 +175,9 @@ export class AgentStoreClient {
   }
 
   /**
-   * Rewrites the unchanged state by compare-and-swap. That advances the revision, so no change that was sent earlier
-   * can still succeed.
+   * Writes the current state back unchanged, by compare-and-swap. The write advances the revision, so no change that was sent earlier can still succeed.
    *
-   * A change whose response was lost, possibly one from a previous agent process, could otherwise be applied later.
-   * This must be ruled out before `synchronous_standby_names` is set from the cached cluster state.
+   * Without this write, a change whose response was lost (possibly sent by a previous agent process) could be applied later. The agent must rule that out before it sets `synchronous_standby_names` from the cached cluster state.
    */
   async invalidateInDoubtChanges(): Promise<void> {
     await this.#runChange(async ({ revision, state }) => {
@@ -219,10 +201,7 @@ export class AgentStoreClient {
   }
 }
 
-/**
- * Summarizes the fields that affect other members' decisions. A change in these is published at once, and any other
- * change with the next heartbeat.
- */
+/** Joins the report fields that affect other members' decisions into one string. When the string changes, the report is published at once. Changes in other fields wait for the next heartbeat. */
 function reportSignature(report: MemberReport): string {
   const { server, promisedTerm, openTerm, operation, alarms, startedAtMs, pendingRestart, installedVersion, sight } =
     report;

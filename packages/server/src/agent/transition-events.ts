@@ -1,4 +1,4 @@
-// Turns changes between two iterations of the agent's loop into cluster events.
+// Emits cluster events for whatever has changed from one iteration of the agent's loop to the next.
 
 import type { EventKind, MemberId, ServerReport, UnsavedEvent } from '@understudy/core/cluster';
 import type { AgentDecision } from '@understudy/core/failover';
@@ -23,10 +23,7 @@ export class TransitionEventEmitter {
     return this.#alarms;
   }
 
-  /**
-   * Emits the server state changes that no other component reports. `isObserved` is true once the server has responded
-   * to an observation.
-   */
+  /** Emits an event for each change of PostgreSQL's state that no other component reports. `hasResponded` is true once PostgreSQL has answered the agent's status query. */
   updateServerState(server: ServerReport, isObserved: boolean): void {
     const previousKind = this.#serverKind;
     this.#serverKind = server.kind;
@@ -47,7 +44,7 @@ export class TransitionEventEmitter {
       this.#emit('server-started', `PostgreSQL on ${member} accepts connections, as a ${server.kind}.`);
   }
 
-  /** Emits an event when the disk becomes full. Returns true if it was full and now has free space again. */
+  /** Emits an event when the disk becomes full. Returns true if the disk was full and now has free space again. */
   updateDiskSpace(hasDiskSpace: boolean): boolean {
     const hasChanged = hasDiskSpace !== this.#hasDiskSpace;
     this.#hasDiskSpace = hasDiskSpace;

@@ -31,10 +31,7 @@ export interface ApiOptions {
    */
   readonly dashboardDirectory: string | null;
   readonly version: string;
-  /**
-   * The local member, which health checks refer to unless they name another. If omitted, any member can satisfy a
-   * check.
-   */
+  /** The local member. A health check applies to this member unless the request names another. If neither is given, the check passes if any member satisfies it. */
   readonly member?: MemberId;
   /** Idle time after which an event stream sends a keep-alive comment. */
   readonly keepAliveMs?: number;
@@ -111,7 +108,7 @@ const KEEP_ALIVE_MS = 15_000;
 
 function addReadRoutes(app: Hono, facade: ClusterFacade, options: ApiOptions): void {
   app.get('/status', c => c.json(publicStatus(facade.status())));
-  // Requires the token, because statements reveal what an application does even without their literals.
+  // Requires the token, because SQL statements reveal what an application does, even with the literals removed.
   app.get('/statements', rejectCrossSiteRequests(), requireToken(facade), c =>
     c.body(createStatementStream(facade, options.keepAliveMs ?? KEEP_ALIVE_MS), 200, STREAM_HEADERS),
   );

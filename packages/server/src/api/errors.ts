@@ -4,7 +4,7 @@ import { ERROR_CATALOG, type ErrorCode, UnderstudyError } from '@understudy/core
 import { HTTPException } from 'hono/http-exception';
 import type { ErrorResponse } from './types.ts';
 
-/** Errors whose HTTP status is more specific than the one derived from their exit code. */
+/** HTTP statuses for specific errors. The status of every other error is derived from its CLI exit code. */
 const STATUS_OVERRIDES: Partial<Record<ErrorCode, HttpErrorStatus>> = {
   'bad-token': 401,
   'cross-site': 403,

@@ -20,9 +20,7 @@ export interface EventStreamOptions {
 /**
  * Returns an endless stream of server-sent events.
  *
- * Nothing is queued per client. Each has a cursor into the event log and gets the next events once it has read the
- * previous chunk. A client that falls behind the oldest retained event receives a `gap` message and continues from
- * there.
+ * Nothing is queued per client. Each client has a cursor into the event log, and gets the next events after reading the previous chunk. A client that falls behind the oldest retained event receives a `gap` message and continues with that oldest event.
  */
 export function createEventStream(facade: ClusterFacade, options: EventStreamOptions): ReadableStream<Uint8Array> {
   const encoder = new TextEncoder();

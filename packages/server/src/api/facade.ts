@@ -74,7 +74,7 @@ export interface ClusterFacade {
   /** Returns the status samples of the last few minutes, oldest first. */
   statusSamples(): readonly StatusSample[];
   state(): ClusterState;
-  /** Returns the topology that routers use. */
+  /** Returns the topology, which lists the servers that routers may send queries to. */
   topology(): Topology;
   /** Returns up to `limit` events with an ID above `afterId`, oldest first. Older events may have been dropped. */
   eventsAfter(afterId: number, limit: number): readonly ClusterEvent[];
@@ -85,29 +85,23 @@ export interface ClusterFacade {
   perform(request: OperationRequest, timeoutMs: number): Promise<OperationResult>;
   /** Returns the steps that a restart or an upgrade would take now. Throws `UnderstudyError`. */
   planRestart(request: RestartRequest): readonly RestartStep[];
-  /** Returns the reason why the `release` operation would be refused now, or null if it is allowed. */
+  /** Returns the reason why the `release` operation (stop managing the cluster) would be refused now, or null if the operation is allowed. */
   findReleaseRefusal(): UnderstudyError | null;
   /**
    * Returns what promoting this standby cluster would do now. Throws `UnderstudyError` if the promotion would be
    * refused.
    */
   checkPromotion(options: ClusterPromotionOptions): Extract<ClusterPromotionCheck, { kind: 'ready' }>;
-  /**
-   * Throws `UnderstudyError` if this cluster cannot become a standby of the cluster at `standbyOf`. Does not contact
-   * that cluster.
-   */
+  /** Throws `UnderstudyError` if this cluster cannot become a standby of the cluster at `standbyOf`. The check is local and does not connect to `standbyOf`. */
   checkDemotion(standbyOf: string): void;
-  /** Whether `add-replica` creates a member on this machine, or an operator starts it on another. */
+  /** Where `add-replica` puts a new member. `here`: the operation creates the member on this machine. `elsewhere`: an operator must start the member on another machine. */
   readonly newMemberLocation: 'here' | 'elsewhere';
-  /**
-   * The user's pre-existing PostgreSQL server, if this single-machine cluster was created around it by `understudy
-   * adopt`.
-   */
+  /** The user's pre-existing PostgreSQL server. Set only in a single-machine cluster that `understudy adopt` created from that server. */
   readonly adoptedServer?: { readonly member: MemberId; readonly dataDirectory: string } | null;
   readonly tour: TourController;
   /** The bearer token that operations require. */
   readonly token: string;
-  /** Returns a connection URL. The role `router` connects through the proxy, and the others directly to a server. */
+  /** Returns a connection URL. The URL for `router` points to the proxy. The URLs for `primary` and `replica` point directly to a server. */
   url(role: 'router' | 'primary' | 'replica'): string;
   /**
    * Like `url`, but omits the stored password if the superuser's password has been changed on the server. The role
@@ -130,7 +124,7 @@ export interface TourController {
   document(): TourStatus;
   /** Creates the sample blog and starts its readers and its writer. */
   start(): Promise<TourStatus>;
-  /** Plays one chapter to its end. */
+  /** Runs one chapter of the tour, and resolves when the chapter has finished. */
   play(chapter: string): Promise<TourChapter>;
   /** Stops the workload and removes everything that the tour created. */
   stop(): Promise<TourStatus>;

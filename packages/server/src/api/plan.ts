@@ -14,7 +14,7 @@ import type { ClusterFacade, OperationRequest } from './facade.ts';
 import { formatLagBehindSource, formatPromotionWarnings } from './promotion-messages.ts';
 import type { MemberStatus, PlanResponse, StatusDocument } from './types.ts';
 
-/** Operations that a standby cluster refuses, because it has no primary. */
+/** Operations that are refused in a standby cluster. Such a cluster replicates from another cluster and has no primary of its own. */
 export const OPERATIONS_REQUIRING_PRIMARY: ReadonlySet<OperationRequest['kind']> = new Set([
   'switchover',
   'failover',
@@ -36,10 +36,7 @@ export function planOperation(facade: PlanFacade, request: OperationRequest): Pl
   }
 }
 
-/**
- * True if the operation makes another member the primary. Unreplicated data on the current primary is then lost, so the
- * caller adds warnings to the plan.
- */
+/** True if the operation makes another member the primary. Data that exists only on the current primary is then lost, so the caller adds warnings to the plan. */
 export function changesPrimary(
   facade: Pick<ClusterFacade, 'planRestart' | 'status'>,
   request: OperationRequest,
@@ -343,11 +340,7 @@ function eligibleReplicas(status: StatusDocument): readonly MemberStatus[] {
   );
 }
 
-/**
- * Predicts the target of a switchover if the operator named none. The old primary shuts down cleanly and sends all its
- * WAL first, so lag does not matter: the highest priority wins, then the lowest name. If commits wait for standbys,
- * only members of the cohort (the synchronous standbys) qualify. Mirrors `chooseSwitchoverTarget` in core.
- */
+/** Predicts the target of a switchover if the operator named none. Lag does not matter, because the old primary shuts down cleanly and sends all its WAL first. The highest priority wins, then the alphabetically first name. With synchronous replication, only synchronous standbys qualify. Mirrors `chooseSwitchoverTarget` in core. */
 function chooseSwitchoverTarget(status: StatusDocument, memberSpecs: ClusterState['members']): MemberStatus | null {
   const eligible = eligibleReplicas(status).filter(
     ({ id, inCohort }) => memberSpecs[id]?.nofailover !== true && (inCohort || status.durability.acks === 0),
@@ -356,10 +349,7 @@ function chooseSwitchoverTarget(status: StatusDocument, memberSpecs: ClusterStat
   return eligible.toSorted((a, b) => priority(b) - priority(a) || (a.id < b.id ? -1 : 1))[0] ?? null;
 }
 
-/**
- * Predicts the winner of an election from the status document: synchronous standbys first, then the smallest lag, then
- * the lowest name. The actual election may choose differently.
- */
+/** Predicts the winner of an election from the status document: synchronous standbys first, then the smallest lag, then the alphabetically first name. The actual election may choose differently. */
 function chooseFailoverTarget(candidates: readonly MemberStatus[]): MemberStatus | null {
   const rank = (member: MemberStatus): number => (member.inCohort ? 0 : 1);
   const lag = (member: MemberStatus): number => member.lagBytes ?? Number.MAX_SAFE_INTEGER;

@@ -1,10 +1,9 @@
-// The messages that explain the consequences of promoting a standby cluster. The source is the cluster that it
-// replicates from.
+// The messages that explain the consequences of promoting a standby cluster. The "source" is the cluster that the standby cluster replicates from.
 
 import { formatDuration } from '@understudy/core/cluster';
 import type { ClusterPromotionCheck, LagBehindSource } from '@understudy/core/failover';
 
-/** Describes how far the standby cluster is behind its source, as far as that is known. */
+/** Describes how far the standby cluster is behind its source, or states that the lag is unknown. */
 export function formatLagBehindSource({
   leader,
   behindBytes,
@@ -20,7 +19,7 @@ export function formatLagBehindSource({
   return `${leader} is ${behindBytes} bytes behind the source, as it was last seen ${formatDuration(Math.round(sourcePositionAgeMs / 1000) * 1000)} ago; ${commit}.`;
 }
 
-/** Describes what the promotion loses, and what the operator must ensure. */
+/** Describes which writes the promotion loses, and what the operator must do about the source cluster. */
 export function formatPromotionWarnings(
   loss: Extract<ClusterPromotionCheck, { kind: 'ready' }>['loss'],
   source: string,

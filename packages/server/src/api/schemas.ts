@@ -1,5 +1,4 @@
-// Zod schemas for the requests and responses of the HTTP API. The OpenAPI document is generated from them. The fields
-// are documented on the TypeScript types that the schemas are declared with.
+// Zod schemas for the requests and responses of the HTTP API. The OpenAPI document is generated from these schemas. The fields are documented on the corresponding TypeScript types in `types.ts`.
 
 import {
   ELECTION_TRIGGERS,

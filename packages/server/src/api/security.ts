@@ -12,11 +12,9 @@ export function isLoopback(host: string): boolean {
 }
 
 /**
- * While the API listens on loopback, rejects requests whose Host header is not a loopback name.
+ * If the API listens on a loopback address, rejects requests whose Host header is not a loopback name.
  *
- * Another site could resolve its own name to 127.0.0.1 and read the responses as same-origin (DNS rebinding), but the
- * Host header would still carry that site's name. A request without the header is allowed, because HTTP/1.0 health
- * checks omit it and browsers always send it.
+ * In a DNS rebinding attack, a website resolves its own name to 127.0.0.1, so that its scripts can read the API's responses as same-origin. The Host header of such a request still carries the website's name. A request without a Host header is allowed: HTTP/1.0 health checks omit the header, and browsers never do.
  */
 export function requireLocalHostHeader(listenHost: string): MiddlewareHandler {
   return async (c, next) => {
@@ -30,10 +28,7 @@ export function requireLocalHostHeader(listenHost: string): MiddlewareHandler {
   };
 }
 
-/**
- * Rejects requests from another site's page, based on the Sec-Fetch-Site and Origin headers. Non-browser clients send
- * neither.
- */
+/** Rejects requests that a page of another website has made, based on the Sec-Fetch-Site and Origin headers. Non-browser clients send neither header and are allowed. */
 export function rejectCrossSiteRequests(): MiddlewareHandler {
   return async (c, next) => {
     const site = c.req.header('sec-fetch-site');

@@ -19,7 +19,7 @@ export function toStatusSample(status: StatusDocument, atMs: number): StatusSamp
   };
 }
 
-/** Samples the status periodically and keeps the last few minutes. Its timer does not keep the process alive. */
+/** Samples the status periodically and keeps the samples of the last few minutes. The sampling timer does not keep the process alive. */
 export class StatusSampler {
   readonly #samples: StatusSample[] = [];
   readonly #timer: NodeJS.Timeout;

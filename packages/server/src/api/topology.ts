@@ -1,5 +1,4 @@
-// GET /topology, the long-polling endpoint from which routers that are embedded in applications learn the current
-// primary and replicas.
+// GET /topology, a long-polling endpoint that returns the current primary and replicas. Its clients are routers embedded in applications.
 
 import { formatLsn } from '@understudy/core/cluster';
 import type { Topology } from '@understudy/core/routing';

@@ -4,7 +4,7 @@ import type { Hono } from 'hono';
 import type { ClusterFacade } from './facade.ts';
 import { rejectCrossSiteRequests, requireToken } from './security.ts';
 
-/** Reading the tour's state needs no token. Starting, playing and stopping it do, like any other operation. */
+/** Registers the tour's routes. Reading the tour's state needs no token. All other routes require the token, like any operation. */
 export function addTourRoutes(app: Hono, facade: ClusterFacade): void {
   const guards = [rejectCrossSiteRequests(), requireToken(facade)] as const;
   app.get('/tour', c => c.json(facade.tour.document()));

@@ -97,7 +97,7 @@ export interface StandbyStatus {
   readonly leader: MemberId | null;
   /** The source server that the leader streams from, or null if it is not streaming. */
   readonly streamsFrom: string | null;
-  /** The role of that server in the source cluster. */
+  /** The role of the `streamsFrom` server in the source cluster. */
   readonly streamsFromRole: 'primary' | 'replica' | null;
   /** How far the leader's replay is behind the last observed position of the source. Null if unknown. */
   readonly lagBytes: number | null;
@@ -128,18 +128,15 @@ export interface MemberStatus {
   readonly replayPaused?: true | undefined;
   /** The running PostgreSQL version, such as 18.4. Absent while unknown. */
   readonly version?: string | undefined;
-  /** The version that the next start will use. Absent if it equals the running version. */
+  /** The PostgreSQL version that will run after the next restart. Absent if it equals the running version. */
   readonly installedVersion?: string | undefined;
   /** Settings that are pending a restart. Absent if there are none. */
   readonly pendingRestart?: readonly string[] | undefined;
   /** The configured apply delay. Present only for a delayed replica. */
   readonly applyDelayMs?: number | undefined;
-  /**
-   * Present only for a cascading replica. `upstream` is the configured source, and `from` is the current one, or null
-   * if it is not streaming.
-   */
+  /** Present only for a cascading replica. `upstream` is the member that the replica is configured to stream from. `from` is the member that it streams from now, or null if it is not streaming. */
   readonly cascade?: { readonly upstream: MemberId; readonly from: MemberId | null } | undefined;
-  /** Present on the member of a standby cluster that streams from the source. The other members stream from it. */
+  /** Present on the standby leader: the one member of a standby cluster that streams from the source cluster. The other members stream from the standby leader. */
   readonly standbyLeader?: true | undefined;
   /** True if the member is one of the synchronous standbys. */
   readonly inCohort: boolean;
@@ -176,19 +173,16 @@ export interface RouterStatus {
   /** Statements that are currently waiting for a primary or for a sufficiently fresh replica. */
   readonly held: number;
   readonly pid: number | null;
-  /** The router's other statistics. Absent until it has reported for the first time. */
+  /** The router's other statistics. Absent until the router has sent its first report. */
   readonly traffic?: RouterTraffic | undefined;
 }
 
-/**
- * GET /events as JSON, oldest first. As SSE, each event is one message with the same fields, and its `id` is the
- * Last-Event-ID.
- */
+/** The JSON response of GET /events, oldest event first. In the server-sent events format, each event is one message with the same fields, and the event's `id` can be sent as Last-Event-ID to resume. */
 export interface EventsResponse {
   readonly events: readonly ClusterEvent[];
 }
 
-/** GET /history: one record per term, describing the election of its primary, oldest first. */
+/** GET /history: one record for each elected primary, describing its election, oldest first. */
 export interface TermHistoryResponse {
   readonly terms: readonly TermRecord[];
 }
@@ -234,10 +228,7 @@ export interface PlanResponse {
   readonly steps: readonly string[];
   /** Null if the operation is allowed. */
   readonly refusal: ErrorBody | null;
-  /**
-   * The entries of `steps` that warn about data that a change of primary would lose or leave behind. Absent if there
-   * are none.
-   */
+  /** The data-loss warnings among `steps`. Each describes data that a change of primary would lose or leave behind. Absent if there are none. */
   readonly losses?: readonly string[] | undefined;
 }
 

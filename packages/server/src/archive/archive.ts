@@ -1,8 +1,6 @@
-// Reads and writes the contents of an archive: WAL, timeline histories, base backups and a few JSON records. It defines
-// the object names on top of an `ArchiveStorage`.
+// Reads and writes the contents of an archive: WAL, timeline histories, base backups and a few JSON records. This module defines the object names, and an `ArchiveStorage` stores the objects.
 //
-// WAL and backup objects are written once, under names that follow from their content's position, so repeating a write
-// is idempotent. `position.json` is overwritten, and records up to which time all acknowledged commits are archived.
+// WAL and backup objects are written once. An object's name is derived from its position in the WAL or in the backup, so a write can safely be repeated. In contrast, `position.json` is overwritten regularly. That file records the time up to which all acknowledged commits are archived.
 
 import {
   type ArchivedBackup,
@@ -26,7 +24,7 @@ import { parseTimelineHistory } from '../postgres/formats/timeline-files.ts';
 import { compressArchiveObject, decompressArchiveObject } from './compression.ts';
 import { ArchiveError, type ArchiveStorage } from './storage/storage.ts';
 
-/** Identifies the cluster that owns an archive. It is written first and never changed. */
+/** Identifies the cluster that owns an archive. This record is the first object written to an archive, and never changes. */
 export interface ArchiveOwner {
   readonly schema: 1;
   /**
@@ -35,12 +33,12 @@ export interface ArchiveOwner {
    */
   readonly id: string;
   readonly cluster: string;
-  /** In decimal. */
+  /** PostgreSQL's system identifier, in decimal. */
   readonly systemId: string;
   readonly segmentBytes: number;
 }
 
-/** The metadata of a base backup. It is written last, so a backup without it is incomplete. */
+/** The metadata of a base backup. This record is written last, so a backup without a record is incomplete. */
 export interface BackupRecord {
   readonly schema: 1;
   readonly id: string;
@@ -51,7 +49,7 @@ export interface BackupRecord {
   readonly endedAtMs: number;
   /** The ID of the member that the backup was taken from. */
   readonly from: string;
-  /** For an incremental backup, the ID of the full backup that it is based on. */
+  /** For an incremental backup, the ID of the underlying full backup. */
   readonly basedOn?: string;
   /** The uncompressed size. `storedBytes` is the size in the archive. */
   readonly bytes: number;
@@ -63,7 +61,7 @@ export interface BackupRecord {
   readonly tablespaces?: readonly { readonly oid: string; readonly endBytes: number }[];
 }
 
-/** How many times a reader lists an archive that changes while it is being read. */
+/** The maximum number of attempts to list the archive's objects. A listing is repeated if the archiver may have changed the objects in the meantime. */
 const MAX_LISTING_ATTEMPTS = 10;
 
 const OWNER_FILE = 'archive.json';
@@ -80,11 +78,7 @@ export class Archive {
     this.owner = owner;
   }
 
-  /**
-   * Plans the recovery to a target. The archiver may merge partial WAL segments while they are being listed, and the
-   * listing can then miss both the old objects and the merged one. A plan that ends at a gap in the WAL is therefore
-   * retried with a new listing.
-   */
+  /** Plans the recovery to a target. If the archiver merges partial WAL segments during a listing, the listing can miss both the partial objects and the merged object, which looks like a gap in the WAL. If the plan ends at a gap, this method therefore lists the archive and plans again. */
   async planRecovery(target: RecoveryTarget): Promise<RecoveryPlanResult> {
     for (let attempt = 1; ; attempt += 1) {
       const result = planRecovery(await this.readListing(), target);
@@ -99,12 +93,12 @@ export class Archive {
   }
 
   /**
-   * Opens this cluster's archive, and creates it if there is none and `mayCreate` is true. Creation is not always
-   * allowed, because the mount point of an unmounted disk looks like an empty location. Anything written there would be
-   * hidden once the disk is mounted again.
+   * Opens this cluster's archive. If none exists and `mayCreate` is true, creates it.
    *
-   * @throws `archive-foreign` if the archive belongs to another cluster, and `archive-unreachable` if it has
-   *   disappeared.
+   * `mayCreate` should be false once the archive has existed. The mount point of an unmounted disk looks like an empty directory, and an archive created in that directory would be hidden when the disk is mounted again.
+   *
+   * @throws `archive-foreign` if the archive belongs to another cluster.
+   * @throws `archive-unreachable` if no archive exists and `mayCreate` is false.
    */
   static async openOrCreate(storage: ArchiveStorage, owner: ArchiveOwner, mayCreate: boolean): Promise<Archive> {
     if (!(await storage.read(OWNER_FILE))) {
@@ -124,11 +118,7 @@ export class Archive {
     return content === null ? null : positionFromJson(readJson<PositionJson>(POSITION_FILE, content));
   }
 
-  /**
-   * Records how far the archive is complete, after checking that the archive still exists. If its disk was unmounted,
-   * the preceding writes may have gone into the empty mount point. In that case this method throws
-   * `archive-unreachable`, so that the same WAL is archived again when the disk is back.
-   */
+  /** Records how far the archive is complete, after checking that the archive still exists. If the archive's disk was unmounted, the preceding writes may have gone into the empty mount point. In that case this method throws `archive-unreachable`, so that the same WAL is archived again when the disk is back. */
   async setPosition(position: ArchivedPosition): Promise<void> {
     if ((await this.storage.read(OWNER_FILE)) === null) throw archiveMissingError(this.storage);
     await this.storage.replace(POSITION_FILE, toJson(positionToJson(position)));
@@ -146,11 +136,7 @@ export class Archive {
     return await decompressArchiveObject(name, await this.#readRequired(name));
   }
 
-  /**
-   * Assembles a full-size WAL segment from its parts (the archive objects that each hold a range of it), padded with
-   * zeros as PostgreSQL expects. If the parts have been merged since they were listed, the segment is listed again; the
-   * new objects cover at least the same range. Throws `archive-missing` if they cannot be found.
-   */
+  /** Assembles a full-size WAL segment from its parts, padded with zeros as PostgreSQL expects. A part is an archive object that holds a range of the segment. If the archiver has merged the given parts since they were listed, this method looks up the merged objects, which cover at least the same range. Throws `archive-missing` if the range cannot be found. */
   async readSegment({ startLsn, parts }: RecoverySegment): Promise<Buffer> {
     const { timeline, endLsn } = parts.at(-1)!;
     for (let attempt = 1, currentParts = parts; ; attempt += 1) {
@@ -184,7 +170,7 @@ export class Archive {
     throw new ArchiveError('archive-damaged', `${name} is in the archive with different content than on this server`);
   }
 
-  /** Lists the complete and partial segments of one timeline, or of all timelines if it is null. */
+  /** Lists the complete and partial segments of one timeline, or of all timelines if `timeline` is null. */
   async listWal(timeline: number | null): Promise<readonly WalObject[]> {
     const names = await this.storage.list(timeline === null ? 'wal/' : walArchivePrefix(timeline));
     return names.flatMap(name => parseWalObjectName(name, this.owner.segmentBytes) ?? []);
@@ -221,10 +207,7 @@ export class Archive {
     return await decompressArchiveObject(name, await this.#readRequired(name));
   }
 
-  /**
-   * Completes a backup by writing its manifest and its record. Throws `archive-missing` if one of its chunks is
-   * missing.
-   */
+  /** Completes a backup by writing its manifest and its record. Throws `archive-missing` if a chunk of the backup is missing. */
   async putBackup(record: BackupRecord, manifest: Buffer): Promise<void> {
     const listed = new Set(await this.storage.list(`base/${record.id}/`));
     const missing = record.pieces.find(name => !listed.has(name));
@@ -249,7 +232,7 @@ export class Archive {
     return records.toSorted((a, b) => a.endedAtMs - b.endedAtMs);
   }
 
-  /** Removes the record first, so that a partly removed backup is never mistaken for a complete one. */
+  /** Removes a backup. The record is removed first, so that a partly removed backup is never mistaken for a complete one. */
   async removeBackup(id: string): Promise<void> {
     await this.storage.remove(`base/${id}/backup.json`);
     for (const name of await this.storage.list(`base/${id}/`)) await this.storage.remove(name);
@@ -277,16 +260,13 @@ export class Archive {
     await this.storage.replace('state-copy.json', toJson(state));
   }
 
-  /**
-   * Records that the cluster was restored onto a new timeline. Overwrites the record of a failed attempt, whose
-   * timeline was never used.
-   */
+  /** Records that the cluster was restored onto a new timeline. If a failed attempt left a record for the same timeline, that record is overwritten; the failed attempt never used the timeline. */
   async recordRestore(restore: InPlaceRestore): Promise<void> {
     await this.storage.replace(`set-back/${restore.timeline}.json`, toJson(restore));
   }
 
   async readListing(): Promise<ArchiveListing> {
-    // Read the position first, so that everything it covers is included in the listings that follow.
+    // Read the position first, so that the listings below include all WAL up to that position.
     const position = await this.readPosition();
     const read = async <T>(prefix: string, parse: (name: string, content: Buffer) => T): Promise<readonly T[]> =>
       await Promise.all(
@@ -357,6 +337,7 @@ interface PositionJson {
   readonly lsn: string;
   readonly history: readonly { readonly timeline: number; readonly endLsn: string }[];
   readonly atMs: number;
+  /** The archive has no gap from this LSN on. This key is stored in `position.json`. */
   readonly sinceLsn: string;
 }
 

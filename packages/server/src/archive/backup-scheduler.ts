@@ -17,7 +17,7 @@ import type { ArchiverServerAddress, ArchiverTopology } from './messages.ts';
 /** How often the schedule is checked, and thus how soon a failed backup is retried. */
 const CHECK_INTERVAL_MS = 60_000;
 
-/** How often expired objects are removed. This lists the whole archive. */
+/** How often expired objects are removed. Each cleanup lists the whole archive. */
 const CLEANUP_INTERVAL_MS = 3_600_000;
 /** The cleanup interval while the archive is full. */
 const CLEANUP_INTERVAL_WHEN_FULL_MS = 10_000;
@@ -30,16 +30,13 @@ export interface BackupSchedulerOptions {
   readonly backupIntervalMs: number;
   readonly retentionMs: number;
   readonly verifyIntervalMs: number;
-  /** Restores the latest state into a temporary directory. Throws if that fails. */
+  /** Restores the archive's latest state into a temporary directory. Throws if the restore fails. */
   readonly verify: (archive: Archive) => Promise<void>;
   readonly endpointOf: (server: ArchiverServerAddress) => Endpoint;
   readonly emit: (kind: EventKind, member: MemberId | null, message: string) => void;
 }
 
-/**
- * Takes base backups when they are due, verifies them periodically by a test restore, and removes what is past the
- * retention period.
- */
+/** Takes base backups when they are due, verifies them periodically by a test restore, and removes backups and WAL that are past the retention period. */
 export class BackupScheduler {
   readonly #options: BackupSchedulerOptions;
   readonly #stopController = new AbortController();
@@ -66,7 +63,7 @@ export class BackupScheduler {
     return this.#verifiedAtMs;
   }
 
-  /** Starts the tasks that are due in the background, one at a time. Must be called periodically. */
+  /** Starts any due tasks. They run in the background, one at a time. Must be called periodically. */
   runIfDue(archive: Archive, position: ArchivedPosition, topology: ArchiverTopology): void {
     if (
       this.#running !== null ||
@@ -113,8 +110,7 @@ export class BackupScheduler {
       await this.#takeBackup(archive, position, topology);
       await this.#cleanUp(archive);
     }
-    // Do not run a test restore directly after a backup. The first backup is taken when the cluster is new, and the
-    // machine is already busy then.
+    // Skip the test restore if a backup was just taken. Otherwise a new cluster would run its first backup and its first test restore back to back, while the machine is already busy with the setup.
     const isVerifyDue =
       Date.now() - (this.#verifiedAtMs ?? 0) >= this.#options.verifyIntervalMs &&
       performance.now() >= this.#nextVerifyAtMs;
@@ -142,9 +138,10 @@ export class BackupScheduler {
   }
 
   /**
-   * Takes a backup from a replica, to spare the primary. Falls back to the primary if there is no replica, or if the
-   * replica's backup fails or ends before the archived WAL begins. Falls back to a full backup if an incremental one
-   * fails, as it does on a server that was cloned or rewound since the last full backup.
+   * Takes a backup from a replica, to keep the load off the primary. There are two fallbacks:
+   *
+   * 1. The primary is used if there is no replica, if the replica's backup fails, or if that backup ends before the start of the archived WAL.
+   * 2. A full backup is taken if the incremental backup fails. That happens on a server that was cloned or rewound since the last full backup.
    */
   async #takeBackup(
     archive: Archive,
@@ -153,7 +150,7 @@ export class BackupScheduler {
   ): Promise<void> {
     const sources = [...replicas.slice(0, 1), ...(primary ? [primary] : [])];
     const backupsWithSize = this.#backups.map(record => ({ ...toArchivedBackup(record), bytes: record.bytes }));
-    // Never base an incremental backup on one that failed its test restore.
+    // After a failed test restore, the existing backups may be damaged, so take a full backup.
     const baseBackupId = this.#hasFailedVerification
       ? null
       : chooseIncrementalBase(backupsWithSize, position, this.#options.retentionMs, Date.now());

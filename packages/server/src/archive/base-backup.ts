@@ -17,18 +17,15 @@ import { markBufferFreeable } from '../postgres/os/buffer-release.ts';
 import { PostgresError } from '../postgres/os/errors.ts';
 import type { Archive, BackupRecord } from './archive.ts';
 
-/** A backup is stored in chunks of this size. Each is compressed, uploaded, verified and fetched on its own. */
+/** A backup is stored in chunks of this size. Each chunk is compressed, uploaded, verified and fetched separately. */
 const CHUNK_BYTES = 16 * 1024 * 1024;
 /** Limits the concurrent uploads, and thus the memory use. */
 const MAX_PENDING_CHUNKS = 4;
 
 /**
- * Takes a base backup of a running primary or replica, including the WAL that it needs, and verifies it against
- * PostgreSQL's manifest. After an error the partial backup is removed, because the error may be that the archive is
- * full.
+ * Takes a base backup of a running primary or replica, and verifies it against PostgreSQL's backup manifest. The backup includes the WAL needed to make it consistent. After an error the partial backup is removed at once, in case the archive has run out of space.
  *
- * @param fullBackupId ID of an earlier full backup. If the server summarizes its WAL, only the changes since that
- *   backup are sent.
+ * @param fullBackupId ID of an earlier full backup. If the server has `summarize_wal` on, it sends only the changes since that backup.
  * @throws `clone-unverified`, `ArchiveError`, and the errors of `withConnection`.
  */
 export async function takeBaseBackup(
@@ -59,7 +56,7 @@ export async function takeBaseBackup(
         return await verifyAndRecordBackup(connection, metadata, archive, sink);
       } catch (error) {
         await sink.abandon();
-        // During shutdown there is no time to remove the partial backup, so it is left to the next cleanup.
+        // During shutdown there is no time to remove the partial backup. The next cleanup removes it.
         if (!signal.aborted) await archive.removeBackup(id).catch(() => undefined);
         throw error;
       }
@@ -115,10 +112,7 @@ export function parseManifestWalRange(manifest: Buffer): { timeline: number; sta
   return { timeline: last.Timeline, startLsn: parseLsn(first['Start-LSN']), endLsn: parseLsn(last['End-LSN']) };
 }
 
-/**
- * Splits the tar stream into chunks and uploads them. It also parses the stream as a restore would, to compute the
- * files' checksums.
- */
+/** Splits the tar stream into chunks and uploads them. The sink also parses the stream as a restore would, to compute the files' checksums. */
 class ChunkSink implements BackupSink {
   bytes = 0;
   /**
@@ -190,7 +184,7 @@ class ChunkSink implements BackupSink {
     };
   }
 
-  /** Resolves when no upload is in progress any more. */
+  /** Stops computing checksums, and waits for the uploads in progress to end. */
   async abandon(): Promise<void> {
     this.#digests.abort();
     await Promise.allSettled(this.#chunkUploads);

@@ -24,20 +24,14 @@ const unzstd = zstdDecompress ? (promisify(zstdDecompress) as Codec) : null;
 /** The fastest level. WAL is mostly zeros and repetitions, so higher levels gain little. */
 const GZIP_LEVEL = 1;
 
-/**
- * zlib assembles its output from buffers of this size. With the default size of 16 KB, the work takes three times as
- * long.
- */
+/** zlib assembles its output from buffers of this size. With zlib's default of 16 KB, it takes three times as long. */
 const MIN_OUTPUT_BUFFER_BYTES = 1024 * 1024;
 /** Large enough for one chunk of a base backup. */
 const MAX_OUTPUT_BUFFER_BYTES = 16 * 1024 * 1024 + 1;
 /** The compression ratio is rarely higher than this. */
 const EXPECTED_MAX_RATIO = 32;
 
-/**
- * Returns the compressed content with the usual file extension, so that an administrator can unpack it with gunzip or
- * zstd.
- */
+/** Returns the compressed content and the standard file extension of its format, so that an administrator can unpack the object with gunzip or zstd. */
 export async function compressArchiveObject(
   content: Buffer,
 ): Promise<{ readonly extension: '.zst' | '.gz'; readonly content: Buffer }> {
@@ -46,7 +40,7 @@ export async function compressArchiveObject(
     : { extension: '.gz', content: await gzip(content, { level: GZIP_LEVEL, chunkSize: MIN_OUTPUT_BUFFER_BYTES }) };
 }
 
-/** Chooses the algorithm by the extension of `name`. Throws `archive-damaged`. */
+/** Decompresses an object, choosing the algorithm by the extension of `name`. Throws `archive-damaged`. */
 export async function decompressArchiveObject(name: string, content: Buffer): Promise<Buffer> {
   if (name.endsWith('.zst') && !unzstd)
     throw new ArchiveError(

@@ -1,5 +1,4 @@
-// Entry point of the archiver process. It is a separate process so that slow or hung storage blocks nothing else, and
-// it exits when its supervisor does.
+// Entry point of the archiver process. The archiver is a separate process so that slow or hung storage blocks nothing else. The process exits when its supervisor exits.
 
 import { openChannel } from '../store/link.ts';
 import { linkToParent } from '../store/process-link.ts';
@@ -27,7 +26,7 @@ function main(): void {
           .catch(exitWithError);
         return;
       case 'servers':
-        // This message may arrive while the storage is still being opened, and it is not repeated, so remember it.
+        // This message may arrive before the archiver exists, while the storage is still being opened. The supervisor does not send it again, so keep the list for the archiver's constructor.
         servers = command.servers;
         archiver?.updateTopology(servers);
         return;

@@ -6,10 +6,7 @@ import type { Credentials } from '../postgres/client/credentials.ts';
 import type { TlsFilePaths } from '../postgres/client/tls-files.ts';
 import type { VerifyRestoreOptions } from './verify-restore.ts';
 
-/**
- * A server of the cluster. The archiver connects to a local one as the superuser, and to a remote one as the
- * replication role.
- */
+/** The address of a PostgreSQL server of the cluster. The archiver connects to a local server as the superuser, and to a remote server as the replication role. */
 export interface ArchiverServerAddress {
   readonly id: MemberId;
   readonly host: string;
@@ -20,7 +17,7 @@ export interface ArchiverServerAddress {
 export interface ArchiverOptions {
   /** A directory, or `s3://bucket/prefix`. */
   readonly location: string;
-  /** Distinguishes this cluster from its copies. */
+  /** Distinguishes this cluster from copies of it, which have the same system identifier. */
   readonly archiveId: string;
   /** True if nothing has been archived to this location yet, so the archive may be created. */
   readonly isNewArchive: boolean;
@@ -37,18 +34,12 @@ export interface ArchiverOptions {
   readonly verifyOptions: VerifyRestoreOptions;
 }
 
-/**
- * The cluster's current servers. The primary's machine archives the WAL, and the other servers retain what is not
- * archived yet.
- */
+/** The cluster's current servers. The archiver on the primary's machine archives the WAL. The other servers retain their WAL until it is archived. */
 export interface ArchiverTopology {
   /** Null while there is no primary. */
   readonly primary: ArchiverServerAddress | null;
   readonly replicas: readonly ArchiverServerAddress[];
-  /**
-   * The cluster state from etcd, which is saved beside the backups. It contains no secrets. Absent in a single-machine
-   * cluster.
-   */
+  /** The cluster state from etcd. The archiver saves a copy beside the backups; the state contains no secrets. Absent in a single-machine cluster. */
   readonly state?: ClusterState;
 }
 

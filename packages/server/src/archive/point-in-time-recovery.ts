@@ -26,7 +26,7 @@ import { RecoveryWalFeeder } from './wal-feeder.ts';
 export interface PointInTimeRestoreOptions {
   readonly plan: RecoveryPlan;
   readonly recoveryTarget: RecoveryTarget;
-  /** The lowest timeline on which the restored cluster may continue, or null for any. */
+  /** The lowest timeline ID that the restored server may be promoted onto, or null if there is no minimum. */
   readonly minTimeline: number | null;
   readonly onProgress: (bytesDone: number, bytesTotal: number) => void;
   /**
@@ -52,9 +52,7 @@ export interface RecoveryOutcome {
 }
 
 /**
- * Builds a member's data directory as of the recovery target. It unpacks a base backup, checks it against its manifest,
- * and replays the WAL after it. By default, Understudy's roles in the restored data get the passwords in
- * `spec.credentials`.
+ * Builds a member's data directory as of the recovery target: unpacks a base backup, checks the files against the backup's manifest, and replays the WAL written since the backup. By default, Understudy's roles in the restored data get the passwords in `spec.credentials`.
  *
  * @throws `data-directory-foreign`, `clone-unverified`, `initdb-failed`, `ArchiveError`
  */
@@ -140,7 +138,7 @@ function endedBeforeTarget(error: unknown): boolean {
   );
 }
 
-/** Parses the log messages of xlogrecovery.c. The server is started with English messages. */
+/** Extracts where the recovery stopped from PostgreSQL's log (the messages of xlogrecovery.c). The server must have been started with English messages. */
 export function parseRecoveryLog(log: string): Pick<RecoveryOutcome, 'lastCommit' | 'stoppedBefore'> {
   const stopMatch = /recovery stopping before (?:commit|abort) of transaction (\d+), time ([^\n]+)/.exec(log);
   const lastCommitMatch = /last completed transaction was at log time ([^\n]+)/.exec(log);

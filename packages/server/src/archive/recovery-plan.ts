@@ -1,10 +1,10 @@
-// Helpers that describe a recovery plan: the disk space that it needs, and the WAL gap at which it ends.
+// Helpers for a recovery plan. One estimates the disk space that the restore needs, and one formats the error for a gap in the archived WAL.
 
 import type { RecoveryPlan } from '@understudy/core/archive';
 import { formatLsn } from '@understudy/core/cluster';
 import type { Archive } from './archive.ts';
 
-/** Returns the error message for a plan that ends at a gap in the WAL, without a final period. */
+/** Returns the error message for a plan that ends at a gap in the WAL. The message has no final period. */
 export function formatWalGapError({ segments }: RecoveryPlan): string {
   const end = formatLsn(segments.at(-1)!.parts.at(-1)!.endLsn);
   return `WAL is missing in the archive after ${end}; you can only go back to moments before that, or after the next base backup`;

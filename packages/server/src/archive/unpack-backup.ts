@@ -47,8 +47,7 @@ export async function unpackBackup(
   };
   const paths = await unpackSingleBackup(archive, record, tempPath, account, onBytes);
   if (fullBackup !== null) {
-    // Unpack the full backup into a subdirectory of `tempPath`, so that it is removed along with `tempPath` if the
-    // restore fails.
+    // Unpack the full backup into a subdirectory of `tempPath`, so that deleting `tempPath` after a failed restore removes both backups.
     const fullBackupDirectory = join(tempPath, 'understudy_full_backup');
     await makePrivateDirectory(account, fullBackupDirectory);
     await unpackSingleBackup(archive, fullBackup, fullBackupDirectory, account, onBytes);

@@ -19,21 +19,14 @@ export interface VerifyRestoreOptions {
   /** A local directory that is created for each test restore and removed afterwards. */
   readonly directory: string;
   readonly provider: { readonly kind: 'embedded' } | { readonly kind: 'system'; readonly binDirectory: string };
-  /** Directory for copies of the embedded binaries that PostgreSQL's system account can access. */
+  /** Directory into which the embedded PostgreSQL binaries are copied, so that the operating system account that runs PostgreSQL can access them. */
   readonly binaryCopyDirectory: string;
 }
 
-/**
- * A test restore requires free disk space of this multiple of its estimated size. It runs automatically, so it must
- * leave a margin and never fill the disk.
- */
+/** A test restore starts only if the free disk space is at least this factor times the restore's estimated size. Test restores run unattended, so they must never fill the disk. */
 const DISK_SPACE_FACTOR = 1.5;
 
-/**
- * Restores the latest state of the archive into a temporary directory and deletes it again. Every file is checked
- * against the manifest, and PostgreSQL replays all WAL, opens the database and writes to it. Throws the error that
- * prevented the restore.
- */
+/** Restores the latest state of the archive into a temporary directory, then deletes the directory. Every file is checked against the manifest, and PostgreSQL replays all WAL, opens the database and writes to it. Throws if any step fails. */
 export async function verifyRestore(
   archive: Archive,
   credentials: Credentials,

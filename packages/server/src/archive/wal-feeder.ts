@@ -1,5 +1,4 @@
-// Supplies WAL segments to PostgreSQL during a recovery. The feeder downloads them into a spool directory, and a small
-// shell script, run as `restore_command`, moves them from there.
+// Supplies WAL segments to PostgreSQL during a recovery. The feeder downloads the segments into a spool directory. A small shell script, run as `restore_command`, moves each segment from the spool directory to the path that PostgreSQL requests.
 
 import { randomBytes } from 'node:crypto';
 import { mkdir, readdir, rename, rm, writeFile } from 'node:fs/promises';
@@ -19,13 +18,10 @@ const POLL_MS = 10;
 const DIRECTORY_PREFIX = 'wal-to-replay-';
 
 /**
- * The `restore_command` script. It waits until the requested segment has been downloaded, and moves it into place. It
- * exits with 1 if the segment is not in the recovery plan, or if it was delivered before, in which case PostgreSQL
- * finds it in pg_wal.
+ * The `restore_command` script. It waits until the requested segment has been downloaded, and moves the segment into place. On failure it has two exit codes:
  *
- * PostgreSQL treats exit code 1 as "not in the archive", which can end the recovery early, whereas a code above 128
- * aborts the recovery. The script therefore exits with 255 if the feeder has failed, if a file cannot be moved (as on a
- * full disk), or if nothing arrives for five minutes.
+ * - 1, which PostgreSQL treats as "not in the archive". Used if the segment is not in the recovery plan, or was already delivered (PostgreSQL then finds the segment in pg_wal).
+ * - 255, which makes PostgreSQL abort the recovery, like any code above 128. Used if the feeder has failed, if a file cannot be moved (as on a full disk), or if nothing arrives for five minutes. Exit code 1 would be unsafe in these cases, because PostgreSQL could take it for the end of the WAL and finish the recovery early.
  */
 const RESTORE_SCRIPT = `#!/bin/sh
 dir=\${0%/*}
@@ -46,10 +42,7 @@ export class RecoveryWalFeeder {
   readonly #archive: Archive;
   readonly #segments: readonly RecoverySegment[];
   readonly #parentDirectory: string;
-  /**
-   * The name is unique to this recovery. A PostgreSQL process left over from an earlier, killed recovery may still be
-   * waiting for a segment, and would take it from a shared directory.
-   */
+  /** Each recovery has its own spool directory. A PostgreSQL process left over from an earlier, killed recovery may still be waiting for a segment, and would steal that segment if the directory were shared. */
   readonly #spoolDirectory: string;
   readonly #account: Account | null;
 
@@ -67,7 +60,7 @@ export class RecoveryWalFeeder {
     this.#account = account;
   }
 
-  /** The value for `restore_command`, with percent signs escaped for PostgreSQL and quotes for the shell. */
+  /** The value for `restore_command`. In the script's path, percent signs are escaped for PostgreSQL, and quotes are escaped for the shell. */
   get restoreCommand(): string {
     const script = join(this.#spoolDirectory, 'fetch').replaceAll('%', '%%').replaceAll("'", String.raw`'\''`);
     return `sh '${script}' "%f" "%p"`;
@@ -97,10 +90,7 @@ export class RecoveryWalFeeder {
     }
   }
 
-  /**
-   * Call this after a recovery to the end of the WAL. PostgreSQL treats any unreadable record as the end of the WAL and
-   * opens the database at that point, so this throws `archive-damaged` unless every segment was requested.
-   */
+  /** Throws `archive-damaged` unless PostgreSQL requested every segment. Call this after a recovery to the end of the WAL. PostgreSQL treats any unreadable record as the end of the WAL and opens the database at that point, so damaged WAL would otherwise go unnoticed. */
   async assertAllReplayed(): Promise<void> {
     const taken = new Set(await readdir(join(this.#spoolDirectory, 'taken')));
     const firstUnusedIndex = this.#segments.findIndex(({ name }) => !taken.has(name));
@@ -128,9 +118,7 @@ export class RecoveryWalFeeder {
     let nextIndex = 0;
     const worker = async (): Promise<void> => {
       for (let i = nextIndex++; i < this.#segments.length; i = nextIndex++) {
-        // Wait until PostgreSQL has taken the segment that is `PREFETCH_SEGMENTS` before this one. Limiting by
-        // position, and not by the number of spooled files, ensures that the segment that PostgreSQL needs next can
-        // always be fetched.
+        // Wait until PostgreSQL has taken the segment that is `PREFETCH_SEGMENTS` places before this one. A limit on the number of spooled files could deadlock instead: later segments could fill the spool while PostgreSQL waits for an earlier one.
         while (
           i >= PREFETCH_SEGMENTS &&
           !(await exists(join(this.#spoolDirectory, 'taken', this.#segments[i - PREFETCH_SEGMENTS]!.name)))

@@ -1,11 +1,8 @@
 // Streams one server's WAL into the archive, and tracks up to which time the archive is complete.
 //
-// The session periodically samples the server's clock and then its flush LSN. Every commit that was acknowledged by
-// that time lies before that LSN. Once the archive has reached the LSN, the sample's time is therefore a safe recovery
-// target, and is reported as the archived position.
+// To find that time, this module periodically takes a sample: first the server's clock, then its flush LSN. Every commit that was acknowledged by the sampled time lies before the sampled LSN. Once the archive has reached that LSN, the sampled time is therefore a safe recovery target, and is reported as part of the archived position.
 //
-// After a failover, the session resumes where the histories of the archive and the new primary diverge, and follows the
-// timeline switches from there.
+// After a failover, streaming resumes at the point where the timeline histories of the archive and the new primary diverge, and continues through each later timeline switch.
 
 import {
   type ArchivedPosition,
@@ -63,15 +60,14 @@ export interface ArchiveWalOptions {
   /** The position up to which the archive is complete, or null for a new archive. */
   readonly archivedPosition: ArchivedPosition | null;
   readonly signal: AbortSignal;
-  /** Called after each flush with the archive's position and the server's LSN. An error from it ends the session. */
+  /** Called after each flush with the archive's position and the server's LSN. If the callback throws, archiving stops with that error. */
   readonly onPosition: (position: ArchivedPosition, serverLsn: Lsn) => Promise<void>;
 }
 
 /**
  * Archives a server's WAL from the end of the archive onwards, across timeline switches, until the signal aborts.
  *
- * @throws `archive-gap` if the server no longer has the next WAL, any other `ArchiveError`, and the errors of
- *   `withConnection`.
+ * @throws `archive-gap` if the server has already removed the WAL that the archive needs next. Also throws other `ArchiveError`s and the errors of `withConnection`.
  */
 export async function archiveWal(options: ArchiveWalOptions): Promise<void> {
   const { archive, serverWal, archivedPosition } = options;
@@ -91,7 +87,7 @@ export async function archiveWal(options: ArchiveWalOptions): Promise<void> {
   }
 }
 
-/** Archives one timeline, and returns the start of the next when it ends. */
+/** Archives one timeline until it ends. Returns the ID and start LSN of the next timeline. */
 async function archiveTimeline(
   options: ArchiveWalOptions,
   writer: WalArchiveWriter,
@@ -191,7 +187,7 @@ async function sampleAndFlush(
   }
 }
 
-/** Reads the clock before the LSN, so that every commit acknowledged by that time lies before the LSN. */
+/** Queries the server's clock and WAL position. The clock is read first, so that every commit acknowledged by the returned time lies before the returned LSN. */
 async function queryTimeAndLsn(connection: Connection): Promise<{ atMs: number; lsn: Lsn }> {
   const [clock, position] = await connection.query(
     `SELECT floor(extract(epoch FROM pg_catalog.clock_timestamp()) * 1000)::bigint AS now;
@@ -200,7 +196,7 @@ async function queryTimeAndLsn(connection: Connection): Promise<{ atMs: number; 
   return { atMs: Number(clock?.[0]?.['now']), lsn: parseLsn(position?.[0]?.['lsn'] ?? '') };
 }
 
-/** Waits for `ms` milliseconds. Throws the signal's reason if it aborts first. */
+/** Waits for `ms` milliseconds. Throws the signal's reason if the signal aborts first. */
 export async function abortableSleep(ms: number, signal: AbortSignal): Promise<void> {
   signal.throwIfAborted();
   await new Promise<void>((resolve, reject) => {

@@ -13,24 +13,20 @@ export interface WalSink {
 export type WalStreamEnd =
   /** The sink cannot take more data (backpressure). */
   | { readonly kind: 'full' }
-  /** The timeline has ended. The fields give the start of the next one. */
+  /** The timeline has ended. `timeline` and `lsn` give the start of the next timeline. */
   | { readonly kind: 'timeline-ended'; readonly timeline: number; readonly lsn: Lsn };
 
-/** Interval of standby status updates. One is also sent whenever the server requests it. */
+/** Interval between standby status updates. An update is also sent whenever the server requests one. */
 const STATUS_INTERVAL_MS = 1000;
 /** PostgreSQL's epoch, 1 January 2000, in Unix milliseconds. */
 const POSTGRES_EPOCH_MS = 946_684_800_000;
 
 /**
- * Streams WAL into the sink until the timeline ends or the sink is full (see "protocol-replication" in PostgreSQL's
- * documentation). The connection cannot be reused afterwards.
+ * Streams WAL into the sink until the timeline ends or the sink is full (see "protocol-replication" in PostgreSQL's documentation). The connection cannot be reused afterwards.
  *
- * WAL is reported as flushed on receipt, before it is archived. A server that shuts down waits until its walsenders'
- * WAL is confirmed, and must not be delayed by a slow archive. As a consequence, the stream must not use a replication
- * slot: the slot would advance past WAL that is not archived yet.
+ * WAL is reported to the server as flushed on receipt, before it is archived. The reason is that a server does not finish shutting down until its replication clients have confirmed all WAL, and a slow archive must not delay a shutdown. Because of this early confirmation, the stream must not use a replication slot: the slot would advance past WAL that is not archived yet.
  *
- * @throws `query-failed` if the server no longer has the WAL, and the errors of `withConnection` if the connection
- *   ends.
+ * @throws `query-failed` if the server no longer has the WAL, and the errors of `withConnection` if the connection ends.
  */
 export async function streamWal(
   connection: Connection,
@@ -57,7 +53,7 @@ export async function streamWal(
           if (chunk[17] === 1) sendStatus();
           return;
         }
-        // Data that arrives after the sink became full is dropped. The next stream requests it again.
+        // WAL that arrives after the sink became full is dropped. The next stream requests that WAL again.
         if (chunk[0] !== WAL_DATA || isFull) return;
         try {
           const startLsn = chunk.readBigUInt64BE(1);

@@ -1,18 +1,17 @@
-// Buffers streamed WAL into segments and uploads them to the archive. A segment that is not full yet is uploaded in
-// parts (objects that each hold a byte range of it), which are deleted once the whole segment is archived.
+// Buffers streamed WAL into segments and uploads them to the archive. A segment that is not full yet is uploaded in parts: objects that each hold a byte range of the segment. The parts are deleted once the whole segment is archived.
 
 import { planPartialSegmentUpload, type WalObject } from '@understudy/core/archive';
 import type { Lsn } from '@understudy/core/cluster';
 import type { Archive } from './archive.ts';
 
-/** Backpressure starts when this many segments wait for their upload, because each is held in memory. */
+/** Backpressure starts when this many full segments are waiting to be uploaded. Each of them is held in memory. */
 const MAX_PENDING_SEGMENTS = 4;
 
 export interface WalWriterStartPosition {
   readonly timeline: number;
   /** The start of a segment. */
   readonly lsn: Lsn;
-  /** The parts of that segment that are already archived, in order and contiguous. */
+  /** The already archived parts of the segment that starts at `lsn`, in order and contiguous. */
   readonly parts: readonly WalObject[];
 }
 
@@ -21,21 +20,18 @@ interface Segment {
   readonly startLsn: Lsn;
   readonly content: Buffer;
   filledBytes: number;
-  /** Its archived parts, in order and contiguous. */
+  /** The parts of this segment that are already archived, in order and contiguous. */
   parts: readonly WalObject[];
 }
 
-/**
- * Writes one timeline's WAL to the archive: each segment when it is full, and the current segment in parts on `flush`.
- * After an archive error the writer is unusable, and the WAL that was not archived must be streamed again.
- */
+/** Writes one timeline's WAL to the archive. A segment is uploaded as soon as it is full, and `flush` uploads the new bytes of the unfinished segment. After an archive error the writer is unusable, and the WAL that was not archived must be streamed again. */
 export class WalArchiveWriter {
   readonly timeline: number;
   readonly #archive: Archive;
   readonly #segmentBytes: number;
   #segment: Segment;
   #archivedLsn: Lsn;
-  /** The end of the chain of uploads. Uploads run concurrently, but their results are applied in order. */
+  /** Resolves when the latest upload and all earlier uploads have completed. Uploads run concurrently, but their results are applied in order. */
   #lastUpload: Promise<void> = Promise.resolve();
   #pendingSegments = 0;
   #isUploadingPart = false;
@@ -116,10 +112,7 @@ export class WalArchiveWriter {
     });
   }
 
-  /**
-   * `onUploaded` runs once this upload and all earlier ones have completed, and returns the parts that are now
-   * obsolete.
-   */
+  /** Starts an upload. The `onUploaded` callback runs once this upload and all earlier uploads have completed. The callback returns the parts that are now obsolete, which are then deleted. */
   #upload(
     range: Omit<WalObject, 'name'>,
     content: Buffer,

@@ -1,6 +1,4 @@
-// Records which member of a single-machine cluster is an adopted server: a PostgreSQL server that the user already ran
-// before `understudy adopt` built the cluster around it. Also protects that server from commands that delete or replace
-// data. A release (`understudy release`) hands the server back to the user.
+// Records which member of a single-machine cluster is an adopted server. An adopted server is a PostgreSQL server that the user was already running when `understudy adopt` made it the primary of a new cluster. `understudy release` hands the server back to the user. Until then, the checks in this file protect the server from commands that delete or replace data.
 
 import { existsSync, readFileSync } from 'node:fs';
 import { type MemberId, type PostgresSettings, UnderstudyError } from '@understudy/core/cluster';
@@ -9,20 +7,17 @@ import { isAdopted } from '../postgres/config/adoption-record.ts';
 import { writeFileDurably } from '../store/durable-file.ts';
 import { type ClusterPaths, memberDirectory } from './paths.ts';
 
-/** The user's existing server, around which `adopt` built a single-machine cluster. */
+/** The user's existing PostgreSQL server, which `understudy adopt` made the primary of a new single-machine cluster. */
 export interface AdoptedServer {
   readonly member: MemberId;
   readonly dataDirectory: string;
-  /** The server's settings at adoption, which the other members inherit. */
+  /** The server's settings at the time of adoption. The other members inherit these settings. */
   readonly settings: PostgresSettings;
 }
 
 const schema = z.object({ member: z.string(), dataDirectory: z.string(), settings: z.record(z.string(), z.string()) });
 
-/**
- * Reads the record of the adopted server, which remains on disk after a release. Returns null if Understudy created all
- * servers of this cluster. Throws `state-corrupt`.
- */
+/** Reads the record of the adopted server. The record remains on disk even after `understudy release`. Returns null if Understudy created all servers of this cluster. Throws `state-corrupt`. */
 export function readAdoptedServer({ adoptedServerFile: path }: ClusterPaths): AdoptedServer | null {
   if (!existsSync(path)) return null;
   try {
@@ -37,25 +32,19 @@ export function writeAdoptedServer(paths: ClusterPaths, server: AdoptedServer): 
   writeFileDurably(paths.adoptedServerFile, `${JSON.stringify(server, null, 2)}\n`, 0o600);
 }
 
-/** Returns true if the server's files are still set up for this cluster, and false after a release. */
+/** Returns true if the server's files are still set up for this cluster, and false after `understudy release` has handed the server back. */
 export function isAdoptedServerStillManaged(paths: ClusterPaths, { member }: AdoptedServer): boolean {
   return isAdopted(memberDirectory(paths, member));
 }
 
-/**
- * Throws `adopted-server` if the cluster manages an adopted server. Called by commands that would replace the user's
- * data, or that would delete the replicas while the server's commits still wait for their acknowledgement.
- */
+/** Throws `adopted-server` if the cluster manages an adopted server. This guards against commands that would replace or delete the user's data, such as `restore`. It also guards against `destroy`, which would delete the synchronous standbys and thus block commits on the adopted server. */
 export function requireNoAdoptedServer(paths: ClusterPaths, command: string): void {
   const server = readAdoptedServer(paths);
   if (server !== null && isAdoptedServerStillManaged(paths, server))
     throw new UnderstudyError('adopted-server', { command, id: server.member, path: server.dataDirectory });
 }
 
-/**
- * Checks that a cluster with an adopted server may start. Throws `adoption-unfinished` if the adoption is incomplete,
- * and `server-returned` if the server has been released.
- */
+/** Checks that a cluster with an adopted server may start. Throws `adoption-unfinished` if the adoption is incomplete, and `server-returned` if `understudy release` has handed the server back to the user. */
 export function requireCompleteAdoption(paths: ClusterPaths): void {
   const server = readAdoptedServer(paths);
   if (server === null) return;

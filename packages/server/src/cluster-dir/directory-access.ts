@@ -5,10 +5,7 @@ import { dirname } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { type Account, canAccess } from '../postgres/os/account.ts';
 
-/**
- * Matches the entries that a directory may contain and still count as Understudy's: the data directories that
- * `understudy init` names (e1, n1, p1, …), `bin` and the file system's lost+found.
- */
+/** The parent of a cluster directory counts as Understudy's if all its entries match this pattern. The pattern matches the data directories of etcd nodes, members and proxies (e1, n1, p1, …), `bin`, and the file system's lost+found. */
 const MANAGED_ENTRY_PATTERN = /^([enp]\d+|bin|lost\+found)$/;
 /** Execute permission for all: the directory can be traversed but not listed. */
 const TRAVERSE_BITS = 0o111;

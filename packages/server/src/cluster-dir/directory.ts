@@ -35,17 +35,14 @@ const schema: z.ZodType<DirectoryMarker> = z.strictObject({
   httpPort: z.number().int(),
 });
 
-/** The disk space of a new member, including its first WAL segments. */
+/** The disk space that a new, empty member needs, including its first WAL segments. */
 const NEW_MEMBER_DISK_BYTES = 150 * 1024 * 1024;
 
 export type ClusterDirectoryContent =
   | { readonly kind: 'new' }
   | { readonly kind: 'ours'; readonly marker: DirectoryMarker };
 
-/**
- * Classifies a directory without modifying it. Throws `not-our-directory`, `plain-data-directory`, `state-corrupt` or
- * `state-newer`.
- */
+/** Returns `new` if the directory is missing or unused, and `ours` if it holds an Understudy cluster. Modifies nothing. Throws `not-our-directory`, `plain-data-directory`, `state-corrupt` or `state-newer`. */
 export function inspectClusterDirectory(paths: ClusterPaths): ClusterDirectoryContent {
   if (!existsSync(paths.root)) return { kind: 'new' };
   let entries: string[];
@@ -74,7 +71,7 @@ function readMarker(path: string): DirectoryMarker {
   }
 }
 
-/** Throws `disk-full` if this many new members, each with `dataBytes` of data, would not fit. */
+/** Throws `disk-full` if the disk has no room for `memberCount` new members, each with `dataBytes` of data. */
 export function requireDiskSpace(root: string, memberCount: number, dataBytes: number = 0): void {
   let existingAncestor = root;
   while (!existsSync(existingAncestor)) existingAncestor = dirname(existingAncestor);
@@ -108,10 +105,7 @@ export function writeDirectoryMarker(paths: ClusterPaths, marker: DirectoryMarke
   writeFileDurably(paths.marker, `${JSON.stringify(marker, null, 2)}\n`, 0o644);
 }
 
-/**
- * Returns true if any member has a complete data directory. A missing state file then means that the state was lost,
- * not that the cluster is new.
- */
+/** Returns true if any member has a complete PostgreSQL data directory. If such a directory exists but the state file does not, the cluster is not new: its state was lost. */
 export function hasMemberData(paths: ClusterPaths): boolean {
   return (
     existsSync(paths.members) &&
@@ -141,7 +135,7 @@ export function requireMajorVersion(paths: ClusterPaths, major: number, binaries
   }
 }
 
-/** Builds the marker for the directory of a member of a multi-machine cluster. */
+/** Builds the marker file's content for a member of a multi-machine cluster, where each member has a cluster directory of its own. */
 export function createMemberDirectoryMarker(
   settings: Settings,
   provider: PostgresProvider,

@@ -1,4 +1,4 @@
-// Constructors for member specs and for the state of a new cluster.
+// Builds member specs (a member's entry in the cluster state) and the initial state of a new cluster.
 
 import type { ClusterState, DurabilitySettings, MemberId, MemberSpec, Settings } from '@understudy/core/cluster';
 
@@ -7,10 +7,7 @@ export type NewMemberOptions = Pick<MemberSpec, 'applyDelayMs' | 'follows'>;
 
 const DEFAULT_MEMBER_OPTIONS: NewMemberOptions = { applyDelayMs: 0, follows: null };
 
-/**
- * Returns a new member's share of reads. A delayed replica exists to recover from mistakes, so by default it serves no
- * reads.
- */
+/** Returns a new member's weight in the load balancing of reads. A delayed replica exists to recover from mistakes, so by default it serves no reads. */
 export function defaultReadWeight(applyDelayMs: number): number {
   return applyDelayMs > 0 ? 0 : 100;
 }

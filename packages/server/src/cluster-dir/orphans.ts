@@ -11,10 +11,7 @@ import { clusterPaths } from './paths.ts';
 
 const POLL_MS = 20;
 
-/**
- * Requests a fast shutdown of this cluster's orphaned servers and waits up to `timeoutMs` in total. Returns the number
- * of postmasters found. A server that does not stop in time keeps running, and the next `up` takes control of it.
- */
+/** Requests a fast shutdown of this cluster's orphaned servers and waits up to `timeoutMs` in total. Returns the number of postmasters found. A server that does not stop in time keeps running, and the next `understudy up` attaches to that server. */
 export async function stopOrphanedServers(directory: string, timeoutMs = 30_000): Promise<number> {
   const { members } = clusterPaths(directory);
   return existsSync(members)
@@ -33,8 +30,7 @@ export async function stopServersInDirectories(
   const postmasters: number[] = [];
   for (const directory of memberDirectories) {
     const paths = { ...memberPaths(directory), dataDirectory: await resolveDataDirectory(directory) };
-    // An import that replicates from its source runs a server in the staging directory, so that directory is checked
-    // too.
+    // Check the staging directory too, because an unfinished import (`up --from … --follow`) runs its PostgreSQL server in that directory.
     const processes = (
       await Promise.all([paths.dataDirectory, stagingDirectoryPath(paths)].map(listServerProcesses))
     ).flat();

@@ -3,7 +3,7 @@
 import { join } from 'node:path';
 import type { MemberId } from '@understudy/core/cluster';
 
-/** Where the embedded binaries are copied if PostgreSQL's account cannot access their original location. */
+/** Where the embedded PostgreSQL binaries are copied if the OS account that runs PostgreSQL cannot access them in their original location. */
 export const BINARY_COPY_DIRECTORY = '/var/lib/understudy/bin';
 
 /** The paths within one cluster's directory. */
@@ -22,7 +22,7 @@ export interface ClusterPaths {
   readonly lock: string;
   /** Exists while a new cluster's data is being copied or restored. Contains the name of the data's source. */
   readonly copyMarker: string;
-  /** Exists while an import replicates from its source server (see follow-file.ts). */
+  /** Exists while an import replicates from its source server and waits for the cutover (see import-cutover-file.ts). */
   readonly followFile: string;
   /** The lock held by a running `restore` command. */
   readonly restoreLock: string;
@@ -32,11 +32,11 @@ export interface ClusterPaths {
   readonly restartRequest: string;
   readonly log: string;
   readonly members: string;
-  /** The directory to which each restore moves the data that it replaces. */
+  /** The directory that keeps the cluster's previous data after a restore. */
   readonly preRestore: string;
   /** Where restored data is staged before it replaces the members' data. */
   readonly restoreStaging: string;
-  /** Where backups are restored as a test. */
+  /** Where backups are restored to verify that they are usable. */
   readonly restoreVerification: string;
   /** The generated certificate authority and the router's certificate, with their keys. */
   readonly tls: string;

@@ -7,10 +7,7 @@ import * as z from 'zod';
 import { DEFAULT_SUPERUSER } from '../postgres/client/credentials.ts';
 import { writeFileDurably } from '../store/durable-file.ts';
 
-/**
- * The generated passwords of the three roles, the superuser's name and the API token. Stored in one file with mode
- * 0600.
- */
+/** The cluster's credentials, stored in one file with mode 0600. `superuser`, `replication` and `router` are the passwords of those roles. `superuserRole` is the superuser's name, and `token` is the API token. */
 export interface ClusterSecrets {
   readonly superuser: string;
   readonly superuserRole: string;
@@ -24,7 +21,7 @@ export const UNQUOTED_ROLE_NAME_PATTERN: RegExp = /^[a-z_][a-z0-9_]{0,62}$/;
 
 /** The content of a secrets file. Each rotation adds a generation: a new set of passwords and a new token. */
 export interface SecretGenerations {
-  /** The generation number of `newest`, which equals the number of rotations. */
+  /** The generation number of `newest`. It starts at 0 and increases with each rotation. */
   readonly generation: number;
   readonly newest: ClusterSecrets;
   /** Previous generations, newest first. The cluster may still be using one of them. */
@@ -50,10 +47,7 @@ function generatePassword(): string {
   return randomBytes(18).toString('base64url').replaceAll('-', 'x').replaceAll('_', 'y');
 }
 
-/**
- * Creates the secrets file. If the cluster starts with another cluster's data, `existingPasswords` supplies the
- * passwords that the roles have in that data. The token is always new.
- */
+/** Creates the secrets file. If the cluster is created from another cluster's data, its roles already have passwords, which the caller passes as `existingPasswords`. The API token is always newly generated. */
 export function createSecrets(
   path: string,
   superuserRole: string = DEFAULT_SUPERUSER,
@@ -98,7 +92,7 @@ export function rotateSecrets(path: string, scope: 'except-superuser' | 'all' = 
   writeFileDurably(path, `${JSON.stringify(content, null, 2)}\n`, 0o600);
 }
 
-/** Returns the generation that the cluster uses, or the newest if the file does not have that generation. */
+/** Returns the secrets of the generation that the cluster state marks as active. Falls back to the newest secrets if the file does not contain that generation. */
 export function selectActiveSecrets(
   { generation, newest, earlier }: SecretGenerations,
   { secretsGeneration = 0 }: Pick<ClusterState, 'secretsGeneration'>,
@@ -118,7 +112,7 @@ export function readSecretGenerations(path: string): SecretGenerations {
     const { generation, earlier, ...newest } = schema.parse(JSON.parse(readFileSync(path, 'utf8')));
     return { generation, newest, earlier };
   } catch (error) {
-    // JSON.parse's error message quotes the file, which would leak secrets.
+    // Do not pass on a JSON.parse error message, because it quotes the file and would leak secrets.
     throw new UnderstudyError('state-corrupt', {
       path,
       why: error instanceof SyntaxError ? 'it is not valid JSON' : (error as Error).message,

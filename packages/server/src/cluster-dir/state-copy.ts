@@ -1,5 +1,4 @@
-// Keeps a copy of the cluster state on each member's disk, from which `understudy machine recover` can refill a lost
-// etcd.
+// Keeps a copy of the cluster state on each member's disk. If etcd loses its data, `understudy machine recover` restores the state from that copy.
 
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -15,10 +14,7 @@ import { type ClusterPaths, memberDirectory } from './paths.ts';
 
 const stateCopyPath = ({ root }: ClusterPaths): string => join(root, 'state-copy.json');
 
-/**
- * Writes every new state to disk in the background; nothing waits for the write. Returns a function that stops
- * watching.
- */
+/** Watches the store, and writes each new cluster state to disk in the background. Returns a function that stops watching. */
 export function mirrorStateToDisk(paths: ClusterPaths, store: EtcdStore, log: Logger): () => void {
   const writer = new CoalescingWriter<ClusterState>(state =>
     writeFileAtomically(null, stateCopyPath(paths), `${JSON.stringify(state)}\n`),
@@ -32,11 +28,7 @@ export function mirrorStateToDisk(paths: ClusterPaths, store: EtcdStore, log: Lo
   });
 }
 
-/**
- * Reads the member's copy of the cluster state and its promised term (the highest election term that the member has
- * accepted). An unreadable copy counts as missing, since the other members have copies too. Throws `state-corrupt` if
- * the file with the promised term is unreadable.
- */
+/** Reads two things from the member's disk: its copy of the cluster state, and `promisedTerm`, the highest election term that the member has accepted. An unreadable state copy is returned as null, because the other members have copies too. Throws `state-corrupt` if the file that holds `promisedTerm` is unreadable. */
 export function readPersistedState(paths: ClusterPaths, id: MemberId): PersistedMemberState {
   const promisedTerm = new TermPromiseFile(memberDirectory(paths, id)).term;
   try {

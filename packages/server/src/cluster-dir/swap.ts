@@ -11,17 +11,13 @@ import type { ClusterPaths } from './paths.ts';
 
 type SwapPaths = Pick<ClusterPaths, 'swapMarker' | 'members' | 'state'>;
 
-/** The member directory that replaces all existing ones. */
+/** The restored member directory, which replaces all existing member directories. */
 export interface RestoredMemberDirectory {
   readonly id: MemberId;
   readonly directory: string;
 }
 
-/**
- * Moves all member directories and a copy of the state to `backupDirectory`, and moves `replacement` into their place.
- * The cluster directory must be locked. Until `commitDataSwap` is called, `rollBackDataSwap` can undo this, even after
- * a crash.
- */
+/** Saves all member directories and a copy of the state file in `previousDataDirectory`, then moves `replacement` into the emptied members directory. The cluster directory must be locked. Until `commitDataSwap` is called, `rollBackDataSwap` can undo the swap, even after a crash. */
 export function beginDataSwap(
   { swapMarker, members, state }: SwapPaths,
   replacement: RestoredMemberDirectory,
@@ -43,10 +39,7 @@ export async function commitDataSwap({ swapMarker }: Pick<ClusterPaths, 'swapMar
   await syncDirectory(join(swapMarker, '..'));
 }
 
-/**
- * Restores the members and the state from before an uncommitted swap, and deletes the swapped-in data. Does nothing if
- * there is no such swap. The cluster directory must be locked.
- */
+/** Undoes an uncommitted swap: deletes the swapped-in data, and puts back the previous member directories and state file. Does nothing if there is no uncommitted swap. The cluster directory must be locked. */
 export function rollBackDataSwap({ swapMarker, members, state }: SwapPaths): void {
   if (!existsSync(swapMarker)) return;
   const backupDirectory = readFileSync(swapMarker, 'utf8');

@@ -23,7 +23,7 @@ export function isWildcardAddress(host: string): boolean {
   return WILDCARD.has(host);
 }
 
-/** Returns the router's certificate, key and client CA, or null if it offers no TLS. Throws `bad-certificate`. */
+/** Returns the router's certificate, key and client CA, or null if the router does not offer TLS. Throws `bad-certificate`. */
 export async function loadRouterTls(
   { tls, host, cluster }: Settings,
   directory: string,
@@ -70,10 +70,7 @@ function readPem(path: string): string {
   }
 }
 
-/**
- * Returns a certificate signed by the cluster's own authority. It is generated once, and again when the machine gets a
- * new name or address.
- */
+/** Returns a certificate signed by the cluster's own authority. The certificate is generated on first use, and regenerated when the machine gets a new name or address. */
 async function ensureGeneratedCertificate(
   directory: string,
   cluster: string,
@@ -84,8 +81,7 @@ async function ensureGeneratedCertificate(
     '../certificates/authority.ts'
   );
   if (!existsSync(directory)) mkdirSync(directory, { recursive: true });
-  // The directory is world-readable, because clients need to copy the CA certificate from it. The private keys in it
-  // have mode 0600.
+  // Make the directory world-readable, because clients need to copy the CA certificate. The private key files have mode 0600.
   chmodSync(directory, 0o755);
   const authority = await loadOrCreateCertificate(
     directory,

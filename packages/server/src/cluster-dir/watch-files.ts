@@ -1,13 +1,13 @@
 // Polls files that may be replaced while in use, such as certificates and secrets, and applies their new content.
 
-/** The default interval, which is also the interval at which the PostgreSQL server's certificate files are checked. */
+/** The default polling interval. The PostgreSQL server's certificate files are checked at the same interval. */
 const POLL_INTERVAL_MS = 10_000;
 
 /** Callbacks for reading and applying a set of watched files. */
 export interface FileWatchCallbacks<Content extends object> {
   /** Returns the current content. Throws if a file cannot be read. */
   read(): Content;
-  /** Puts new content into use. If that is not possible, it must throw and change nothing. */
+  /** Puts new content into use. If the content cannot be used, this callback must throw and change nothing. */
   apply(content: Content): void | Promise<void>;
   /**
    * Called when reading or applying the files fails, unless the previous poll failed with the same message. Every poll

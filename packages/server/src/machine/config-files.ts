@@ -13,14 +13,11 @@ export interface ClusterLayout {
   /** The directory for data on each machine. */
   readonly dataDirectory: string;
   readonly provider: 'embedded' | 'system';
-  /** The archive and recovery target that the cluster starts from. Absent for an empty cluster. */
+  /** The archive and the recovery target from which the new cluster's data is restored. Absent if the cluster starts empty. */
   readonly restore?: { readonly from: string; readonly at: string };
 }
 
-/**
- * Returns the configuration files for one address, by file name. They expect the certificates, the CA and the secrets
- * in the same directory.
- */
+/** Returns the contents of the configuration files for the machine at `address`, keyed by file name. The files refer to the certificates, the CA and the secrets by relative path, so all must be in the same directory. */
 export function generateConfigFiles(layout: ClusterLayout, address: string): ReadonlyMap<string, string> {
   const files = new Map<string, string>();
   const etcdIndex = layout.etcd.indexOf(address);
@@ -57,15 +54,13 @@ function etcdFile(layout: ClusterLayout, address: string, name: string): string 
     'initial-cluster': layout.etcd.map((each, i) => `e${i + 1}=https://${formatHostPort(each, 2380)}`).join(','),
     'initial-cluster-state': 'new',
     'initial-cluster-token': `understudy-${layout.cluster}`,
-    // If a failed machine ran both the primary and etcd's leader, the failover must wait for etcd to elect a new
-    // leader, so etcd's timeouts are short. A spurious etcd election is harmless, because a primary is not demoted when
-    // etcd is unavailable. Machines with 10 ms or more of latency between them need higher values.
+    // etcd's timeouts are short for the following reason. If a failed machine ran both the PostgreSQL primary and etcd's leader, the failover must wait until etcd has elected a new leader. A spurious etcd election is harmless, because a primary is not demoted when etcd is unavailable. Machines with 10 ms or more of latency between them need higher values.
     'heartbeat-interval': 100,
     'election-timeout': 500,
     'pre-vote': true,
     'auto-compaction-mode': 'periodic',
     'auto-compaction-retention': '1h',
-    // In etcd 3.4 this defaults to off in a configuration file, but to on for the command line.
+    // Must be set explicitly: in etcd 3.4 the gRPC gateway is on by default with command-line flags, but off by default with a configuration file.
     'enable-grpc-gateway': true,
     logger: 'zap',
     'log-level': 'warn',

@@ -1,4 +1,4 @@
-// Pure decisions about how a machine's etcd node joins its cluster.
+// Decides how this machine's etcd node joins the etcd cluster. The functions here do no I/O.
 
 import type { EtcdMember } from '../store/etcd/nodes.ts';
 
@@ -10,23 +10,18 @@ export interface LocalEtcdNode {
 }
 
 /**
- * What the node must do to join.
+ * What this machine's etcd node must do to join the etcd cluster.
  *
- * - `no-change`: nothing. The node is already a member, or all nodes bootstrap together from their files.
- * - `join-existing`: the node joins a running etcd cluster. First `nodeToRemove`, if any, is removed from the
- *   membership: either this node's old entry, whose data is lost, or a node with the same name on another machine.
- *   Then this node is added, if `mustAdd` is true.
+ * - `no-change`: nothing. The node is already a member, or all nodes bootstrap together from their configuration files.
+ * - `join-existing`: join a running etcd cluster. First `nodeToRemove`, if any, is removed from the membership. It is either this node's old entry, whose data is lost, or a node with the same name on another machine. Then this node is added, if `mustAdd` is true.
  */
 export type EtcdJoinPlan =
   | { readonly kind: 'no-change' }
   | { readonly kind: 'join-existing'; readonly nodeToRemove: EtcdMember | null; readonly mustAdd: boolean }
-  /** A node with the same name is registered for another machine, which may come back. */
+  /** The node cannot join, because its name is registered for another machine, and that machine may come back. */
   | { readonly kind: 'name-conflict'; readonly existingNode: EtcdMember };
 
-/**
- * Plans the join. `members` is the membership that the other nodes report, or null if none responds. `mayReplace` is
- * true if the machine with the same node name is permanently lost.
- */
+/** Plans the join. `members` is the membership that the other etcd nodes report, or null if no node responds. `mayReplace` allows replacing a node of the same name, because its machine is permanently lost. */
 export function planEtcdJoin(
   local: LocalEtcdNode,
   members: readonly EtcdMember[] | null,

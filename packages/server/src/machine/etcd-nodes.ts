@@ -1,4 +1,4 @@
-// Adds this machine's node to an etcd cluster and removes it, through etcd's membership API.
+// Adds this machine's node to an etcd cluster, or removes the node, through etcd's membership API.
 
 import { readFileSync, writeFileSync } from 'node:fs';
 import { UnderstudyError } from '@understudy/core/cluster';
@@ -8,15 +8,11 @@ import { callEtcd, type EtcdMember, listEtcdMembers } from '../store/etcd/nodes.
 import { type EtcdJoinPlan, formatInitialCluster, planEtcdJoin } from './etcd-join-plan.ts';
 import type { EtcdNode, MachineConfig } from './files.ts';
 
-/**
- * How long a membership change is retried. A node that was just removed may have been the leader. The other nodes then
- * refuse changes until they have elected a new leader and have been connected for a while (etcd's
- * strict-reconfig-check).
- */
+/** How long a membership change is retried. Retries are needed after the leader has been removed: the remaining nodes refuse further changes until they have elected a new leader and have been connected for a while (etcd's strict-reconfig-check). */
 const CHANGE_TIMEOUT_MS = 30_000;
 const RETRY_MS = 500;
 
-/** Queries the other nodes and decides what this machine's node must do to join them. */
+/** Asks the other etcd nodes for the current membership, and decides what this machine's node must do to join them. */
 export async function queryAndPlanEtcdJoin(
   { etcdNode, etcdEndpoints, tls }: MachineConfig,
   mayReplace: boolean,
@@ -26,10 +22,7 @@ export async function queryAndPlanEtcdJoin(
   return planEtcdJoin(etcdNode, etcdNode.hasData ? null : await listEtcdMembers(otherEndpoints, tls), mayReplace);
 }
 
-/**
- * Registers the node with the other nodes, and writes the current membership into its configuration file so that it
- * starts as part of the existing cluster. Throws `store-unreachable`.
- */
+/** Adds the node to the membership of the running etcd cluster. Then writes that membership into the node's configuration file, so that the node starts as part of the existing cluster. Throws `store-unreachable`. */
 export async function joinEtcd(
   { etcdEndpoints, tls }: MachineConfig,
   node: EtcdNode,

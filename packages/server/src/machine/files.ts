@@ -77,10 +77,7 @@ function readEtcdNode(file: string): EtcdNode {
   };
 }
 
-/**
- * Derives the client URLs of all etcd nodes on a machine that runs only etcd. Its configuration file lists only the
- * nodes' peer URLs, so every node is assumed to use the same client port as the local node.
- */
+/** Derives the client URLs of all etcd nodes. This is needed on a machine that runs only etcd, because etcd's configuration file lists only the nodes' peer URLs. Every node is assumed to use the same client port as the local node. */
 function deriveClientUrls({ file, clientUrl }: EtcdNode): readonly string[] {
   const { port } = new URL(clientUrl);
   const { 'initial-cluster': nodes } = readYaml<EtcdFile>(file);

@@ -73,8 +73,10 @@ export async function planMachineJoin(machine: MachineConfig, mayReplace: boolea
 }
 
 /**
- * Returns the steps that make the secret files readable only by their owner (copying may have loosened their mode), and
- * that create the parent of the data directories with a mode that lets PostgreSQL's account traverse it.
+ * Returns the steps that correct file permissions, as far as they are needed:
+ *
+ * - Make the secret files readable only by their owner, because copying may have loosened their mode.
+ * - Create the parent of the data directories, with a mode that lets PostgreSQL's OS account traverse it.
  */
 function filePermissionSteps({ directory, etcdNode }: MachineConfig): readonly MachineSetupStep[] {
   const exposedFiles = ['machine.key', 'secrets.json']

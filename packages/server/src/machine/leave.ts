@@ -8,14 +8,10 @@ import type { MachineConfig } from './files.ts';
 import type { MachineSetupStep } from './join.ts';
 import { findActiveUnits, hasSystemd, stopServices } from './systemd.ts';
 
-/** Removes this machine's member from the cluster, after a switchover if it is the primary, and deletes its data. */
+/** Removes this machine's member from the cluster and deletes the member's data. If the member is the primary, a switchover is performed first. */
 export type RemoveMemberCallback = () => Promise<void>;
 
-/**
- * Returns the steps that remove this machine from its cluster: first its member, then its etcd node. The configuration
- * files are kept. Throws `last-node` for the only etcd node, and `store-unreachable` if etcd cannot be reached to
- * remove the node.
- */
+/** Returns the steps that remove this machine from its cluster: first its member, then its etcd node. The configuration files are kept. Throws `last-node` if this machine runs the only etcd node, and `store-unreachable` if etcd cannot be reached. */
 export async function planMachineLeave(
   machine: MachineConfig,
   removeMember: RemoveMemberCallback | null,

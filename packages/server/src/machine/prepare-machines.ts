@@ -15,10 +15,7 @@ import { type ClusterLayout, generateConfigFiles, listMachineAddresses } from '.
 
 export interface GeneratedMachineDirectories {
   readonly addresses: readonly string[];
-  /**
-   * Files that an operator edited and that were therefore not overwritten. The generated version is next to each, with
-   * the suffix `.new`.
-   */
+  /** Files that were not overwritten because an operator has edited them. The newly generated version of each is written next to it, with the suffix `.new`. */
   readonly editedFiles: readonly string[];
 }
 
@@ -72,17 +69,14 @@ export async function generateMachineDirectories(
 
 const layoutPath = (directory: string): string => join(directory, 'ca', 'layout.json');
 
-/**
- * Returns the layout that this directory was last generated for, or null. A later `init` takes its defaults from that
- * layout, because a member whose cluster name or data directory changed by accident would start an empty cluster.
- */
+/** Returns the layout that the last `understudy init` saved in this directory, or null if there is none. A later `init` takes its defaults from the saved layout. Otherwise a forgotten flag could change a member's cluster name or data directory, and the member would start an empty cluster. */
 export function readSavedClusterLayout(directory: string): ClusterLayout | null {
   return existsSync(layoutPath(directory))
     ? (JSON.parse(readFileSync(layoutPath(directory), 'utf8')) as ClusterLayout)
     : null;
 }
 
-/** Generated files that operators may edit. Their hashes are recorded, so that only unedited files are overwritten. */
+/** Writes generated files without overwriting an operator's edits. The hash of each written file is recorded, so that a later run can detect whether the file was edited. */
 class GeneratedFiles {
   readonly #directory: string;
   readonly #hashFilePath: string;

@@ -1,4 +1,4 @@
-// Loads the TLS certificate of a member's HTTP API and reloads it when it is renewed.
+// Loads the TLS certificate of a member's HTTP API, and reloads the certificate after a renewal.
 
 import { createSecureContext } from 'node:tls';
 import { UnderstudyError } from '@understudy/core/cluster';

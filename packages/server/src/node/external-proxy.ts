@@ -1,5 +1,4 @@
-// Runs a proxy for PostgreSQL servers that Understudy does not manage (`proxy --servers` or `--patroni`). There is no
-// store and no child process: the proxy runs in this process, controlled through a message channel.
+// Runs a proxy for PostgreSQL servers that Understudy does not manage (`proxy --servers` or `--patroni`). This mode has no cluster state store and no child process. The proxy runs in the current process, and is controlled through a message channel.
 
 import { MessageChannel } from 'node:worker_threads';
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
@@ -23,14 +22,15 @@ import { buildProxyOptions } from './proxy-options.ts';
 import { checkExternalServer, evaluateServerChecks } from './server-check.ts';
 
 const RETRY_MS = 500;
-/** How long after the drain timeout to wait for the proxy. If it has not stopped by then, it ends with this process. */
+/** How long to keep waiting for the proxy to stop after the drain timeout has expired. After that, this process exits, which ends the proxy too. */
 const STOP_TIMEOUT_MS = 5_000;
 
 /** The configuration of a proxy for external servers. */
 export interface ExternalProxyConfig {
+  /** How the servers are found: from a list of addresses, or through Patroni. */
   readonly source: ServerDiscoveryConfig;
   readonly router: ProxyOptions['router'];
-  /** The roles that may log in, with their passwords. Null uses the servers' own roles. */
+  /** The roles that may log in, with their passwords. If null, clients are authenticated against the roles defined on the servers. */
   readonly passwords: Readonly<Record<string, string>> | null;
   /** Only the `routing`, `proxy` and `tls` settings and the listen address are used. */
   readonly settings: Settings;
@@ -40,11 +40,7 @@ export interface ExternalProxyConfig {
   readonly file: string | null;
 }
 
-/**
- * Runs the proxy until it is stopped. The proxy discovers the primary and the replicas by querying the servers. It
- * stores no state and changes nothing on the servers. Throws UnderstudyError, with the code `router-refused`,
- * `no-user-secrets`, `different-clusters` or `server-too-old` if the servers are unsuitable.
- */
+/** Runs the proxy until it is stopped. The proxy discovers the primary and the replicas by querying the servers. The proxy stores no state and changes nothing on the servers. If the servers are unsuitable, throws `router-refused`, `no-user-secrets`, `different-clusters` or `server-too-old`. */
 export async function runProxyForExternalServers(
   config: ExternalProxyConfig,
   { stopSignal, info }: Pick<ServiceContext, 'stopSignal' | 'info'>,
@@ -151,10 +147,7 @@ async function reloadOptions(
   return toProxyOptions(config, await loadTls(config), nextSecrets);
 }
 
-/**
- * Checks the servers until one responds, and returns the source of password verifiers. Returns null if `stop` is
- * aborted first.
- */
+/** Polls the servers until one responds, then returns where the proxy should look up password verifiers. Returns null if `stop` is aborted first. */
 async function waitForServers(
   config: ExternalProxyConfig,
   stop: AbortSignal,

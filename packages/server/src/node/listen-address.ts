@@ -6,17 +6,13 @@ import { isLoopback } from '../cluster-dir/tls.ts';
 
 const ALL_INTERFACES = '0.0.0.0';
 
-/** Resolves a host name to its addresses on this machine. The list is empty for an unknown name. */
+/** Resolves a host name with this machine's resolver. Returns an empty list for an unknown name. */
 export type HostResolver = (name: string) => Promise<readonly string[]>;
 
 const resolveLocally: HostResolver = async name =>
   (await lookup(name, { all: true }).catch(() => [])).map(({ address }) => address);
 
-/**
- * Returns the address to bind for `host`. On the machine itself, its host name often resolves to loopback (Debian
- * writes 127.0.1.1 into /etc/hosts) or does not resolve at all (in a pod that has just started). In both cases the
- * service listens on all interfaces.
- */
+/** Returns the address to bind for `host`. A machine often resolves its own host name to loopback (Debian writes 127.0.1.1 into /etc/hosts), or cannot resolve the name at all (in a pod that has just started). In both cases the result is 0.0.0.0, so that the service listens on all interfaces. */
 export async function resolveListenAddress(host: string, resolve: HostResolver = resolveLocally): Promise<string> {
   if (isIP(host) !== 0 || isLoopback(host)) return host;
   const addresses = await resolve(host);

@@ -13,10 +13,7 @@ import type { EtcdStore } from '../store/etcd/store.ts';
 
 const POLL_INTERVAL_MS = 2000;
 
-/**
- * The secrets of a running service. Its secrets file may get a new generation at any time; the cluster state determines
- * which generation is in use.
- */
+/** The secrets of a running service. A new generation may be added to the secrets file at any time. The cluster state determines which generation is in use (the current generation). */
 export class MachineSecrets {
   readonly #path: string;
   readonly #store: EtcdStore;
@@ -33,12 +30,12 @@ export class MachineSecrets {
     return selectActiveSecrets(this.#generations, this.#store.current.state);
   }
 
-  /** The file's generations other than the current one, newest first. */
+  /** All generations in the file except the current one, both newer and older, newest first. */
   get otherGenerations(): readonly ClusterSecrets[] {
     return [this.#generations.newest, ...this.#generations.earlier].filter(secrets => secrets !== this.current);
   }
 
-  /** The generations older than the current one. */
+  /** Only the generations that are older than the current one, newest first. */
   get olderGenerations(): readonly ClusterSecrets[] {
     return this.#generations.earlier.slice(this.#generations.earlier.indexOf(this.current) + 1);
   }
@@ -48,10 +45,7 @@ export class MachineSecrets {
     return this.#generations.generation;
   }
 
-  /**
-   * Calls `onChange` now, and whenever the file or the generation in use changes. Returns a function that stops
-   * watching.
-   */
+  /** Calls `onChange` immediately, and again whenever the file changes or the cluster switches to another generation. Returns a function that stops watching. */
   watch(log: Logger, onChange: () => void): () => void {
     let activeGeneration: number | null = null;
     const unwatch = this.#store.watch({
@@ -67,9 +61,7 @@ export class MachineSecrets {
     const unwatchFile = watchFiles(this.#generations, {
       read: () => {
         const file = readSecretGenerations(this.#path);
-        // Reject a file that lacks the secrets in use, such as an outdated file or that of another cluster. With it,
-        // this machine could not log in to the other members. On the primary's machine, the roles would get its
-        // passwords, and no other machine could log in.
+        // Reject a file that lacks the secrets in use, such as an outdated file or another cluster's file. With the wrong secrets, this machine could not log in to the other members. If this machine runs the primary, it would also set the roles' passwords from the wrong file, which would lock out all other machines.
         if (![file.newest, ...file.earlier].some(({ replication }) => replication === this.current.replication))
           throw new Error(`${this.#path} does not follow from the secrets that are in use`);
         return file;

@@ -1,8 +1,6 @@
-// The long-running service behind `understudy member`: one member of a multi-machine cluster, with its agent, its
-// archiver and the HTTP API. It is the counterpart of the single-machine supervisor, with the cluster state in etcd.
+// The long-running service behind `understudy member`. The service runs one member of a multi-machine cluster: its agent, its archiver and the HTTP API. It is the counterpart of the single-machine supervisor, but keeps the cluster state in etcd.
 //
-// The service also exits when the cluster is released (`understudy release`), that is, when Understudy stops managing
-// the servers and leaves them running.
+// `understudy release` makes Understudy stop managing the PostgreSQL servers. In that case the service exits and leaves its server running.
 
 import { rmSync } from 'node:fs';
 import {
@@ -55,17 +53,14 @@ const SHUTDOWN_TIMEOUT_MS = 20_000;
 /** How long the switchover at shutdown may take before the primary is stopped anyway. */
 const SWITCHOVER_TIMEOUT_MS = 15_000;
 
-/**
- * A released member serves its API for at most this long, plus a short grace period, while it waits for the other
- * members to be released.
- */
+/** During `understudy release`, how long this service keeps its API up while it waits for the other members to stop managing their servers. `RELEASE_GRACE_MS` is added to the wait. */
 const RELEASE_WAIT_MS = 60_000;
 const RELEASE_POLL_MS = 50;
 const RELEASE_GRACE_MS = 200;
 
 const monotonicMs = (): number => performance.now();
 
-/** Returns true if the cluster is being released and all the given members have completed their release. */
+/** Returns true if `understudy release` was requested and all the given members have stopped managing their PostgreSQL servers. */
 export function haveMembersCompletedRelease({ released }: ClusterState, members: readonly string[]): boolean {
   return released !== undefined && members.every(id => released.done.includes(id));
 }
@@ -79,7 +74,7 @@ export interface ServiceContext {
   readonly info: (message: string) => void;
 }
 
-/** The resources of a member's service, after the startup checks have passed. */
+/** The dependencies of a `MemberService`. The caller provides them once the startup checks have passed. */
 export interface MemberServiceDeps {
   readonly paths: ClusterPaths;
   readonly secrets: MachineSecrets;
@@ -109,10 +104,7 @@ export class MemberService {
   #agentProcess: MemberProcess | null = null;
   /** Null if the cluster has no archive. */
   #archiver: ArchiverProcess | null = null;
-  /**
-   * The ID of the last switchover for which the agent was notified that all routers have drained (have no open
-   * transaction on the primary).
-   */
+  /** The ID of the last switchover for which the agent was sent a "drained" notification. Drained means that no router has an open transaction on the primary. */
   #lastDrainedSwitchoverId: string | null = null;
   #isReleased = false;
   /** Makes `run` shut down and return. */
@@ -210,10 +202,7 @@ export class MemberService {
     return initialStandbyState(this.#config.settings).standby?.source ?? null;
   }
 
-  /**
-   * The configuration file of a former standby cluster may still name the server that it replicated from
-   * (`standby.of`). After the promotion that setting is ignored, and this method logs a message about it.
-   */
+  /** Logs a message if the configuration file sets `standby.of` although this cluster is not a standby. The setting is then ignored. This is typical after a standby cluster has been promoted. A null `rule` means that the cluster is new and has not elected a primary yet. */
   #warnIfSourceIgnored({ standby, rule }: ClusterState): void {
     if (this.#configuredStandbySource === null || standby || rule === null) return;
     this.#context.info(
@@ -221,10 +210,7 @@ export class MemberService {
     );
   }
 
-  /**
-   * Keeps the API up until all members are released, so that a client that requested the release here gets its
-   * response.
-   */
+  /** During `understudy release`, waits until all members have stopped managing their servers. The API stays up meanwhile, so that a client that sent the request to this member receives its response. */
   async #waitUntilAllReleased(): Promise<void> {
     const { store } = this.#deps;
     const deadlineMs = monotonicMs() + RELEASE_WAIT_MS;
@@ -236,11 +222,7 @@ export class MemberService {
     await sleep(RELEASE_GRACE_MS, this.#context.stopSignal);
   }
 
-  /**
-   * If this member is the primary, switches over before the shutdown, so that clients see a short pause instead of a
-   * failover. Any running replica is reason enough to try, because with async durability none is a synchronous standby;
-   * the agents decide whether one is eligible. If none is, the primary just stops.
-   */
+  /** If this member is the primary, switches over before the shutdown, so that clients see a short pause instead of a failover. The switchover is attempted if any replica is running. A synchronous standby is not required, because asynchronous clusters have none. The agents decide whether a replica is eligible. If no replica is, the primary just stops. */
   async #switchOverIfPrimary(): Promise<void> {
     const { primary, members } = this.#status();
     const hasRunningReplica = members.some(({ role, state }) => role === 'replica' && state === 'running');
@@ -276,10 +258,7 @@ export class MemberService {
       this.#events.appendRemote(notice.content as UnsavedEvent);
   }
 
-  /**
-   * Notifies the agent once every router has drained for the current switchover (the intent in the cluster state), or
-   * at once if there are no routers.
-   */
+  /** If a switchover is pending in the cluster state, notifies the agent once no router has an open transaction on the primary. If there are no routers, the agent is notified immediately. */
   #notifyAgentIfRoutersDrained(state: ClusterState): void {
     const intent = findOperationRequiringDrain(state);
     if (intent === null || intent.id === this.#lastDrainedSwitchoverId || !this.#routers.haveDrained(intent.id)) return;
@@ -297,10 +276,7 @@ export class MemberService {
     for (const event of deriveStateChangeEvents(before, after, cause)) this.#events.append(event);
   }
 
-  /**
-   * Takes part in secret rotation and passes new secrets to this machine's processes. Returns a function that stops
-   * both.
-   */
+  /** Starts this member's part in secret rotation, and passes new secrets to the agent and the archiver. Returns a function that stops both activities. */
   #watchSecrets(apiPort: number): () => void {
     const { store, secrets } = this.#deps;
     const abortController = new AbortController();
@@ -368,10 +344,7 @@ export class MemberService {
     });
   }
 
-  /**
-   * Starts the archiver once the cluster state names an archive, and sends the archiver the current servers. The
-   * archive may appear at any time, because any member's configuration file can add it.
-   */
+  /** Starts the archiver once the cluster state names an archive, and sends the archiver the current primary and replicas. An archive may be added to the state at any time, by any member that has one in its configuration file. */
   #updateArchiver(): void {
     if (this.#agentProcess !== null) this.#archiver ??= this.#startArchiver();
     const { state } = this.#deps.store.current;
@@ -432,10 +405,7 @@ export class MemberService {
     });
   }
 
-  /**
-   * Starts tracing if the environment configures it, and returns a function that stops it. A member traces only changes
-   * of the primary, because statements are routed by the proxies.
-   */
+  /** Starts tracing if the environment variables enable it, and returns a function that stops tracing. A member traces only changes of primary. It traces no statements, because those pass through the proxies. */
   async #startTracing(): Promise<() => Promise<void>> {
     const settings = readTraceSettings(process.env);
     if (settings === null) return async () => undefined;
@@ -457,7 +427,7 @@ export class MemberService {
     return this.#view.status({
       agentPids: new Map(pid === null ? [] : [[name, pid]]),
       router: this.#routers.status,
-      // A missing router is not a fault in a multi-machine cluster, because clients can use the remaining routers.
+      // Never report the router as down. A multi-machine cluster can have several routers, and if one is missing, clients can use the others.
       isRouterDown: false,
       endpoints: {
         router: this.#operator.url('router'),

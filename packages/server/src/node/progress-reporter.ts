@@ -1,9 +1,9 @@
-// Derives the progress events that `up` displays from the members' reports.
+// Converts the members' reports into the progress events that `understudy up` displays.
 
 import type { MemberId, MemberReport } from '@understudy/core/cluster';
 import type { ProgressEvent, ProgressListener, ProgressStep } from '../cluster-dir/progress.ts';
 
-/** Tracks each member's current startup step, and emits an event when it begins, advances or ends. */
+/** Tracks each member's current startup step, and emits an event when a step begins, advances or ends. */
 export class ProgressReporter {
   readonly #listener: ProgressListener;
   readonly #activeSteps = new Map<MemberId, ProgressStep>();
@@ -62,10 +62,7 @@ function currentStep({ operation, server }: MemberReport): ProgressStep | null {
   return null;
 }
 
-/**
- * Returns true if the step ended without its result: no operation is running, and the member has no data directory or,
- * after the `start` step, no running server.
- */
+/** Returns true if no operation is running any more and the step did not achieve its result. Any step has failed if the member has no data directory. The `start` step has also failed if the server is stopped. */
 function hasStepFailed(step: ProgressStep, { operation, server }: MemberReport): boolean {
   return operation === null && (server.kind === 'absent' || (server.kind === 'stopped' && step === 'start'));
 }

@@ -6,9 +6,7 @@ import { AGENT_DATABASE, ROUTER_ROLE } from '../postgres/client/credentials.ts';
 import type { ClientTlsOptions } from '../proxy/auth/client-tls.ts';
 import { DEFAULT_PROXY_OPTIONS, type ProxyOptions } from '../proxy/options.ts';
 
-/**
- * Builds the proxy's options. `tls` is for clients and `serverTls` for connections to the servers; null disables each.
- */
+/** Builds the proxy's options. `tls` applies to client connections, and `serverTls` to connections to the servers. Null means that those connections are not encrypted. */
 export function buildProxyOptions(
   settings: Settings,
   port: number,

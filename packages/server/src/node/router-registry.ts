@@ -1,5 +1,4 @@
-// Tracks the routers of a multi-machine cluster from the reports that they publish as notices (short-lived messages
-// that the store delivers to all machines).
+// Tracks the routers of a multi-machine cluster. Each router publishes its report as a notice: a short-lived message that the store delivers to all machines.
 
 import { type RouterTraffic, sumTrafficMetrics } from '@understudy/core/routing';
 import type { RouterStatus } from '../api/types.ts';
@@ -7,17 +6,14 @@ import type { StoreNotice } from '../store/etcd/key-cache.ts';
 
 /** The notice topic under which routers publish their reports. */
 export const ROUTERS_TOPIC = 'routers';
-/** The notice topic under which each machine shares its events with the logs of all members. */
+/** The notice topic under which each machine publishes its events, so that every member can add them to its own event log. */
 export const EVENTS_TOPIC = 'news';
 
 /** A router's report, published periodically and whenever the router has drained for a switchover. */
 export interface RouterReport {
   readonly host: string;
   readonly port: number;
-  /**
-   * The ID of the last switchover for which this router has drained, meaning that none of its clients had an open
-   * transaction on the primary any more. Null if there was none.
-   */
+  /** The ID of the last switchover for which this router has drained, or null if there was none. A router has drained once none of its clients has an open transaction on the primary. */
   readonly drained: string | null;
   readonly status: RouterStatus;
   /**
@@ -45,7 +41,7 @@ export class RouterRegistry {
     return new Map([...this.#reports].map(([name, report]) => [name, report.secretsGeneration ?? 0]));
   }
 
-  /** The address of the first router by name, for connection strings. Null if there is no router. */
+  /** The address to use in connection strings: that of the router whose name sorts first. Null if there is no router. */
   get address(): { readonly host: string; readonly port: number } | null {
     const first = [...this.#reports.keys()].toSorted()[0];
     return first === undefined ? null : this.#reports.get(first)!;

@@ -34,10 +34,7 @@ export class RouterSettingsReloader {
     this.#settings = options.settings;
   }
 
-  /**
-   * Applies the settings that can change at runtime. Reloads run one at a time, and invalid settings are reported as an
-   * event.
-   */
+  /** Applies the settings that can change at runtime. Reloads run one at a time. If the new settings are invalid, the router keeps the old ones and a warning event is emitted. */
   reload(proxy: ProxyProcess, readSettings: () => Settings, cause: ReloadCause): Promise<void> {
     this.#reloadQueue = this.#reloadQueue
       .then(() => this.#reload(proxy, readSettings(), cause))
@@ -52,7 +49,7 @@ export class RouterSettingsReloader {
   async #reload(proxy: ProxyProcess, settings: Settings, cause: ReloadCause): Promise<void> {
     const { port, routerPassword, tlsDirectory, serverTls, onEvent } = this.#options;
     const description = describeSettingsDiff(diffSettings(this.#settings, settings));
-    // SIGHUP reloads even unchanged settings, because the certificate files that they name may have changed.
+    // A file change that leaves the settings the same needs no reload. SIGHUP always reloads, because the contents of the certificate files may have changed.
     if (description === null && cause === 'file') return;
     proxy.reload(
       buildProxyOptions(

@@ -39,7 +39,7 @@ export async function runMemberService(
 ): Promise<void> {
   const paths = clusterPaths(config.settings.data);
   const secrets = readSecrets(config.secretsPath);
-  // Validate the API's certificate before changing anything, so that a misconfigured member does not join.
+  // Validate the API's certificate before changing anything, so that a misconfigured member does not join the cluster.
   if (config.httpTls === 'machine' && config.machineTls) loadApiTls(config.machineTls);
   const installation = await findPostgresInstallation(config.settings);
   const { provider, account } = installation;
@@ -110,10 +110,7 @@ async function connectToStore(
   }
 }
 
-/**
- * Throws `port-taken` if the member has no data yet and its port is in use. Such a member would clone the primary, but
- * the user may have meant it to adopt the server that already runs on that port.
- */
+/** Throws `port-taken` if the member has no data yet and its port is in use. A member without data would clone the primary, whereas the user may have intended to adopt the server that already runs on that port. */
 async function requireFreePort(
   paths: ClusterPaths,
   { name, settings: { host, memberPort: port } }: ServiceSettings,

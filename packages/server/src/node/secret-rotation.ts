@@ -1,7 +1,4 @@
-// Coordinates the rotation of secrets. Each rotation creates a generation: a numbered set of passwords and an API
-// token. The operator copies the new secrets file to every machine, and each machine announces its newest generation
-// number through the store. Once all machines have the new generation, the primary's service activates it for the
-// cluster. The secrets themselves never pass through the store.
+// Coordinates the rotation of secrets. Each rotation creates a generation: a numbered set of passwords and an API token. The operator copies the new secrets file to every machine, and each machine announces its newest generation number through the store. Once all machines have the new generation, the member service on the primary's machine activates that generation for the whole cluster. The secrets themselves never pass through the store.
 
 import type { ClusterState, MemberId, UnsavedEvent } from '@understudy/core/cluster';
 import type { EtcdStore } from '../store/etcd/store.ts';
@@ -17,11 +14,7 @@ const POLL_INTERVAL_MS = 1000;
 /** The newest generation of secrets that each member or router has. */
 type GenerationsByName = ReadonlyMap<string, number>;
 
-/**
- * Returns the newest generation that any machine has, and the names of the machines that do not have it yet. Returns
- * null if that generation is already in use. Unreachable members must have it too, because they would otherwise be
- * unable to log in when they return.
- */
+/** Returns the newest generation of secrets that any machine has, and the names of the machines that still lack it. Returns null if that generation is already in use. Unreachable members count as lacking it, because without the new passwords they could not log in when they return. */
 export function findPendingRotation(
   { members, secretsGeneration = 0 }: Pick<ClusterState, 'members' | 'secretsGeneration'>,
   memberGenerations: GenerationsByName,
@@ -49,10 +42,7 @@ interface RotationDeps {
   readonly onEvent: (event: UnsavedEvent) => void;
 }
 
-/**
- * Runs until `signal` is aborted. Announces this member's newest generation and, on the primary, activates it once all
- * machines have it.
- */
+/** Runs until `signal` is aborted. Announces this member's newest generation of secrets. If this member is the primary, also activates a new generation once all machines have it. */
 export async function runSecretRotation(
   { memberId, store, secrets, routers, onEvent }: RotationDeps,
   signal: AbortSignal,
@@ -63,13 +53,12 @@ export async function runSecretRotation(
   });
   let lastMessage = '';
   const pollOnce = async (): Promise<void> => {
-    // Repeat the announcement at every poll, because it is deleted when its etcd lease expires.
+    // Repeat the announcement at every poll, because etcd deletes an announcement when its lease expires.
     if (secrets.newestGeneration > (store.current.state.secretsGeneration ?? 0))
       await store.publishNotice(SECRETS_TOPIC, memberId, secrets.newestGeneration);
     const { revision, state } = store.current;
     const pendingRotation = findPendingRotation(state, memberGenerations, routers.secretsGenerations);
-    // Only the primary's service activates a generation. It does not do so while the cluster is paused, because a
-    // paused agent would not set the roles' new passwords.
+    // Only the primary activates a generation, and not while the cluster is paused, because a paused agent would not set the roles' new passwords.
     if (pendingRotation === null || state.rule?.primary !== memberId || state.paused) return;
     if (pendingRotation.machinesWithoutSecrets.length > 0) {
       const message = `New secrets (generation ${pendingRotation.generation}) are waiting: copy secrets.json to the machines of ${pendingRotation.machinesWithoutSecrets.join(', ')}.`;

@@ -1,5 +1,4 @@
-// The startup check of a proxy for external servers: can the router's role log in, do the servers belong to one
-// cluster, and how can client passwords be verified?
+// Startup checks for a proxy in front of external servers, which Understudy does not manage. The checks determine whether the router's role can log in, whether the servers belong to one cluster, and how client passwords can be verified.
 
 import { UnderstudyError } from '@understudy/core/cluster';
 import { type Address, formatAddress, SYSTEM_IDENTIFIER_QUERY } from '@understudy/core/routing';
@@ -18,9 +17,7 @@ const SECRET_PRIVILEGES_SQL = `SELECT
      FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_namespace n ON n.oid = p.pronamespace WHERE n.nspname = 'understudy' AND p.proname = 'user_secret'),
   pg_catalog.has_table_privilege('pg_catalog.pg_authid', 'SELECT')`;
 
-/**
- * The result of the router role's first connection to a server: no response, a rejected login, or the server's details.
- */
+/** The result of connecting to one server as the router's role: no response, a rejected login, or the server's details. */
 export type ExternalServerCheck =
   | { readonly server: string; readonly kind: 'unreachable'; readonly reason: string }
   | { readonly server: string; readonly kind: 'rejected'; readonly reason: string }
@@ -109,8 +106,7 @@ export function evaluateServerChecks(
   const unreachable = describeFailures('unreachable');
   if (passwords !== null) return { kind: 'ready', secrets: { kind: 'users', passwords }, unreachable };
   const verifierSources = responding.map(({ verifierSource }) => verifierSource);
-  // The function needs to exist on only one server, because a replica that does not have it yet will soon replay its
-  // creation.
+  // It is enough that one server has the function, because the replicas will soon replay its creation.
   const kind =
     verifierSources.find(secrets => secrets === 'function') ?? verifierSources.find(secrets => secrets === 'catalog');
   if (!kind) throw new UnderstudyError('no-user-secrets', { role });

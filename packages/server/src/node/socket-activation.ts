@@ -43,9 +43,9 @@ export function takeActivatedSocket(env: Record<string, string | undefined>, pid
 }
 
 /**
- * Returns the settings with the socket's port. The configured host is normally left unchanged, because other machines
- * use it to reach this one. If it is a loopback address but the socket accepts remote clients, the socket's address
- * replaces it, since TLS is by default enabled only for non-loopback hosts.
+ * Returns the settings with the port replaced by the socket's port. The configured host is normally left unchanged, because other machines use it to reach this machine.
+ *
+ * The exception is a loopback host combined with a socket that accepts remote clients. TLS is off by default for a loopback host, which would leave those clients unencrypted, so the socket's address replaces the host.
  */
 export function withSocketAddress(settings: Settings, socket: ActivatedSocket | null): Settings {
   if (socket === null) return settings;

@@ -1,4 +1,4 @@
-// A timeout for waiting until a cluster is healthy, which expires only when the cluster stops making progress.
+// A timeout for the wait until a cluster is healthy. The timeout expires only when the cluster stops making progress.
 
 import { formatDuration, type MemberId, UnderstudyError } from '@understudy/core/cluster';
 import type { MemberStatus, StatusDocument } from '../api/types.ts';
@@ -9,10 +9,7 @@ export const STALL_TIMEOUT_MS = 120_000;
 /** A member's startup stage and its progress within that stage. For both numbers, higher means further along. */
 type MemberProgress = readonly [stage: number, done: number];
 
-/**
- * Detects that a starting cluster has stalled. A clone or a recovery may take any time as long as it advances. Only an
- * advance beyond a member's previous maximum counts, so a server in a crash loop does not reset the timeout.
- */
+/** Detects that a starting cluster has stalled. A clone or a recovery may take arbitrarily long, provided that it advances. Only progress beyond a member's previous maximum counts, so a server in a crash loop does not reset the timeout. */
 export class StallTimeout {
   readonly #timeoutMs: number;
   readonly #maxProgress = new Map<MemberId, MemberProgress>();

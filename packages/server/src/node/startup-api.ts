@@ -8,15 +8,12 @@ import { loadApiTls } from './api-certificate.ts';
 import { resolveListenAddress } from './listen-address.ts';
 
 export interface StartupApi {
-  /** Sets the reason for waiting that responses report. */
+  /** Sets the message that tells API clients why the member is still waiting. */
   setReason(waitReason: string): void;
   close(): Promise<void>;
 }
 
-/**
- * Serves /liveness, and answers every other request with 503 and the reason for waiting. Without it, a liveness probe
- * would keep restarting the member while etcd is down. Throws `port-taken`.
- */
+/** Starts an API that serves /liveness and answers every other request with 503 and the reason for waiting. Without this API, a liveness probe would keep restarting the member while etcd is down. Throws `port-taken`. */
 export async function serveStartupApi({ settings, httpTls, machineTls, etcd }: ServiceSettings): Promise<StartupApi> {
   let waitReason = `no response yet from ${etcd.endpoints.join(', ')}`;
   const app = new Hono();

@@ -41,13 +41,10 @@ import { createNotHealthyError, STALL_TIMEOUT_MS, StallTimeout } from './stall-t
 
 /** How long PostgreSQL gets to shut down cleanly when the cluster stops. */
 const SHUTDOWN_TIMEOUT_MS = 20_000;
-/**
- * In a new cluster the first member starts alone, because the others have nothing to do until it is up. They start when
- * it has published a report, or after this time.
- */
+/** In a new cluster the first member starts alone, because the others have nothing to do until it is up. The others start once the first member has published a report, or at the latest after this time. */
 const FIRST_MEMBER_HEAD_START_MS = 2000;
 
-/** How often the command that waits for a healthy cluster is sent a progress event with the current status. */
+/** How often `whenHealthy` emits a progress event with the current status while it waits. */
 const WAIT_REPORT_INTERVAL_MS = 5000;
 /**
  * The agents' polling intervals while the cluster is idle. They can be long, because the supervisor notices an agent's
@@ -57,10 +54,7 @@ const WAIT_REPORT_INTERVAL_MS = 5000;
  */
 const IDLE_INTERVAL_MS = { primary: 1000, replica: 2000 };
 
-/**
- * After a release (`understudy release`, which hands an adopted server back to the user), the API stays up this long so
- * that it can respond to the request.
- */
+/** `understudy release` hands an adopted server back to the user and ends the supervisor. The supervisor waits this long before stopping, so that the API can still respond to that request. */
 const RELEASE_GRACE_MS = 1000;
 
 const monotonicMs = (): number => performance.now();
@@ -193,16 +187,13 @@ export class Supervisor {
     });
   }
 
-  /**
-   * Applies the settings that the router and the servers can change without a restart, and reports the result as
-   * events. No client is disconnected.
-   */
+  /** Applies those settings of the router and the servers that can change without a restart, and reports the result as events. No client is disconnected. */
   async reload(readSettings: () => Settings, cause: ReloadCause): Promise<void> {
     await this.#postgresReloader.reload(readSettings);
     if (this.#proxy !== null) await this.#routerReloader.reload(this.#proxy, readSettings, cause);
   }
 
-  /** Waits until the cluster is healthy, for as long as it makes progress. Throws `not-healthy-yet`. */
+  /** Waits until the cluster is healthy. Throws `not-healthy-yet` if the cluster makes no progress for `stallTimeoutMs`. */
   async whenHealthy(stallTimeoutMs: number = STALL_TIMEOUT_MS): Promise<StatusDocument> {
     const stallTimeout = new StallTimeout(monotonicMs(), stallTimeoutMs);
     let reportedAtMs = monotonicMs();
@@ -229,10 +220,7 @@ export class Supervisor {
     }
   }
 
-  /**
-   * Stops everything in an order that loses nothing: the proxy first, then the primary, so that the replicas receive
-   * all its WAL, then the replicas. Never rejects; a failure shows in the exit code of `whenStopped`.
-   */
+  /** Stops the proxy, then the primary, then the replicas. In this order the replicas receive all of the primary's WAL. Never rejects; a failure shows in the exit code of `whenStopped`. */
   stop(): Promise<void> {
     this.#stopping ??= this.#stop().then(
       () => this.#resolveStopped(0),
@@ -266,7 +254,7 @@ export class Supervisor {
   async #stopMembers(): Promise<void> {
     const { store, paths } = this.#cluster;
     if (store.current.state.released?.done.length) {
-      // The adopted server was released to the user and must keep running, so only the agents are killed.
+      // `understudy release` has handed the adopted server back to the user. That server must keep running, so only the agents are killed.
       await Promise.all([
         ...[...this.#members.values()].map(member => member.killAgentOnly()),
         ...this.#pendingRemovals.values(),
@@ -275,7 +263,7 @@ export class Supervisor {
     }
     const primary = store.current.state.rule?.primary;
     const primaryProcess = primary === undefined ? undefined : this.#members.get(primary);
-    // Stop the agents' decisions first. Otherwise they would start a failover if the primary is slow to stop.
+    // First stop the agents from making failover decisions. Otherwise they would start a failover if the primary is slow to stop.
     for (const member of this.#members.values()) member.stopDecisions();
     await primaryProcess?.stop(SHUTDOWN_TIMEOUT_MS);
     await Promise.all(
@@ -284,8 +272,7 @@ export class Supervisor {
         .map(member => member.stop(SHUTDOWN_TIMEOUT_MS)),
     );
     await Promise.all(this.#pendingRemovals.values());
-    // Stop any server that is still running because its agent was down during the shutdown or was killed after the
-    // timeout.
+    // A server is still running at this point if its agent was down during the shutdown, or if its agent was killed after the timeout.
     await stopOrphanedServers(paths.root, SHUTDOWN_TIMEOUT_MS);
   }
 
@@ -380,7 +367,7 @@ export class Supervisor {
     this.#pendingRemovals.set(id, removal);
   }
 
-  /** Stops the processes and deletes the directory of a member that the agents have removed from the state. */
+  /** Stops a member's processes and deletes its directory. Called after the agents have removed the member from the cluster state. */
   async #stopAndDelete(id: MemberId, member: MemberProcess | undefined): Promise<void> {
     const directory = memberDirectory(this.#cluster.paths, id);
     await member?.stop(SHUTDOWN_TIMEOUT_MS);

@@ -9,7 +9,7 @@ import type { EventLog } from '../status/event-log.ts';
 import type { StoreWithCurrentState } from '../store/cached-store.ts';
 import { EtcdError } from '../store/etcd/gateway.ts';
 
-/** The maximum number of attempts at a state update whose compare-and-swap conflicts with other writers. */
+/** The maximum number of attempts at a state update when its compare-and-swap keeps conflicting with other writers. */
 export const MAX_STATE_UPDATE_ATTEMPTS = 20;
 const POLL_MS = 20;
 

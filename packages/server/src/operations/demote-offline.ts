@@ -12,12 +12,7 @@ import { EventLog } from '../status/event-log.ts';
 import { EmbeddedStore } from '../store/embedded.ts';
 import { findDemotionBlocker } from './standby-operations.ts';
 
-/**
- * Makes a stopped cluster a standby of the source (the cluster that it will replicate from). Because the cluster need
- * not be started for this, its former primary has no chance to accept another write. The source must be reachable, as
- * when a running cluster is demoted. Returns a message for the user. Throws `demotion-refused`, `source-unusable`,
- * `already-running` or `no-cluster`.
- */
+/** Turns a stopped cluster into a standby cluster that replicates from the source cluster named by `standbyOf`. The stopped cluster is not started for this, so its former primary has no chance to accept another write. The source cluster must be reachable. Returns a message for the user. Throws `demotion-refused`, `source-unusable`, `already-running` or `no-cluster`. */
 export async function demoteStoppedCluster(directory: string, standbyOf: string): Promise<string> {
   const source = parseStandbyOfOption(standbyOf);
   const paths = clusterPaths(directory);

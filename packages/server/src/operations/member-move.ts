@@ -1,4 +1,4 @@
-// Implements `understudy move`: replaces a member with one on another machine, with a switchover first if needed.
+// Implements `understudy move`: replaces a member with a member on another machine. If the old member is the primary, a switchover comes first.
 
 import { UnderstudyError } from '@understudy/core/cluster';
 import { type MemberMoveRequest, type MemberMoveStep, nextMemberMoveStep } from '@understudy/core/failover';

@@ -233,11 +233,7 @@ export class ClusterOperator implements ClusterFacade {
     if (blocker !== null) throw new UnderstudyError('demotion-refused', { why: blocker });
   }
 
-  /**
-   * Checks from this machine that the source (the cluster to replicate from) is reachable and compatible. The standby
-   * leader, which is the member that will connect to the source, may be able to reach more of its servers, but any
-   * reachable server reveals an incompatibility.
-   */
+  /** Checks from this machine that the source cluster (the cluster to replicate from) is reachable and compatible. The member that will stream from the source cluster may be able to reach more of its servers than this machine can. That does not matter, because any one server reveals an incompatibility. */
   async #checkSource(source: SourceConnectionSpec, slotName: string): Promise<void> {
     const { secrets, settings, machineTls, major } = this.#deps;
     const { systemId } = this.state();
@@ -276,10 +272,7 @@ export class ClusterOperator implements ClusterFacade {
   }
 }
 
-/**
- * Returns the state with the pause lifted. Also cancels a pending `understudy release`, provided that no member has
- * been released yet.
- */
+/** Returns the state with the pause lifted. Also cancels a pending `understudy release`, unless some member has already become an unmanaged server. */
 function withoutPause(state: ClusterState): ClusterState {
   return { ...state, paused: null, released: state.released?.done.length === 0 ? undefined : state.released };
 }

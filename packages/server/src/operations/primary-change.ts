@@ -1,5 +1,6 @@
-// Implements `switchover` and `failover`: writes an intent (the operator's pending request) into the cluster state and
-// waits for the agents to carry it out. Each new primary is elected in a new, higher-numbered term.
+// Implements `switchover` and `failover`. The operator's request is written to the cluster state, where it is called the intent, and the agents carry it out by electing a new primary.
+//
+// Each election starts a new, higher-numbered term. `state.rule` records the current term and its primary.
 
 import { randomUUID } from 'node:crypto';
 import {
@@ -65,8 +66,7 @@ export class PrimaryChanger {
       },
       `An operator asked for a ${request.kind}${request.to ? ` to ${request.to}` : ''}.`,
     );
-    // The intent is removed from the state whether it succeeded or was refused. The outcome is reported in an event,
-    // which the agent that handled the intent sends a moment later.
+    // The intent is removed from the state on both success and refusal, so its removal does not reveal the outcome. The agent that handled the intent reports the outcome in an event a moment later.
     let outcome: ClusterEvent | undefined;
     const hasNewTerm = ({ intent, rule }: ClusterState): boolean => intent?.id !== id && (rule?.term ?? 0) > fromTerm;
     await context.waitUntil(
@@ -106,7 +106,7 @@ export class PrimaryChanger {
     );
   }
 
-  /** Removes an intent that has timed out from the state, unless the election of a new primary has already begun. */
+  /** Removes a timed-out intent from the cluster state, unless the election of a new primary has already begun. */
   async withdrawIntent(id: string): Promise<void> {
     await this.#context.updateState(state => {
       const hasElectionBegun = state.proposal !== null && state.proposal.term > (state.rule?.term ?? 0);

@@ -1,4 +1,4 @@
-// Implements `understudy release`: stops managing the servers and leaves them running as plain PostgreSQL.
+// Implements `understudy release`: stops managing the servers and leaves them running as plain PostgreSQL. `state.released` is set when the command is requested, and lists the members that are no longer managed.
 
 import { type ClusterState, type MemberId, UnderstudyError } from '@understudy/core/cluster';
 import { findClusterReleaseBlocker } from '@understudy/core/failover';
@@ -8,10 +8,7 @@ import type { ClusterPaths } from '../cluster-dir/paths.ts';
 import type { OperationContext } from './context.ts';
 import { removeReplica } from './replica-operations.ts';
 
-/**
- * Returns the error that prevents a release in this state, or null. `remainingMember` is the adopted server if all
- * other members will be removed, and null if all members will remain.
- */
+/** Returns the error that prevents `understudy release` in this state, or null. If only an adopted server is to be kept, `remainingMember` is its ID. If all servers are to be kept, `remainingMember` is null. */
 export function findClusterReleaseError(
   context: OperationContext,
   state: ClusterState,
@@ -26,10 +23,7 @@ export function findClusterReleaseError(
   return blocker === null ? null : new UnderstudyError('release-refused', { why: blocker });
 }
 
-/**
- * Turns every member into a plain PostgreSQL server. If a release is already in progress, waits for the remaining
- * members. Throws the error from `findClusterReleaseError`, or `timed-out`.
- */
+/** Turns every member into a plain PostgreSQL server. If that is already in progress, only waits for the remaining members. Throws the error from `findStopManagingError`, or `timed-out`. */
 export async function releaseAllMembers(context: OperationContext, timeoutMs: number): Promise<OperationResult> {
   await context.updateState(state => {
     if (state.released) return state;
@@ -50,9 +44,9 @@ export async function releaseAllMembers(context: OperationContext, timeoutMs: nu
 }
 
 /**
- * Hands an adopted server (one that the user ran before the cluster was built around it) back to the user. The replicas
- * are removed first. Without Understudy they would not be restarted, and their replication slots would retain WAL until
- * the server's disk is full. Throws like `releaseAllMembers`.
+ * Hands an adopted server back to the user. An adopted server is one that the user ran before the cluster was built around it.
+ *
+ * The replicas are removed first. Without Understudy they would not be restarted, and their replication slots would retain WAL until the adopted server's disk is full. Throws the same errors as `stopManagingAllMembers`.
  */
 export async function releaseAdoptedServer(
   context: OperationContext,

@@ -14,10 +14,7 @@ import { createMemberSpec, type NewMemberOptions, nextMemberId } from '../cluste
 import { choosePort } from '../cluster-dir/ports.ts';
 import { MAX_STATE_UPDATE_ATTEMPTS, type OperationContext, requireMember } from './context.ts';
 
-/**
- * Where new members run: on this machine, avoiding the ports in use, or on other machines, where an operator must start
- * them.
- */
+/** Where new members run. With `here` they run on this machine and must not use any of `reservedPorts`. With `elsewhere` they run on other machines, where an operator must start them. */
 export type MemberPlacement =
   | { readonly where: 'here'; readonly reservedPorts: () => readonly number[] }
   | { readonly where: 'elsewhere' };
@@ -75,10 +72,7 @@ async function addMemberToState(
   throw new UnderstudyError('timed-out', { what: 'A change of the state', limitMs: 0 });
 }
 
-/**
- * Marks a member as leaving and waits until the agents have removed it. Its cascading replicas are moved to
- * `successor`, if given. Throws `unknown-member`, `remove-primary`, `cluster-paused` or `timed-out`.
- */
+/** Marks a member as leaving and waits until the agents have removed it. If `successor` is given, the replicas that stream from the member are switched to `successor`. Throws `unknown-member`, `remove-primary`, `cluster-paused` or `timed-out`. */
 export async function removeReplica(
   context: OperationContext,
   id: MemberId,
@@ -87,8 +81,7 @@ export async function removeReplica(
 ): Promise<OperationResult> {
   await context.updateState(state => {
     const spec = requireMember(state, id);
-    // The primary cannot be removed, but the leader of a standby cluster (the member that replicates from the other
-    // cluster) can. Another member takes over as leader, and the old leader then leaves like any replica.
+    // The primary cannot be removed. In a standby cluster, however, `rule.primary` names the standby leader: the member that replicates from the other cluster. The standby leader can be removed, because another member takes over its role and it then leaves like any replica.
     const canReplaceStandbyLeader =
       state.standby && Object.values(state.members).some(each => each.id !== id && each.lifecycle === 'member');
     if (state.rule?.primary === id && !canReplaceStandbyLeader) throw new UnderstudyError('remove-primary', { id });

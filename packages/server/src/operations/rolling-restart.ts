@@ -1,5 +1,6 @@
-// Implements `restart` and `upgrade`: restarts the servers one at a time. The primary goes last, and is restarted by a
-// switchover where possible. The scope of a restart is the set of servers that it covers.
+// Implements `restart` and `upgrade`: restarts the servers one at a time. The primary goes last, and is restarted by a switchover where possible.
+//
+// The scope of a restart is the set of servers to restart. In the cluster state, `intent` is the operator's pending request to the agents, and `rule` records the current primary and its election term.
 
 import { randomUUID } from 'node:crypto';
 import { setTimeout } from 'node:timers/promises';
@@ -73,20 +74,13 @@ export class RollingRestart {
       });
   }
 
-  /**
-   * Gives all agents time to report newly installed binaries. Without those reports, the upgrade could restart the
-   * primary before replicas that also need the upgrade, or could find nothing to restart.
-   */
+  /** Gives all agents time to report newly installed binaries. Without those reports, the upgrade could find nothing to restart, or could restart the primary while some replicas still run the old version. */
   async #waitForVersionReports(request: RestartRequest): Promise<void> {
     await setTimeout(INSTALLED_VERSION_REPORT_DELAY_MS);
     this.#requireRestartAllowed(request);
   }
 
-  /**
-   * Returns the restart's scope. For a restart of all servers, also stores each server's current start time in the
-   * cluster state. After an interruption, a server that still has its stored start time is known not to have been
-   * restarted yet.
-   */
+  /** Returns the restart's scope. For a restart of all servers, also stores each server's current start time in the cluster state. This lets an interrupted restart resume: a server whose start time still equals the stored value has not been restarted yet. */
   async #resolveAndPersistScope(request: RestartRequest): Promise<RestartScope> {
     const context = this.#context;
     const scope = resolveRestartScope(request, context.state, context.reports);
@@ -151,11 +145,7 @@ export class RollingRestart {
     );
   }
 
-  /**
-   * Writes a restart intent (a pending request) for the member's agent into the cluster state, and waits for the
-   * outcome. A refusal is ignored if a new primary was elected in the meantime, because the next step is computed from
-   * the new state.
-   */
+  /** Asks the member's agent to restart its server, by writing an intent to the cluster state, and waits for the outcome. If the agent refuses and a new primary was elected in the meantime, no error is thrown, because the caller computes the next step from the new state. */
   async #restartMember(member: MemberId, timeoutMs: number): Promise<void> {
     const context = this.#context;
     const startedAtMs = context.reports.get(member)?.startedAtMs ?? null;
@@ -194,7 +184,7 @@ export class RollingRestart {
   }
 }
 
-/** Determines which servers the request covers. A restart of all servers that is already in progress is continued. */
+/** Determines which servers the request covers. If all servers are requested and such a restart is already in progress, returns the stored scope of that restart. */
 function resolveRestartScope(request: RestartRequest, state: ClusterState, reports: LiveMemberReports): RestartScope {
   if (request.kind === 'upgrade') return { kind: 'upgrade' };
   const { which } = request;

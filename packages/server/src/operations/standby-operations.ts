@@ -1,5 +1,6 @@
-// Implements `promoteStandbyCluster` and `demoteToStandbyCluster`, which turn a standby cluster into a writable one and
-// back. A standby cluster replicates from another cluster, called its source.
+// Promotes a standby cluster to a writable cluster, and demotes a writable cluster to a standby cluster. A standby cluster replicates from another cluster, called its source.
+//
+// In the cluster state, `rule` records the current primary and its election term, and is `established` once enough synchronous standbys have flushed the WAL up to that primary's promotion. `intent` is an operator's pending request, such as a switchover.
 
 import {
   type ClusterState,
@@ -68,7 +69,7 @@ export async function promoteStandbyCluster(
         hasObservedSourceSince(state, reportsAtRequest, reports, performance.now() - requestedAtMs))
     );
   };
-  // A timeout is ignored here, because `requirePromotable` below throws with the actual reason.
+  // A timeout is ignored here, because `requireStandbyClusterPromotable` below throws with the actual reason.
   await context.waitUntil(isDecided, 'A verdict', Math.min(timeoutMs, CHECK_TIMEOUT_MS)).catch(() => undefined);
   const { lag, loss } = requirePromotable(context.state, context.reports, options);
   const details = [
@@ -105,10 +106,7 @@ export function findDemotionBlocker(state: ClusterState, source: SourceConnectio
     : null;
 }
 
-/**
- * Makes a writable cluster a standby of another: its primary shuts down cleanly and then follows the source.
- * `checkSource` must throw `source-unusable` unless the source is reachable and compatible.
- */
+/** Makes a writable cluster a standby of another cluster: the primary shuts down cleanly and then streams from the source. `verifySourceCluster` must throw `source-unusable` unless the source is reachable and compatible. */
 export async function demoteToStandbyCluster(
   context: OperationContext,
   source: SourceConnectionSpec,

@@ -1,5 +1,4 @@
-// Preserves the rows of unlogged tables across a switchover. Replicas do not have them, so the tables are made LOGGED
-// before the switchover and UNLOGGED again afterwards.
+// Preserves the rows of unlogged tables across a switchover. Those rows are not replicated, so the tables are made LOGGED before the switchover and UNLOGGED again afterwards.
 
 import type { MemberId } from '@understudy/core/cluster';
 import type { MemberStatus } from '../api/types.ts';
@@ -13,17 +12,11 @@ import {
 import type { EventLog } from '../status/event-log.ts';
 import type { OperationContext } from './context.ts';
 
-/**
- * Making the tables LOGGED writes them to the WAL. The switchover is delayed (up to a timeout) until a replica's lag is
- * below this value, because it would refuse a replica that is far behind.
- */
+/** Making the tables LOGGED writes their rows to the WAL, which increases the replicas' lag. A switchover to a replica that is far behind would be refused, so the switchover waits (up to a timeout) until a replica's lag is below this value. */
 const CAUGHT_UP_BYTES = 1024 ** 2;
 const CATCH_UP_TIMEOUT_MS = 30_000;
 
-/**
- * Replicates unlogged tables before a planned change of the primary, where possible, and makes them unlogged again
- * afterwards.
- */
+/** Makes unlogged tables logged, where possible, for the duration of a planned change of the primary. */
 export class UnloggedTablePreserver {
   readonly #context: OperationContext;
   readonly #events: EventLog;
@@ -36,10 +29,7 @@ export class UnloggedTablePreserver {
     this.#primaryEndpoint = primaryEndpoint;
   }
 
-  /**
-   * Runs `change` with the unlogged tables temporarily logged. Tables that cannot be converted lose their rows and are
-   * named in an event; the change runs regardless.
-   */
+  /** Runs `change` with the unlogged tables temporarily logged. If some tables cannot be made logged, an event names them and `change` runs anyway. Those tables lose their rows. */
   async preserveDuring<T>(targetMember: MemberId | null, change: () => Promise<T>): Promise<T> {
     const logged = await this.#makeLogged(targetMember);
     try {

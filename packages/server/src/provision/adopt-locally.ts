@@ -197,14 +197,14 @@ async function applyPlan(
     await writeAdoptionRecord(account, options.directory, record);
     await adoptPrimary({ spec, record, connection, onProgress: request.onProgress });
     await disableDebianAutostart(record);
-    // The state is written last, because `up` can start as soon as it exists.
+    // The state file is written last, because `understudy up` can start the cluster as soon as that file exists.
     await EmbeddedStore.create(paths.state, state).close();
   } finally {
     lock.release();
   }
 }
 
-/** Builds the state with the members that `up` would create, with the running server as the first member. */
+/** Builds the initial cluster state. It has the same members that `understudy up` would create, and the adopted server is the first of them. */
 async function buildInitialState(
   { loadedSettings, config }: LocalAdoption,
   { systemId, replication }: InspectedServer,

@@ -45,11 +45,9 @@ export const ADOPTION_TIMEOUT_MS = 300_000;
 export interface AdoptRequest {
   /** The data directory of the running server. Null resumes an interrupted adoption with its recorded directory. */
   readonly dataDirectory: string | null;
-  /** A superuser of the server. Null uses the name of PostgreSQL's operating system account. */
+  /** The superuser role to log in as. Null uses the name of PostgreSQL's operating system account. */
   readonly role: string | null;
-  /**
-   * With a password, connects over TCP to the member's address. Null uses the Unix socket with `peer` authentication.
-   */
+  /** The role's password. If it is given, the connection uses TCP to the member's address. If it is null, the connection uses the Unix socket with `peer` authentication. */
   readonly password: string | null;
   readonly mode: 'adopt' | 'dry-run';
   readonly onProgress: (message: string) => void;
@@ -63,11 +61,7 @@ export interface AdoptionReport {
   readonly outcome: 'adopted' | 'possible' | 'refused';
 }
 
-/**
- * Inspects a running server that Understudy does not manage yet and, unless this is a dry run or a check fails, makes
- * it this machine's member. The server is not restarted and no data is copied. Calling this again resumes an
- * interrupted adoption. Throws UnderstudyError.
- */
+/** Inspects a running server that Understudy does not manage yet, and makes it this machine's cluster member. Changes nothing in a dry run or if a check fails. The server is not restarted and no data is copied. Calling this again resumes an interrupted adoption. Throws UnderstudyError. */
 export async function adoptAsClusterMember(config: ServiceSettings, request: AdoptRequest): Promise<AdoptionReport> {
   const paths = clusterPaths(config.settings.data);
   const secrets = readSecrets(config.secretsPath);
@@ -213,6 +207,7 @@ class Adoption {
     );
   }
 
+  /** The highest term (election number) that this member has recorded on disk, or 0 if it has never taken part in an election. */
   get #promisedTerm(): number {
     return new TermPromiseFile(memberDirectory(this.#inputs.paths, this.#config.name)).term;
   }
@@ -260,10 +255,7 @@ export async function buildAdoptionOptions(
   };
 }
 
-/**
- * Returns true if the store holds a cluster that has a primary and has not been released (`understudy release`). When a
- * primary is being adopted, the adoption checks have already verified that such a cluster's primary is this member.
- */
+/** Returns true if the stored cluster has a primary and is still managed by Understudy (`understudy release` has not been run). When a primary is being adopted into such a cluster, the adoption checks have already verified that the stored primary is this member. */
 function hasActiveCluster(state: ClusterState | null): boolean {
   return state !== null && state.rule !== null && state.released === undefined;
 }

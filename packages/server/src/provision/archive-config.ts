@@ -26,10 +26,7 @@ import type { PostgresProvider } from '../postgres/install/provider.ts';
 /** The value of `backups.to` that disables the archive. */
 const ARCHIVE_DISABLED = 'none';
 
-/**
- * Returns the archive's entry for the cluster state. If the settings name no archive, the stored entry is returned
- * unchanged, so that archiving continues after a later `up` without the flag.
- */
+/** Returns the archive's entry for the cluster state. If the settings name no archive, the stored entry is returned unchanged, so that archiving continues when a later `understudy up` does not repeat the `backups.to` setting. */
 export function resolveArchiveSpec(
   stored: ArchiveSpec | undefined,
   { backups: { to } }: Settings,
@@ -63,10 +60,7 @@ export async function rejectForeignArchive(archive: ArchiveSpec | undefined): Pr
     throw new UnderstudyError('archive-foreign', { path: archive.to, owner: existingArchive.owner.cluster });
 }
 
-/**
- * Returns null if the cluster has no archive. `tls` is this machine's certificate, for connecting to members on other
- * machines.
- */
+/** Builds the archiver's options, or returns null if the cluster has no archive. `tls` is this machine's certificate, for connecting to members on other machines. */
 export function buildArchiverOptions(
   { archive, name }: ClusterState,
   { backups }: Settings,
@@ -101,9 +95,9 @@ interface ArchiverResources {
 }
 
 /**
- * Returns the servers that the archiver may read from: the primary, once it is established (enough synchronous standbys
- * have flushed its promotion point), and the streaming replicas. Delayed replicas are excluded, so that no base backup
- * is taken from them. `localMember` is this machine's member, or null if all members are local.
+ * Returns the servers that the archiver may read from: the primary and the streaming replicas. A newly promoted primary is included only once enough synchronous standbys have flushed its promotion point (`rule.established`). Delayed replicas are excluded, so that no base backup is taken from them. After `understudy release`, no server is returned.
+ *
+ * `localMember` is this machine's member, or null if all members run on this machine.
  */
 export function selectArchiveSourceServers(
   { rule, members, released }: ClusterState,

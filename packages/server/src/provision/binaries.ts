@@ -27,14 +27,12 @@ type BinarySettings = Pick<Settings, 'provider' | 'binDir' | 'postgresMajor'>;
 /** The default major version for conda-forge. The embedded provider has a separate default. */
 const DEFAULT_MAJOR = 18;
 
-/** Returns the settings of the binaries that created the cluster's data. */
+/** Returns the settings that select the binaries with which the cluster was created, as recorded in the cluster directory's marker file. */
 export function binarySettingsFromMarker({ provider, binDir, major }: DirectoryMarker): BinarySettings {
   return { provider, binDir: binDir ?? null, postgresMajor: major };
 }
 
-/**
- * Returns the settings with the binaries that the cluster was created with, unless others are configured explicitly.
- */
+/** Returns the loaded settings, changed to select the binaries that the cluster was created with. Binaries that the user has configured explicitly take precedence. */
 export function withRecordedBinaries({ settings, sources }: LoadedSettings, marker: DirectoryMarker): Settings {
   const recorded = binarySettingsFromMarker(marker);
   const isExplicit = sources.has('provider') || sources.has('binDir');
@@ -45,7 +43,7 @@ export function withRecordedBinaries({ settings, sources }: LoadedSettings, mark
   };
 }
 
-/** Finds the account and the binaries, and reports progress if they must be installed first. Throws UnderstudyError. */
+/** Finds the account and the binaries. If the binaries must be installed first, installs them and reports the progress. Throws UnderstudyError. */
 export async function findPostgresInstallation(
   settings: BinarySettings,
   progress: ProgressListener = () => undefined,
@@ -105,7 +103,7 @@ async function findProvider(
   }
 }
 
-/** Finds the newest PostgreSQL, or the given major version, in Debian's locations or those of a source installation. */
+/** Returns the bin directory of the given major version, or of the newest installed version if `major` is null. Searches Debian's locations first, then those of an installation from source. */
 function systemBinDirectory(major: number | null): string {
   const candidates = (major === null ? [19, 18, 17, 16, 15, 14] : [major]).map(
     major => `/usr/lib/postgresql/${major}/bin`,

@@ -7,10 +7,7 @@ import type { EtcdStore, EtcdStoreOptions } from '../store/etcd/store.ts';
 
 type EtcdSettings = Pick<ServiceSettings, 'etcd' | 'etcdTls'>;
 
-/**
- * Returns the etcd options with the current content of the certificate files. If they cannot be read, the content from
- * when the settings were loaded is used.
- */
+/** Returns the etcd options with the current content of the certificate files. If the files cannot be read, returns the options as they were when the settings were loaded. */
 export function currentEtcdOptions({ etcd, etcdTls }: EtcdSettings): EtcdStoreOptions {
   if (etcdTls === null) return etcd;
   try {
@@ -20,10 +17,7 @@ export function currentEtcdOptions({ etcd, etcdTls }: EtcdSettings): EtcdStoreOp
   }
 }
 
-/**
- * Watches the certificate and CA files and uses renewed ones for new connections. If etcd rejects them, `warn` is
- * called and the previous ones stay in use. Returns a function that stops watching.
- */
+/** Watches the certificate and CA files, and uses renewed certificates for new connections. If etcd rejects the renewed certificates, `warn` is called and the previous certificates stay in use. Returns a function that stops watching. */
 export function watchEtcdCertificate(
   store: Pick<EtcdStore, 'useTls'>,
   { etcd, etcdTls }: EtcdSettings,

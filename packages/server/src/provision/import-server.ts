@@ -1,6 +1,4 @@
-// Imports a running external server into a new cluster (`up --from postgres://…`): inspects the server, chooses a
-// physical or logical copy, and reports progress. An import can also follow its source, which means that it keeps
-// replicating after the copy until the user runs `understudy switch`.
+// Imports a running external server (the "source") into a new cluster (`up --from postgres://…`): inspects the source, chooses a physical or logical copy, and reports progress. With `followsSource`, the import keeps replicating from the source after the initial copy, until the user runs `understudy switch` to cut over.
 
 import { formatBytes, formatSourceAddress, UnderstudyError } from '@understudy/core/cluster';
 import {
@@ -30,17 +28,11 @@ export interface ImportSource extends ExternalServerInfo {
   readonly endpoint: Endpoint;
   /** The address for messages, such as `127.0.0.1:5432`. */
   readonly displayAddress: string;
-  /**
-   * Present only for a logical copy. Holds the reason why a physical copy is not possible, and the directory of
-   * pg_dump.
-   */
+  /** Present only for a logical copy. `reason` explains why a physical copy is not possible, and `dumpPrograms` is the directory that contains pg_dump. */
   readonly logicalCopy?: { readonly reason: string; readonly dumpPrograms: string };
 }
 
-/**
- * Checks, before anything is created, that the server responds and that this machine has its locales. Throws
- * `server-uncopyable`.
- */
+/** Checks, before anything is created, that the server responds and that this machine has all the locales that the server uses. Throws `server-uncopyable`. */
 export async function inspectImportSource(endpoint: Endpoint): Promise<ImportSource> {
   const displayAddress = formatSourceAddress(endpoint);
   const server = await withImportErrors(displayAddress, () => inspectExternalServer(endpoint));
@@ -103,10 +95,7 @@ interface ImportContext {
   readonly signal?: AbortSignal;
 }
 
-/**
- * Creates the member's data directory from the server. Throws `server-uncopyable`, or the signal's reason if it is
- * aborted.
- */
+/** Creates the member's data directory by copying the external server. Throws `server-uncopyable`, or the abort reason if the signal is aborted. */
 export async function importExternalServer(
   spec: ServerSpec,
   server: ImportSource,
@@ -179,10 +168,7 @@ export async function importExternalServer(
   }
 }
 
-/**
- * Describes the finished import. `remainingSessions` is the number of sessions still connected to the source at the
- * switch, or null if the import did not follow the source.
- */
+/** Describes the finished import. `remainingSessions` is the number of sessions still connected to the source at the cutover, or null if the import was a one-time copy. */
 export function describeImportResult(displayAddress: string, remainingSessions: number | null): string {
   if (remainingSessions === null)
     return `${displayAddress} is copied. What is written there from now on is not in this cluster`;
@@ -192,10 +178,7 @@ export function describeImportResult(displayAddress: string, remainingSessions: 
   return `${completeMessage}. ${sessions} still connected to it: what they write from now on is not in this cluster`;
 }
 
-/**
- * Returns a warning if the source sorts text with a different C library, because indexes built under other collation
- * rules can miss rows; otherwise null. `localVersion` is this machine's glibc version, or null without glibc.
- */
+/** Returns a warning if the source and this machine sort text with different C libraries, and null otherwise. An index that was built under other collation rules can miss rows. `localVersion` is this machine's glibc version, or null if this machine has no glibc. */
 export function describeCollationRisk(
   { usesLibcCollation, libcVersion: sourceVersion }: Pick<ImportSource, 'usesLibcCollation' | 'libcVersion'>,
   localVersion: string | null,

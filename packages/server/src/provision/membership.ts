@@ -1,5 +1,4 @@
-// Registers a member in the cluster state in etcd when its service starts, and applies the settings in its file to the
-// state.
+// Registers a member in the cluster state in etcd when the member's service starts, and applies the settings from the member's configuration file to that state.
 
 import {
   type ClusterState,
@@ -61,10 +60,7 @@ export function withMemberUpserted(state: ClusterState, spec: MemberSpec): Clust
   return { ...state, members: { ...state.members, [spec.id]: mergedSpec } };
 }
 
-/**
- * Returns the state with a standby cluster's source (the cluster that it replicates from) updated. The state of any
- * other cluster is returned unchanged.
- */
+/** For a standby cluster, returns the state with new connection settings for the source cluster (the cluster that it replicates from). The state of any other cluster is returned unchanged. */
 export function withStandbySource(state: ClusterState, source: SourceConnectionSpec | null): ClusterState {
   const { standby } = state;
   if (!standby || source === null || JSON.stringify(standby.source) === JSON.stringify(source)) return state;
@@ -77,11 +73,7 @@ export function withArchiveLocation(state: ClusterState, settings: Settings): Cl
   return archive === undefined || archive.to === state.archive?.to ? state : { ...state, archive };
 }
 
-/**
- * Adds or updates this member in the store, retrying while the store is unreachable. Returns the states before and
- * after, or null if nothing changed or the service was stopped. Throws `store-behind` if the store contradicts the
- * member's persisted state.
- */
+/** Adds or updates this member in the store, retrying while the store is unreachable. Returns the states before and after, or null if nothing changed or the service was stopped. Throws `store-behind` if the store contradicts the state that the member has saved on its own disk. */
 export async function joinCluster(
   store: EtcdStore,
   config: ServiceSettings,

@@ -32,7 +32,7 @@ import { type ImportSource, importExternalServer, inspectImportSource } from './
 const ARCHIVE_WAIT_MS = 15_000;
 const POLL_INTERVAL_MS = 500;
 
-/** The source of a new cluster's initial data. */
+/** Where a new cluster's initial data comes from. */
 export type DataOrigin =
   /** A directory written by `backup create`. */
   | { readonly kind: 'backup'; readonly directory: string }
@@ -41,7 +41,7 @@ export type DataOrigin =
    * is run.
    */
   | { readonly kind: 'server'; readonly endpoint: Endpoint; readonly followsSource: boolean }
-  /** A recovery target in an archive, which is a directory or `s3://bucket/prefix`. */
+  /** A recovery target in an archive. `from` is the archive's location: a directory or `s3://bucket/prefix`. */
   | { readonly kind: 'archive'; readonly from: string; readonly target: RecoveryTarget };
 
 /** An origin that has been validated, before anything is created. */
@@ -127,17 +127,12 @@ export interface RestoreContext {
   /** The lowest timeline on which data restored from an archive may continue; null for any. */
   readonly minTimeline: number | null;
   readonly paths: FollowFilePaths;
-  /**
-   * The SQL to run on data restored from an archive. By default, the statements that turn it into a separate cluster.
-   */
+  /** The SQL to run on data restored from an archive. The default statements turn the restored data into a separate cluster. */
   readonly postRestoreSql?: readonly string[];
   readonly signal?: AbortSignal;
 }
 
-/**
- * Creates the member's data directory from the origin. Returns where recovery ended for an archive, and null otherwise.
- * Throws UnderstudyError.
- */
+/** Creates the member's data directory from the origin. If the origin is an archive, returns the point at which recovery ended; otherwise returns null. Throws UnderstudyError. */
 export async function restoreFromOrigin(
   spec: ServerSpec,
   origin: ResolvedDataOrigin,

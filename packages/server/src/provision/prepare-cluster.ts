@@ -70,19 +70,14 @@ export interface PreparedCluster {
 }
 
 export interface PrepareClusterOptions {
-  /** The source of a new cluster's initial data; null for an empty cluster. */
+  /** Where a new cluster's initial data comes from, or null for an empty cluster. */
   readonly origin: DataOrigin | null;
   readonly progress: ProgressListener;
   /** Aborts the import of a server, which may take hours. */
   readonly signal?: AbortSignal;
 }
 
-/**
- * Resumes an existing cluster or creates the files of a new one. For a new cluster all checks run before the first
- * write, so invalid input changes nothing. An existing cluster's state is read only after the lock is taken, because
- * until then another supervisor could change it. If `options.origin` names a backup, server or archive, the first
- * member's data is created from it. Throws UnderstudyError.
- */
+/** Resumes an existing cluster or creates the files of a new one. For a new cluster, all checks run before the first write, so invalid input changes nothing. An existing cluster's state is read only after the lock is taken, because until then another supervisor could change the state. If `options.origin` names a backup, server or archive, the first member's data is created from that origin. Throws UnderstudyError. */
 export async function prepareCluster(
   loadedSettings: LoadedSettings,
   directory: string,
@@ -212,10 +207,7 @@ async function removeMemberDirectories({ members }: ClusterPaths): Promise<void>
   if (existsSync(members)) for (const id of readdirSync(members)) await removeMemberDirectory(join(members, id));
 }
 
-/**
- * Creates the directory of the first member, which receives the data. The cluster then bootstraps from the member that
- * has data.
- */
+/** Creates the directory of the first member, into which the initial data is restored or imported. When the cluster starts, it bootstraps from that member, because no other member has data. */
 async function prepareFirstMember(
   state: ClusterState,
   { postgres: operator }: Settings,
@@ -236,7 +228,7 @@ async function prepareFirstMember(
   };
 }
 
-/** Throws `bad-config` if PostgreSQL rejects the `postgres` settings, since it would not start with them. */
+/** Throws `bad-config` if PostgreSQL rejects the parameters under the `postgres` key of the settings. A server would not start with those parameters. */
 export async function requireValidPostgresSettings(
   { provider, account }: PostgresInstallation,
   settings: Settings,
@@ -247,10 +239,7 @@ export async function requireValidPostgresSettings(
     throw new UnderstudyError('bad-config', { path: file ?? 'of `postgres`', why: `postgres: ${validationError}` });
 }
 
-/**
- * Chooses the ports of the router and the API. An explicitly configured port must be free. Otherwise the port of the
- * previous run, or the default, is used if it is free, and the next free port if not. Throws `port-taken`.
- */
+/** Chooses the ports of the router and the HTTP API. An explicitly configured port must be free, or `port-taken` is thrown. Any other port is the first free one, counting up from the port of the previous run, or from the default on the first run. */
 export async function chooseClusterPorts(
   { settings, sources }: LoadedSettings,
   marker: DirectoryMarker | null,

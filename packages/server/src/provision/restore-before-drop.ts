@@ -1,9 +1,6 @@
-// Implements `restore --before 'drop table …'`: searches the archived WAL for the transaction that dropped a table, and
-// stages the data from just before that transaction.
+// Implements `restore --before 'drop table …'`: searches the archived WAL for the transaction that dropped a table, and restores the data from just before that transaction into a staging directory.
 //
-// The WAL records which relation files a transaction removed, but not the names of their tables. Every transaction that
-// removed files is therefore a candidate. The data from just before each candidate is restored in turn, newest first,
-// and the restored catalog shows whether the files belonged to the table.
+// The WAL records which relation files a transaction removed, but not the names of their tables. Every transaction that removed files is therefore a candidate. The data from just before each candidate is restored in turn, newest first, and the restored catalog shows whether the files belonged to the table.
 
 import type { RelationDrop } from '@understudy/core/archive';
 import { UnderstudyError } from '@understudy/core/cluster';
@@ -50,10 +47,7 @@ export interface StagedRestoreBeforeDrop {
   readonly relationDrop: RelationDrop;
 }
 
-/**
- * Finds the most recent drop of the table in the archived WAL and stages the data from just before it. Throws
- * `drop-not-found`, and the errors of `stageRestore`.
- */
+/** Finds the most recent drop of the table in the archived WAL, and stages the data from just before that drop. Throws `drop-not-found`, and the errors of `stageRestore`. */
 export async function stageRestoreBeforeDrop(
   basePlan: RestorePlan,
   table: DroppedTableName,
@@ -82,10 +76,7 @@ interface FoundTable {
   readonly oid: number;
 }
 
-/**
- * Returns the named table if the transaction removed one of its files, or null if it removed only others. The files of
- * a partitioned table are those of its partitions.
- */
+/** Returns the named table if the candidate transaction removed one of the table's files, and null otherwise. The files of a partition count as files of the partitioned table. */
 async function findDroppedTable(
   { account, provider, paths }: ServerSpec,
   { files }: RelationDrop,
@@ -117,10 +108,9 @@ async function findDroppedTable(
 }
 
 /**
- * Returns true if the running cluster still has a table with this OID. The candidate transaction then replaced the
- * table's files (by TRUNCATE or a rewrite) and did not drop the table. A later drop cannot distort the result, because
- * candidates are examined newest first and the search would have stopped there. If the cluster is unreachable, returns
- * false, so the candidate counts as the drop.
+ * Returns true if the running cluster still has a table with this OID. In that case the candidate transaction only replaced the table's files (by TRUNCATE or a rewrite) and did not drop the table.
+ *
+ * If the table is gone, this candidate dropped it: candidates are examined newest first, so the search would already have stopped at a later drop. Also returns false if the cluster is unreachable, so that the candidate counts as the drop.
  */
 async function tableStillExists(
   { state }: RestorePlan,

@@ -35,10 +35,7 @@ import { EmbeddedStore } from '../store/embedded.ts';
 import { binarySettingsFromMarker, findPostgresInstallation } from './binaries.ts';
 import { type ResolvedDataOrigin, resolveDataOrigin, restoreFromOrigin } from './origin.ts';
 
-/**
- * The restored data's timeline is this much higher than the newest existing one. The numbers in between are left for
- * failovers of the running cluster while the restore is staged.
- */
+/** The restored data continues on a timeline that is this much higher than the newest existing timeline. The numbers in between are left for failovers of the running cluster while the restore is staged. */
 const TIMELINE_GAP = 10;
 
 /** A plan for restoring a cluster to a recovery target in its archive. */
@@ -52,7 +49,7 @@ export interface RestorePlan {
 export interface StagedRestore {
   readonly spec: ServerSpec;
   readonly recovered: RecoveryOutcome;
-  /** The amount of archived WAL after the recovery target. The restore discards the changes in it. */
+  /** The amount of archived WAL after the recovery target. The restore discards the changes in that WAL. */
   readonly discardedWalBytes: number;
 }
 
@@ -69,10 +66,7 @@ export async function planRestore(paths: ClusterPaths, target: RecoveryTarget): 
   return { paths, state, origin: origin as RestorePlan['origin'] };
 }
 
-/**
- * Plans the recovery to the latest state, waiting for everything committed so far to be archived. For a stopped cluster
- * it uses the end of the archive. Throws like `planRestore`.
- */
+/** Plans the recovery to the latest state, after waiting for everything committed so far to be archived. For a stopped cluster, the plan recovers to the end of the archive. Throws like `planRestore`. */
 export async function planRestoreToLatest(paths: ClusterPaths): Promise<RestorePlan> {
   const now = { kind: 'time', atMs: Date.now(), microseconds: 0 } as const;
   return await planRestore(paths, now).catch(() => planRestore(paths, { kind: 'newest' }));
@@ -150,7 +144,7 @@ export async function removeStagedRestore({ restoreStaging }: ClusterPaths): Pro
   await rm(restoreStaging, { recursive: true, force: true });
 }
 
-/** Allows one restore at a time, since restores share the staging directory. Throws `restore-running`. */
+/** Takes the lock that allows only one restore at a time, since restores share the staging directory. Throws `restore-running`. */
 export function acquireRestoreLock({ restoreLock, root }: ClusterPaths): DirectoryLock {
   try {
     return lockDirectory(restoreLock);
@@ -160,10 +154,7 @@ export function acquireRestoreLock({ restoreLock, root }: ClusterPaths): Directo
   }
 }
 
-/**
- * Tests, before the cluster is stopped, that the writes which the swap needs will succeed. Disks are often full when a
- * restore is needed. Throws `set-back-failed`.
- */
+/** Tries out the writes that `swapInRestoredData` needs, so that a failure shows before the cluster is stopped. Disks are often full when a restore is needed. Throws `set-back-failed`. */
 export async function preflightDataSwap({ paths, origin }: RestorePlan, { recovered }: StagedRestore): Promise<void> {
   await withRestoreErrors(paths, async () => {
     // Recording the restore's timeline in the archive is harmless if the swap never happens, because the cluster then
@@ -177,12 +168,9 @@ export async function preflightDataSwap({ paths, origin }: RestorePlan, { recove
 }
 
 /**
- * Replaces the current data with the staged data, and returns the directory to which the current data was moved. The
- * cluster must be stopped. Its state is reset, so it next starts like a new cluster in which one member already has
- * data, and the other members clone that member.
+ * Replaces the current data with the staged data, and returns the directory to which the current data was moved. The cluster must be stopped. The cluster state is reset, so the next start is like that of a new cluster: one member already has data, and the other members clone it.
  *
- * Throws `already-running`, `set-back-failed`, or `set-back-overtaken` if the running cluster has reached the restored
- * data's timeline. Nothing is changed in those cases.
+ * Throws `already-running` or `set-back-failed`. Throws `set-back-overtaken` if failovers have meanwhile brought the cluster to the restored data's timeline. Nothing is changed when an error is thrown.
  */
 export async function swapInRestoredData(plan: RestorePlan, { recovered, spec }: StagedRestore): Promise<string> {
   const { paths, origin } = plan;

@@ -25,10 +25,7 @@ import type { DataOrigin } from './origin.ts';
 
 const CHECK_TIMEOUT_MS = 5000;
 
-/**
- * Returns the source of a new standby cluster and the source's secrets, which the standby needs because it replicates
- * the source's roles. Both are null for an ordinary cluster. Throws `bad-option` or `state-corrupt`.
- */
+/** Returns the connection settings and the secrets of a new standby cluster's source. The standby cluster needs those secrets because it replicates the source's roles. Both fields are null for an ordinary cluster. Throws `bad-option` or `state-corrupt`. */
 export function readStandbySettings({ standby }: Settings): {
   readonly source: SourceConnectionSpec | null;
   readonly secrets: ClusterSecrets | null;
@@ -73,10 +70,7 @@ export function readStandbySourcePassword({ standby }: Settings): Pick<Credentia
   }
 }
 
-/**
- * Checks, before anything is created, that the source responds and that this machine's binaries can follow it. Throws
- * `source-unusable`, and the errors of `readStandbySettings`.
- */
+/** Checks, before anything is created, that the source responds and that this machine's binaries can replicate from it. Throws `source-unusable`, and the errors of `readStandbySettings`. */
 export async function requireUsableStandbySource(
   settings: Settings,
   provider: PostgresProvider,
@@ -108,12 +102,12 @@ export async function requireUsableStandbySource(
 
 interface SourceCheckOptions {
   readonly password: string;
-  /** The TLS files used between this cluster's members. They apply if the source specifies none. */
+  /** The TLS files used between this cluster's members. They are also used to connect to the source if the source's connection settings name no TLS files. */
   readonly tls: TlsFilePaths | null;
   readonly requirements: SourceRequirements;
 }
 
-/** Throws `source-unusable` unless at least one server of the source responds and none is incompatible. */
+/** Throws `source-unusable` if no server of the source cluster accepts a connection, or if any of its servers is incompatible. */
 export async function checkSourceCluster(
   source: SourceConnectionSpec,
   { password, tls, requirements }: SourceCheckOptions,
@@ -141,10 +135,9 @@ export async function checkSourceCluster(
 }
 
 /**
- * Applies the `standby.of` setting to an existing cluster and returns the new `standby` field of its state. For a
- * standby cluster, the setting updates the source's addresses. It never demotes a writable cluster, because it may just
- * be left over in the file from before a promotion. Throws `not-a-standby` if it is given as a flag for a writable
- * cluster.
+ * Applies the `standby.of` setting to an existing cluster, and returns the new `standby` field of the cluster state.
+ *
+ * For a standby cluster, the setting updates the source's addresses. A writable cluster is never demoted, because the setting may be left over in the configuration file from before a promotion. Throws `not-a-standby` if the setting is given as a command-line flag for a writable cluster.
  */
 export function updateStandbySpec(
   { standby }: ClusterState,

@@ -1,5 +1,4 @@
-// Entry point of the proxy process. It serves clients itself, or runs a hub of worker threads if there are several
-// workers. It exits when its supervisor does.
+// Entry point of the proxy process. With one worker, the main thread serves the clients. With several, the main thread starts and coordinates the worker threads. The process exits when its supervisor exits.
 
 import { openChannel } from '../store/link.ts';
 import { linkToParent } from '../store/process-link.ts';

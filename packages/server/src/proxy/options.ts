@@ -4,10 +4,7 @@ import type { ConsistencyLevelName } from '@understudy/core/sql';
 import { DEFAULT_ROUTER_OPTIONS, type RouterOptions } from '@understudy/router';
 import type { ClientTlsOptions } from './auth/client-tls.ts';
 
-/**
- * The source of the SCRAM verifiers for client logins. They must match the servers' verifiers, because the proxy logs
- * in to the servers with the keys from the client's login.
- */
+/** Where the proxy gets the SCRAM verifiers for client logins. These verifiers must match the ones on the servers, because the proxy logs in to the servers with the keys from the client's login. */
 export type VerifierSource =
   /** The function understudy.user_secret, which the router's role may call. */
   | { readonly kind: 'function' }
@@ -26,14 +23,14 @@ export interface ProxyOptions extends RouterOptions {
   readonly secrets: VerifierSource;
   /** If null, SSLRequest is declined with 'N'. */
   readonly tls: ClientTlsOptions | null;
-  /** Default consistency levels by role and by database. A role's level takes precedence. */
+  /** Default read consistency levels by role and by database. A role's level takes precedence. */
   readonly levels: {
     readonly roles: Readonly<Record<string, ConsistencyLevelName>>;
     readonly databases: Readonly<Record<string, ConsistencyLevelName>>;
   };
   /** Time limit from the first byte to the end of authentication. */
   readonly loginTimeoutMs: number;
-  /** Delay of the response to the first failed login of a role from an address. See `LoginThrottle`. */
+  /** How long the response is delayed after the first failed login of a role from an address. See `LoginThrottle`. */
   readonly failureDelayMs: number;
   /** How long a cached verifier is used while no server is reachable. */
   readonly secretTtlMs: number;
@@ -63,10 +60,7 @@ export function resolveWorkerCount({ workers }: Pick<ProxyOptions, 'workers'>): 
   return workers ?? 1;
 }
 
-/**
- * Returns the options for one of several workers. Limits on backend connections and queues are divided among the
- * workers. The client limit is enforced across all of them.
- */
+/** Returns the options for one of several workers. Limits on backend connections and queues are divided among the workers. The client limit is not divided, because it is enforced on the total of all workers. */
 export function divideLimitsAmongWorkers(options: ProxyOptions, workers: number): ProxyOptions {
   const perWorker = (total: number): number => Math.ceil(total / workers);
   return {

@@ -1,5 +1,4 @@
-// The TCP server of one proxy worker. It accepts PostgreSQL clients, has them authenticated, and gives each a router
-// session.
+// The TCP server of one proxy worker. It accepts PostgreSQL clients, authenticates them, and gives each client a router session.
 
 import { type AddressInfo, createServer, type Server, type Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
@@ -40,7 +39,7 @@ export class ProxyServer {
   readonly #topologySource: TopologySource;
   readonly #onEvent: (event: RouterEvent) => void;
   readonly #stats: RouterCounters = new RouterCounters();
-  /** Samples routed statements while a viewer is watching. */
+  /** Samples the routed statements while a user is watching them. */
   readonly statements: StatementSampler = new StatementSampler();
   readonly #worker: WorkerContext;
   readonly #clients: ClientRegistry;
@@ -112,10 +111,7 @@ export class ProxyServer {
     return this.#address(server);
   }
 
-  /**
-   * Applies new options to current and future clients. The listen address, the number of workers and the settings that
-   * a session received at login do not change. If the certificate is invalid, rejects and changes nothing.
-   */
+  /** Applies new options to current and future clients. A reload cannot change the listen address, the number of workers, or the settings that a session received at login. If the certificate is invalid, the promise rejects and nothing changes. */
   async reload(newOptions: ProxyOptions): Promise<void> {
     const tls = newOptions.tls === null ? null : await ClientTls.create(newOptions.tls);
     const { host, port, workers } = this.#options;
@@ -152,17 +148,14 @@ export class ProxyServer {
     await closed;
   }
 
-  /** Number of clients with a transaction or statement in progress on the primary. A switchover waits for them. */
+  /** Number of clients with a transaction or statement in progress on the primary. A switchover waits for these clients. */
   get countBusyOnPrimary(): number {
     let busy = 0;
     for (const session of this.#clients.sessions()) if (session.busyOnPrimary) busy += 1;
     return busy;
   }
 
-  /**
-   * Returns this worker's statistics. A lane is a backend connection on which reads of many clients are multiplexed. A
-   * hold is a wait of a request for a primary to become available.
-   */
+  /** Returns this worker's statistics. In the field names, a "lane" is a backend connection on which the reads of many clients are multiplexed, and a request is "held" while it waits for a primary to become available. */
   stats(): ProxyStats {
     const components = this.#components;
     const context = components?.router.context;
@@ -223,7 +216,7 @@ export class ProxyServer {
 
   async #serve(socket: Socket): Promise<void> {
     const components = this.#components;
-    // Unauthenticated sockets are limited too, because they hold memory until the login timeout.
+    // Limit the number of sockets, including unauthenticated ones, because each holds memory until the login timeout.
     if (components === null || this.#sockets.size >= this.#options.maxClients * 2) {
       socket.destroy();
       return;

@@ -8,7 +8,7 @@ export interface ProxyStats extends RouterTraffic {
   /** Number of requests that are currently waiting for a primary to become available. */
   readonly held: number;
   readonly writes: number;
-  /** Reads by the member that served them, including the primary. */
+  /** Number of reads served by each member, including the primary. */
   readonly reads: Readonly<Record<string, number>>;
   readonly listening: { readonly host: string; readonly port: number } | null;
 }

@@ -2,7 +2,7 @@
 
 import type { Settings } from '@understudy/core/cluster';
 
-/** The keys of changed settings, such as `proxy.poolSize`. PostgreSQL's own settings are handled separately. */
+/** The keys of changed settings, such as `proxy.poolSize`. PostgreSQL's own settings (`postgres.*`) are not included. */
 export interface SettingsDiff {
   /** Changes that the router applies while it runs. */
   readonly reloadable: readonly string[];
@@ -11,7 +11,7 @@ export interface SettingsDiff {
 }
 
 const RELOADABLE_PREFIXES: readonly string[] = ['proxy.', 'routing.', 'tls.'];
-/** Not reloadable: worker threads and their sockets are created when the router starts. */
+/** This setting is not reloadable, because worker threads and their sockets are created when the router starts. */
 const WORKERS_KEY = 'proxy.workers';
 
 export function diffSettings(before: Settings, after: Settings): SettingsDiff {

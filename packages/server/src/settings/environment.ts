@@ -5,7 +5,7 @@ import { describeSettings } from '@understudy/core/schemas';
 
 const PREFIX = 'UNDERSTUDY_';
 
-/** Variables that are not settings: locations, and secrets that must not appear on a command line. */
+/** UNDERSTUDY_* variables that are not settings. They hold paths, addresses, and secrets that must not appear on a command line. */
 const NON_SETTING_VARIABLES: readonly string[] = [
   'UNDERSTUDY_CONFIG',
   'UNDERSTUDY_URL',
@@ -21,10 +21,7 @@ export function toEnvironmentVariable(key: string): string {
   return PREFIX + snakeCaseKey.toUpperCase();
 }
 
-/**
- * Returns the unparsed values of UNDERSTUDY_* variables by setting key. An empty variable counts as unset. Throws
- * `unknown-key`.
- */
+/** Returns the unparsed values of the UNDERSTUDY_* variables, indexed by setting key. An empty variable counts as unset. Throws `unknown-key`. */
 export function settingsFromEnvironment(
   env: Readonly<Record<string, string | undefined>>,
 ): ReadonlyMap<string, string> {

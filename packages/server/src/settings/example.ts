@@ -4,7 +4,7 @@ import { describeSettings, type SettingDescription } from '@understudy/core/sche
 
 type ConfigKind = 'up' | 'member' | 'proxy';
 
-/** Settings of `up` that do not apply to a member or a proxy. */
+/** Patterns for the settings of `understudy up` that are left out of the member example and of the proxy example, respectively. */
 const UNUSED_BY_MEMBER =
   /^(port|replicas|consistency|logLevel|logFormat|routing\.|proxy\.|tls\.|standby\.secrets$|cluster$|data$|host$)/;
 const UNUSED_BY_PROXY =

@@ -21,10 +21,7 @@ export interface SettingsInput {
 
 export interface LoadedSettings {
   readonly settings: Settings;
-  /**
-   * The source of each explicitly set key; keys that have their default are absent. The difference can matter: an
-   * explicitly set port that is in use is an error, while a default port is replaced by the next free one.
-   */
+  /** Where each explicitly set key was set. Keys left at their default are absent. The distinction matters when a port is in use: an explicitly set port causes an error, while a default port is replaced by the next free one. */
   readonly sources: ReadonlyMap<string, SettingSource>;
   readonly configPath: string | null;
 }

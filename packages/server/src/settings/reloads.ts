@@ -35,10 +35,7 @@ export function watchForReload(path: string | null, signal: AbortSignal, reload:
   );
 }
 
-/**
- * Watches the file's directory instead of the file, because a watch on a file ends when an editor replaces it with a
- * new inode. Returns null if the system has no watches left; SIGHUP still works then.
- */
+/** Watches the file's directory instead of the file, because a watch on a file ends when an editor replaces the file with a new inode. Returns null if the system's limit on watches is reached. Reloading by SIGHUP still works in that case. */
 function watchFolder(folder: string, onFileChange: (name: string | null) => void): FSWatcher | null {
   try {
     const watcher = watch(folder, { persistent: false }, (_event, name) => onFileChange(name));

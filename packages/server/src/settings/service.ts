@@ -1,5 +1,4 @@
-// Loads and validates the configuration file of `understudy member` and `understudy proxy`: the settings of `up`, plus
-// those for etcd, certificates and the member's role.
+// Loads and validates the configuration file of `understudy member` and `understudy proxy`. The file holds the settings of `understudy up`, plus settings for etcd, certificates and the member's role.
 
 import { dirname, resolve } from 'node:path';
 import { parseRecoveryTarget, type RecoveryTarget } from '@understudy/core/archive';
@@ -27,7 +26,7 @@ const recoveryTarget = z.string('must be a time').transform((text, context): Rec
   return z.NEVER;
 });
 
-/** The keys that a service's file has in addition to the settings of `up`. */
+/** The keys that the file of a member or proxy has in addition to the settings of `understudy up`. */
 const schema = z.strictObject({
   name: z
     .string('must be the name of this member or proxy, e.g. n1')
@@ -81,12 +80,9 @@ export interface ServiceSettings {
   readonly configPath: string;
   readonly secretsPath: string;
   readonly etcd: EtcdStoreOptions;
-  /** The files behind `etcd.tls`, which may be renewed while in use. */
+  /** Paths of the files from which `etcd.tls` was read. The files may be renewed while the service runs. */
   readonly etcdTls: EtcdTlsFiles | null;
-  /**
-   * TLS between the machines (`settings.tls` is between clients and a router). Null disables encryption between
-   * machines.
-   */
+  /** Certificates for traffic between the cluster's machines, or null to leave that traffic unencrypted. (`settings.tls` covers the traffic between clients and a router.) */
   readonly machineTls: TlsFiles | null;
   /** TLS for the API: `machine` uses the certificate of `machineTls`, and `off` is plain HTTP. */
   readonly httpTls: 'off' | 'machine';
@@ -103,19 +99,13 @@ export interface ServiceSettings {
   readonly follows: string | null;
   readonly zone: string | null;
   readonly readWeight: number;
-  /**
-   * The archive that a new cluster starts from, and the member that restores it. Ignored once the cluster exists. Null
-   * for an empty cluster.
-   */
+  /** Restores a new cluster from an archive: `from` is the archive, `at` the recovery target, and `by` the member that runs the restore. Ignored once the cluster exists. If null, a new cluster starts empty. */
   readonly restore: { readonly from: string; readonly at: RecoveryTarget; readonly by: string } | null;
-  /** The settings shared with `up`. */
+  /** The settings shared with `understudy up`. */
   readonly settings: Settings;
 }
 
-/**
- * Reads the configuration file of a member or proxy. Environment variables override it. Throws `bad-config` or
- * `unknown-key`.
- */
+/** Reads the configuration file of a member or proxy. Environment variables override the file. Throws `bad-config` or `unknown-key`. */
 export function loadServiceSettings(
   cwd: string,
   fileName: string,

@@ -1,4 +1,4 @@
-// Reads the `--users` file of a proxy for external servers, in the format of PgBouncer's auth_file.
+// Reads the `--users` file, which a proxy uses when it runs in front of servers that Understudy does not manage. The file has the format of PgBouncer's auth_file.
 
 import { readFileSync } from 'node:fs';
 import { UnderstudyError } from '@understudy/core/cluster';

@@ -48,7 +48,7 @@ export class ClusterView {
     return new Map([...this.#latestReports].map(([id, { report }]) => [id, report]));
   }
 
-  /** Returns the reports that are recent and whose agents have not exited since. */
+  /** Returns the recent reports, omitting members whose agent has exited since its last report. */
   recentReports(): ReadonlyMap<MemberId, MemberReport> {
     const cutoffMs = monotonicMs() - this.#unreachableAfterMs;
     const recent = [...this.#latestReports].filter(
@@ -57,16 +57,13 @@ export class ClusterView {
     return new Map(recent.map(([id, { report }]) => [id, report]));
   }
 
-  /**
-   * Builds the topology for display. A pending operator request (the intent) is passed with a dummy deadline, because
-   * only the routers use the deadline of a drain, and each tracks it itself.
-   */
+  /** Builds the topology for display. `state.intent` is a pending operator request, such as a switchover. Its drain deadline is set to a dummy value, because only routers need the deadline and each router computes its own. */
   topology(): Topology {
     const { state } = this.#store.current;
     return buildTopology(state, this.reports(), state.intent ? { intentId: state.intent.id, untilMs: 0 } : null);
   }
 
-  /** Builds the status document. `local` holds the inputs that only this process knows. */
+  /** Builds the status document. `local` holds the inputs that are available only in this process. */
   status(
     local: Pick<
       StatusInputs,

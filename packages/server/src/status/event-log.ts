@@ -41,7 +41,7 @@ export class EventLog {
     return this.appendRemote(draft);
   }
 
-  /** Appends an event without broadcasting it. Called directly for events that come from other machines. */
+  /** Appends an event to this machine's log only. Events received from other machines are appended this way. */
   appendRemote(draft: UnsavedEvent): ClusterEvent {
     const event: ClusterEvent = { id: this.#nextId++, ...draft };
     this.#recentEvents.push(event);
@@ -71,7 +71,7 @@ export class EventLog {
     return () => this.#listeners.delete(listener);
   }
 
-  /** A write error must not interrupt a failover, so it is only printed. The event is still in memory. */
+  /** Appends the event to the file. A write error is only printed, because it must not interrupt a failover. The event remains in memory. */
   #write(event: ClusterEvent): void {
     try {
       if ((statSync(this.#path, { throwIfNoEntry: false })?.size ?? 0) > FILE_LIMIT_BYTES)
@@ -91,7 +91,7 @@ function rotatedPath(path: string): string {
   return `${path}.1`;
 }
 
-/** An unreadable log must not prevent the cluster from starting. */
+/** Returns an empty string if the file cannot be read, because an unreadable log must not prevent the cluster from starting. */
 function readOrEmpty(path: string): string {
   try {
     return readFileSync(path, 'utf8');

@@ -1,5 +1,4 @@
-// Collects the resource usage behind warnings and metrics: server load, disk space, certificate expiry and the health
-// of etcd.
+// Collects the measurements used for warnings and metrics: server load, disk space, certificate expiry and the health of etcd.
 
 import { X509Certificate } from 'node:crypto';
 import { readFile, statfs } from 'node:fs/promises';
@@ -13,9 +12,9 @@ import type { EtcdNodeStatus } from '../store/etcd/nodes.ts';
 /** Requests within this time share one measurement, because computing the size of a database reads from disk. */
 const CACHE_TTL_MS = 10_000;
 
-/** Access to what a cluster depends on besides its PostgreSQL servers. */
+/** Functions that inspect the cluster's certificates and etcd nodes. */
 export interface InfrastructureProbes {
-  /** Returns the files of the certificates that this machine presents or trusts. The files need not exist. */
+  /** Returns the paths of the certificates that this machine presents or trusts. The files need not exist. */
   readonly certificates: () => readonly string[];
   /** Returns the status of the etcd nodes; empty if the store is a file. */
   readonly etcd: () => Promise<readonly EtcdNodeStatus[]>;
@@ -30,7 +29,7 @@ interface LoadCacheDeps extends InfrastructureProbes {
   readonly directory: string;
 }
 
-/** Measures the load of the servers and their disk on demand, and caches the result briefly. */
+/** Measures the cluster's resource usage on demand, and caches the result briefly. */
 export class ClusterLoadCache {
   readonly #deps: LoadCacheDeps;
   #cached: { readonly atMs: number; readonly load: Promise<ClusterResourceUsage> } | null = null;
@@ -39,7 +38,7 @@ export class ClusterLoadCache {
     this.#deps = deps;
   }
 
-  /** Returns the cached or newly measured load. Servers that do not respond are omitted. */
+  /** Returns the cached measurement, or takes a new one if the cache has expired. Servers that do not respond are omitted. */
   read(nowMs: number): Promise<ClusterResourceUsage> {
     if (this.#cached === null || nowMs - this.#cached.atMs > CACHE_TTL_MS)
       this.#cached = { atMs: nowMs, load: this.#measure() };

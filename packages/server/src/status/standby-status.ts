@@ -1,6 +1,4 @@
-// The parts of the status document that are specific to a standby cluster: its source, its lag and its overall health
-// (the `verdict` field). The source is the cluster that it replicates from, and its leader is the member that connects
-// to the source.
+// Builds the parts of the status document that are specific to a standby cluster: its replication status, its lag and its overall health (the `verdict` field). The "source" is the cluster from which the standby cluster replicates. The "leader" is the member of the standby cluster that connects to the source.
 
 import {
   formatSourceAddress,
@@ -16,10 +14,7 @@ import type { LagTracker } from '@understudy/core/routing';
 import type { MemberStatus, StandbyStatus, StatusDocument } from '../api/types.ts';
 import { computeLagMs, type StatusInputs, visibleLsn } from './status-inputs.ts';
 
-/**
- * Returns the furthest WAL position of the source that any member reports, and the age of that observation. Null if no
- * member has seen the source.
- */
+/** Returns the source's highest WAL position that any member has observed, and the age of that observation. Returns null if no member has reached the source. */
 export function latestSourcePosition({ reports }: StatusInputs): { readonly lsn: Lsn; readonly ageMs: number } | null {
   const agedReports: LiveMemberReports = new Map(
     [...reports].map(([id, { report, ageMs }]) => {
@@ -118,10 +113,7 @@ export function formatStandbySummary(
   return `Standby of ${source}: ${leader} is the standby leader and ${streamingText}${lag}; writes go to the source${problems}.`;
 }
 
-/**
- * If the report is from the primary or the standby leader, records the newest WAL position (of the primary, or of a
- * standby cluster's source) with its time. These samples allow a lag in bytes to be expressed in milliseconds.
- */
+/** Records a WAL position with its time, so that a lag in bytes can be converted to milliseconds. A report from the primary gives the primary's flush position. A report from the standby leader gives the source's newest position. Other reports are ignored. `rule` is the record of the current term, and `rule.primary` names the primary or the standby leader. */
 export function recordLagSample(
   lagTracker: LagTracker,
   rule: QuorumRule | null,

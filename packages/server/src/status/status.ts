@@ -76,10 +76,7 @@ function memberAlarms({ reports }: StatusInputs, member: MemberId): StatusDocume
   ];
 }
 
-/**
- * Returns true if this member has lost contact with etcd. The member's information about the others is then stale, and
- * it cannot take part in an election.
- */
+/** Returns true if this member has lost contact with etcd. In that case its information about the other members is stale, and the member cannot take part in an election. */
 function hasLostStoreContact({ storeContact, unreachableAfterMs: limitMs }: StatusInputs): boolean {
   return storeContact !== null && storeContact.sinceContactMs > limitMs;
 }
@@ -101,11 +98,7 @@ function computeClusterHealth(inputs: StatusInputs, members: readonly MemberStat
   return allMembersHealthy && (!wantsSyncReplication || (state.rule?.acks ?? 0) > 0) ? 'healthy' : 'degraded';
 }
 
-/**
- * Returns true if the member is running and doing its job. A replica that should be a synchronous standby must be in
- * the cohort. Any other replica must be streaming (or be a delayed replica that is waiting to replay), because a
- * running server may not be receiving any WAL.
- */
+/** Returns true if the member is running and healthy for its role. A replica that should be a synchronous standby must currently be one (`inCohort`). Any other replica must be streaming, or be a delayed replica that is waiting to replay. The streaming check is needed because a replica can be running without receiving any WAL. */
 function isMemberHealthy({ state, reports }: StatusInputs, member: MemberStatus): boolean {
   if (reports.get(member.id)?.report.diskFullForMs !== undefined) return false;
   if (member.role === 'primary') return member.state === 'running';
@@ -210,7 +203,7 @@ function restartStatus(
   const { serverVersion = null, installedVersion = null, pendingRestart = [] } = report ?? {};
   return {
     ...(serverVersion === null ? {} : { version: formatVersion(serverVersion) }),
-    // Show the installed version only if a running server has a different one.
+    // Show the installed version only if the server is running a different version.
     ...(installedVersion === null || serverVersion === null || installedVersion === serverVersion
       ? {}
       : { installedVersion: formatVersion(installedVersion) }),
@@ -262,7 +255,7 @@ function computeLagStages(inputs: StatusInputs, id: MemberId): ReplicationLagByS
   };
 }
 
-/** Returns the latest server report of the current primary, or null if it is not running as a primary. */
+/** Returns the latest server report of the current primary, or null if that server is not running as a primary. */
 function primaryServer({ state, reports }: StatusInputs): PrimaryServerReport | null {
   const server = state.rule ? reports.get(state.rule.primary)?.report.server : undefined;
   return server?.kind === 'primary' ? server : null;

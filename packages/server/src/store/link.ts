@@ -5,10 +5,7 @@ import type { ClusterState, CompareAndSwapResult, MemberReport, VersionedState }
 
 /** One end of an ordered, bidirectional channel for structured-clone values between two processes on one machine. */
 export interface IpcLink {
-  /**
-   * Sends a message. `onSent` is called once it has left this process; until then it is buffered in memory. It is never
-   * called on a closed link.
-   */
+  /** Sends a message, which is buffered in memory until it has left this process. `onSent` is called at that point. `onSent` is never called if the link is closed. */
   send(message: unknown, onSent?: () => void): void;
   onMessage(listener: (message: unknown) => void): void;
   onClose(listener: () => void): void;
@@ -27,13 +24,13 @@ export type MessageFromStore =
   | { readonly kind: 'state'; readonly now: VersionedState }
   | { readonly kind: 'report'; readonly report: MemberReport };
 
-/** Multiplexes several channels over one link by tagging each message with its channel. */
+/** A message tagged with the name of its channel, so that several channels can be multiplexed over one link. */
 export interface ChannelEnvelope {
   readonly channel: string;
   readonly body: unknown;
 }
 
-/** Returns a named channel on a link. It ignores the messages of other channels. */
+/** Returns a named channel on a link. The channel receives only the messages that were sent under its name. */
 export function openChannel(link: IpcLink, name: string): IpcLink {
   return {
     send: (body, onSent) => link.send({ channel: name, body } satisfies ChannelEnvelope, onSent),

@@ -21,7 +21,7 @@ interface PendingRequest {
 
 type RequestBody = StoreRequest extends infer R ? (R extends StoreRequest ? Omit<R, 'id'> : never) : never;
 
-/** A proxy for the supervisor's store in an agent process. All requests are rejected once the link closes. */
+/** Gives an agent process access to the supervisor's store, by forwarding each call over IPC. All requests are rejected once the link closes. */
 export class RemoteStore implements Store {
   readonly #link: IpcLink;
   readonly #pending = new Map<number, PendingRequest>();

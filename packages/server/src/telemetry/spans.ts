@@ -21,10 +21,7 @@ export interface Span {
 /** Returns a random ID of the given number of bytes, in hex. */
 export type TraceIdGenerator = (bytes: 8 | 16) => string;
 
-/**
- * Returns a root span for a change of primary, and a child span for each phase. The root span ends when the new term is
- * established (the new primary can acknowledge writes), or else at the promotion or the election.
- */
+/** Returns a root span for a change of primary, and a child span for each phase. The root span ends when the new primary became able to acknowledge writes (`establishedAtMs`). If that time is not recorded, the span ends at the promotion or, failing that, at the election. */
 export function buildFailoverSpans(record: TermRecord, newId: TraceIdGenerator): readonly Span[] {
   const phases = Object.entries(computePhaseDurations(record)).flatMap(([name, ms]) =>
     ms === null ? [] : [[name, ms] as const],

@@ -11,21 +11,14 @@ import { buildFailoverSpans, buildStatementSampleSpans, type TraceIdGenerator } 
 export interface TraceOptions {
   readonly settings: TraceSettings;
   readonly version: string;
-  /**
-   * The ID of the local member in a multi-machine cluster. Every machine sees each failover, so only the machine of the
-   * new primary exports its trace. Null in a single-machine cluster.
-   */
+  /** The ID of the local member, or null in a single-machine cluster. Every machine sees each failover, so to avoid duplicates only the new primary's machine exports the failover's trace. */
   readonly member: MemberId | null;
   readonly warn: (message: string) => void;
 }
 
 const newId: TraceIdGenerator = bytes => randomBytes(bytes).toString('hex');
 
-/**
- * Exports a trace for every change of primary and for a representative sample of routed statements. The router samples
- * only while there is a subscriber, so it has no overhead without tracing. Returns a function that flushes the
- * remaining spans and stops.
- */
+/** Exports a trace for every change of primary and for a representative sample of routed statements. The router samples statements only while something subscribes to them, so sampling costs nothing when tracing is off. Returns a function that flushes the remaining spans and stops tracing. */
 export function startTracing(
   facade: Pick<ClusterFacade, 'state' | 'subscribe' | 'watchStatements'>,
   { settings, version, member, warn }: TraceOptions,

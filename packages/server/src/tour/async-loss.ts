@@ -11,10 +11,7 @@ const TIMEOUT_MS = 120_000;
  */
 const WRITES_PER_PHASE = 20;
 
-/**
- * Kills the primary while two clients write, one with synchronous commits and one without. Just before, the primary
- * stops sending WAL, as if its machine had lost the network a moment before dying.
- */
+/** Kills the primary while two clients write, one with synchronous commits and one without. Shortly before the kill, the primary's walsenders are suspended, as if its machine had lost the network a moment before dying. */
 export async function runAsyncLossChapter({ facade, report }: ChapterContext): Promise<void> {
   const initialStatus = facade.status();
   requireReplicas(initialStatus, 1);
@@ -40,10 +37,7 @@ export async function runAsyncLossChapter({ facade, report }: ChapterContext): P
   });
 }
 
-/**
- * Suspends the walsenders, runs `action`, and then kills the server along with them. If `action` fails, the walsenders
- * are resumed.
- */
+/** Suspends the walsenders, runs `action`, and then kills the postmaster and the walsenders. If `action` fails, the walsenders are resumed. */
 async function isolateAndKill(
   url: string,
   postmasterPid: number | null,

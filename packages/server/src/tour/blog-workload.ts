@@ -92,7 +92,7 @@ export class BlogWorkload {
           'Well said.',
         ]);
     } catch (error) {
-      // A server error leaves the connection usable; any other error means that it is broken.
+      // A server error leaves the connection usable. Any other error means that the connection is broken.
       if (!(error instanceof pg.DatabaseError)) throw error;
       return this.#recordFailure(error);
     }

@@ -1,5 +1,4 @@
-// The actions of the tour's chapters. Each one does something to the running cluster and reports what it measures. The
-// chapters' texts are in chapter-texts.ts.
+// The actions of the tour's chapters. Each action runs an experiment on the live cluster and reports its measurements. The chapters' texts are in chapter-texts.ts.
 
 import { formatBytes, parseLsn, UnderstudyError } from '@understudy/core/cluster';
 import pg from 'pg';
@@ -45,7 +44,7 @@ async function runReadsAndWritesChapter(context: ChapterContext): Promise<void> 
   reportReadShares(context, await countTraffic(context));
 }
 
-/** Waits until the router has served a sample of reads, and returns its counters for that period. */
+/** Waits until the router has served a sample of reads, and returns the router's counters for that period. */
 async function countTraffic({ facade }: ChapterContext): Promise<RouterStatus> {
   const initialCounters = facade.status().router;
   const sum = (reads: RouterStatus['reads']): number => Object.values(reads).reduce((total, count) => total + count, 0);
@@ -162,7 +161,7 @@ async function runStaleReadChapter({ facade, report }: ChapterContext): Promise<
     });
     await withReplayDelay(facade, replica.id, async () => {
       await write(newTitle);
-      // Read the replica directly, because the router might send none of the reads below to it.
+      // Query the delayed replica directly, because the router might send all of the reads below to other servers.
       const onReplica = await withClient(memberUrl(facade, replica.id), direct =>
         direct.query<{ title: string }>(selectTitleSql),
       );

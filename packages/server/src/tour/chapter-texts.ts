@@ -1,6 +1,6 @@
 // The texts and quiz questions of the guided tour.
 
-/** The text of one chapter. Its action is in chapter-actions.ts, under the same ID. */
+/** The text of one chapter. The chapter's action is in chapter-actions.ts, under the same ID. */
 export interface ChapterText {
   readonly id: ChapterId;
   readonly title: string;

@@ -4,13 +4,10 @@ import pg from 'pg';
 import type { ClusterFacade } from '../api/facade.ts';
 
 const CONNECT_TIMEOUT_MS = 10_000;
-/**
- * Longer than the time for which the router queues a statement during a failover, so that the tour's queries survive
- * one.
- */
+/** Exceeds the time for which the router holds a statement during a failover, so that the tour's queries do not time out while a new primary is elected. */
 const QUERY_TIMEOUT_MS = 60_000;
 
-/** Runs `use` on a new connection and closes it afterwards. Server errors propagate. */
+/** Runs `use` on a new connection and closes the connection afterwards. Server errors propagate. */
 export async function withClient<T>(url: string, use: (client: pg.Client) => Promise<T>): Promise<T> {
   const client = new pg.Client({
     connectionString: url,

@@ -21,7 +21,7 @@ interface ChapterRun {
 /** The guided tour of a running cluster: a small real workload, and chapters that the user plays one at a time. */
 export class Tour implements TourController {
   readonly #facade: ClusterFacade;
-  /** `here` if all members run on this machine. The tour requires that, because chapters kill processes by PID. */
+  /** Whether all members run on this machine (`here`) or not (`elsewhere`). The tour runs only with `here`, because chapters kill processes by PID. */
   readonly #memberLocation: 'here' | 'elsewhere';
   readonly #runs = new Map<ChapterId, ChapterRun>();
   #state: TourStatus['state'] = 'off';

@@ -54,10 +54,7 @@ const perSecond = (count: number): number => Math.round((count * 1000) / MEASURE
 const formatRates = ({ reads, writes }: StatementCounts): string =>
   `${perSecond(reads)} reads and ${perSecond(writes)} writes a second`;
 
-/**
- * Counts the statements completed during the measurement. All clients have finished when the promise settles, even if
- * one failed.
- */
+/** Counts the statements completed during the measurement. The promise settles only after all clients have finished, even if one of them failed. */
 async function measureThroughput(url: string, route: 'primary' | 'auto'): Promise<StatementCounts> {
   const counts: StatementCounts = { reads: 0, writes: 0, readsByMember: new Map() };
   let warmingUpClients = READER_COUNT;

@@ -60,9 +60,10 @@ export function bootstrapCluster(view: AgentView, nowMs: number): readonly Agent
 }
 
 /**
- * Returns the member that should bootstrap the cluster. In order of preference: a live member that has data, the member
- * that claimed the task, the first electable member by name, and, after a timeout, the first live one. Returns null if
- * there is none.
+ * Returns the member that should bootstrap the cluster, or null if there is none. In order of preference:
+ * 1. A live member that has data.
+ * 2. The member that claimed the task.
+ * 3. The first electable member by name. After `electionTimeoutMs`, members that are not live are skipped.
  */
 export function chooseBootstrapMember(
   view: AgentView,

@@ -58,7 +58,7 @@ import {
 import { filterSyncStandbysByZone } from '../replication/zones.ts';
 import { collectVotes, type ElectionVote, estimateLostWalBytes, findFurthestWalEnd, getVoterIds } from './votes.ts';
 
-/** Returns this member's steps in a running election: conclude it if possible, and prepare its own vote. */
+/** Returns this member's steps in a running election: conclude the election if possible, and prepare this member's vote. */
 export function participateInElection(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
   return [...concludeElection(view, rule, nowMs), ...prepareVote(view, rule, nowMs)];
 }
@@ -87,9 +87,9 @@ function prepareVote(view: AgentView, rule: QuorumRule, nowMs: number): readonly
       ),
     ];
   if (server?.kind !== 'stopped' || !hasRepairBackoffElapsed(view, nowMs)) return [];
-  // Delay the start in two cases. A cleanly stopped server already counts as a vote, and would not count while it is
-  // starting. And if this is the crashed primary and its replicas can elect without it, its crash recovery would
-  // compete with them for CPU, and would keep this agent too busy to conclude the election.
+  // Delay starting the server in two cases:
+  // 1. The server was shut down cleanly. It counts as a vote while it is stopped, but not while it is starting.
+  // 2. The server is the crashed primary, and the replicas can elect a successor without its vote. Crash recovery would compete with the replicas for CPU, and would keep this agent too busy to conclude the election.
   const isBeingReplaced =
     rule.primary === view.self && !isStalledTermRetry(view) && canReplacePrimary(view, rule, nowMs);
   const canDelayStart = (server.cleanShutdown && !server.crashed) || isBeingReplaced;
@@ -104,10 +104,7 @@ function prepareVote(view: AgentView, rule: QuorumRule, nowMs: number): readonly
   ];
 }
 
-/**
- * Concludes the election if there is a winner, or raises an alarm if it has timed out. Any agent may do this, using
- * only the cluster state and the reports.
- */
+/** Concludes the election if there is a winner, or raises an alarm if the election has timed out. Any agent may do this, using only the cluster state and the reports. */
 function concludeElection(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
   const term = getHighestTerm(view.state);
   const votes = collectVotes(view, term, nowMs);
@@ -130,9 +127,10 @@ function concludeElection(view: AgentView, rule: QuorumRule, nowMs: number): rea
 }
 
 /**
- * Returns true if the election should wait although it has a winner. It waits briefly for live replicas that have not
- * voted, because only voters join the new cohort at once. It waits longer for a primary that stepped down only to get a
- * different cohort: if another member won, that primary's most recent WAL would be discarded.
+ * Returns true if the election should wait for more votes although it already has a winner. It waits for:
+ * - The old primary, if that member stepped down only to get a different cohort. If another member won, the old primary's most recent WAL would be discarded.
+ * - The target of a switchover.
+ * - Briefly, any live replica that has not voted, because only voters are put in the new term's initial cohort.
  */
 function shouldWaitForMoreVotes(
   view: AgentView,
@@ -167,10 +165,7 @@ function canBePrimaryOrSyncStandby(spec: MemberSpec | undefined): boolean {
   return canBecomePrimary(spec) || canBeSyncStandby(spec);
 }
 
-/**
- * Returns true if this election started because the previous term could not be established, rather than because its
- * primary failed.
- */
+/** Returns true if this election started because the previous term was not established in time, and not because a primary failed. */
 function isStalledTermRetry(view: AgentView): boolean {
   return view.state.proposal?.trigger === 'election-stalled';
 }
@@ -197,12 +192,12 @@ type ElectionOutcome =
   | { readonly kind: 'none' };
 
 /**
- * Chooses the voter with the most advanced WAL from a set of voters that forms a quorum. Unelectable members are left
- * out of the set if the other voters form a quorum without them. So is the old primary, unless the election only
- * retries a term that could not be established.
+ * Chooses the voter with the most advanced WAL. The winner comes from the first of these sets that forms a quorum and whose most advanced WAL is on a promotable member:
+ * 1. The electable voters except the old primary. This set is skipped if the election retries a term that was not established in time.
+ * 2. All electable voters.
+ * 3. All voters.
  *
- * The outcome is `unelectable` if there is a quorum, but no winner because the most advanced WAL is on a member that
- * may not be promoted.
+ * The outcome is `unelectable` if there is a quorum but the most advanced WAL is on a member that may not be promoted.
  */
 function chooseWinner(
   view: AgentView,
@@ -247,11 +242,7 @@ function breakTie(view: AgentView, mostAdvancedVotes: readonly ElectionVote[]): 
   return mostAdvancedVotes.toSorted((a, b) => rank(b.id) - rank(a.id) || (a.id < b.id ? -1 : 1))[0] ?? null;
 }
 
-/**
- * Chooses a winner without a quorum, if the loss is within the limit of `async` durability or an operator has accepted
- * it. Unless the old primary has voted, this waits until its lease has expired, by which time its agent must have
- * fenced it. Returns null if there is no such winner yet.
- */
+/** Chooses a winner without a quorum, if the data loss is within the limit of `async` durability or an operator has accepted the loss. If the old primary has not voted, its lease must expire first, because only then is that server certain to have been fenced. Returns null if there is no such winner yet. */
 function chooseWinnerWithDataLoss(
   view: AgentView,
   rule: QuorumRule,
@@ -304,10 +295,7 @@ function isFullyAsync(view: AgentView, rule: QuorumRule): boolean {
   );
 }
 
-/**
- * Returns true if `async` durability would allow a live replica to replace a lost primary, because its lag is within
- * `maxLossBytes`.
- */
+/** Returns true if `async` durability would allow a failover, because an electable live replica lags by at most `maxLossBytes`. */
 export function canReplacePrimaryWithDataLoss(view: AgentView, rule: QuorumRule, nowMs: number): boolean {
   if (!isFullyAsync(view, rule)) return false;
   return listPotentialVoters(view, rule, nowMs).some(id => {
@@ -362,11 +350,7 @@ function buildNextRule(
   };
 }
 
-/**
- * Returns the new term's cohort: the running voters that can follow the winner without a rewind. A member that needs a
- * rewind would delay establishing the term. If there is no such voter and `whenAlone` is `block`, all eligible members
- * form the cohort, so that commits wait for one of them to return.
- */
+/** Returns the new term's cohort: the running voters that can stream from the winner without a rewind. A member that needs a rewind would delay establishing the term. If no voter qualifies and the `whenAlone` setting is `block`, all eligible members form the cohort, so that commits wait until a replica returns. */
 function chooseInitialCohort(
   view: AgentView,
   winner: ElectionVote,

@@ -1,9 +1,8 @@
-// The two safety actions that take priority over everything else and need no agreement from other members. When a new
-// term (election epoch) is proposed, the member promises it: it records on disk that it will reject WAL from primaries
-// of older terms. And a server that must not keep running is fenced (killed).
+// The two safeguards against split brain. They take priority over all other actions and need no agreement from other members.
+// - Promise: when a new term (election epoch) is proposed, the member records on disk that it will reject WAL from the primaries of older terms.
+// - Fence: the agent kills a server that must not keep running.
 //
-// The `rule` in the cluster state names the current primary, and `rule.acks` is the number of replicas that must
-// acknowledge each commit.
+// The `rule` in the cluster state names the current primary, and `rule.acks` is the number of replicas that must acknowledge each commit.
 
 import type { QuorumRule } from '../../cluster/index.ts';
 import type { AgentDecision } from '../model/action.ts';
@@ -64,11 +63,7 @@ function findFenceReason(view: AgentView, nowMs: number): string | null {
   }
 }
 
-/**
- * A hung replica is killed and restarted. During an election its vote is needed, so it gets the same timeout as a
- * primary. Otherwise it gets longer, because it may still be streaming and acknowledging, and a restart would cost more
- * than waiting.
- */
+/** Returns the reason to kill and restart a hung replica, or null to keep waiting. During an election the replica's vote is needed, so the timeout is the same as for a primary. At other times the timeout is longer, because the replica may still be streaming and acknowledging commits, and a restart would cost more than waiting. */
 function checkHungReplica(view: AgentView, rule: QuorumRule, unresponsiveForMs: number): string | null {
   const { hangTimeoutMs, replicaTimeoutMs } = view.config;
   const timeoutMs = getHighestTerm(view.state) > rule.term ? hangTimeoutMs : Math.max(hangTimeoutMs, replicaTimeoutMs);
@@ -77,10 +72,7 @@ function checkHungReplica(view: AgentView, rule: QuorumRule, unresponsiveForMs: 
     : null;
 }
 
-/**
- * Returns the reason to fence a running primary that is not the primary of the highest term, or null if it is. The mere
- * proposal of a higher term is enough.
- */
+/** Returns the reason to fence a server that runs as a primary, if another member is the primary now or a higher term has been proposed. Otherwise returns null. */
 function checkStalePrimary(view: AgentView, rule: QuorumRule): string | null {
   const highestTerm = Math.max(getHighestTerm(view.state), view.local.promisedTerm);
   if (highestTerm > rule.term) return `Term ${highestTerm} was proposed: the primary of term ${rule.term} steps down.`;
@@ -89,20 +81,14 @@ function checkStalePrimary(view: AgentView, rule: QuorumRule): string | null {
     : `Member ${rule.primary} leads term ${rule.term}: this primary belongs to an older term.`;
 }
 
-/**
- * With `acks` 0 a primary commits without any replica, so only its lease prevents split brain. Returns the reason to
- * fence it if the lease has expired, or null.
- */
+/** Returns the reason to fence the primary if its lease has expired, or null. With `acks` 0 a primary commits without any replica, so only the lease prevents split brain. */
 function checkLeaseExpired(view: AgentView, rule: QuorumRule, nowMs: number): string | null {
   return isPrimaryLeaseValid(view, rule, nowMs)
     ? null
     : `The lease expired, and no replica acknowledges the commits of this primary (acks 0).`;
 }
 
-/**
- * Returns true if the primary needs no lease or its lease has not expired. A lease is needed only with `acks` 0 and
- * when other members exist. The lease runs from the time at which its last renewal was sent to the store.
- */
+/** Returns true if the primary needs no lease or its lease has not expired. A lease is needed only if `acks` is 0 and the cluster has other members. The lease counts from the time at which the last renewal was sent to the store. */
 export function isPrimaryLeaseValid(view: AgentView, rule: QuorumRule, nowMs: number): boolean {
   if (rule.acks > 0) return true;
   const isOnlyMember = Object.keys(view.state.members).every(id => id === view.self);

@@ -16,30 +16,25 @@ import {
   msSinceTwoWayStoreContact,
 } from '../model/view-queries.ts';
 
-/**
- * The most that a replica may lag to count as a synchronous standby for the next primary. With more lag, commits after
- * a failover would wait longer for it to catch up than it takes the current primary to continue without replicas.
- */
+/** The maximum lag of a replica that is counted as a synchronous standby of the next primary. With more lag a failover would not pay off: waiting for that replica to catch up would block commits for longer than the current primary needs to drop its unreachable replicas. */
 const MAX_CATCH_UP_BYTES = 16 * 1024 * 1024;
 
 export interface PartitionedPrimary {
-  /** The shortest time for which any of `cutOffReplicas` has received nothing from the primary. */
+  /** How long the cut-off replicas have received nothing from the primary (the minimum over all of them). */
   readonly silentMs: number;
   readonly cutOffReplicas: readonly MemberId[];
 }
 
 /**
- * Returns the partition if too few cohort members can reach the primary to acknowledge a commit, and every possible
- * successor is reachable by enough replicas. Otherwise returns null.
+ * Returns a description of the partition if both of these hold, and otherwise null:
+ * 1. Too few cohort members can reach the primary to acknowledge a commit.
+ * 2. Enough replicas can reach every possible successor.
  *
- * It is not enough that the replicas receive no messages from the primary, because a replica with a stalled disk
- * receives none either. The replicas must also have tried to connect to the primary and got no response from its
- * machine.
+ * Receiving no messages from the primary does not prove a partition, because a replica with a stalled disk receives none either. The replica must also have tried to connect, and got no response from the primary's machine.
  */
 export function detectPartitionedPrimary(view: AgentView, rule: QuorumRule, nowMs: number): PartitionedPrimary | null {
   if (!rule.established || rule.acks === 0) return null;
-  // If a partition already caused a recent failover, the network may be flapping, so do not fail over again. The
-  // primary then handles the loss of its replicas according to `whenAlone`.
+  // If a partition already caused a recent failover, the network may be flapping, so do not fail over again. The primary then blocks writes or continues without replicas, according to the `whenAlone` setting.
   if (didTermBeginRecently(view, nowMs, trigger => trigger === 'primary-unheard')) return null;
   const cutOffReplicas = rule.cohort.filter(id => isCutOffFromPrimary(view, rule, id, nowMs));
   // A cohort member that has not reported a partition may still be acknowledging commits.
@@ -57,15 +52,12 @@ function isCutOffFromPrimary(view: AgentView, rule: QuorumRule, id: MemberId, no
     parseReplicaApplicationName(replica.followsAs ?? '')?.term !== rule.term
   )
     return false;
-  // Ignore a replica that receives nothing from the store. It would not see the election and would not vote, and
-  // without its vote only the same primary could be elected again.
+  // Ignore a replica that receives nothing from the store. That replica would not see the election or vote in it, and without its vote the election could only re-elect the current primary.
   if (msSinceTwoWayStoreContact(view, id) > view.config.leaseMs) return false;
   return reachability.silentMs >= view.config.streamVetoMs && reachability.lost.includes(rule.primary);
 }
 
-/**
- * Returns true if every member that an election could choose is reachable by at least `acks` replicas with little lag.
- */
+/** Returns true if every possible successor is reachable by at least `acks` replicas that have caught up. */
 function canCandidatesReachQuorum(view: AgentView, rule: QuorumRule, nowMs: number): boolean {
   const replicas = Object.keys(view.state.members).flatMap(id => {
     const server = id === rule.primary ? null : getLiveReplica(view, id, nowMs);

@@ -1,5 +1,6 @@
-// Decides when a replica probes the other members' servers, and summarizes the results for its report. The probes
-// distinguish a network partition from a primary that is merely slow. The agent makes the connections.
+// Decides when a replica probes the other members' servers, and summarizes the results for the `sight` field of the replica's report. A probe is a connection attempt, which the agent makes. Probes distinguish a network partition from a primary that is merely slow.
+//
+// The `rule` in the cluster state names the current primary, and `rule.acks` is the number of replicas that must acknowledge each commit.
 
 import type { FailoverConfig, MemberId, PeerReachability } from '../../cluster/index.ts';
 import type { AgentView } from '../model/view.ts';
@@ -49,9 +50,9 @@ export function summarizeReachability(
 }
 
 interface PeerProbeTimings {
-  /** A replica probes all peers when it has received nothing from the primary for this long. */
+  /** A replica probes all peers once it has received no replication message from the primary for this long. */
   readonly silenceThresholdMs: number;
-  /** A replica also probes when the primary has not reported for this long. */
+  /** A replica also probes once the primary's agent has written no report to the store for this long. */
   readonly reportOverdueMs: number;
   /** Interval between probes. */
   readonly intervalMs: number;
@@ -59,10 +60,7 @@ interface PeerProbeTimings {
   readonly timeoutMs: number;
 }
 
-/**
- * Derives the probe timings from the configured timeouts, so that raising those for a slow network also relaxes the
- * probes.
- */
+/** Derives the probe timings from the configured timeouts, so that raising the timeouts for a slow network also relaxes the probes. */
 export function computePeerProbeTimings({ streamVetoMs, heartbeatMs, leaseMs }: FailoverConfig): PeerProbeTimings {
   return {
     silenceThresholdMs: streamVetoMs * 0.75,
@@ -72,10 +70,7 @@ export function computePeerProbeTimings({ streamVetoMs, heartbeatMs, leaseMs }: 
   };
 }
 
-/**
- * Returns the monotonic time at which the primary's next report is overdue. Returns infinity on the primary itself, and
- * if the primary has never reported.
- */
+/** Returns the monotonic time at which the primary's next report becomes overdue. Returns infinity if this member is the primary, or if the primary has never reported. */
 export function getPrimaryReportDeadlineMs({ state: { rule }, members, self, config }: AgentView): number {
   const primary = rule === null || rule.primary === self ? undefined : members[rule.primary];
   return primary === undefined
@@ -86,8 +81,10 @@ export function getPrimaryReportDeadlineMs({ state: { rule }, members, self, con
 /**
  * Returns the members that this member should probe now: either all others or none.
  *
- * Only replicas probe, and only if commits need acknowledgements. They do so while any replica receives nothing from
- * the primary, while the primary is out of contact with the store, or while the primary's report is overdue.
+ * Only replicas probe, and only if commits need acknowledgements. Probing lasts while any of these holds:
+ * - Some replica receives nothing from the primary.
+ * - The primary is out of contact with the store.
+ * - The primary's report is overdue.
  *
  * @param silentMs Time since this replica last received a message from the primary.
  */

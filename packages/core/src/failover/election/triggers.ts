@@ -1,10 +1,6 @@
-// Failure detection: decides when a member starts an election, which it does by proposing the next term (election
-// epoch). A wrong suspicion causes an unnecessary failover, but cannot lose commits, because the election itself
-// guarantees that.
+// Failure detection: decides when a member starts an election by proposing the next term (election epoch). A wrong suspicion causes an unnecessary failover but loses no commits, because the election always picks a member that has them all.
 //
-// The `rule` in the cluster state names the primary and its cohort (the synchronous standbys), of which `acks` must
-// acknowledge each commit. A term is established once `acks` cohort members have caught up with the newly promoted
-// primary.
+// The `rule` in the cluster state names the primary and its cohort (the synchronous standbys). `acks` members of the cohort must acknowledge each commit. A term is established once that many have caught up with the newly promoted primary.
 
 import type { ElectionTrigger, QuorumRule } from '../../cluster/index.ts';
 import { parseReplicaApplicationName } from '../../cluster/index.ts';
@@ -55,10 +51,7 @@ export function startElection(
 interface PrimaryFailure {
   readonly trigger: ElectionTrigger;
   readonly noticedMs: number;
-  /**
-   * Monotonic time from which the first member may start an election. The others follow at intervals (see
-   * `hasStaggerDelayElapsed`).
-   */
+  /** Monotonic time from which an election may be started. Members take turns, so all but the first wait longer (see `hasStaggerDelayElapsed`). */
   readonly actionableAtMs: number;
   readonly reason: string;
 }
@@ -84,16 +77,13 @@ export function monitorPrimary(view: AgentView, rule: QuorumRule, nowMs: number)
 
 function detectPrimaryFailure(view: AgentView, rule: QuorumRule, nowMs: number): PrimaryFailure | null {
   const { config, local } = view;
-  // With `acks` 0, only the expiry of its lease stops the primary from acknowledging commits. Any report that reached
-  // the store may have renewed the lease, so all reports count, even those sent while the primary received no
-  // responses.
+  // With `acks` 0, the primary can acknowledge commits until its lease expires. Any report that reached the store may have renewed the lease, so every report counts, even if the primary never received the store's response.
   const primarySilentMs =
     rule.acks === 0 ? msSinceLastReport(view, rule.primary) : msSinceTwoWayStoreContact(view, rule.primary);
   const leaseMs = config.leaseMs + (rule.acks === 0 ? getLeaseClockDriftMarginMs(view) : 0);
   if (isPrimaryUnreachable(view, rule, nowMs) && canReplacePrimary(view, rule, nowMs)) {
     const reason = `The primary ${rule.primary} has been silent for ${Math.round(primarySilentMs)} ms, and no replica can connect to it.`;
-    // Act at once. Members normally take turns at starting an election, but the primary still counts as live here, so
-    // the others might wait for its turn to pass.
+    // Act at once. Members normally take turns to start an election, but the unreachable primary still counts as live, so the replicas would waste time waiting for its turn to pass.
     return { trigger: 'primary-lost', noticedMs: primarySilentMs, actionableAtMs: Number.NEGATIVE_INFINITY, reason };
   }
   if (primarySilentMs > leaseMs) {
@@ -109,8 +99,7 @@ function detectPrimaryFailure(view: AgentView, rule: QuorumRule, nowMs: number):
   if (!isMemberLive(view, rule.primary, nowMs)) return null;
   if (getActivePrimary(getMemberReport(view, rule.primary), rule)) return detectPartitionFailure(view, rule, nowMs);
   if (getMemberReport(view, rule.primary)?.server.kind === 'failing' && isInFailoverCooldown(view, nowMs)) return null;
-  // The primary's agent is live, but its server is not working as the primary. That agent normally starts an election
-  // itself, so the other members step in only after a timeout.
+  // The primary's agent is live, but its server is not working as the primary. That agent normally starts an election itself, so the other members step in only after a timeout.
   const actionableAtMs =
     Math.max(local.observed.primaryActiveAtMs, local.observed.ruleAtMs, local.startedAtMs) + config.electionTimeoutMs;
   if (nowMs < actionableAtMs) return null;
@@ -122,7 +111,7 @@ function detectPrimaryFailure(view: AgentView, rule: QuorumRule, nowMs: number):
   };
 }
 
-/** Detects a healthy primary that is partitioned from the replicas that its commits wait for. */
+/** Detects a healthy primary that is partitioned from its synchronous standbys. */
 function detectPartitionFailure(view: AgentView, rule: QuorumRule, nowMs: number): PrimaryFailure | null {
   const partition = detectPartitionedPrimary(view, rule, nowMs);
   if (partition === null) return null;
@@ -136,13 +125,11 @@ function detectPartitionFailure(view: AgentView, rule: QuorumRule, nowMs: number
 }
 
 /**
- * Returns a replica that vetoes the failover, or null. If a live replica recently received a message from this term's
- * primary, PostgreSQL is still running there, even if the primary's agent is not.
+ * Returns a replica that vetoes the failover, or null. A live replica vetoes if it recently received a message from this term's primary, which proves that PostgreSQL is still running even if the primary's agent is not.
  *
- * Two kinds of replica cannot veto. The first is a replica on an older timeline, which may be streaming from a member
- * that was elected but never promoted. The second is a replica that cannot connect to the primary, once the primary has
- * been out of contact with the store for `streamVetoMs`. That is a one-way partition, in which keepalives still arrive
- * from a primary that receives nothing.
+ * Two kinds of replica cannot veto:
+ * 1. A replica on an older timeline. It may be streaming from a member that was elected but never promoted.
+ * 2. A replica that cannot connect to the primary, if the primary has also been out of contact with the store for `streamVetoMs`. This indicates a one-way partition, in which the primary still sends keepalives but receives nothing.
  */
 function findVetoingReplica(view: AgentView, rule: QuorumRule, nowMs: number): string | null {
   const isLongAbsent = rule.acks > 0 && msSinceTwoWayStoreContact(view, rule.primary) >= view.config.streamVetoMs;
@@ -164,11 +151,9 @@ function findVetoingReplica(view: AgentView, rule: QuorumRule, nowMs: number): s
 const MAX_STALL_BACKOFF_FACTOR = 16;
 
 /**
- * Starts a new election if the current term has not been established in time, so that the next term can have a
- * different cohort. Returns null to keep waiting.
+ * Starts a new election if the cohort has not caught up with the new primary in time, so that the next term can have a different cohort. Returns null to keep waiting.
  *
- * If no other replica could join the cohort, the timeout doubles with each consecutive term, because every new term
- * restarts any clone that is in progress. With `whenAlone: block`, no election is started in that case.
+ * If no other replica could join the cohort, the `whenAlone` setting decides. With `block`, no election is started. Otherwise the timeout doubles with each consecutive term, because every new term restarts any clone that is in progress.
  */
 export function startElectionIfTermStalled(view: AgentView, rule: QuorumRule, nowMs: number): AgentDecision | null {
   const waitedMs = nowMs - view.local.observed.ruleAtMs;

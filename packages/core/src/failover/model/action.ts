@@ -10,26 +10,16 @@ export type AgentAction =
    * state.
    */
   | { readonly kind: 'change-store'; readonly nextState: ClusterState }
-  /**
-   * Record on disk, with fsync, the promise to reject WAL from the primaries of lower terms. The promise counts as a
-   * vote only once the server has also stopped streaming.
-   */
+  /** Record on disk, with fsync, that this member will reject WAL from the primaries of terms below `term`. In an election, this promise counts as a vote only once the server has also stopped streaming. */
   | { readonly kind: 'promise'; readonly term: number }
   | { readonly kind: 'initdb' }
-  /**
-   * Start the stopped server as a standby with no upstream. synchronous_standby_names is set to a value that no replica
-   * can satisfy, so that the server cannot acknowledge commits if it is promoted.
-   */
+  /** Start the stopped server as a standby with no upstream. synchronous_standby_names is set to a value that no replica can satisfy, so that the server could not acknowledge commits even if it were promoted. */
   | { readonly kind: 'start-isolated' }
-  /**
-   * Start the stopped server as the primary of its current term, without a promotion. If its configuration already has
-   * a synchronous_standby_names of this term, that value is left in place: this agent may have sent the store a change
-   * that relies on it, and never learned the outcome. Otherwise `synchronousNames` is set first.
-   */
+  /** Start the stopped server as the primary of its current term, without a promotion. `synchronousNames` is applied first, unless the configuration already has a synchronous_standby_names for this term. An existing value is kept because this agent may have sent the store a change that relies on that value, without learning whether the change was applied. */
   | { readonly kind: 'start-primary'; readonly term: number; readonly synchronousNames: string }
   /** Clear primary_conninfo and wait for the walreceiver to exit. */
   | { readonly kind: 'isolate' }
-  /** Start the server if necessary, and stream from the given member under this term's application_name. */
+  /** Start the server if necessary, and stream from member `from`. `applicationName` includes the current term. */
   | {
       readonly kind: 'follow';
       readonly from: MemberId;
@@ -53,13 +43,13 @@ export type AgentAction =
    * to that LSN before clients may use the primary.
    */
   | { readonly kind: 'begin-confirm'; readonly term: number }
-  /** Report to the routers that this primary's earlier commits can no longer be lost, so that clients may use it. */
+  /** Report to the routers that clients may use this primary, because its earlier commits can no longer be lost. */
   | { readonly kind: 'confirm'; readonly term: number }
   /** Kill the postmaster and all its children with SIGKILL. */
   | { readonly kind: 'fence' }
-  /** Shut the server down cleanly, and fence it if that exceeds the timeout. */
+  /** Shut the server down cleanly, and kill it if the shutdown takes longer than `timeoutMs`. */
   | { readonly kind: 'shutdown'; readonly timeoutMs: number }
-  /** Save the diverged WAL after `fromLsn`, then rewind if that is safe, or else clone again. */
+  /** Repair a server whose WAL diverged at `fromLsn`. Save the diverged WAL, then rewind if that is safe, or else clone again. */
   | {
       readonly kind: 'rejoin';
       readonly primary: MemberId;
@@ -69,10 +59,7 @@ export type AgentAction =
       /** The end of this member's WAL. */
       readonly walEndLsn: Lsn;
     }
-  /**
-   * On the leader of a standby cluster: create its slot on a server of the source cluster if it is missing, start the
-   * local server if necessary, and stream from the source server.
-   */
+  /** On the leader of a standby cluster (the member that replicates another cluster, the source): create the standby cluster's slot on the given source server if the slot is missing, start the local server if necessary, and stream from that source server. */
   | {
       readonly kind: 'follow-source';
       readonly host: string;
@@ -81,10 +68,7 @@ export type AgentAction =
       readonly applicationName: string;
       readonly slot: string;
     }
-  /**
-   * On the leader of a standby cluster: save any WAL after the fork point, then clone the given server of the source
-   * cluster. The existing data is kept until the clone is complete.
-   */
+  /** On the leader of a standby cluster: save any WAL after `forkLsn`, then clone the given server of the source cluster. The existing data is kept until the clone is complete. */
   | {
       readonly kind: 'copy-source';
       readonly host: string;
@@ -99,10 +83,7 @@ export type AgentAction =
       readonly from: MemberId;
       readonly host: string;
       readonly port: number;
-      /**
-       * The primary's timeline and its history; absent on timeline 1. WAL of the old data directory that is not part of
-       * this history is saved first.
-       */
+      /** The primary's timeline and its history; absent on timeline 1. Before the clone, any local WAL that is not part of this history is saved. */
       readonly primaryTimeline?: Omit<WalPosition, 'lsn'>;
     }
   /**
@@ -113,9 +94,9 @@ export type AgentAction =
   /** Alert the operator. An alarm is logged once, and stays active until its cause is gone. */
   | { readonly kind: 'alarm'; readonly code: string }
   | { readonly kind: 'leave' }
-  /** Reconfigure the server as an unmanaged PostgreSQL server, without a restart. */
+  /** First step of releasing the cluster from Understudy's management: reconfigure the server as an ordinary PostgreSQL server, without a restart. */
   | { readonly kind: 'release' }
-  /** Stop managing the server and leave it running. */
+  /** Last step of releasing the cluster: stop managing the server and leave it running. */
   | { readonly kind: 'end-release' };
 
 /**

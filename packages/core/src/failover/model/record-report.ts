@@ -16,10 +16,7 @@ export interface StoreConnectionTiming {
 /**
  * Returns the updated record of a member after its report has arrived.
  *
- * In a one-way partition, a member's reports reach the store but it receives nothing back, so it cannot see an election
- * or vote. A sender that has had no response from the store for longer than `leaseMs` therefore does not count as
- * participating. The exception is just after the receiving agent lost the store too, because that outage probably
- * affected all members.
+ * In a one-way partition, a member's reports reach the store but the member receives nothing back, so it cannot see an election or vote. A report therefore does not count as two-way contact if its sender has had no response from the store for longer than `leaseMs`. This check is skipped just after the receiving agent has itself reconnected to the store, because that outage probably affected all members.
  */
 export function updateObservedMember(
   previous: ObservedMember | undefined,

@@ -12,7 +12,7 @@ import {
   type WalPosition,
 } from '../../cluster/index.ts';
 
-/** A server of the source, with the details that only the observing member needs and does not publish. */
+/** A server of the source. In addition to the published status, it has details that only the observing member needs. */
 export interface ObservedSourceServer extends SourceServerStatus {
   readonly history: TimelineHistory;
   /**
@@ -26,16 +26,12 @@ export interface ObservedSourceServer extends SourceServerStatus {
 export interface ObservedSourceCluster {
   /** The source's system identifier in decimal, or null until one of its servers has responded. */
   readonly systemId: string | null;
-  /** The servers that responded and can be followed. */
+  /** The servers that responded and are suitable to stream from. */
   readonly servers: readonly ObservedSourceServer[];
   readonly faults: readonly SourceServerFault[];
 }
 
-/**
- * Chooses the source server to stream from, or returns null if there is none. Among the servers on the newest timeline
- * it prefers the primary, then the current upstream, then the most advanced. A primary on an older timeline has been
- * replaced, and its new WAL may not be part of the source's history.
- */
+/** Chooses the source server to stream from, or returns null if there is none. Only servers on the newest timeline qualify: a primary on an older timeline has been replaced, and its new WAL may not be part of the source's history. The order of preference is the primary, then the current upstream, then the server with the most WAL. */
 export function chooseSourceServer(
   servers: readonly ObservedSourceServer[],
   currentUpstream: SourceServerAddress | null,
@@ -53,11 +49,7 @@ export function isSameAddress(a: SourceServerAddress, b: SourceServerAddress): b
   return a.host === b.host && a.port === b.port;
 }
 
-/**
- * Returns the LSN at which the upstream's history forks off before the end of the local WAL, or null if the local WAL
- * has not diverged. An upstream that is behind on the same timeline, or on an older timeline, has not forked: it only
- * has to catch up.
- */
+/** Returns the LSN at which the local WAL diverged from the upstream's history, or null if it has not diverged. An upstream that is behind on the same timeline, or is on an older timeline, does not count as divergence, because that upstream only has to catch up. */
 export function findForkPoint(localWalEnd: WalPosition, upstreamWalEnd: WalPosition): Lsn | null {
   if (localWalEnd.timeline >= upstreamWalEnd.timeline || isWalAncestor(localWalEnd, upstreamWalEnd)) return null;
   return findLastCommonLsn(localWalEnd, upstreamWalEnd);

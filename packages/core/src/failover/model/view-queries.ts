@@ -1,9 +1,6 @@
-// Small queries on an agent's view that all failover logic shares (liveness, eligibility, backoff), and the
-// constructors of decisions.
+// Helpers shared by all failover logic: small queries on an agent's view (liveness, eligibility, backoff), and the constructors of decisions.
 //
-// In the cluster state, `rule` names the primary of the current term (election epoch), its cohort (the synchronous
-// standbys), and the number of acknowledgements that a commit needs (`acks`). `proposal` is the most recently proposed
-// term, and `intent` is a pending operator request.
+// In the cluster state, `rule` names the primary of the current term (election epoch), its cohort (the synchronous standbys), and the number of acknowledgements that a commit needs (`acks`). `proposal` is the most recently proposed term, and `intent` is a pending operator request.
 
 import type {
   ClusterState,
@@ -48,10 +45,7 @@ export function getLocalMemberReport(view: AgentView): MemberReport | null {
   return getMemberReport(view, view.self);
 }
 
-/**
- * Returns how long the member had gone without reporting when this agent was last in sync with the store. For a member
- * that has never reported, the time counts from this agent's start.
- */
+/** Returns the time since the member's last report, measured up to this agent's last synchronization with the store. For a member that has never reported, the time counts from this agent's start. */
 export function msSinceLastReport(view: AgentView, id: MemberId): number {
   return msSinceSeen(view, id, view.members[id]?.lastSeenAtMs);
 }
@@ -77,7 +71,7 @@ export function isMemberLive(view: AgentView, id: MemberId, nowMs: number): bool
   return member !== undefined && nowMs - member.lastSeenAtMs <= view.config.leaseMs;
 }
 
-/** A member counts as lost after this many times `replicaTimeoutMs` without a report. */
+/** A member counts as lost if it sends no report for `replicaTimeoutMs` multiplied by this number. */
 const MEMBER_LOST_TIMEOUTS = 3;
 
 /**
@@ -90,10 +84,7 @@ export function isMemberLost(view: AgentView, id: MemberId): boolean {
   return msSinceLastReport(view, id) >= MEMBER_LOST_TIMEOUTS * view.config.replicaTimeoutMs;
 }
 
-/**
- * Returns the margin for clock drift. A primary with `acks` 0 is fenced (killed) by its agent when its lease expires,
- * and the other members wait this much longer before they assume that this has happened.
- */
+/** Returns the margin for clock drift. A primary with `acks` 0 is fenced (killed) by its agent when its lease expires. The other members wait for the lease plus this margin before they assume that the primary has stopped. */
 export function getLeaseClockDriftMarginMs(view: AgentView): number {
   return Math.max(view.config.heartbeatMs, view.config.leaseMs / 4);
 }
@@ -107,10 +98,7 @@ export function isElectionInProgress(state: ClusterState): boolean {
   return getHighestTerm(state) > (state.rule?.term ?? 0);
 }
 
-/**
- * Returns the member's server if it is the current term's primary: the rule names the member, and its server writes the
- * term's timeline. Otherwise returns null.
- */
+/** Returns the reported server if it is working as the current term's primary, and otherwise null. The member must be `rule.primary`, and its server must be writing the term's timeline. */
 export function getActivePrimary(report: MemberReport | null, rule: QuorumRule): PrimaryServerReport | null {
   if (report === null || report.id !== rule.primary || report.server.kind !== 'primary') return null;
   return report.server.timeline === rule.timeline ? report.server : null;
@@ -124,10 +112,7 @@ export function getWalEndIfDisconnected(server: ReplicaServerReport): WalPositio
   return server.followsAs === null && server.receiver === null ? server.walEnd : null;
 }
 
-/**
- * Returns true for a delayed replica that still has local WAL to replay. PostgreSQL requests more WAL only when none is
- * left, so until then the replica may not be streaming and its end of WAL may be unknown.
- */
+/** Returns true for a delayed replica that still has local WAL to replay. PostgreSQL requests more WAL only after replaying all local WAL. Until then the replica may not be streaming, and its end of WAL may be unknown. */
 export function isDelayingReplay(
   spec: MemberSpec | undefined,
   { receiver, replayLsn, walEnd }: ReplicaServerReport,
@@ -140,7 +125,7 @@ export function toCommitQuorum(rule: QuorumRule): CommitQuorum {
   return { term: rule.term, primary: rule.primary, cohort: rule.cohort, acks: rule.acks };
 }
 
-/** Returns the target of a switchover or failover intent, or null if there is none. */
+/** Returns the member that a pending switchover or failover request names as its target, or null if there is none. */
 export function getRequestedPrimary(intent: PendingOperatorRequest | null): MemberId | null {
   return intent?.kind === 'switchover' || intent?.kind === 'failover' ? intent.to : null;
 }
@@ -174,10 +159,7 @@ export function listPotentialVoters(view: AgentView, rule: QuorumRule, nowMs: nu
     .sort();
 }
 
-/**
- * Returns true if an election could succeed without the current primary. Check this before starting an election, since
- * that fences the primary.
- */
+/** Returns true if an election could succeed without the current primary. Check this before starting an election, because starting one fences (kills) the primary. */
 export function canReplacePrimary(view: AgentView, rule: QuorumRule, nowMs: number): boolean {
   const voters = listPotentialVoters(view, rule, nowMs);
   return (
@@ -191,11 +173,7 @@ export function hasForeignSystemId(state: ClusterState, report: MemberReport): b
   return state.systemId !== null && report.systemId !== null && report.systemId !== state.systemId;
 }
 
-/**
- * Staggers a step that any agent may take, and returns true once it is this agent's turn. The first live member by name
- * (or `firstMember`) may act at `sinceMs`, and each further member one heartbeat later. This only avoids needless
- * races; compare-and-swap makes them harmless anyway.
- */
+/** Staggers a step that any agent may take, and returns true once it is this agent's turn. The live members are ordered by name, with `firstMember` in front. The first may act at `sinceMs`, and each further member one heartbeat later. Staggering only avoids needless races; compare-and-swap makes races harmless anyway. */
 export function hasStaggerDelayElapsed(
   view: AgentView,
   sinceMs: number,
@@ -219,10 +197,7 @@ export function hasRepairBackoffElapsed(view: AgentView, nowMs: number): boolean
   return nowMs - lastAttemptAtMs >= Math.min(30_000, 250 * 2 ** Math.min(attempts, 10));
 }
 
-/**
- * Returns true if the current term began with an automatic failover less than `flapBlockMs` ago. Callers use it to
- * prevent flapping while the primary still responds.
- */
+/** Returns true if the current term began with an automatic failover less than `flapBlockMs` ago. During this cooldown, callers do not replace a primary that still responds, which prevents flapping. */
 export function isInFailoverCooldown(view: AgentView, nowMs: number): boolean {
   return didTermBeginRecently(view, nowMs, trigger => trigger.startsWith('primary-'));
 }

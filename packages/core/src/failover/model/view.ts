@@ -10,15 +10,9 @@ import type { ObservedSourceCluster } from './standby-source.ts';
 /** A member's newest report, and when this agent received it. */
 export interface ObservedMember {
   readonly report: MemberReport;
-  /**
-   * Arrival time of the newest report on this agent's monotonic clock, plus the delay until the next report if the
-   * member announced one because it is idle. For the local member, the current time.
-   */
+  /** Arrival time of the newest report on this agent's monotonic clock. If the member is idle and has announced a pause before its next report, that pause is added. For the local member, this is the current time. */
   readonly lastSeenAtMs: number;
-  /**
-   * Arrival time of the newest report that was sent while the member was receiving responses from the store. Defaults
-   * to `lastSeenAtMs`.
-   */
+  /** Like `lastSeenAtMs`, but ignores reports that the member sent while it was receiving no responses from the store. Defaults to `lastSeenAtMs`. */
   readonly lastTwoWayContactAtMs?: number;
 }
 
@@ -30,37 +24,27 @@ export type RepairFailureCause = 'environment' | 'unknown';
 
 /** The state that only the member's own agent has. */
 export interface LocalAgentState {
-  /**
-   * The highest term that this member has promised, as stored on its disk. It accepts no WAL from the primary of a
-   * lower term.
-   */
+  /** The highest term that this member has promised. A promise is a record on disk that the member accepts no WAL from the primaries of lower terms. */
   readonly promisedTerm: number;
   /**
    * True while the agent runs a long operation. The only actions requested then are promising a new term and fencing
    * (killing) the server.
    */
   readonly busy: boolean;
-  /**
-   * The failed attempts of the current repair (a start, rewind or clone), the monotonic time at which the last attempt
-   * ended, and why it failed. Reset on success.
-   */
+  /** The state of the current repair (a start, rewind or clone): the number of failed attempts, the monotonic time at which the last attempt ended, and why that attempt failed. Reset on success. */
   readonly repair: {
     readonly attempts: number;
     readonly lastAttemptAtMs: number;
     readonly failureCause: RepairFailureCause;
   };
-  /** Monotonic time at which this agent started. Other members are not considered silent for any time before it. */
+  /** Monotonic time at which this agent started. The silence of other members is counted from this time at the earliest. */
   readonly startedAtMs: number;
   /**
    * Monotonic time at which the last confirmed lease renewal was *sent*. The lease of a primary with `acks` 0 counts
    * from this time.
    */
   readonly leaseRenewalSentAtMs: number;
-  /**
-   * On a primary: the insert LSN recorded after it started or was promoted. Its cohort must flush up to that LSN before
-   * clients may use it in this term, and `confirmed` is set once that has happened. See the `begin-confirm` and
-   * `confirm` actions.
-   */
+  /** On a primary: the insert LSN recorded after the server started or was promoted. Clients may use the primary in this term only after the cohort has flushed up to that LSN, which sets `confirmed`. See the `begin-confirm` and `confirm` actions. */
   readonly startupBarrier: {
     readonly term: number;
     readonly barrierLsn: bigint;
@@ -73,9 +57,9 @@ export interface LocalAgentState {
    */
   readonly appliedSynchronousNames: { readonly names: string; readonly lsn: bigint } | null;
   /**
-   * Monotonic times at which this agent first saw the current proposal, the term of the current rule, and the current
-   * intent. Each is the agent's start time if the item already existed then. `primaryActiveAtMs` is when the agent last
-   * saw a report in which the rule's primary was active (`getActivePrimary`).
+   * When this agent observed certain events, on its monotonic clock.
+   * - `proposalAtMs`, `ruleAtMs`, `intentAtMs`: when it first saw the current proposal, the current rule's term, and the pending operator request. Each is the agent's start time if the item already existed then.
+   * - `primaryActiveAtMs`: when it last saw a report in which the rule's primary was active (see `getActivePrimary`).
    */
   readonly observed: {
     readonly proposalAtMs: number;
@@ -91,14 +75,9 @@ export interface LocalAgentState {
    * walreceiver last streamed in the current term.
    */
   readonly lastStreamedAtMs: Readonly<Record<MemberId, number>>;
-  /**
-   * On a cascading replica: when its configured upstream was last seen streaming in the current term, and since when
-   * the replica has followed the member that it follows now. Both are monotonic times.
-   */
+  /** On a cascading replica: when its configured upstream was last seen streaming in the current term, and when this replica last switched to a different upstream. Both are monotonic times. */
   readonly cascade: { readonly upstreamStreamedAtMs: number; readonly followingSinceMs: number };
-  /**
-   * The highest flush LSN that this term's primary has reported. An asynchronous failover measures its loss against it.
-   */
+  /** The highest flush LSN that this term's primary has reported. An asynchronous failover estimates its data loss from this LSN. */
   readonly primaryFlush: { readonly term: number; readonly lsn: bigint } | null;
   /**
    * True if every router has reported that no transaction is open on the primary, as a switchover requires. False while
@@ -107,18 +86,15 @@ export interface LocalAgentState {
   readonly routersDrained: boolean;
   /** Names of the managed physical slots (understudy_*) on this server, or null while unknown. */
   readonly managedSlots: readonly string[] | null;
-  /**
-   * On a replica: logical failover slots left from its time as a primary. Such a slot prevents synchronization of the
-   * primary's slot with the same name, and retains WAL forever.
-   */
+  /** On a replica: the logical failover slots that remain from when this server was the primary. Such a slot retains WAL forever, and prevents the primary's slot of the same name from being synchronized. */
   readonly leftoverFailoverSlots: readonly string[];
   /** When each member last reported a full disk. Members that never did are absent. */
   readonly diskFullAtMs?: Readonly<Record<MemberId, number>>;
   /** True if the local data is corrupt and must be cloned again. */
   readonly isDamaged?: boolean;
-  /** True if the server has already been reconfigured to run without Understudy. */
+  /** True if the server has already been reconfigured to run without Understudy, after an operator released the cluster from management. */
   readonly isReleased: boolean;
-  /** In a standby cluster: this agent's last observation of the source. Null or absent before the first one. */
+  /** In a standby cluster: this agent's last observation of the source (the cluster that is being replicated). Null or absent before the first observation. */
   readonly sourceCluster?: ObservedSourceCluster | null;
 }
 
@@ -126,19 +102,14 @@ export interface LocalAgentState {
 export interface AgentView {
   readonly self: MemberId;
   readonly config: FailoverConfig;
-  /**
-   * The newest cluster state that this agent has received. If it is stale, compare-and-swap rejects any change based on
-   * it.
-   */
+  /** The newest cluster state that this agent has received. It may be stale, in which case compare-and-swap rejects any change derived from it. */
   readonly state: ClusterState;
   readonly members: Readonly<Record<MemberId, ObservedMember>>;
   readonly local: LocalAgentState;
   /**
-   * The monotonic time as of which `state` and `members` are known to be current: the time at which the newest request
-   * that the store has confirmed was *sent*.
+   * The monotonic time as of which `state` and `members` are known to be current. This is the *send* time of the newest request that the store has answered.
    *
-   * The silence of other members is measured up to this time rather than up to now, so an agent that has lost the store
-   * declares no member dead. Losing the store does not demote a primary, except with `acks` 0.
+   * The silence of other members is measured up to this time rather than up to now, so an agent that has lost the store declares no member dead. Losing the store does not demote a primary, except with `acks` 0.
    */
   readonly storeSyncedAtMs: number;
   /**

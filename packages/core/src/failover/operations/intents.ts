@@ -1,6 +1,4 @@
-// Carries out or refuses an operator request (the `intent` in the cluster state): a switchover, a forced failover or a
-// restart. The intent stays in the state until it has succeeded or an agent removes it with a reason. It is valid only
-// in the term (election epoch) in which it was made.
+// Carries out or refuses an operator request: a switchover, a forced failover or a restart. The request is the `intent` in the cluster state, and stays there until it has succeeded or an agent rejects it. A request is valid only in the term (election epoch) in which it was made. The current term and its primary are in the state's `rule`.
 
 import type { MemberId, PendingOperatorRequest, PrimaryServerReport, QuorumRule } from '../../cluster/index.ts';
 import { lagBytes } from '../../cluster/index.ts';
@@ -23,13 +21,10 @@ import { getStreamingMembers } from '../replication/cohort.ts';
 import { filterSyncStandbysByZone } from '../replication/zones.ts';
 import { handleRestartOnPrimary } from './restart-intent.ts';
 
-/**
- * A switchover to a replica that lags by more than this is refused, because clients would have to wait for it to catch
- * up.
- */
+/** The maximum lag of a switchover's target. With more lag the switchover is refused, because clients would have to wait for the target to catch up. */
 const MAX_SWITCHOVER_LAG_BYTES = 16 * 1024 * 1024;
 
-/** Returns the decision to remove the pending intent from the state without carrying it out. */
+/** Returns the decision to remove the pending request from the cluster state without carrying it out. */
 export function rejectOperatorRequest(view: AgentView, reason: string): AgentDecision {
   const { intent } = view.state;
   return createStateChangeDecision({ ...view.state, intent: null }, reason, {
@@ -38,7 +33,7 @@ export function rejectOperatorRequest(view: AgentView, reason: string): AgentDec
   });
 }
 
-/** Handles the pending intent, if any, on the agent of a running primary. */
+/** Handles the pending request, if any, on the agent of a running primary. */
 export function handleOperatorRequest(
   view: AgentView,
   rule: QuorumRule,
@@ -62,7 +57,7 @@ export function handleOperatorRequest(
     case 'restart':
       return handleRestartOnPrimary(view, intent, nowMs);
     default:
-      // An intent from a newer Understudy version. Leave it for a member that supports it.
+      // An unknown kind of request, written by a newer Understudy version. Leave the request for a member that supports it.
       intent satisfies never;
       return [];
   }
@@ -110,8 +105,7 @@ function findSwitchoverBlocker(
   if (sender === undefined) return `${target} does not stream from the primary`;
   const behindBytes = lagBytes(server.flushLsn, sender.flushLsn ?? 0n);
   if (behindBytes > MAX_SWITCHOVER_LAG_BYTES) return `${target} is ${behindBytes} bytes behind`;
-  // The target must normally be in the cohort (the synchronous standbys). A replica that is outside the cohort only
-  // because of its zone may still take over: it receives the primary's last record during the clean shutdown.
+  // The target must normally be in the cohort (the synchronous standbys). A replica that is outside the cohort only because of its zone may still take over, because it receives the primary's last WAL record during the clean shutdown.
   const isInAckZone = filterSyncStandbysByZone(view.state, rule.primary, [...rule.cohort, target]).includes(target);
   if (rule.acks > 0 && isInAckZone && !rule.cohort.includes(target)) return `${target} is not in the cohort`;
   return null;
@@ -129,11 +123,7 @@ function chooseSwitchoverTarget(
   return eligible.toSorted((a, b) => b.priority - a.priority || (a.id < b.id ? -1 : 1))[0]?.id ?? null;
 }
 
-/**
- * Starts the election after the primary has shut down for a switchover, or cancels the switchover if its target is no
- * longer live. The election ensures that the winner has the primary's last record. Returns null if no switchover is
- * pending.
- */
+/** Starts the election after the primary has shut down for a switchover, or cancels the switchover if the target is no longer live. The election ensures that the winner has the primary's last WAL record. Returns null if no switchover is pending. */
 export function startSwitchoverElection(view: AgentView, rule: QuorumRule, nowMs: number): AgentDecision | null {
   const { intent } = view.state;
   if (intent?.kind !== 'switchover' || intent.fromTerm !== rule.term) return null;

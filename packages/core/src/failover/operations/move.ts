@@ -17,11 +17,12 @@ export type MemberMoveStep =
   | { readonly kind: 'done' };
 
 /**
- * Returns the next step of a move: wait until the new member is healthy, switch over to it if the old member is the
- * primary, then remove the old member.
+ * Returns the next step of a move:
+ * 1. Wait until the new member is healthy.
+ * 2. If the old member is the primary, switch over to the new member.
+ * 3. Remove the old member, but only if enough synchronous standbys remain to acknowledge commits.
  *
- * The step depends only on the current state, so an interrupted move can be resumed. The old member is removed only if
- * enough synchronous standbys remain to acknowledge commits.
+ * The step depends only on the current state, so an interrupted move can be resumed.
  */
 export function nextMemberMoveStep(
   state: ClusterState,
@@ -55,10 +56,7 @@ export function nextMemberMoveStep(
   return { kind: 'remove', member: from };
 }
 
-/**
- * Returns the members with their cascading replication updated for a move. Replicas that followed `from` now follow
- * `to`. If `to` itself followed `from`, it takes over the upstream of `from`.
- */
+/** Returns the members with their configured upstreams (`follows`) updated for a move. Replicas that streamed from the old member now stream from the new member. If the new member itself streamed from the old member, it inherits the old member's upstream. */
 export function reassignCascadingReplicas(
   members: ClusterState['members'],
   { from, to }: MemberMoveRequest,

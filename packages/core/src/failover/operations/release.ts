@@ -1,4 +1,6 @@
 // Releases a cluster from Understudy's management, leaving its servers running as ordinary PostgreSQL servers.
+//
+// In the cluster state, `released.done` lists the members that have finished their part. `rule` names the primary, and is `established` once the last failover has completed.
 
 import type { ClusterReleaseProgress, ClusterState } from '../../cluster/index.ts';
 import type { AgentDecision } from '../model/action.ts';
@@ -6,11 +8,7 @@ import type { AgentView } from '../model/view.ts';
 import { createDecision, createStateChangeDecision, isElectionInProgress } from '../model/view-queries.ts';
 import { buildRollingRestartView, type LiveMemberReports } from './restart-view.ts';
 
-/**
- * Returns this member's next step in a release; no other decisions are made during one. Each member reconfigures its
- * server, records that in the store, and stops managing it. The primary goes first, because once it is released, its
- * access rules as an unmanaged server decide how the replicas may connect to it.
- */
+/** Returns this member's next step in releasing the cluster; the agent makes no other decisions meanwhile. Each member reconfigures its server, adds itself to `done` in the store, and stops managing the server. The primary goes first, because its new access rules determine how the replicas must be configured to connect to it. */
 export function decideClusterReleaseStep(view: AgentView, { done }: ClusterReleaseProgress): readonly AgentDecision[] {
   const { state, self, local } = view;
   if (local.busy) return [];
@@ -24,10 +22,7 @@ export function decideClusterReleaseStep(view: AgentView, { done }: ClusterRelea
   return [createStateChangeDecision(nextState, `${self} continues without Understudy.`, { member: self })];
 }
 
-/**
- * Returns why the cluster cannot be released now, or null if it can. Every member must be healthy: after the release,
- * no agent would point a member that is absent or has diverged at the right primary.
- */
+/** Returns why the cluster cannot be released now, or null if it can. Every member must be healthy, because no agent will be left afterwards to reconnect an absent or diverged member to the primary. */
 export function findClusterReleaseBlocker(state: ClusterState, reports: LiveMemberReports): string | null {
   const { primary, members } = buildRollingRestartView(state, reports, { kind: 'postmasters', startedAtMs: {} });
   if (isElectionInProgress(state) || state.rule?.established !== true) return 'an election is in progress';

@@ -1,6 +1,6 @@
-// Condenses the cluster state and the members' reports into a `RollingRestartView`, from which rolling restarts, member
-// moves and cluster releases are planned. The `rule` in the state names the primary of the current term (election
-// epoch) and its cohort (the synchronous standbys).
+// Condenses the cluster state and the members' reports into a `RollingRestartView`. That view is used to plan a rolling restart, to move a member, and to release a cluster from management.
+//
+// The `rule` in the state names the primary of the current term (election epoch) and its cohort (the synchronous standbys). The rule is `established` once the last failover has completed.
 
 import type { ClusterState, MemberId, MemberReport, MemberSpec, QuorumRule } from '../../cluster/index.ts';
 import { parseAnyApplicationName } from '../../cluster/index.ts';
@@ -14,7 +14,7 @@ import {
 import { shouldBeSyncStandby } from '../replication/zones.ts';
 import type { RollingRestartMember, RollingRestartView } from './rolling-restart.ts';
 
-/** Selects the servers that a rolling restart restarts. */
+/** Which servers a rolling restart applies to. */
 export type RestartScope =
   /** Servers that have settings pending a restart. */
   | { readonly kind: 'pending' }
@@ -78,7 +78,7 @@ function toRestartCandidate(
   };
 }
 
-/** Returns a message if the report lacks the data that shows whether the member needs a restart, otherwise null. */
+/** Returns a message if the report does not show yet whether the member needs a restart, and otherwise null. */
 function describeMissingRestartInfo(scope: RestartScope, report: MemberReport): string | null {
   return scope.kind === 'pending' && report.pendingRestart === undefined ? 'not checked yet' : null;
 }
@@ -118,11 +118,7 @@ function runsOutdatedVersion({ serverVersion, installedVersion = null }: MemberR
   return serverVersion !== null && installedVersion !== null && serverVersion !== installedVersion;
 }
 
-/**
- * Returns false for a replica that has not yet replayed the WAL that the primary wrote at startup, which ends before
- * the primary's `openLsn`. That WAL contains the primary's values of settings such as max_connections. Until the
- * replica has replayed it, the replica must still satisfy the previous values.
- */
+/** Returns false if the replica has not yet replayed up to `openLsn`, and true otherwise. The primary logs its values of settings such as max_connections at startup, before its `openLsn`. Until the replica has replayed that record, its own settings must be at least the primary's previous values. */
 function hasReplayedPrimaryStart(replica: MemberReport | undefined, primary: MemberReport | undefined): boolean {
   if (replica?.server.kind !== 'replica') return true;
   const openLsn = primary?.openLsn ?? null;
@@ -134,10 +130,7 @@ export function toMajorVersion(version: number): number {
   return Math.floor(version / 10_000);
 }
 
-/**
- * Returns the first member whose installed binaries have a different major version from its running server, or null if
- * there is none. Such a server could not start again on its data.
- */
+/** Returns the first member whose installed binaries have a different major version from its running server, or null if there is none. After a restart, those binaries could not open the member's data directory. */
 export function findMajorVersionMismatch(
   reports: LiveMemberReports,
 ): { readonly id: MemberId; readonly running: number; readonly installed: number } | null {

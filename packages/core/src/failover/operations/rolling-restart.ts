@@ -12,17 +12,14 @@ export interface RollingRestartMember {
   readonly id: MemberId;
   /** True if the member's server is in the restart's scope and has not been restarted yet. */
   readonly needsRestart: boolean;
-  /**
-   * True if the member is the primary and accepts writes, or is a replica that streams for the current primary and is a
-   * synchronous standby if it should be. No operation other than a reconfiguration may be running on it.
-   */
+  /** True if the member runs no operation other than a reconfiguration, and is working in its role. A primary must accept writes. A replica must be streaming the current primary's WAL, and be a synchronous standby if it is meant to be one. */
   readonly isHealthy: boolean;
   /** Why the member is not healthy, for display. Null if it is. */
   readonly healthProblem: string | null;
   readonly isSyncStandby: boolean;
   readonly isElectable: boolean;
   readonly limits: HotStandbyLimits | null;
-  /** False for a replica that has not yet replayed the limits that its primary logged at startup. */
+  /** False for a replica that has not yet replayed the WAL record in which the primary logged its limits at startup. */
   readonly hasReplayedPrimaryLimits: boolean;
 }
 
@@ -34,7 +31,7 @@ export interface RollingRestartView {
   readonly acks: number;
   /** True if durability is `quorum`, so that commits must stay synchronously replicated. */
   readonly usesQuorum: boolean;
-  /** The members that are not leaving, in order of preference as the primary. */
+  /** The members that are not leaving, ordered from the most to the least preferred candidate for primary. */
   readonly members: readonly RollingRestartMember[];
 }
 
@@ -50,11 +47,9 @@ export type RestartStep =
   | { readonly kind: 'done' };
 
 /**
- * Returns the next step of a rolling restart. The step depends only on the view, so an interrupted restart can be
- * resumed.
+ * Returns the next step of a rolling restart. The step depends only on the view, so an interrupted restart can be resumed.
  *
- * No step takes down a replica that commits depend on, and no replica is started with a limit below its primary's,
- * because it would refuse to start. A primary whose limits are being lowered restarts first, in place.
+ * No step takes down a replica that commits depend on. No step restarts a replica with a limit below the primary's, because PostgreSQL would refuse to start. A primary whose limits are being lowered restarts first, in place.
  */
 export function nextRestartStep(view: RollingRestartView): RestartStep {
   const primaryMember = view.members.find(({ id }) => id === view.primary);
@@ -73,11 +68,7 @@ export function nextRestartStep(view: RollingRestartView): RestartStep {
   return { kind: 'done' };
 }
 
-/**
- * Returns the member with the limits that it will actually start with. If a replica's configured limit is too low, its
- * agent raises it at startup to the primary's value. For a primary that is still to be restarted, that is the lower of
- * its running and configured values.
- */
+/** Returns the member with the limits that it will actually start with. If a replica's configured limit is below the primary's value, the agent raises the limit to that value at startup. If the primary has yet to be restarted, its value is taken to be the lower of its running and configured values. */
 function withRaisedLimits(
   member: RollingRestartMember,
   primaryMember: RollingRestartMember | undefined,
@@ -101,11 +92,7 @@ function restartReplica(view: RollingRestartView, member: RollingRestartMember):
   return { kind: 'restart', member: member.id };
 }
 
-/**
- * Returns true if the replica can restart without waiting for replay. A replica refuses to start with a limit below the
- * last value that it has replayed from the primary. If none of its limits is being lowered, that cannot happen.
- * Otherwise it must first replay the primary's new, lower values, which takes longest on a delayed replica.
- */
+/** Returns true if the replica can restart without waiting for replay. A replica refuses to start with a limit below the last value that it has replayed from the primary. A replica whose limits are being lowered must therefore first replay the primary's new, lower values. That takes longest on a delayed replica. */
 function canStartWithConfiguredLimits(member: RollingRestartMember): boolean {
   return (
     member.hasReplayedPrimaryLimits ||
@@ -143,7 +130,7 @@ function restartInPlace(view: RollingRestartView, primaryMember: RollingRestartM
   return { kind: 'refused', reason };
 }
 
-/** Returns true if at least `acks` synchronous standbys remain while `excludedMember` is down or is the primary. */
+/** Returns true if at least `acks` synchronous standbys remain without `excludedMember`, which is about to be restarted or promoted. */
 function keepsCommitQuorum(
   { usesQuorum, acks, members }: RollingRestartView,
   excludedMember: RollingRestartMember,
@@ -161,7 +148,7 @@ function canStartAsReplicaOf(member: RollingRestartMember, primary: RollingResta
   return findLowerLimit(getConfiguredLimits(member), getRunningLimits(primary)) === null;
 }
 
-/** Returns true if no running limit of the prospective primary exceeds that of the replica. */
+/** Returns true if each running limit of the prospective primary is at most the replica's running limit. */
 function canBePrimaryOf(primaryMember: RollingRestartMember, replica: RollingRestartMember): boolean {
   return findLowerLimit(getRunningLimits(replica), getRunningLimits(primaryMember)) === null;
 }

@@ -21,10 +21,7 @@ import {
 import { startSwitchoverElection } from '../operations/intents.ts';
 import { formatSynchronousStandbyNames } from '../replication/synchronous-names.ts';
 
-/**
- * A hung primary that no replica can replace is restarted only after this many hang timeouts, because a restart runs
- * crash recovery and disconnects every client.
- */
+/** If no replica can replace a hung primary, the primary is restarted after `hangTimeoutMs` multiplied by this number. The wait is long because a restart runs crash recovery and disconnects every client. */
 const LAST_RESORT_HANG_TIMEOUTS = 10;
 
 /**
@@ -92,8 +89,7 @@ function promoteReplica(
     return [createDecision({ kind: 'isolate' }, `This member leads term ${rule.term}: stop streaming.`)];
   const walEnd = getWalEndIfDisconnected(server);
   if (walEnd === null || !isPrimaryLeaseValid(view, rule, nowMs)) return [];
-  // This server has already been on the rule's timeline. Promoting it onto that timeline again would create two
-  // histories with the same number, so start an election, which allocates a new one.
+  // This server has already been on the rule's timeline. Promoting it onto that timeline again would create two histories with the same number, so start an election, which allocates a new timeline.
   if (walEnd.timeline >= rule.timeline)
     return [
       startElection(
@@ -189,11 +185,7 @@ function handleFailingDisk(
   return replacePrimaryOrAlarm(view, rule, nowMs, server.forMs, reason, 'primary-failing');
 }
 
-/**
- * Handles a full disk on the primary by starting an election if a replica has free space. Otherwise the primary stays
- * and an alarm is raised: reads still work, and writers get PostgreSQL's own error. Returns null if the disk is not
- * full, or has been full only briefly.
- */
+/** Handles a full disk on the primary by starting an election if a replica has free space. Otherwise the primary keeps its role and an alarm is raised: reads still work, and writers get PostgreSQL's own error. Returns null if the disk is not full, or has been full only briefly. */
 export function handlePrimaryDiskFull(view: AgentView, rule: QuorumRule, nowMs: number): AgentDecision | null {
   const diskFullForMs = getLocalMemberReport(view)?.diskFullForMs;
   if (diskFullForMs === undefined) return null;
@@ -202,8 +194,7 @@ export function handlePrimaryDiskFull(view: AgentView, rule: QuorumRule, nowMs: 
   if (!canReplacePrimary(view, rule, nowMs)) return createAlarmDecision('primary-disk-full');
   const { hangTimeoutMs } = view.config;
   if (diskFullForMs < hangTimeoutMs) return null;
-  // If the members share a disk, it fills up and gets free space again for all of them at about the same time, and a
-  // failover would not help. Do not fail over if all other members also had a full disk a moment ago.
+  // Do not fail over if all other members also had a full disk a moment ago. The members then probably share one disk, so a failover would not help.
   const wereOthersRecentlyFull = Object.keys(view.state.members).every(
     id => id === view.self || nowMs - (view.local.diskFullAtMs?.[id] ?? Number.NEGATIVE_INFINITY) < 2 * hangTimeoutMs,
   );

@@ -19,10 +19,7 @@ import { countMembersFlushedTo, reconcileSyncStandbys, setSynchronousStandbyName
 import { isSameSyncQuorum } from '../replication/cohort-plan.ts';
 import { parseSyncQuorum } from '../replication/synchronous-names.ts';
 
-/**
- * Returns the next steps for the primary of the current term. Making its earlier commits durable on the cohort comes
- * first, then operator requests, then changes to the cohort.
- */
+/** Returns the next steps for the primary of the current term. In order of priority: make sure that the cohort has the primary's earlier commits, handle operator requests, and update the cohort. */
 export function runAsPrimary(
   view: AgentView,
   rule: QuorumRule,
@@ -39,11 +36,7 @@ export function runAsPrimary(
   return [...cohortSteps, ...removeDepartedMember(view, rule), ...leavingAlarms];
 }
 
-/**
- * Waits until `acks` cohort members have flushed all WAL that the primary had when it started or was promoted. Until
- * then, a commit that is visible here could still be lost in the next failover (figure 8 of the Raft paper). Returns
- * null once the wait is over and has been reported with the `confirm` action.
- */
+/** Waits until `acks` cohort members have flushed all WAL that the primary had when it started or was promoted. Until then, a commit that is visible on the primary could still be lost in the next failover (figure 8 of the Raft paper). Returns null once the wait is over and the `confirm` action has reported this to the routers. */
 function confirmEarlierCommits(
   view: AgentView,
   rule: QuorumRule,
@@ -100,10 +93,7 @@ function buildEstablishedState(
   return { ...state, rule: { ...rule, established: true, before: [] }, history };
 }
 
-/**
- * Removes a leaving member from the cluster state once it is out of the cohort and has stopped. Its slots are dropped
- * afterwards.
- */
+/** Removes a leaving member from the cluster state once that member is out of the cohort and has stopped. Its replication slots are dropped afterwards. */
 export function removeDepartedMember(view: AgentView, rule: QuorumRule): readonly AgentDecision[] {
   const departed = Object.values(view.state.members).find(
     spec => spec.lifecycle === 'leaving' && spec.id !== rule.primary && hasLeft(view, rule, spec.id),

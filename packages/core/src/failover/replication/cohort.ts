@@ -13,7 +13,7 @@ import { isSameSyncQuorum, nextSyncQuorumChangeStep } from './cohort-plan.ts';
 import { formatSynchronousStandbyNames, parseSyncQuorum, type SyncQuorum } from './synchronous-names.ts';
 import { filterSyncStandbysByZone } from './zones.ts';
 
-/** A replica joins the cohort only if it lags by at most this much. With more lag it would only delay commits. */
+/** The maximum lag of a replica that joins the cohort. A replica with more lag would only delay commits. */
 const MAX_JOIN_LAG_BYTES = 4 * 1024 * 1024;
 
 /** Returns the walsender of each member that streams from this primary in the current term. */
@@ -37,10 +37,7 @@ export function countMembersFlushedTo(
   return cohort.filter(id => (streaming.get(id)?.flushLsn ?? -1n) >= lsn).length;
 }
 
-/**
- * Returns the cohort that the primary should have: current members that have not been absent too long, plus streaming
- * replicas that have caught up.
- */
+/** Returns the cohort and `acks` that the primary should have. The cohort consists of its current members that have not been absent too long, plus the streaming replicas that have caught up. */
 export function computeDesiredSyncQuorum(
   view: AgentView,
   rule: QuorumRule,
@@ -73,8 +70,7 @@ export function computeDesiredSyncQuorum(
     )
     .sort();
   const cohort = filterSyncStandbysByZone(view.state, rule.primary, eligible);
-  // With `whenAlone: block` and no usable replica, the current cohort is left in place so that writes wait for it.
-  // Absent members stay in it, but members that their configuration or zone excludes do not.
+  // If no replica is usable and the `whenAlone` setting is `block`, the current cohort is left in place, so that writes wait until a replica returns. Absent members stay in the cohort, but members excluded by their configuration or zone are dropped.
   const currentEligible = filterSyncStandbysByZone(
     view.state,
     rule.primary,

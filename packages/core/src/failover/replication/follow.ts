@@ -1,6 +1,6 @@
-// Keeps a replica streaming in the current term (election epoch), whose primary is named by the `rule` in the cluster
-// state. The least disruptive step that works is used: start the server, point it at its upstream, rewind it if its WAL
-// has diverged, or clone it again.
+// Keeps a replica streaming in the current term (election epoch). The replica takes the least disruptive step that works: start the server, point it at its upstream, rewind it if its WAL has diverged, or clone it again.
+//
+// The `rule` in the cluster state names the term's primary and its cohort (the synchronous standbys). The term is `established` once enough of the cohort has caught up with the newly promoted primary. In a replica's report, `followsAs` is the application_name that the replica streams under, or null if it has no upstream. That name includes the term.
 
 import type {
   MemberId,
@@ -37,21 +37,17 @@ import {
 import { memberSlotName } from './slots.ts';
 import { chooseCloneUpstream, chooseStreamSource, type StreamSource } from './upstream.ts';
 
-/**
- * A replica that receives no WAL from a healthy primary for this many times `replicaTimeoutMs` is cloned again, on the
- * assumption that the primary has removed the WAL that the replica needs.
- */
+/** A replica is cloned again if a healthy primary sends it no WAL for `replicaTimeoutMs` multiplied by this number. The primary is then assumed to have removed the WAL that the replica needs. */
 export const NO_WAL_TIMEOUT_FACTOR = 6;
 
-/** How many times a cascading replica tries to take its initial clone from its upstream before it uses the primary. */
+/** How many times a cascading replica tries to take its initial clone from its configured upstream before it clones the primary instead. */
 const MAX_UPSTREAM_CLONE_ATTEMPTS = 2;
 
 /** Returns the next steps that make this member a replica of the current term's primary. */
 export function followPrimary(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
   const steps = chooseFollowSteps(view, rule, nowMs);
   if (!isDiskFull(getLocalMemberReport(view))) return steps;
-  // With a full disk a clone or rewind would fail, while the existing data can still serve reads. An initial clone is
-  // allowed, because the files of an earlier attempt may be filling the disk, and the next attempt removes them.
+  // On a full disk, skip any clone or rewind: it would fail, whereas the existing data can still serve reads. An initial clone is still allowed, because the disk may be filled by files from an earlier attempt, which the next attempt removes.
   const hasData = getLocalMemberReport(view)?.server.kind !== 'absent';
   return [
     createAlarmDecision('replica-disk-full'),
@@ -111,10 +107,7 @@ function recloneCorruptReplica(
   return [cloneFromMember(view, rule.primary, 'Its own data is damaged.'), ...alarmIfRepairFailing(view)];
 }
 
-/**
- * Starts the server without an upstream. Only a running server can report where its WAL ends, which determines whether
- * it can follow without a rewind.
- */
+/** Starts the server without an upstream. Only a running server can report where its WAL ends, and that position determines whether a rewind is needed. */
 function startReplica(
   view: AgentView,
   rule: QuorumRule,
@@ -123,8 +116,7 @@ function startReplica(
 ): readonly AgentDecision[] {
   const { attempts, failureCause } = view.local.repair;
   if (!hasRepairBackoffElapsed(view, nowMs)) return alarmIfRepairFailing(view);
-  // Clients are waiting until the cohort (the synchronous standbys) has caught up with the new primary, which
-  // establishes the term. A member outside the cohort delays its start so as not to slow that down.
+  // Clients must wait until the cohort has caught up with the new primary. A member outside the cohort delays its start so as not to slow the cohort down.
   const isTermBeingEstablished =
     !rule.established && nowMs - view.local.observed.ruleAtMs < view.config.electionTimeoutMs / 2;
   if (isTermBeingEstablished && !rule.cohort.includes(view.self)) return [];
@@ -143,10 +135,7 @@ function startReplica(
   ];
 }
 
-/**
- * Kills a replica that accepts no connections and is not configured to stream in the current term. Without a
- * connection, the agent could not verify a change of its upstream, so it restarts the server instead.
- */
+/** Kills a replica that accepts no connections and is not configured to stream in the current term. Without a connection, the agent could not verify that a change of upstream took effect, so the server is restarted instead. */
 function restartIfStuckOnOldTerm(
   rule: QuorumRule,
   { closed }: Extract<ServerReport, { kind: 'starting' }>,
@@ -183,8 +172,7 @@ function followAsReplica(
   const walEnd = server.walEnd;
   const hasUpstream = server.followsAs !== null;
   if (isDelayingReplay(view.state.members[view.self], server)) {
-    // Divergence only shows once the delayed replica has replayed its local WAL. No commit depends on it, so it can be
-    // repaired then like any other replica.
+    // Divergence cannot be detected until the delayed replica has replayed its local WAL. No commit depends on a delayed replica, so any repair can wait until then.
     return hasUpstream ? [] : followStreamSource(view, rule, source, walEnd, 'once the local WAL has been replayed');
   }
   if (walEnd === null) return [];
@@ -213,13 +201,9 @@ function followStreamSource(
 }
 
 /**
- * Connects a cohort member to the elected member before the latter is promoted. Connecting takes about as long as the
- * promotion, and the stream continues across the promotion.
+ * Connects a cohort member to the election's winner before the winner is promoted. This saves time, because connecting takes about as long as the promotion, and the stream continues across the promotion.
  *
- * This is skipped if the elected member's WAL ends with an incomplete record. Its new timeline would start before that
- * fragment and overwrite it. A replica that had already flushed the fragment would then appear to have acknowledged the
- * new WAL at those LSNs, because a walsender keeps the reported positions across a timeline switch (see
- * StartReplication in walsender.c).
+ * This step is skipped if the winner's WAL ends with an incomplete record. The new timeline would start before that fragment and overwrite it. A replica that had already flushed the fragment would then appear to have acknowledged the new WAL at those LSNs, because a walsender keeps the reported positions across a timeline switch (see StartReplication in walsender.c).
  */
 function followElectedMember(
   view: AgentView,
@@ -324,10 +308,7 @@ function rewindOrReclone(
   ];
 }
 
-/**
- * An asynchronous failover can only estimate its data loss. This replica's diverged WAL shows how much was really lost,
- * so update the failover's history record if that is more than the estimate. Returns null if no update is needed.
- */
+/** Corrects the data loss in the history record of an asynchronous failover, which could only estimate the loss. This replica's diverged WAL is known to be lost, so the record is raised to that amount if the estimate was lower. Returns null if no update is needed. */
 function recordExactLoss(view: AgentView, walEnd: WalPosition, fromLsn: bigint): AgentDecision | null {
   if (view.state.durability.mode !== 'async') return null;
   const failoverRecord = view.state.history.find(record => record.timeline > walEnd.timeline);
@@ -347,11 +328,7 @@ function recordExactLoss(view: AgentView, walEnd: WalPosition, fromLsn: bigint):
   );
 }
 
-/**
- * Returns the monotonic time since which a replica has been waiting for WAL. The wait starts no earlier than when the
- * replica got its current upstream and the primary became active. Otherwise a long outage of either would trigger a
- * clone before the replica had a chance to connect.
- */
+/** Returns the monotonic time since which a replica has been waiting for WAL. Time before the replica got its current upstream, or before the primary became active, does not count. Otherwise a long outage of the upstream or the primary would trigger a clone before the replica had a chance to connect. */
 export function getWalWaitStartMs({ local, self }: AgentView): number {
   const { observed, startedAtMs, lastStreamedAtMs, cascade } = local;
   return Math.max(
@@ -379,10 +356,7 @@ function recloneIfNoWalArrives(view: AgentView, rule: QuorumRule, nowMs: number)
   ];
 }
 
-/**
- * A cascading replica clones its upstream, to spare the primary and the network link to it. If that fails repeatedly,
- * it clones the primary.
- */
+/** Returns the decision to clone a member that has no data. A cascading replica clones its upstream, which spares the primary and its network link. After repeated failures the replica clones the primary instead. */
 function cloneInitialData(view: AgentView, rule: QuorumRule, nowMs: number): AgentDecision {
   const upstream =
     view.local.repair.attempts < MAX_UPSTREAM_CLONE_ATTEMPTS ? chooseCloneUpstream(view, rule, nowMs) : null;

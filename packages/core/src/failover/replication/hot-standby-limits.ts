@@ -11,10 +11,7 @@ import {
   isMemberLive,
 } from '../model/view-queries.ts';
 
-/**
- * Returns the decision to shut this replica down if its settings are too low. Replicas restart one at a time so that
- * commits continue, or all at once if an election is waiting for them.
- */
+/** Returns the decision to shut this replica down if its settings are too low. Replicas normally restart one at a time, so that commits continue. During an election they all restart at once, because the election is waiting for their votes. */
 export function restartForHotStandbyLimits(view: AgentView, nowMs: number): readonly AgentDecision[] {
   const insufficientSettings = getInsufficientSettings(view, view.self);
   if (insufficientSettings === null || view.local.busy || getLocalMemberReport(view)?.operation != null) return [];

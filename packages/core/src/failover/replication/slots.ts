@@ -1,5 +1,4 @@
-// Manages physical replication slots. Every member keeps a slot for every other member and for the archive, so that
-// whichever member is promoted still has the WAL that the others need.
+// Manages physical replication slots. Every member keeps a slot for every other member and for the archive, so that whichever member is promoted still has the WAL that the others need. The current primary and term (election epoch) come from the `rule` in the cluster state.
 
 import type { MemberId, MemberReport, QuorumRule } from '../../cluster/index.ts';
 import { formatReplicaApplicationName } from '../../cluster/index.ts';
@@ -18,17 +17,10 @@ export function memberSlotName(id: MemberId): string {
   return `understudy_${id}`;
 }
 
-/**
- * The slot that every member keeps for the archive. It cannot collide with a member's slot, because member IDs contain
- * no underscore.
- */
+/** The name of the slot that every member keeps for the WAL archive. The double underscore prevents a collision with a member's slot, because member IDs contain no underscore. */
 export const ARCHIVE_SLOT = 'understudy__archive';
 
-/**
- * Returns the decision that creates missing slots and drops obsolete ones, if there are any. A physical slot is dropped
- * only if its member has left or archiving is off. A logical slot left from this server's time as a primary is dropped
- * if it prevents synchronization of the primary's slot with the same name.
- */
+/** Returns the decision to create missing slots and drop obsolete ones, or an empty list if the slots are as they should be. A physical slot is obsolete if its member has left or, for the archive's slot, if archiving is off. For obsolete logical slots, see `findStaleFailoverSlots`. */
 export function reconcileSlots(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
   const report = getLocalMemberReport(view);
   const existing = view.local.managedSlots;
@@ -53,10 +45,7 @@ export function reconcileSlots(view: AgentView, rule: QuorumRule, nowMs: number)
   ];
 }
 
-/**
- * Returns the logical slots that are left from this replica's time as a primary and are safe to drop, because the
- * primary that it streams from has a slot of the same name.
- */
+/** Returns the logical slots that remain from when this replica was the primary, and that also exist on the current primary. Such a slot is safe to drop, and prevents the primary's slot of the same name from being synchronized. */
 function findStaleFailoverSlots(
   view: AgentView,
   { server }: MemberReport,

@@ -1,6 +1,6 @@
-// Chooses the member that a replica streams from. A cascading replica uses its configured upstream while that works,
-// and falls back to the primary otherwise. The primary and the current term (election epoch) come from the `rule` in
-// the cluster state.
+// Chooses the member that a replica streams from. A cascading replica uses its configured upstream while that upstream works, and falls back to the primary otherwise.
+//
+// The primary and the current term (election epoch) come from the `rule` in the cluster state. In a replica's report, `followsAs` is the application_name that the replica streams under, or null if it has no upstream.
 
 import {
   type ClusterState,
@@ -15,10 +15,7 @@ import {
 import type { AgentView } from '../model/view.ts';
 import { getMemberReport, isMemberLive } from '../model/view-queries.ts';
 
-/**
- * A cascading replica that fell back to the primary stays there for at least this many times `replicaTimeoutMs`.
- * Otherwise a replica that cannot reach a healthy upstream would keep switching between the two.
- */
+/** After falling back to the primary, a cascading replica stays with it for at least `replicaTimeoutMs` multiplied by this number. Otherwise a replica that cannot reach its healthy upstream would keep switching between the upstream and the primary. */
 const RETURN_TO_UPSTREAM_TIMEOUTS = 6;
 
 /** The member that a replica should stream from. */
@@ -27,11 +24,7 @@ export type StreamSource =
   /** The configured upstream is not streaming yet, and the replica waits briefly for it. */
   | { readonly kind: 'wait-for-upstream'; readonly id: MemberId };
 
-/**
- * Returns the upstream of a cascading replica while that upstream streams in the current term, and the primary
- * otherwise. The replica falls back to the primary once the upstream has not been streaming, or has sent the replica
- * nothing, for `replicaTimeoutMs`.
- */
+/** Returns the member that this replica should stream from. That is the primary, unless the replica has a configured upstream that streams in the current term. A cascading replica falls back to the primary if, for `replicaTimeoutMs`, its upstream has not been streaming or has sent it nothing. */
 export function chooseStreamSource(
   view: AgentView,
   rule: QuorumRule,
@@ -114,10 +107,7 @@ export function resolveCascadeUpstream(
   return upstream === rule.primary ? null : upstream;
 }
 
-/**
- * Returns true if the member is a replica that streams in `term`, from any upstream. Its WAL is then part of the
- * history of that term's primary.
- */
+/** Returns true if the member is a replica that streams in `term`, from any upstream. The replica's WAL is then part of the history of that term's primary. */
 export function isStreamingInTerm(report: MemberReport | null, term: number): boolean {
   if (report?.server.kind !== 'replica' || !report.server.receiver?.streaming) return false;
   return parseAnyApplicationName(report.server.followsAs ?? '')?.term === term;

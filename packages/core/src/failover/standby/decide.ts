@@ -1,6 +1,6 @@
-// The decisions of a member of a standby cluster, which replicates another cluster (its source). Here `rule.primary` in
-// the cluster state names the standby leader. The leader streams from the source, and the other members stream from the
-// leader. Each change of leader starts a new term (epoch).
+// Decides the next actions for a member of a standby cluster. Such a cluster replicates another cluster, called the source. One member, the standby leader, streams from the source, and the other members stream from the leader.
+//
+// In the cluster state, `rule.primary` names the standby leader, and `intent` is a pending operator request. Each change of leader starts a new term (epoch).
 //
 // No server is promoted here. Promoting the cluster removes `standby` from the state, and an ordinary election follows.
 
@@ -26,10 +26,7 @@ import { followStandbyLeader } from './follower.ts';
 import { followSourceCluster } from './leader.ts';
 import { changeStandbyLeader, chooseNextStandbyLeader } from './succession.ts';
 
-/**
- * A standby leader that receives nothing from the source for this many times `replicaTimeoutMs` is replaced if another
- * member can reach the source.
- */
+/** A standby leader is replaced if it receives nothing from the source for `replicaTimeoutMs` multiplied by this number, and another member can reach the source. */
 const SOURCE_UNREACHABLE_TIMEOUTS = 3;
 
 /** Returns what a member of a standby cluster should do next. `decideNextActions` delegates to this function. */
@@ -125,7 +122,7 @@ function decideAsFollower(view: AgentView, rule: QuorumRule, nowMs: number): rea
   ];
 }
 
-/** Replaces a standby leader that is lost, or that has failed without stepping down, with the most advanced replica. */
+/** Makes the most advanced replica the standby leader if the current leader is lost, or has failed without stepping down. */
 function replaceLeader(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
   const failure = detectLeaderFailure(view, rule, nowMs);
   if (failure === null) return [];

@@ -1,5 +1,6 @@
-// In a standby cluster, one member (the standby leader, named by `rule.primary`) streams from the source cluster. This
-// file keeps the other members streaming from the leader, and rewinds or clones them when necessary.
+// In a standby cluster, one member (the standby leader) streams from another cluster (the source). This file keeps the other members streaming from the leader, and rewinds or clones them when necessary.
+//
+// The `rule` in the cluster state holds the leader (as `primary`) and the term, a number that grows with each change of leader. In a replica's report, `followsAs` is the application_name that the replica streams under, or null if it has no upstream.
 
 import {
   formatCascadingApplicationName,
@@ -106,10 +107,7 @@ function streamFromLeader(
     : streamFromMember(view, rule, source, walEnd, reason);
 }
 
-/**
- * Rewinds or clones a diverged replica. Discarding its WAL after the fork point is safe: the caller has just seen that
- * the leader has the source's history, and that WAL is not part of it.
- */
+/** Rewinds or clones a diverged replica. Discarding the replica's WAL after the fork point is safe: the caller has just seen that the leader has the source's history, and the discarded WAL is not part of that history. */
 function rewindOrReclone(
   view: AgentView,
   rule: QuorumRule,

@@ -1,5 +1,6 @@
-// In a standby cluster, one member (the standby leader) replicates another cluster (the source). This file keeps the
-// leader streaming from the best server of the source, and clones the source again when streaming cannot continue.
+// In a standby cluster, one member (the standby leader) replicates another cluster (the source). This file keeps the leader streaming from the best server of the source, and clones the source again when streaming cannot continue.
+//
+// `rule.term` in the cluster state grows with each change of leader. In the leader's report, `followsAs` is the application_name that it streams under, and `followsAt` is the address of its upstream.
 
 import {
   formatLsn,
@@ -77,9 +78,7 @@ function streamFromSource(
   if (observation === null) return [];
   const source = chooseSourceServer(observation.servers, server.followsAt ?? null);
   if (source === null) return server.receiver?.streaming ? [] : [createUnusableSourceAlarm(observation)];
-  // Do not switch to a replica of the source while still streaming. A source primary that is shutting down refuses new
-  // connections, so it looks unavailable, but it still sends its last WAL record over the existing stream. Its replica
-  // might stop before passing that record on.
+  // Do not switch to a replica of the source while still streaming. When the source's primary shuts down, it refuses new connections and so looks unavailable, but it still sends its last WAL record over the existing stream. A replica of the source might stop before passing that record on.
   if (server.receiver?.streaming && source.role === 'replica' && source.timeline <= server.timeline) return [];
   const address = formatSourceAddress(source);
   if (server.followsAs !== null && !(server.followsAt && isSameAddress(server.followsAt, source)))
@@ -116,10 +115,7 @@ function streamFromSource(
   ];
 }
 
-/**
- * Handles a source that is reachable and ahead, but sends no WAL. A new clone helps only if the slot shows that the
- * needed WAL has been removed.
- */
+/** Handles a source server that is reachable and ahead, but sends no WAL. The leader is cloned again only if its slot on that server shows that the needed WAL has been removed. Otherwise a clone would not help, and an alarm is raised. */
 function handleSilentSource(
   view: AgentView,
   server: ReplicaServerReport,
@@ -139,10 +135,7 @@ function handleSilentSource(
   return cloneSourceOrAlarm(view, null, `The source no longer has the WAL after ${formatLsn(walEnd.lsn)}.`, nowMs);
 }
 
-/**
- * Clones the source again, or raises an alarm if none of its servers is usable. The existing data is kept until the
- * clone is complete, and the other members keep running with theirs.
- */
+/** Clones the source again, or raises an alarm if no server of the source is usable. The leader's existing data is kept until the clone is complete, and the other members keep running. */
 function cloneSourceOrAlarm(
   view: AgentView,
   forkLsn: bigint | null,
@@ -178,10 +171,7 @@ export function cloneSourceServer(
   });
 }
 
-/**
- * Returns the alarm that explains why no server of the source is usable. An incompatible server takes precedence over
- * an unreachable one, because only an operator can fix it.
- */
+/** Returns the alarm that explains why no server of the source is usable. An incompatible server is reported in preference to an unreachable one, because only an operator can fix an incompatibility. */
 export function createUnusableSourceAlarm({ faults }: ObservedSourceCluster): AgentDecision {
   const incompatibleServerFault = faults.find(({ code }) => code !== 'unreachable');
   const fault = incompatibleServerFault ?? faults[0];

@@ -20,20 +20,16 @@ import { getHighestTerm } from '../model/view-queries.ts';
 import type { LiveMemberReports } from '../operations/restart-view.ts';
 import { getReplicaWalPosition, withStandbyLeader } from './succession.ts';
 
-/**
- * How far the promoted cluster's timeline is above the newest known timeline of the source. An unfenced source may keep
- * failing over and use the next numbers. If both used the same number, their histories would be indistinguishable when
- * the source returns.
- */
+/** How far the promoted cluster's timeline is above the newest known timeline of the source. A source that is still running may keep failing over, and so use the next timeline numbers. If both clusters used the same number, their histories could not be told apart when the source returns. */
 const TIMELINE_GAP = 10;
 
-/** An observation of the source that is older than this cannot justify a promotion. */
+/** The maximum age of an observation of the source on which a promotion may be based. */
 const MAX_OBSERVATION_AGE_MS = 10_000;
 
-/** A source that had a primary less than this long ago may be in the middle of a failover. */
+/** For this long after the source was last seen with a primary, it may be in the middle of a failover, so a promotion waits. */
 const SOURCE_FAILOVER_GRACE_MS = 5_000;
 
-/** The advice for an operator whose source is lost. */
+/** The advice shown to the operator when the source cluster cannot be reached. */
 export const SOURCE_CLUSTER_LOST_ADVICE =
   'Bring the source back and shut it down cleanly. If it is lost and stays off, run `understudy promote --accept-data-loss`. Nothing was touched.';
 
@@ -113,11 +109,10 @@ export function checkClusterPromotion(
 }
 
 /**
- * Returns true if the standby leader has observed the source since the operator's request, `requestAgeMs` ago, or if
- * there is no leader observation to wait for. An earlier observation may show a source primary that has since been shut
- * down for this promotion.
+ * Returns true if the standby leader has observed the source since the operator requested the promotion. An earlier observation may show a source primary that has since been shut down for this promotion. Also returns true if the leader reports nothing about the source, because there is then no observation to wait for.
  *
  * @param reportsAtRequest The members' reports at the time of the request.
+ * @param requestAgeMs The time since the request.
  */
 export function hasObservedSourceSince(
   { rule }: ClusterState,
@@ -188,8 +183,7 @@ export function createPromotedState(state: ClusterState, reports: LiveMemberRepo
     'timeline' in server ? server.timeline : 0,
   ]);
   const timeline = Math.max(rule.timeline, ...timelines) + TIMELINE_GAP;
-  // A rule's timeline must not change within a term (election epoch). The rule with the raised timeline therefore gets
-  // a term of its own, in which no server is ever promoted, and the election is for the term after that.
+  // `rule.timeline` must not change within a term (election epoch), so two terms are used. The first only records the raised timeline, and no server is promoted in it. The election is held for the second.
   const term = getHighestTerm(state) + 1;
   const proposal = { term: term + 1, by: rule.primary, trigger: 'promotion', atMs: wallMs, noticedMs: 0 } as const;
   return { ...state, standby: null, intent: null, rule: { ...rule, term, timeline }, proposal };

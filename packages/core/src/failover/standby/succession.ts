@@ -1,5 +1,4 @@
-// Replaces the leader of a standby cluster (the member that streams from the source cluster). No election is needed,
-// because a standby cluster has no writes to lose.
+// Replaces the leader of a standby cluster (the member that streams from the source cluster). No election is needed, because a standby cluster has no writes to lose. The `rule` in the cluster state names the leader in its `primary` field.
 
 import {
   type ClusterState,
@@ -34,10 +33,7 @@ export function getReplicaWalPosition(report: MemberReport | null): WalPosition 
   return { timeline, history, lsn: maxLsn(receiveLsn ?? 0n, replayLsn ?? 0n) };
 }
 
-/**
- * Returns the member that should replace the standby leader, or null if there is none. It is the live replica with the
- * most advanced WAL, so that the others can follow it.
- */
+/** Returns the member that should replace the standby leader, or null if there is none. The live replica with the most advanced WAL is chosen, so that all other replicas can stream from it. */
 export function chooseNextStandbyLeader(view: AgentView, rule: QuorumRule, nowMs: number): MemberId | null {
   const candidates = Object.values(view.state.members).flatMap(spec => {
     const report = getMemberReport(view, spec.id);
@@ -61,11 +57,7 @@ export function chooseNextStandbyLeader(view: AgentView, rule: QuorumRule, nowMs
   return best?.spec.id ?? null;
 }
 
-/**
- * Returns the decision to make `newLeader` the standby leader. The old leader does not have to be stopped first: two
- * members that stream from the source at once are simply two of its replicas. Compare-and-swap alone decides which one
- * the others follow.
- */
+/** Returns the decision to make `newLeader` the standby leader. The old leader does not have to be stopped first: if both members stream from the source at once, the source simply has two replicas. The compare-and-swap on the cluster state decides which leader the other members stream from. */
 export function changeStandbyLeader(view: AgentView, newLeader: MemberId, reason: string): AgentDecision {
   const nextState = withStandbyLeader(view.state, newLeader, 'standby-leader-lost', reason, view.wallMs);
   return createStateChangeDecision(nextState, reason, { term: nextState.rule?.term ?? null, leader: newLeader });

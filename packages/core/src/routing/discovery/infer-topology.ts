@@ -28,10 +28,9 @@ export const TOPOLOGY_BEFORE_DISCOVERY: Topology = {
 };
 
 /**
- * Returns the topology of an externally managed cluster. No cluster state names the primary, so the primary on the
- * newest timeline is chosen. A server that reports to be a primary on an older timeline than the last chosen primary is
- * ignored, because it is a former primary that has come back. The topology's `term` is a counter that increases with
- * each change of primary.
+ * Returns the topology of an externally managed cluster.
+ *
+ * Such a cluster has no stored state that names the primary. Among the servers that claim to be primary, the server on the newest timeline is chosen. A claim is ignored if its timeline is older than the timeline of the last chosen primary, because the claim comes from a former primary that has come back. The topology's `term` is a counter that increases with each change of primary.
  */
 export function inferTopology(servers: readonly DiscoveredServer[], previous: Topology): Topology {
   const newestTimeline = previous.primary.kind === 'absent' ? lastTimeline(previous) : previous.primary.server.timeline;

@@ -21,7 +21,7 @@ export const SERVER_ROLE_QUERY: string = `SELECT pg_catalog.pg_is_in_recovery(),
  */
 export const SYSTEM_IDENTIFIER_QUERY: string = 'SELECT system_identifier::text FROM pg_catalog.pg_control_system()';
 
-/** A server's role and WAL position: replayed on a replica, inserted on a primary. */
+/** A server's role and WAL position. The position is the replay LSN on a replica and the insert LSN on a primary. */
 export interface RoleAndPosition extends Pick<ServerRoleReport, 'role'>, TimelinePosition {}
 
 /**

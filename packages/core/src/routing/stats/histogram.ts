@@ -5,7 +5,7 @@ export const HISTOGRAM_BUCKETS_MS: readonly number[] = [
   0.25, 0.5, 1, 2.5, 5, 10, 25, 50, 100, 250, 500, 1000, 5000, 30_000,
 ];
 
-/** A distribution of durations. It is a single array so that recording a value is cheap. */
+/** A distribution of durations. The counts are kept in a single array so that recording a value is cheap. */
 export interface Histogram {
   /** The count of each bucket (not cumulative), with the overflow bucket last. */
   readonly counts: number[];

@@ -7,10 +7,7 @@ export type BuiltinCategory =
    * connection that multiplexes the reads of many clients.
    */
   | 'multiplexable'
-  /**
-   * Volatile without side effects, or describes the server that runs it. It can run on any server, but not on a
-   * connection shared between clients.
-   */
+  /** Is volatile without side effects, or describes the server that runs the function. The function can run on any server, but not on a connection shared between clients. */
   | 'replicaSafe'
   | 'writes'
   /** Reads or changes session state in the backend. */
@@ -25,10 +22,9 @@ export type BuiltinCategory =
 /**
  * The pg_catalog functions of PostgreSQL 18 by category.
  *
- * `multiplexable` is generated from pg_proc: names whose overloads all have provolatile `i` or `s`, without operator
- * implementations, type input and output functions and other internals. The rest are classified by hand from chapter 9
- * of the manual. pg_is_in_recovery() and inet_server_addr() are deliberately `replicaSafe`: a client that calls them in
- * a read wants to know which server handles its reads.
+ * The `multiplexable` list is generated from pg_proc. It holds the names whose overloads all have provolatile `i` or `s`, and omits operator implementations, type input and output functions and other internals. The other lists were written by hand from chapter 9 of the manual.
+ *
+ * pg_is_in_recovery() and inet_server_addr() are deliberately `replicaSafe`: a client calls these functions to find out which server handles its reads.
  */
 const FUNCTIONS_BY_CATEGORY: Readonly<Record<BuiltinCategory, string>> = {
   multiplexable: `
@@ -156,7 +152,7 @@ export const PRIMARY_ONLY_BUILTINS: readonly string[] = [...BUILTINS]
 export function getBuiltinCategory(name: string): BuiltinCategory | null {
   const category = BUILTINS.get(name);
   if (category) return category;
-  // Statistics and file-listing functions are matched by prefix, because every release adds more.
+  // Statistics and file-listing functions are matched by prefix, because every PostgreSQL version adds more.
   return name.startsWith('pg_stat_') || name.startsWith('pg_ls_') ? 'server' : null;
 }
 
@@ -168,10 +164,7 @@ const SERVER_RELATIONS: ReadonlySet<string> = new Set(
 );
 const SESSION_RELATIONS: ReadonlySet<string> = new Set(['pg_cursors', 'pg_prepared_statements', 'pg_settings']);
 
-/**
- * Returns true for the system columns cmin and cmax. WAL does not preserve them, so on a replica every row appears to
- * come from the first command of its transaction.
- */
+/** Returns true for the system columns cmin and cmax. WAL does not preserve these columns, so on a replica every row appears to come from the first command of its transaction. */
 export const isCommandIdColumn = (column: string): boolean => column === 'cmin' || column === 'cmax';
 
 /**

@@ -1,10 +1,6 @@
 // Builds an immutable snapshot of what a database's functions, relations, operators and types mean for routing.
 //
-// The catalog rows become a dependency graph. A node ID is a letter followed by an OID or a name: `r` for reading a
-// relation, `w` for writing to it, `f` for a function, `t` for a type and `b` for a built-in function. `*` stands for
-// any statement and `d` for any DDL. PostgreSQL records no dependencies for most function bodies, so those edges come
-// from matching the words in the source against the catalog's names. The transitive closure of the graph then answers
-// the classifier's lookups.
+// The catalog rows become a dependency graph. A node ID is a letter followed by an OID or a name: `r` for reading a relation, `w` for writing to a relation, `f` for a function, `t` for a type and `b` for a built-in function. `*` stands for any statement and `d` for any DDL. PostgreSQL records no dependencies for most function bodies, so those edges come from matching the words in a function's source against the names in the catalog. The statement classifier's lookups are answered from the transitive closure of the graph.
 
 import { getLocalRelationScope } from '../builtins/functions.ts';
 import type { FunctionCall } from '../statement/parsed-query.ts';
@@ -48,7 +44,7 @@ const PRIMARY_REASON_BY_KIND: Readonly<Record<NonReplicatedRelationKind, string 
   storage: 'a table of an access method of its own',
 };
 
-/** Combines the effects of two objects, such as two of the same name, keeping the worse of each. */
+/** Combines the effects of two objects, for example two objects with the same name. For each kind of effect, the more restrictive value wins. */
 const mergeEffects = (a: TransitiveEffects, b: TransitiveEffects): TransitiveEffects => ({
   primaryReason: a.primaryReason ?? b.primaryReason,
   sideEffects: maxSideEffectLevel(a.sideEffects, b.sideEffects),
@@ -67,22 +63,18 @@ export class CatalogSnapshot implements CatalogFacts {
   readonly readsSettings: boolean;
   /** True if a function, policy, view or default calls currval() or lastval(). */
   readonly readsSequenceState: boolean;
-  /**
-   * True if a function or definition calls statement_timestamp(). Its result depends on the protocol: it equals the
-   * transaction's start time in a simple query, but not in an extended query.
-   */
+  /** True if a function or another object's definition calls statement_timestamp(). The result of that call depends on the protocol: it equals the transaction's start time in a simple query, but not in an extended query. */
   readonly readsStatementTime: boolean;
   /**
-   * True if cached plans can contain values that were computed at planning time. That happens if a function is wrongly
-   * declared immutable, contains a time literal such as `'today'`, or runs with other parser settings or as another
-   * role. On a dedicated connection such a value comes from the same session; on a shared connection it could come from
-   * another client.
+   * True if cached plans can contain values that were computed at planning time and depend on the session. That happens if a function:
+   * - is wrongly declared immutable,
+   * - contains a time literal such as `'today'`, or
+   * - runs with other parser settings or as another role.
+   *
+   * On a dedicated connection, such a value comes from the client's own session. On a shared connection, the value could come from another client.
    */
   readonly hasSessionDependentPlans: boolean;
-  /**
-   * True if some function may cache plans that other clients must not use, for example plans made under a role that the
-   * function assumes for its transaction. Only statements with session side effects can reach such a function.
-   */
+  /** True if some function may leave cached plans that other clients must not use, for example after a SET LOCAL ROLE. Unlike `hasSessionDependentPlans`, this affects only statements with session side effects, because every such function has a session side effect. */
   readonly mayCacheUnshareablePlans: boolean;
   /**
    * True if code declares variables using a table or type name that exists in several schemas. PL/pgSQL resolves such a
@@ -92,14 +84,11 @@ export class CatalogSnapshot implements CatalogFacts {
   readonly hasAmbiguousDeclarations: boolean;
   /** The session side effects that any DDL may have through event triggers. */
   readonly ddlSideEffects: SideEffectLevel;
-  /** True if the database has foreign tables. A commit may then commit on other servers before it does locally. */
+  /** True if the database has foreign tables. A transaction may then commit on a foreign server before it commits locally. */
   readonly hasForeignTables: boolean;
   readonly #nameIndex: NameIndex;
   readonly #closure: DependencyClosure;
-  /**
-   * The node IDs of the relations that depend on another object that needs the primary. The relation's own kind does
-   * not matter here. An example is an unlogged table whose policy calls a function that writes.
-   */
+  /** The node IDs of the relations that need the primary because of an object they depend on, whether or not their own kind also needs the primary. An example is a table whose policy calls a function that writes. */
   readonly #idsWithPrimaryOnlyDependency: ReadonlySet<string>;
 
   constructor(catalog: CatalogRows) {
@@ -301,7 +290,7 @@ class NameIndex {
       for (const candidate of [name, `_${name}`]) addToIndex(this.typeIdsByName, candidate, `t${id}`);
   }
 
-  /** Returns true if several relations or types have this name, so that its meaning depends on the search path. */
+  /** Returns true if several relations or types have this name, so that the meaning of the name depends on the search path. */
   isAmbiguous(name: string): boolean {
     return (this.schemasByRelation.get(name)?.length ?? 0) > 1 || (this.typeIdsByName.get(name)?.length ?? 0) > 1;
   }
@@ -323,38 +312,30 @@ class NameIndex {
     return letter === 'r' || letter === 'w' ? id.slice(1) : (this.#functionNamesById.get(id) ?? '');
   }
 
-  /**
-   * Yields the node ID and direct effects of each relation that needs the primary because of what it is: a
-   * server-specific or session-specific system view, a sequence, an unlogged table and so on.
-   */
+  /** Yields the node ID and direct effects of each relation that needs the primary regardless of its dependencies: a server-specific or session-specific system view, a sequence, an unlogged table and so on. */
   *primaryOnlyRelations(): IterableIterator<readonly [id: string, thing: DirectEffects]> {
     for (const [, schema, name] of this.#relationNameRows) {
       const scope = schema === 'pg_catalog' ? getLocalRelationScope(schema, name) : null;
       if (scope !== null)
         yield [`r${schema}.${name}`, { primaryReason: `tells of the ${scope}`, sideEffects: 'nothing' }];
-      // A built-in rule turns an UPDATE of pg_settings into a SET, even through a view.
+      // A built-in rewrite rule turns an UPDATE of pg_settings into a SET, even through a view.
       if (scope !== null && name === 'pg_settings')
         yield [`w${schema}.${name}`, { primaryReason: 'UPDATE', sideEffects: 'state' }];
     }
     for (const [qualifiedName, kind] of this.#relationKinds) {
       yield [`r${qualifiedName}`, { primaryReason: PRIMARY_REASON_BY_KIND[kind], sideEffects: 'nothing' }];
-      // The remote server may commit a write to a foreign table even if the local transaction is lost. Marking the
-      // write as a side effect prevents the router from replaying it after a failover.
+      // The remote server may commit a write to a foreign table even if the local transaction is lost. Marking the write as a side effect prevents the router from replaying the write after a failover.
       if (kind === 'foreign')
         yield [`w${qualifiedName}`, { primaryReason: PRIMARY_REASON_BY_KIND[kind], sideEffects: 'state' }];
     }
   }
 
-  /**
-   * Yields every node that the words in a function's source may refer to. A function that changes anything is assumed
-   * to write to every relation it names.
-   */
+  /** Yields the ID of every node that the words in a function's source may refer to. A function that needs the primary is assumed to write to every relation that its source names. */
   *findReferencedIds(source: FunctionSourceFacts): IterableIterator<string> {
     for (const word of source.identifiers) {
       for (const schema of this.schemasByRelation.get(word) ?? []) {
         yield `r${schema}.${word}`;
-        // Write edges to pg_catalog are skipped. The only relevant write there is an UPDATE of pg_settings, which the
-        // source analysis detects itself.
+        // Write edges to pg_catalog are skipped. The only relevant write to pg_catalog is an UPDATE of pg_settings, and the source analysis already detects that.
         if (source.primaryReason !== null && schema !== 'pg_catalog') yield `w${schema}.${word}`;
       }
       yield* this.typeIdsByName.get(word) ?? [];

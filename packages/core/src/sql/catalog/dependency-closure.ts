@@ -1,21 +1,20 @@
-// Computes the transitive closure of a database's dependency graph. A view that calls a function that writes needs the
-// primary, for example, and so does everything that uses the view. The same propagation applies to session side effects
-// and to dependence on the current time.
+// Computes the transitive closure of a database's dependency graph. For example, if a function writes, then a view that calls the function needs the primary, and so does everything that uses the view. Session side effects and dependence on the current time propagate in the same way.
 
 import { maxSideEffectLevel, type SideEffectLevel } from '../statement/side-effects.ts';
 import type { DependencyRow } from './queries.ts';
 
-/** The effects of one database object itself, without those of the objects it depends on. */
+/** The effects of one database object itself, excluding the effects of the objects that it depends on. */
 export interface DirectEffects {
+  /** Why the object needs the primary, or null if it can be used on a replica. */
   readonly primaryReason: string | null;
   readonly sideEffects: SideEffectLevel;
   /** True if the object reads the current time. */
   readonly dependsOnTime?: boolean;
 }
 
-/** The effects of using a database object, including those of everything it depends on. */
+/** The effects of using a database object, including the effects of everything that the object depends on. */
 export interface TransitiveEffects {
-  /** The human-readable dependency path to something that needs the primary, or null if a replica can do all of it. */
+  /** Why the object needs the primary, as a human-readable dependency path to the cause. Null if the object can be used on a replica. */
   readonly primaryReason: string | null;
   readonly sideEffects: SideEffectLevel;
   /** True if the result depends on the current time. */
@@ -36,10 +35,9 @@ export interface DependencyClosure {
 }
 
 /**
- * Propagates effects backwards along the dependency edges, in time linear in their number. All objects in a cycle get
- * the effects of the whole cycle. If several paths lead to an object that needs the primary, the shortest is reported.
+ * Propagates effects from each object to the objects that depend on it, in time linear in the number of edges. All objects in a cycle get the effects of the whole cycle. If several paths lead to an object that needs the primary, the shortest path is reported.
  *
- * @param getDisplayName Returns an object's display name, or an empty string if it has none.
+ * @param getDisplayName Returns an object's display name, or an empty string if the object has none.
  */
 export function computeDependencyClosure(
   nodes: ReadonlyMap<string, DirectEffects>,
@@ -71,10 +69,7 @@ export function computeDependencyClosure(
   };
 }
 
-/**
- * Maps each object that needs the primary to the next object on the path to the cause, or to null if it is the cause
- * itself.
- */
+/** Maps each object that needs the primary to the next object on the path to the cause. The object that is the cause maps to null. */
 function findPathsToPrimaryOnly(
   nodes: ReadonlyMap<string, DirectEffects>,
   dependents: ReadonlyMap<string, readonly string[]>,

@@ -1,4 +1,4 @@
-// Functions of popular extensions whose declared volatility does not describe how they affect routing.
+// Lists functions from popular extensions that cannot be routed by their declared volatility alone.
 
 /** Volatile functions that neither write nor keep state (uuid-ossp and pgcrypto). */
 export const REPLICA_SAFE_EXTENSION_FUNCTIONS: ReadonlySet<string> = new Set([

@@ -1,9 +1,6 @@
-// Analyzes the source of a SQL or PL/pgSQL function to find out whether it needs the primary and which session side
-// effects it may have.
+// Analyzes the source of a SQL or PL/pgSQL function to find out whether the function needs the primary and which session side effects it may have.
 //
-// The analysis works on tokens rather than a parse tree and errs on the safe side: a word that only looks like a
-// command counts as one. It also collects the names in the source, which the catalog snapshot resolves to other
-// objects. If the function uses EXECUTE, its string literals are analyzed as possible fragments of SQL.
+// The analysis works on tokens rather than a parse tree, and errs on the safe side: any word that looks like a command counts as a command. The analysis also collects the names in the source, which the catalog snapshot later resolves to other objects. If the function uses EXECUTE, the function's string literals are analyzed as possible fragments of SQL.
 
 import { getBuiltinCategory, getLocalRelationScope, isCommandIdColumn } from '../builtins/functions.ts';
 import { isParserSetting, isRoleSetting } from '../builtins/parser-settings.ts';
@@ -16,18 +13,12 @@ import { hasNonTransactionalEffect } from '../transaction/replayable.ts';
 import { findFromClauseFunctionAliases } from './function-aliases.ts';
 import { getTokenOperators } from './operators.ts';
 
-/**
- * The result of analyzing a function's source. The names in it are later matched against user-defined objects in every
- * schema.
- */
+/** The result of analyzing a function's source. The collected names are later matched against user-defined objects in every schema. */
 export interface FunctionSourceFacts {
-  /** Why the body itself needs the primary, regardless of the objects it names. Null if it does not. */
+  /** Why the function body itself needs the primary, regardless of the objects that it names. Null if the body alone could run on a replica. */
   readonly primaryReason: string | null;
   readonly sideEffects: SideEffectLevel;
-  /**
-   * True if the function may use any relation, because it runs dynamic SQL of which only the start is known, or
-   * TRUNCATE … CASCADE.
-   */
+  /** True if the function may use relations that it does not name, through dynamic SQL or TRUNCATE … CASCADE. */
   readonly mayUseAnyRelation: boolean;
   /** True if the function may run DDL, which fires event triggers. */
   readonly mayRunDdl: boolean;
@@ -53,16 +44,9 @@ export interface FunctionSourceFacts {
    * the cached plan.
    */
   readonly hasTimeLiteral: boolean;
-  /**
-   * True if the function runs with different parser settings or as another role. The plans cached during the call
-   * remain afterwards.
-   */
+  /** True if the function runs with different parser settings or as another role. Plans cached during the call keep the effect of those settings after the call returns. */
   readonly changesParseContext: boolean;
-  /**
-   * True if the call may leave cached plans that other clients must not use, for example because the function assumes a
-   * role for the rest of the transaction. Such a function always has a session side effect too, so the router needs to
-   * suspect only the statements that have one.
-   */
+  /** True if the call may leave cached plans that other clients must not use, for example because the function switches role for the rest of the transaction. Unlike with `changesParseContext`, the function always has a session side effect too. The router therefore needs to take precautions only for statements with a session side effect. */
   readonly mayCacheUnshareablePlans: boolean;
   /**
    * The table, column and type names that variable declarations may use. PL/pgSQL resolves them on the function's first
@@ -95,7 +79,7 @@ const SESSION_COMMANDS: ReadonlySet<string> = new Set([
 ]);
 /** A PL/pgSQL statement can start after these tokens. */
 const TOKENS_BEFORE_STATEMENT: ReadonlySet<string> = new Set(['begin', 'then', 'else', 'loop', 'atomic', ';', '>>']);
-/** Dynamic SQL that starts with one of these keywords has no side effects beyond those of the relations it uses. */
+/** Dynamic SQL that starts with one of these keywords has side effects only through the relations that it uses. */
 const QUERY_AND_DML_COMMANDS: ReadonlySet<string> = new Set([
   'select',
   'insert',
@@ -110,10 +94,7 @@ const QUERY_AND_DML_COMMANDS: ReadonlySet<string> = new Set([
 ]);
 /** The built-in functions that take session-level advisory locks. */
 const SESSION_LOCK_FUNCTIONS = /^pg_(try_)?advisory_lock(_shared)?$/;
-/**
- * The built-in functions that create session state that the router cannot reliably detect by querying the backend
- * afterwards.
- */
+/** The built-in functions that create hidden session state: state that the router cannot reliably detect by querying the backend afterwards. */
 const HIDDEN_STATE_FUNCTIONS: ReadonlySet<string> = new Set([
   'set_config',
   'setseed',
@@ -218,9 +199,7 @@ class SourceAnalyzer implements FunctionSourceFacts {
     for (const setting of settings) {
       const [name = '', value = ''] = setting.split(/=(.*)/s);
       this.#recordLocalSet(name.toLowerCase());
-      // A role in a SET clause is reverted when the function returns, so the calling statement has no side effect by
-      // which the router could recognize it. The role is therefore treated like a parser setting, which marks the plans
-      // of the whole database as session-dependent.
+      // A role in a SET clause is reverted when the function returns. The calling statement therefore has no side effect that would warn the router of plans cached under that role. To be safe, the role is treated like a parser setting, which marks the plans of the whole database as session-dependent.
       this.changesParseContext ||= isRoleSetting(name.toLowerCase());
       // With pg_temp first in the search path, every object created without a schema is temporary.
       if (name === 'search_path' && /^\s*"?pg_temp"?\s*(?:,|$)/.test(value)) this.#recordSideEffect('state', 'pg_temp');
@@ -243,10 +222,7 @@ class SourceAnalyzer implements FunctionSourceFacts {
     if (this.#usesExecute) for (const text of this.#joinedStrings()) this.#analyzeDynamicSql(text);
   }
 
-  /**
-   * Yields the string literals of each statement joined together, because one literal may open a quote that the next
-   * one closes.
-   */
+  /** For each statement, yields all its string literals joined into one string. The literals are joined because one literal may open a quote that the next literal closes. */
   *#joinedStrings(): IterableIterator<string> {
     let joined = '';
     let inRaiseStatement = false;
@@ -264,10 +240,7 @@ class SourceAnalyzer implements FunctionSourceFacts {
     }
   }
 
-  /**
-   * Analyzes a string that may become part of dynamic SQL. The names in it are always collected. Command keywords count
-   * only after a semicolon, because the string could also be a plain message that happens to contain such a word.
-   */
+  /** Analyzes a string that may become part of dynamic SQL. The names in the string are always collected. Command keywords count only after a semicolon, because the string could also be a plain message that happens to contain such a word. */
   #analyzeDynamicSql(text: string): void {
     const tokens = tokenizeSql(text);
     const end = tokens.findIndex(token => token.kind === 'punctuation' && token.text === ';');
@@ -316,7 +289,7 @@ class SourceAnalyzer implements FunctionSourceFacts {
     if (this.#language === 'plpgsql') this.#visitDeclaration(text, at);
     const scope = getLocalRelationScope(null, text);
     if (scope !== null || isCommandIdColumn(text)) this.#requirePrimary(text);
-    // A built-in rule turns an UPDATE of pg_settings into a SET.
+    // A built-in rewrite rule turns an UPDATE of pg_settings into a SET.
     if (text === 'pg_settings' && this.identifiers.has('update')) this.#recordSideEffect('state', 'UPDATE');
     if (text === 'pg_temp') this.#recordSideEffect('state', 'pg_temp');
     if (kind === 'word' && this.#language !== 'fragment' && !this.#isToken(at - 1, '.')) this.#visitKeyword(text, at);
@@ -385,10 +358,7 @@ class SourceAnalyzer implements FunctionSourceFacts {
     this.sideEffects = maxSideEffectLevel(this.sideEffects, 'transaction');
   }
 
-  /**
-   * Returns true if the last argument of the call whose parenthesis opens at `open` is the constant true. An unquoted
-   * `t` does not count, since it may be a variable.
-   */
+  /** Returns true if the last argument of a call is the constant true. `openParenIndex` is the index of the call's opening parenthesis. An unquoted `t` does not count as true, since it may be a variable. */
   #isLastArgumentTrue(openParenIndex: number): boolean {
     let depth = 0;
     for (let at = openParenIndex; at < this.#tokens.length; at++) {
@@ -424,7 +394,7 @@ class SourceAnalyzer implements FunctionSourceFacts {
       case 'temporary':
         return this.#recordSideEffect('state', 'temporary objects');
       case 'cascade':
-        // TRUNCATE … CASCADE fires the triggers of tables that it does not name.
+        // TRUNCATE … CASCADE fires the triggers of tables that the statement does not name.
         this.mayUseAnyRelation ||= this.identifiers.has('truncate');
         return;
       case 'execute':
@@ -474,7 +444,7 @@ class SourceAnalyzer implements FunctionSourceFacts {
     this.#recordSessionSet(name);
   }
 
-  /** Returns the setting name that starts at this token, and the index of the token after it. */
+  /** Returns the setting name that starts at token `at`, and the index of the first token after the name. */
   #parseSettingName(at: number): { readonly name: string; readonly end: number } {
     if (this.#isToken(at, 'time') && this.#isToken(at + 1, 'zone')) return { name: 'timezone', end: at + 2 };
     const parts = [this.#tokens[at]?.text ?? ''];
@@ -489,10 +459,7 @@ class SourceAnalyzer implements FunctionSourceFacts {
     return this.#isToken(at, 'cursor');
   }
 
-  /**
-   * Analyzes EXECUTE. If the statement starts with a string literal, its first keyword shows what kind of statement it
-   * is.
-   */
+  /** Analyzes EXECUTE. If the dynamic SQL starts with a string literal, the first keyword in that literal shows what kind of statement will run. */
   #visitExecute(at: number): void {
     this.#usesExecute = true;
     let from = at + 1;
@@ -545,18 +512,12 @@ const CONTEXT_DEPENDENT_NAMES: ReadonlySet<string> = new Set([
   ),
   ...CURRENT_TIME_FUNCTIONS,
 ]);
-/**
- * Further context-dependent functions, including those that read the catalog. The `reg*` types below also look names up
- * in the catalog.
- */
+/** More context-dependent functions, matched by pattern. Most of them read the catalog. A cast to one of the `reg*` types below also looks up a name in the catalog. */
 const CATALOG_LOOKUP_FUNCTIONS =
   /^(?:age|current_database|getpgusername|row_security_active|has_\w+_privilege|pg_\w+|to_reg\w+|\w+_description|inet_client_\w+)$/;
 const OID_ALIAS_TYPES = /^reg(?:class|proc|procedure|oper|operator|type|role|namespace|collation|config|dictionary)$/;
 
-/**
- * Returns true for a literal such as `'now'` or `'today'`. PostgreSQL converts it to a timestamp at parse time and
- * keeps that value as long as it caches the statement.
- */
+/** Returns true for a literal such as `'now'` or `'today'`. PostgreSQL converts such a literal to a timestamp at parse time, and keeps that timestamp for as long as the statement is cached. */
 export const isRelativeTimeLiteral = (text: string): boolean =>
   /^\s*(?:now|today|tomorrow|yesterday)\s*(?:[\d+-].*)?$|^\s*[[({](?:.*,)?\s*(?:now|today|tomorrow|yesterday)\s*[,\])}]/i.test(
     text,

@@ -14,10 +14,7 @@ interface NameLookup {
   readonly schemasByRelation: ReadonlyMap<string, readonly string[]>;
 }
 
-/**
- * Returns true if any function declared immutable can return different results for the same arguments, because it reads
- * the time, a setting, a privilege or a table, or calls a function that does.
- */
+/** Returns true if any function declared immutable can return different results for the same arguments. That is the case if the function reads the time, a setting, a privilege or a table, either directly or through another function. */
 export function hasMislabeledImmutableFunction(catalog: CatalogRows, names: NameLookup): boolean {
   const rows = new Map(catalog.functions.map(row => [`f${row[0]}`, row]));
   const isMutableById = new Map<string, boolean>();

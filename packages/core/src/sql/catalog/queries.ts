@@ -1,27 +1,18 @@
-// The queries that read one database's catalog for a snapshot. Each returns a single text value, usually JSON, and
-// requires `search_path = pg_catalog`.
+// The queries that read one database's catalog for a snapshot. Each query returns a single text value, usually JSON, and requires `search_path = pg_catalog`.
 //
-// User-defined objects have OIDs from 16384 (FirstNormalObjectId in access/transam.h). Dependencies are recorded on
-// system views (OIDs from 12000), but not on built-in functions.
+// User-defined objects have OIDs from 16384 (FirstNormalObjectId in access/transam.h). pg_depend records dependencies on system views (OIDs from 12000), but not on built-in functions.
 
 import { PARSER_SETTINGS } from '../builtins/parser-settings.ts';
 import { SERVER_SPECIFIC_SETTINGS } from '../builtins/server-settings.ts';
 import type { FunctionSourceFacts } from './function-source.ts';
 
-/**
- * Runs before the catalog queries. The catalogs may not have been analyzed yet, and without statistics the planner
- * could choose slow nested loops.
- */
+/** Runs before the catalog queries. ANALYZE may not have run on the catalogs yet, and without statistics the planner could choose slow nested loops. */
 export const CATALOG_SETUP_STATEMENT = 'SET enable_nestloop = off';
 
 /**
- * Returns a value that changes whenever user-defined code or the dependencies leading to it change. It scans the
- * user-defined catalog rows.
+ * Returns a fingerprint of the user-defined catalog rows. The fingerprint changes whenever user-defined code changes, or a dependency that leads to such code.
  *
- * For relations, the relevant columns are hashed instead of the row version (xmin), because every TRUNCATE creates a
- * new version of the pg_class row. Temporary tables are excluded: they change constantly, and the snapshot never lists
- * them. The value also covers the settings that affect parsing, because a prepared statement keeps its constants as
- * they were parsed under the old settings.
+ * For relations, the relevant columns are hashed instead of the row version (xmin), because every TRUNCATE creates a new version of the pg_class row. Temporary tables are excluded: they change constantly, and the snapshot never lists them. The fingerprint also covers the settings that affect parsing, because a change to those settings leaves prepared statements with constants that were parsed under the old values.
  */
 export const CATALOG_FINGERPRINT_QUERY: string = `SELECT concat_ws(' ',
   (SELECT sum(xmin::text::int8) FROM pg_proc WHERE oid >= 16384),
@@ -51,7 +42,7 @@ export const CATALOG_FINGERPRINT_QUERY: string = `SELECT concat_ws(' ',
  */
 export type NonReplicatedRelationKind = '' | 'sequence' | 'foreign' | 'unlogged' | 'storage';
 
-/** The relation names of one schema and kind, separated by U+0001. */
+/** All relations of one kind in one schema. `names` is separated by U+0001. */
 export type RelationRow = readonly [schema: string, kind: NonReplicatedRelationKind, names: string];
 
 export const RELATIONS_QUERY = `SELECT json_agg(json_build_array(schema, kind, names)) FROM (
@@ -65,23 +56,19 @@ export const RELATIONS_QUERY = `SELECT json_agg(json_build_array(schema, kind, n
 /**
  * How a function is treated, based on its pg_proc row.
  *
- * - `source`: written in SQL or PL/pgSQL, so its source is analyzed.
- * - `trusted`: an extension function that is declared immutable, or stable without readable source; or an aggregate,
- *   whose effects are those of its support functions.
+ * - `source`: written in SQL or PL/pgSQL, so the source is analyzed.
+ * - `trusted`: assumed to have no effects of its own. This covers immutable extension functions, stable extension functions without readable source, and aggregates. An aggregate gets the effects of its support functions.
  * - `volatile`: any other extension function.
  * - `trigger`: a volatile extension trigger function, assumed to affect only rows.
- * - `opaque`: written in another language.
- * - `session-variables`: like `opaque`, and it uses variables that outlive the call.
+ * - `opaque`: written in a language that is not analyzed.
+ * - `session-variables`: like `opaque`, but also uses variables that outlive the call.
  */
 export type FunctionKind = 'source' | 'trusted' | 'volatile' | 'trigger' | 'opaque' | 'session-variables';
 
 /** Matches the variables of PL/Perl, PL/Python, PL/Tcl and PL/v8 that live as long as the connection. */
 const SESSION_VARIABLE_PATTERN = '_SHARED|\\m(GD|SD|global|our)\\M|globalThis';
 
-/**
- * One function. `version` changes whenever the function does. `onRow` is true if the function can be called with field
- * notation (`row.name`).
- */
+/** One function. `version` changes whenever the function does. `isCallableAsField` is true if the function can be called with field notation (`row.name`). */
 export type FunctionRow = readonly [
   id: number,
   schema: string,
@@ -93,10 +80,7 @@ export type FunctionRow = readonly [
   isImmutable: boolean,
 ];
 
-/**
- * Lists the user-defined functions and the volatile built-in ones, since a new release may add built-ins that the
- * built-in table lacks.
- */
+/** Lists the user-defined functions and the volatile built-in functions. The built-ins are included because a new PostgreSQL version may add functions that are missing from Understudy's own list. */
 export const FUNCTIONS_QUERY: string = `SELECT json_agg(json_build_array(p.oid::int8, n.nspname, p.proname,
     CASE WHEN p.oid < 16384 THEN 'volatile'
       WHEN p.prokind = 'a' THEN 'trusted'
@@ -129,11 +113,7 @@ export type OperatorRow = readonly [schema: string, name: string, functionId: nu
 export const OPERATORS_QUERY = `SELECT json_agg(json_build_array(n.nspname, o.oprname, o.oprcode::oid::int8))
   FROM pg_operator o JOIN pg_namespace n ON n.oid = o.oprnamespace WHERE o.oid >= 16384`;
 
-/**
- * A type that can run user-defined code when a value is cast to it or compared, such as a domain or a type with
- * user-defined casts or operators. Enums are listed too, so that an enum name that exists in several schemas is
- * recognized as ambiguous.
- */
+/** A type that can run user-defined code in a cast or a comparison, such as a domain or a type with user-defined casts or operators. Enums are listed too, so that an enum name that exists in several schemas is recognized as ambiguous. */
 export type TypeRow = readonly [id: number, schema: string, name: string];
 
 export const TYPES_QUERY = `SELECT json_agg(json_build_array(t.oid::int8, n.nspname, t.typname)) FROM pg_type t JOIN pg_namespace n ON n.oid = t.typnamespace
@@ -192,20 +172,14 @@ export const DEPENDENCY_QUERIES: readonly string[] = [
     UNION ALL SELECT 'd', 'f' || evtfoid FROM pg_event_trigger WHERE evtenabled <> 'D' AND evtevent <> 'login') e`,
 ];
 
-/** The pseudo function name reported for a definition that calls currval() or lastval(). */
+/** Stands in for the function name in a {@link BuiltinCallRow} when a definition calls currval() or lastval(). */
 export const CURRVAL_CALL_MARKER = 'numbers drawn before';
-/** The pseudo function name reported for a definition that calls statement_timestamp(). */
+/** Stands in for the function name in a {@link BuiltinCallRow} when a definition calls statement_timestamp(). */
 export const STATEMENT_TIMESTAMP_CALL_MARKER = 'the time of the statement';
-/**
- * The pseudo function name reported for a definition that depends on the current or transaction time: now(), age(),
- * CURRENT_DATE and similar.
- */
+/** Stands in for the function name in a {@link BuiltinCallRow} when a definition depends on the current or transaction time: now(), age(), CURRENT_DATE and similar. */
 export const CURRENT_TIME_CALL_MARKER = 'the time';
 
-/**
- * A call of a built-in function in a view, rule, policy, check constraint, default or trigger. The name is `FOR UPDATE`
- * if the definition locks rows.
- */
+/** A call of a built-in function in the definition of a view, rewrite rule, policy, check constraint, default or trigger. `name` is `FOR UPDATE` if the definition locks rows. */
 export type BuiltinCallRow = readonly [from: string, name: string];
 
 /**
@@ -220,10 +194,9 @@ const ALIASED_BUILTINS_QUERY = `SELECT 'f' || oprcode::oid AS node, oprcode::oid
         JOIN pg_proc own ON own.oid < 16384 AND own.prosrc = p.prosrc WHERE p.oid >= 16384`;
 
 /**
- * Builds the query that finds calls of built-in functions in stored expression trees, for which pg_depend has no rows.
+ * Builds the query that finds calls of built-in functions in stored expression trees. pg_depend has no rows for such calls.
  * @param names The functions to look for, in addition to `pg_stat_*` and `pg_ls_*`.
- * @param withSideEffects Those of `names` that have session side effects. Only these matter for writes, which run on
- *   the primary anyway.
+ * @param namesWithSideEffects The subset of `names` with session side effects. In expressions that run only during a write, the query looks for this subset alone, because a write runs on the primary anyway.
  */
 export const buildBuiltinCallsQuery = (
   names: readonly string[],

@@ -1,4 +1,4 @@
-// Reads a database's catalog. It is written as a generator of queries, so that the caller performs the I/O.
+// Reads a database's system catalog for SQL classification. The reader is a generator that yields queries, so that the caller performs the I/O.
 
 import { getBuiltinCategory, PRIMARY_ONLY_BUILTINS } from '../builtins/functions.ts';
 import { analyzeFunctionSource, type FunctionSourceFacts, getBuiltinSideEffect } from './function-source.ts';
@@ -26,21 +26,20 @@ import {
 
 /** From access/transam.h. */
 const FIRST_NORMAL_OBJECT_ID = 16384;
-/** Number of function sources analyzed per query, which keeps the event loop from being blocked for long. */
+/** Number of function bodies fetched and analyzed per query. Small batches keep the analysis from blocking the event loop for long. */
 const SOURCE_BATCH_SIZE = 50;
 
 const BUILTINS_WITH_SIDE_EFFECTS: readonly string[] = PRIMARY_ONLY_BUILTINS.filter(
   name => getBuiltinSideEffect(name) !== 'nothing',
 );
 
-/** Analyzed function sources, keyed by OID and version. Most functions are unchanged when the catalog is read again. */
+/** The results of analyzing function bodies, keyed by the function's OID and version. The cache pays off because most functions are unchanged when the catalog is read again. */
 export type FunctionSourceCache = Map<string, FunctionSourceFacts>;
 
 /**
- * Yields the catalog queries one by one and returns the collected rows. The caller runs each query on a connection with
- * `search_path = pg_catalog` and passes its single result value back in.
+ * Yields the catalog queries one by one and returns the collected rows. The caller runs each query on a connection with `search_path = pg_catalog` and passes the query's single result value to `next()`.
  *
- * Unchanged function sources are taken from `cache`, which afterwards holds exactly the current ones.
+ * The analysis of an unchanged function is taken from `cache`. On return, `cache` holds entries only for the current version of each function.
  */
 export function* readCatalog(cache: FunctionSourceCache): Generator<string, CatalogRows, string | null> {
   yield CATALOG_SETUP_STATEMENT;

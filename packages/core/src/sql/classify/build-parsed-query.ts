@@ -1,4 +1,4 @@
-// Combines the classified statements of one query into a `ParsedQuery` and applies its routing hints.
+// Combines the classified statements of one query into a `ParsedQuery` and applies the query's routing hints.
 
 import { NO_HINTS, type RoutingHints } from '../statement/hints.ts';
 import type { FunctionCall, ParsedQuery, QueryDestination, Statement } from '../statement/parsed-query.ts';
@@ -12,10 +12,7 @@ import {
   isReplicaReadReason,
 } from './classify-statement.ts';
 
-/**
- * Classifies all statements of one query. They run on the same server, so the query goes to the primary if any of them
- * needs it.
- */
+/** Classifies all statements of one query. The statements run on the same server, so the query goes to the primary if any statement needs the primary. */
 export function buildParsedQuery(tree: ParseTree, hints: RoutingHints, context: ClassificationContext): ParsedQuery {
   const classified: ClassifiedStatement[] = [];
   for (const { stmt } of tree.stmts ?? []) if (stmt !== undefined) classified.push(classifyStatement(stmt, context));
@@ -40,9 +37,7 @@ export function buildParsedQuery(tree: ParseTree, hints: RoutingHints, context: 
   };
 }
 
-/**
- * Returns the classification of a query that could not be parsed: it goes to the primary and may leave session state.
- */
+/** Returns the classification of a query that could not be parsed. Such a query goes to the primary and is assumed to leave session state behind. */
 export function buildFallbackClassification(
   code: ClassificationReasonCode,
   hints: RoutingHints = NO_HINTS,
@@ -95,10 +90,7 @@ function getStatementDestination(statement: Statement): QueryDestination {
   }
 }
 
-/**
- * The reasons for which a read goes to the primary only as a precaution. An `understudy:replica` hint may override
- * them. A statement that definitely writes stays on the primary.
- */
+/** Reasons that send a read to the primary only as a precaution. An `understudy:replica` hint may override these reasons. A statement that definitely writes stays on the primary. */
 const OVERRIDABLE_REASONS: ReadonlySet<ClassificationReasonCode> = new Set<ClassificationReasonCode>([
   'function-unknown',
   'function-volatile',

@@ -1,5 +1,4 @@
-// The entry point of SQL classification. It computes a query's fingerprint (the normalized text without literals),
-// looks the fingerprint up in the cache, and parses and classifies it only on a miss.
+// The entry point of SQL classification. The classifier computes a query's fingerprint (the normalized text without literals) and looks the fingerprint up in a cache. Only on a cache miss is the fingerprint parsed and classified.
 
 import {
   type CatalogFacts,
@@ -62,10 +61,7 @@ export class SqlClassifier {
     return this.#fingerprinter.tooLong ? this.#classifyUnparsed('too-long', bytes, start, end) : this.#findOrClassify();
   }
 
-  /**
-   * Classifies a text whose string literals cannot be delimited reliably (see {@link canScanSqlBytes}). It goes to the
-   * primary.
-   */
+  /** Classifies a text whose string literals cannot be delimited reliably (see {@link canScanSqlBytes}). Such a text always goes to the primary. */
   classifyUnscannable(bytes: Uint8Array, start: number, end: number): CachedStatement {
     return this.#classifyUnparsed('read-otherwise', bytes, start, end);
   }
@@ -86,19 +82,13 @@ export class SqlClassifier {
     return newEntry(new Uint8Array(0), 0, parsed, this.#factsGeneration);
   }
 
-  /**
-   * Records that a replica rejected the statement with SQLSTATE 25006 (read_only_sql_transaction), so that it goes to
-   * the primary until the catalog changes.
-   */
+  /** Records that a replica rejected the statement with SQLSTATE 25006 (read_only_sql_transaction). The statement then goes to the primary until the catalog changes. */
   recordReadOnlyError(statement: CachedStatement): void {
     statement.runStats.failedAsReadOnly = true;
     statement.parsed = redirectToPrimary(statement.parsed);
   }
 
-  /**
-   * Marks all cached classifications as stale after a catalog change. Each statement is reclassified on its next use,
-   * which also clears a recorded read-only error.
-   */
+  /** Marks all cached classifications as stale after a catalog change. Each statement is reclassified on its next use. Reclassification also undoes {@link recordReadOnlyError}. */
   invalidate(): void {
     this.#factsGeneration++;
   }
@@ -129,10 +119,7 @@ export class SqlClassifier {
     return entry;
   }
 
-  /**
-   * Reclassifies a statement to which the caller holds a reference, if the catalog has changed since the statement was
-   * classified.
-   */
+  /** Reclassifies a statement if the catalog has changed since the statement was classified. For callers that keep a `CachedStatement` instead of looking up the text again. */
   reclassifyIfStale(statement: CachedStatement): void {
     if (statement.factsGeneration === this.#factsGeneration || UNPARSED_REASONS.has(statement.parsed.reason.code))
       return;

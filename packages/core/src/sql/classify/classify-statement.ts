@@ -1,5 +1,4 @@
-// Classifies the parse tree of one statement: whether it reads or writes, why it needs the primary, and what it does to
-// the session. Function calls and relations are resolved against the database's catalog facts.
+// Classifies the parse tree of one statement: whether the statement reads or writes, whether and why it needs the primary, and how it changes the session. Function calls and relations are resolved against the catalog facts (the router's summary of the database's system catalog).
 
 import { getBuiltinCategory } from '../builtins/functions.ts';
 import { isServerSpecificSetting } from '../builtins/server-settings.ts';
@@ -35,21 +34,18 @@ import {
 import { getCallSessionEffect } from './function-effects.ts';
 import { type ResolvedReferences, resolveReferences } from './resolve-references.ts';
 
-/** One statement with everything that classification found out about it. */
+/** One statement with all the results of its classification. */
 export interface ClassifiedStatement {
   readonly statement: Statement;
   readonly effects: readonly SessionEffect[];
   readonly functions: readonly FunctionCall[];
   readonly unknownFunctions: readonly FunctionCall[];
   readonly unknownRelations: readonly string[];
-  /** The session side effects it may have through code that its text does not show, such as functions and triggers. */
+  /** The session side effects that the statement may have through code not visible in its text, such as function bodies and triggers. */
   readonly sideEffects: SideEffectLevel;
   /** True if the result of a read is known to depend on the current time. */
   readonly dependsOnTime?: boolean;
-  /**
-   * True if the statement can share a backend with other clients' reads: it calls only `multiplexable` functions and
-   * neither locks nor changes anything.
-   */
+  /** True if the statement can share a backend with other clients' reads. Such a statement calls only functions of the category `multiplexable`, and neither locks nor changes anything. */
   readonly isMultiplexable: boolean;
 }
 
@@ -95,10 +91,7 @@ export function classifyStatement(node: unknown, context: ClassificationContext)
   }
 }
 
-/**
- * Classifies a utility statement. One that can run user-defined code without naming it is assumed to have the worst
- * side effect of any code in the database.
- */
+/** Classifies a utility statement. Some utility statements, such as DDL, can run user-defined code without naming that code. Those statements are assumed to have the worst side effect of any code in the database. */
 function classifyUtility(type: string, fields: ParseNode, context: ClassificationContext): ClassifiedStatement {
   const { facts } = context;
   const classified = toClassifiedStatement(classifyCommand(type, fields));
@@ -118,7 +111,7 @@ function classifyUtility(type: string, fields: ParseNode, context: Classificatio
   switch (classified.statement.reason.code) {
     case 'do-block': {
       const source = getDoBlockSource(fields);
-      // A DO block is not in the catalog, so the settings it changes must be read from its source.
+      // A DO block is not in the catalog, so its body is analyzed here to find the settings that the block changes.
       const { customSettingNames, resetSettingNames } = analyzeFunctionSource(source, 'plpgsql');
       const effects = [...customSettingNames].map(
         (name): SessionEffect => ({
@@ -139,11 +132,7 @@ function classifyUtility(type: string, fields: ParseNode, context: Classificatio
   }
 }
 
-/**
- * Returns the session effects to attribute to a PREPARE. The text of a later EXECUTE does not show which statement it
- * runs, so the effects of the prepared statement are recorded at the PREPARE instead. A change of a session setting is
- * recorded without the setting's name.
- */
+/** Returns the session effects to attribute to a PREPARE. A later EXECUTE names the prepared statement but does not contain its text, so the prepared statement's effects are recorded at the PREPARE instead. A change of a session setting is recorded without the setting's name. */
 function getPreparedEffects(fields: ParseNode, context: ClassificationContext): readonly SessionEffect[] {
   const { effects } = classifyStatement(fields['query'], context);
   const changesSessionSetting = effects.some(effect => effect.kind === 'set-config' && effect.scope !== 'transaction');
@@ -153,10 +142,7 @@ function getPreparedEffects(fields: ParseNode, context: ClassificationContext): 
   return changesSessionSetting ? [...otherEffects, { kind: 'set-config', name: null, scope: 'session' }] : otherEffects;
 }
 
-/**
- * Returns the body of a PL/pgSQL DO block. For other languages it returns `DO`, which the source analysis treats as
- * unknown code.
- */
+/** Returns the body of a PL/pgSQL DO block. For other languages, returns the placeholder text `DO`, which `analyzeFunctionSource` treats as unknown code. */
 function getDoBlockSource(fields: ParseNode): string {
   const options = getListField(fields, 'args').map(option =>
     isRecord(option) ? getRecordField(option, 'DefElem') : null,
@@ -289,10 +275,7 @@ interface ClassifiedCalls {
   readonly isMultiplexable: boolean;
 }
 
-/**
- * Classifies a statement's function calls. If one call definitely needs the primary and another function is unknown,
- * the definite reason is reported, because it would still apply after a catalog reload.
- */
+/** Classifies a statement's function calls. If one call definitely needs the primary and another call is to an unknown function, the reason of the former is reported. Unlike `function-unknown`, that reason would still apply after a catalog reload. */
 function classifyCalls(calls: readonly FunctionCallSite[], context: ClassificationContext): ClassifiedCalls {
   const effects: SessionEffect[] = [];
   const functions = new Map<string, FunctionCall>();
@@ -317,7 +300,7 @@ function classifyCalls(calls: readonly FunctionCallSite[], context: Classificati
     if (classification.kind === 'unknown') unknownFunctions.push(functionCall);
     const userFunction = context.facts.getFunctionEffects(functionCall);
     dependsOnTime ||= isTimeDependentFunction(call.name) || userFunction?.dependsOnTime === true;
-    // The side effects of built-in functions are already in `effects`, except for those that run SQL passed as text.
+    // The side effects of built-in functions are already in `effects`. The exception is the built-ins that run SQL passed as text (category `volatile`), which are handled below.
     sideEffects = maxSideEffectLevel(
       sideEffects,
       classification.kind === 'unknown' ? 'state' : (userFunction?.sideEffects ?? 'nothing'),
@@ -541,7 +524,7 @@ function getBackendEffect(type: string, fields: ParseNode): SessionEffect | null
   }
 }
 
-/** Classifies DECLARE CURSOR as a session statement, keeping the calls and effects of its query. */
+/** Classifies DECLARE CURSOR as a session statement. The result includes the function calls and effects of the cursor's query. */
 function classifyCursor(fields: ParseNode, context: ClassificationContext): ClassifiedStatement {
   const query = classifyStatement(fields['query'], context);
   const source = isReplicaReadReason(query.statement.reason) ? 'replica' : 'primary';

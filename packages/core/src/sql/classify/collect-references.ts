@@ -27,9 +27,7 @@ export interface FunctionCallSite extends FunctionCall {
 
 /** Everything that a statement refers to, including in its subqueries and WITH queries. */
 export interface StatementReferences {
-  /**
-   * The highest-priority construct that needs the primary regardless of the functions called, or null if there is none.
-   */
+  /** The reason for a construct that needs the primary whatever functions are called (SELECT INTO, a writing WITH query or a row lock), or null if there is none. `WRITE_REASON_PRIORITY` decides among several. */
   writeReason: ClassificationReason | null;
   /** Set if the statement reads a relation or system column that is specific to the server or the session. */
   nonReplicatedReason: ClassificationReason | null;
@@ -45,9 +43,9 @@ export interface StatementReferences {
   readonly types: Set<string>;
   /** The names used as `row.name`: a column, or a function called with field notation. */
   readonly fieldNames: Set<string>;
-  /** The names used as `(value).name`: a field, or a function applied to a value of any type. */
+  /** The names used as `(value).name`: a field of a composite value, or a function called with field notation. Unlike in `row.name`, the value can have any type. */
   readonly indirectionNames: Set<string>;
-  /** The aliases of functions in FROM, which can stand for values of any type. */
+  /** The aliases of functions in FROM. Such an alias can stand for a value of any type, so `alias.name` is treated like `(value).name`. */
   readonly functionAliases: Set<string>;
   /** The two parts of each `qualifier.name` column reference, where the qualifier is a table name or an alias. */
   readonly qualifiedColumns: (readonly [range: string, name: string])[];
@@ -58,14 +56,10 @@ export interface RelationName {
   readonly name: string;
 }
 
-/** If a statement has several of these constructs, the earliest in this list is reported as the reason. */
+/** If a statement has several write reasons, the earliest in this list is reported. */
 const WRITE_REASON_PRIORITY: readonly ClassificationReasonCode[] = ['select-into', 'writing-cte', 'row-lock'];
 
-/**
- * Collects the references in a parse tree. It uses an explicit stack rather than recursion, because a client could send
- * a tree deep enough to overflow the call stack. Every node is visited, whatever its parent is, so a function call or
- * relation inside an unfamiliar construct is still found.
- */
+/** Collects the references in a parse tree. The walk uses an explicit stack rather than recursion, because a client could send a statement nested deeply enough to overflow the call stack. Every node is visited, whatever its parent is, so a function call or relation inside an unfamiliar construct is still found. */
 export function collectReferences(root: unknown): StatementReferences {
   const references: StatementReferences = {
     writeReason: null,
@@ -206,7 +200,7 @@ function recordIndirection(references: StatementReferences, name: string): void 
     references.calls.push({ schema: null, name, constantArguments: [] });
 }
 
-/** A TABLESAMPLE method is a function. */
+/** Records a TABLESAMPLE method as a function call, because each method is implemented by a function. The two built-in methods are skipped. */
 function recordSamplingMethod(references: StatementReferences, method: string): void {
   if (method !== 'system' && method !== 'bernoulli')
     references.calls.push({ schema: null, name: method, constantArguments: [] });

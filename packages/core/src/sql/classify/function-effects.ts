@@ -44,15 +44,14 @@ export function getCallSessionEffect(call: FunctionCallSite): SessionEffect | nu
     case 'pg_export_snapshot':
       return { kind: 'export-snapshot' };
     default:
-      // A built-in of the category `volatile` runs SQL passed as text, which may call currval() or lastval().
+      // A built-in function of the category `volatile` runs SQL passed as text, and that SQL may call currval() or lastval().
       return getBuiltinCategory(call.name) === 'volatile' ? { kind: 'read-sequence-state' } : null;
   }
 }
 
 function getSetConfigEffect(call: FunctionCallSite): SessionEffect {
   const [name = null] = call.constantArguments;
-  // The random seed is not an ordinary setting: the router cannot restore it on another connection, and it outlasts the
-  // transaction.
+  // The random seed is not an ordinary setting: the router cannot restore the seed on another connection, and the seed outlasts the transaction.
   if (name !== null && normalizeSettingName(name) === 'seed') return { kind: 'random-seed' };
   const effect = {
     kind: 'set-config',

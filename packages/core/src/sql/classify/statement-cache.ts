@@ -3,14 +3,11 @@
 
 import type { ParsedQuery } from '../statement/parsed-query.ts';
 
-/** Statistics from the past runs of a statement. The router updates them, and they live as long as the cache entry. */
+/** Statistics from the past runs of a statement. The router updates the statistics, which last as long as the cache entry. */
 export interface StatementRunStats {
-  /**
-   * True if a replica rejected the statement with 25006 (read_only_sql_transaction), which means it writes in a way
-   * that the parse tree does not show.
-   */
+  /** True if a replica rejected the statement with SQLSTATE 25006 (read_only_sql_transaction). The statement then writes in a way that the parse tree does not show. */
   failedAsReadOnly: boolean;
-  /** Moving averages over past runs; 0 before the first run. */
+  /** This field and `meanResponseBytes` are moving averages over past runs. Both are 0 before the first run. */
   meanDurationMs: number;
   meanResponseBytes: number;
   runCount: number;
@@ -20,17 +17,14 @@ export interface StatementRunStats {
 export interface CachedStatement {
   readonly fingerprint: Uint8Array;
   readonly hash: number;
-  /** The classification. It is changed to the primary once `runStats.failedAsReadOnly` is set. */
+  /** The classification. Its destination is changed to the primary when `runStats.failedAsReadOnly` is set. */
   parsed: ParsedQuery;
   /** The classifier's generation (a counter of catalog changes) when `parsed` was computed. */
   factsGeneration: number;
   readonly runStats: StatementRunStats;
 }
 
-/**
- * Entries with the same hash are compared one by one. Their number is limited because a client could craft colliding
- * statements.
- */
+/** Entries with the same hash are compared one by one. Their number is limited, because a client could otherwise slow down lookups by crafting statements whose hashes collide. */
 const MAX_ENTRIES_PER_HASH = 8;
 /**
  * Limit on the total size of all fingerprints. Some applications send thousands of long statements that never repeat.

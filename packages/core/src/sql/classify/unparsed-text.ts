@@ -7,9 +7,7 @@ import { BYTE_SEMICOLON, BYTE_SPACE, getByteClass, IS_IDENTIFIER_BYTE } from '..
 /**
  * Searches the raw bytes for SET, RESET, set_config and setseed, erring on the safe side.
  *
- * Returns `unknown` if any of them may be present. The query may then have set a custom setting, and the router cannot
- * read such a setting back from the backend without its name. Otherwise returns `state`, meaning session state that the
- * router can detect by querying the backend.
+ * Returns `unknown` if any of these may be present. The query may then have changed a custom setting, and the router cannot read a custom setting back from the backend without knowing the setting's name. Otherwise returns `state`, which stands for session state that the router can detect by querying the backend.
  */
 export function estimateUnparsedSideEffects(bytes: Uint8Array, start: number, end: number): SideEffectLevel {
   for (let at = start; at + 3 < end; at++) {

@@ -1,5 +1,4 @@
-// Normalizes SQL into a fingerprint, the key of the statement cache. This runs for every query, so it is a single pass
-// over the bytes that reuses its buffers.
+// Normalizes SQL into a fingerprint, the key of the statement cache. Fingerprinting runs for every query, so it makes a single pass over the bytes and reuses its buffers.
 
 import {
   BYTE_CLASS,
@@ -28,10 +27,7 @@ import {
 import { encodeUtf8, maxUtf8Length } from '../syntax/utf8.ts';
 import { ListFoldingBuffer } from './list-folding.ts';
 
-/**
- * The longest text that is scanned, in bytes. A longer text goes to the primary unclassified, because scanning it would
- * block the event loop for longer than the primary needs to run it.
- */
+/** The longest text that is scanned, in bytes. A longer text goes to the primary unclassified, because the scan would block the event loop for longer than the primary needs to run the query. */
 export const MAX_SCAN_BYTES = 262_144;
 
 // The kind of the previous token, which determines spacing and list folding.
@@ -75,21 +71,17 @@ const LITERAL_STRIPPING_COMMANDS = [
 const CONSTANT_WORDS = ['null', 'true', 'false', 'default'];
 
 /**
- * Converts SQL to its fingerprint: comments are removed, unquoted words are lowercased, spacing is normalized, each
- * literal is replaced by a placeholder of its kind, and constant lists (`IN (1, 2, 3)`, VALUES rows) are collapsed to
- * one element. The fingerprint is valid SQL and is what the parser receives, so texts with the same fingerprint always
- * get the same classification.
+ * Converts SQL to its fingerprint: comments are removed, unquoted words are lowercased, spacing is normalized, each literal is replaced by a placeholder of its kind, and constant lists (`IN (1, 2, 3)`, VALUES rows) are collapsed to one element. The fingerprint is valid SQL, and the parser receives the fingerprint rather than the original text. Texts with the same fingerprint therefore always get the same classification.
  *
- * Anything that affects classification is kept: literals outside queries and DML (SET, EXPLAIN options, COPY options,
- * transaction modes), the name and scope arguments of set_config(), the name argument of current_setting(), and leading
- * comments that start with `understudy:`.
+ * Anything that affects classification is kept:
  *
- * The scan accepts any bytes and takes linear time. It requires standard_conforming_strings to be on, and an encoding
- * whose multibyte characters contain no ASCII bytes. That holds for all server encodings (UTF-8, EUC, LATIN) but not
- * for the client-only SJIS, BIG5, GBK, UHC, GB18030 and JOHAB.
+ * - literals outside queries and DML (SET, EXPLAIN options, COPY options, transaction modes);
+ * - the name and scope arguments of set_config(), and the name argument of current_setting();
+ * - leading comments that start with `understudy:`.
  *
- * One instance is reused for all texts: the result of {@link scan} stays in `bytes`, `length` and `hash` until the next
- * call.
+ * The scan accepts any bytes and takes linear time. It requires standard_conforming_strings to be on, and an encoding whose multibyte characters contain no ASCII bytes. All server encodings (UTF-8, EUC, LATIN) qualify, but the client-only SJIS, BIG5, GBK, UHC, GB18030 and JOHAB do not.
+ *
+ * One instance is reused for all texts: the result of {@link scan} stays in `bytes`, `length` and `hash` until the next call.
  */
 export class Fingerprinter extends ListFoldingBuffer {
   #source: Uint8Array = new Uint8Array(0);
@@ -98,10 +90,7 @@ export class Fingerprinter extends ListFoldingBuffer {
   #end = 0;
   #previousToken = AFTER_PUNCTUATION;
   #literalMode = LITERALS_UNDECIDED;
-  /**
-   * True after a U&"…" identifier. Its Unicode escapes are not decoded here, so it could spell set_config or
-   * current_setting, whose arguments affect classification. All later literals are therefore kept.
-   */
+  /** True after a U&"…" identifier. The scanner does not decode Unicode escapes, so the identifier could spell set_config or current_setting. The arguments of those functions affect classification, so all later literals are kept. */
   #keepAllLiterals = false;
   #beforeFirstToken = true;
   #parenDepth = 0;
@@ -308,10 +297,7 @@ export class Fingerprinter extends ListFoldingBuffer {
       this.#beginSettingCall();
   }
 
-  /**
-   * Writes the literal that ends at `end`, or its placeholder. An `end` past the text means that the literal is
-   * unterminated; a lone quote is then written so that the parser rejects the fingerprint.
-   */
+  /** Writes the literal that ends at `end`, or a placeholder for the literal. If `end` lies beyond the text, the literal is unterminated. A lone quote is then written so that the parser rejects the fingerprint. */
   #writeConstant(end: number, placeholder: Uint8Array): void {
     this.#beforeFirstToken = false;
     this.#writeSeparator();
@@ -496,10 +482,7 @@ function isStringPrefix(byte: number): boolean {
   return letter === 101 || letter === 98 || letter === 120 || letter === 110;
 }
 
-/**
- * Returns the fingerprint of one text as a string, or null if the text is too long. It allocates a new scanner, so it
- * suits tools and tests but not the hot path.
- */
+/** Returns the fingerprint of one text as a string, or null if the text is too long. Each call allocates a new `Fingerprinter`, so this function suits tools and tests but not the hot path. */
 export function fingerprintSql(sql: string | Uint8Array): string | null {
   const fingerprinter = new Fingerprinter();
   if (typeof sql === 'string') fingerprinter.scanText(sql);

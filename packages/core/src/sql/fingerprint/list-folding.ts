@@ -1,9 +1,8 @@
-// Collapses lists of constants while a fingerprint (a statement's normalized text) is written, so that statements that
-// differ only in list length share a fingerprint.
+// Folds (collapses) lists of constants while a fingerprint (a statement's normalized text) is being written. Statements that differ only in the length of such a list therefore share a fingerprint.
 
 import { FingerprintBuffer } from './buffer.ts';
 
-// States of a constant list: outside one, after `1`, after `1 ,` and after `1 , 2`.
+// The states while scanning a list of constants, in order: not in a list; after the first constant (`1`); after a constant and a comma (`1,`); after a second constant (`1, 2`).
 const NO_LIST = 0;
 const ONE_CONSTANT = 1;
 const AFTER_CONSTANT_AND_COMMA = 2;
@@ -13,21 +12,16 @@ const OPEN_PAREN = 40;
 const CLOSE_PAREN = 41;
 const COMMA = 44;
 
-/**
- * A fingerprint buffer that reduces `IN (1, 2, 3)` to one element, and VALUES rows that hold only constants to one row.
- */
+/** A fingerprint buffer that reduces a list of constants, such as `IN (1, 2, 3)`, to one element. Consecutive VALUES rows that hold only constants are reduced to one row. */
 export class ListFoldingBuffer extends FingerprintBuffer {
   #listState = NO_LIST;
   #firstConstantEnd = 0;
-  /** The output offset of the last `(`, as long as only constants have followed it. Otherwise -1. */
+  /** The output offset of the `(` that opened the current row. -1 if no row is open or the row holds anything but constants. */
   #rowStart = -1;
-  /**
-   * The output offset just past the last row that held only constants, or -1. The next such row is removed by
-   * truncating the output to this offset.
-   */
+  /** The output offset just past the `)` of the previous row, if that row held only constants. Otherwise -1. If the next row also holds only constants, truncating the output to this offset removes the next row. */
   #rowEnd = -1;
 
-  /** Writes `(`. `mayBeRow` is true if the parenthesized list may be collapsed as a row. */
+  /** Writes `(`. `mayBeRow` is true if the list that starts here may be treated as a VALUES row, and removed if it repeats a row of constants. */
   protected openList(mayBeRow: boolean): void {
     const followsConstantRow =
       this.#rowEnd >= 0 && this.length === this.#rowEnd + 1 && this.bytes[this.#rowEnd] === COMMA;
@@ -37,7 +31,7 @@ export class ListFoldingBuffer extends FingerprintBuffer {
     this.#listState = NO_LIST;
   }
 
-  /** Records that a constant was written at offset `from`. `mayFold` is true if it may be collapsed. */
+  /** Records that a constant was written at offset `from`. `mayFold` is false if the constant must stay in the output. */
   protected addConstant(from: number, mayFold: boolean): void {
     if (this.#rowStart < 0) this.#rowEnd = -1;
     if (!mayFold) return;
@@ -70,7 +64,7 @@ export class ListFoldingBuffer extends FingerprintBuffer {
     this.#listState = ONE_CONSTANT;
   }
 
-  /** Writes `)`, or removes the row just written if both it and the previous row hold only constants. */
+  /** Writes `)`. If the current row and the previous row both hold only constants, removes the current row instead. */
   protected closeList(): void {
     this.foldList();
     const isConstantRow = this.#rowStart >= 0 && this.#listState === ONE_CONSTANT;

@@ -6,14 +6,12 @@ import type { RouterCommand } from './router-commands.ts';
 import type { SideEffectLevel } from './side-effects.ts';
 
 /**
- * Where a statement can run outside a transaction. Inside a transaction, every statement runs on the transaction's
- * server.
+ * Where a statement can run outside a transaction. Inside a transaction, every statement runs on the transaction's server.
  *
- * - `replica`: a read, on any server that is fresh enough.
- * - `primary`: it writes or may write, or its result depends on the server or on the session's backend.
- * - `session`: it only reads or changes session state (SET, transaction control, FETCH), on whichever server the
- *   session is using.
- * - `router`: the router answers it itself (`SHOW understudy.token`).
+ * - `replica`: the statement only reads, and can run on any server that is fresh enough.
+ * - `primary`: the statement may write, or its result depends on the server or on the session's backend.
+ * - `session`: the statement only reads or changes session state (SET, transaction control, FETCH), and runs on whichever server the session is using.
+ * - `router`: the router answers the statement without contacting a server (`SHOW understudy.token`).
  */
 export type QueryDestination = 'replica' | 'primary' | 'session' | 'router';
 
@@ -42,19 +40,13 @@ export type TransactionControl =
 /** How long a changed setting lasts. `unknown` means that a non-constant argument decides at run time. */
 export type SettingScope = 'session' | 'transaction' | 'unknown';
 
-/**
- * A statement's effect on the session. The router must remember such an effect, restore it on another connection, or
- * pin the session (reserve its current backend for it).
- */
+/** A statement's effect on the session. Depending on the effect, the router either records it and restores it on other connections, or pins the session (reserves the current backend for that session). */
 export type SessionEffect =
   /** SET. `value` is the comma-separated list of quoted values, or null for SET … TO DEFAULT. */
   | { readonly kind: 'set'; readonly name: string; readonly value: string | null; readonly scope: SettingScope }
   | { readonly kind: 'reset'; readonly name: string }
   | { readonly kind: 'reset-all' }
-  /**
-   * set_config(). `name` is null unless it is a constant. The value is unavailable, because literals are stripped
-   * before parsing. `resets` is set if the call may restore the default.
-   */
+  /** set_config(). `name` is null unless the name argument is a constant. The value is unavailable, because literals are stripped before parsing. `resets` is set if the call may restore the default. */
   | { readonly kind: 'set-config'; readonly name: string | null; readonly scope: SettingScope; readonly resets?: true }
   /** SET TRANSACTION, SET transaction_read_only and similar, which affect only the current transaction. */
   | { readonly kind: 'set-transaction'; readonly modes: TransactionModes }
@@ -102,11 +94,7 @@ export interface FunctionCall {
   readonly name: string;
 }
 
-/**
- * One classified statement, with the reason for its classification. A `write` definitely changes or locks something. A
- * `read` only reads as far as its syntax shows; its reason indicates whether a function or relation requires the
- * primary anyway.
- */
+/** One classified statement, with the reason for its classification. A `write` definitely changes or locks something. A `read` has the syntax of a read, but may still need the primary because of a function or relation; `reason` shows whether that is the case. */
 export type Statement =
   | { readonly kind: 'read'; readonly reason: ClassificationReason }
   | { readonly kind: 'write'; readonly reason: ClassificationReason }
@@ -122,17 +110,13 @@ export type Statement =
   | { readonly kind: 'router'; readonly reason: ClassificationReason; readonly command: RouterCommand }
   | { readonly kind: 'unknown'; readonly reason: ClassificationReason };
 
-/**
- * The classification of the text of one Query or Parse message. Several statements in one text form one implicit
- * transaction, so they run on one server: the primary, if any of them needs it. An empty text has no statements and the
- * destination `session`, because any backend can return EmptyQueryResponse.
- */
+/** The classification of the text of one Query or Parse message. Several statements in one text form one implicit transaction, so they run on one server. That server is the primary if any statement needs the primary. An empty text has no statements. Its destination is `session`, because any backend can return EmptyQueryResponse. */
 export interface ParsedQuery {
   readonly destination: QueryDestination;
   /** The reason for `destination`. */
   readonly reason: ClassificationReason;
   readonly statements: readonly Statement[];
-  /** All session effects in the order of the text, including those of functions called in reads. */
+  /** All session effects in the order in which they appear in the text, including the effects of functions called in reads. */
   readonly effects: readonly SessionEffect[];
   /** The session effects grouped by statement. */
   readonly effectsByStatement: readonly (readonly SessionEffect[])[];
@@ -145,18 +129,12 @@ export interface ParsedQuery {
   readonly unknownFunctions: readonly FunctionCall[];
   /** The relations missing from the catalog facts, to be handled like `unknownFunctions`. */
   readonly unknownRelations: readonly string[];
-  /**
-   * The session side effects that the query may have through the database's functions and triggers. Those visible in
-   * the text are in `effects`.
-   */
+  /** The worst session side effect that the query may have indirectly, through the database's functions and triggers. Effects that are visible in the query's own text are listed in `effects` instead. */
   readonly sideEffects: SideEffectLevel;
   /** True if the result depends on the current time, directly or through a view or function. */
   readonly dependsOnTime: boolean;
   /** The hints from leading comments. Where permitted, they are already applied to `destination`. */
   readonly hints: RoutingHints;
-  /**
-   * True for a single SELECT or VALUES without locks, session effects, or volatile or unknown functions. Its result
-   * depends only on the data and the settings, so it can be multiplexed with other clients' reads.
-   */
+  /** True for a single SELECT or VALUES without locks, session effects, or volatile or unknown functions. The result of such a query depends only on the data and the settings, so the query can share a backend with other clients' reads. */
   readonly isMultiplexable: boolean;
 }

@@ -4,21 +4,19 @@
 /** Where a session or statement asks to be routed. */
 export type RoutePreference = 'auto' | 'primary' | 'replica';
 
-/** The name of a consistency level; see `ConsistencyLevel` for their meanings. */
+/** The name of a read consistency level, which determines how fresh a replica must be to serve a read. `ConsistencyLevel` describes each level. */
 export type ConsistencyLevelName = 'eventual' | 'bounded' | 'session' | 'strong';
 
 /**
- * The value of `understudy.continuity`, which determines what happens to a transaction whose primary is lost.
+ * The value of `understudy.continuity`, which determines what happens to an open transaction when the primary is lost.
  *
  * - `on`: the transaction is replayed on the new primary.
- * - `commits`: the router only finds out whether a COMMIT that was in flight succeeded.
+ * - `commits`: the transaction is not replayed, but if a COMMIT was in flight, the router finds out whether it succeeded.
  * - `off`: the router does neither.
  */
 export type TransactionRecoveryMode = 'on' | 'commits' | 'off';
 
-/**
- * A router setting with its new value, from `SET understudy.… = …`. A null value resets it to the session's default.
- */
+/** A router setting with its new value, from `SET understudy.… = …`. A null value resets the setting to the session's default. */
 export type RouterSetting =
   | { readonly name: 'route'; readonly value: RoutePreference | null }
   | { readonly name: 'consistency'; readonly value: ConsistencyLevelName | null }
@@ -26,9 +24,9 @@ export type RouterSetting =
   | { readonly name: 'max_lag_ms'; readonly value: number | null }
   | { readonly name: 'token'; readonly value: string | null };
 
-/** The single values that `SHOW understudy.…` returns. */
+/** The names for which `SHOW understudy.<name>` returns a single value. */
 export type RouterShowVariable = 'route' | 'consistency' | 'continuity' | 'max_lag_ms' | 'token' | 'last_route';
-/** The tables that `SHOW understudy.…` returns. */
+/** The names for which `SHOW understudy.<name>` returns a table. */
 export type RouterShowTable = 'pools' | 'clients' | 'servers' | 'stats';
 
 /**
@@ -99,11 +97,7 @@ export function parseRouterSet(
   return { kind: 'set', setting, scope };
 }
 
-/**
- * Adds quotes to the value in `SET understudy.route = primary`. PRIMARY is a reserved word, so the grammar requires the
- * quotes, but users rarely write them. `sql` must be a fingerprint (normalized text), because the pattern relies on its
- * spacing and lower case.
- */
+/** Adds quotes to the value in `SET understudy.route = primary`. PRIMARY is a reserved word, so the grammar requires the quotes, but users rarely write them. `sql` must be a fingerprint (normalized text), because the pattern expects lower case and single spaces. */
 export function quotePrimaryInSetRoute(sql: string): string {
   return sql.replace(/^(set (?:local |session )?understudy\.route (?:=|to) )primary$/, "$1'primary'");
 }
@@ -121,7 +115,7 @@ export function parseRouterShow(name: string): RouterCommand {
   return unknownNameCommand(name);
 }
 
-/** Returns the setting with its parsed value, which is null if invalid. Returns null if there is no such setting. */
+/** Parses the value of the setting `name`. Returns null if there is no such setting. If the setting exists but the value is invalid, the result has `value: null`. */
 function parseRouterSetting(name: string, value: string): RouterSetting | null {
   switch (name) {
     case 'route':

@@ -1,12 +1,12 @@
-// The severity of the session state that running a statement may leave on its connection.
+// Ranks the kinds of session state that a statement may leave on its connection.
 
 /**
- * The session state that running some code may leave behind, from least to most severe.
+ * The session state that a statement or function may leave behind, from least to most severe.
  *
  * - `nothing`: none.
  * - `transaction`: state that ends with the transaction, such as a SET LOCAL.
  * - `state`: lasting state that the router can detect by querying the backend afterwards.
- * - `unknown`: also state that cannot be queried, such as custom settings whose names are not known.
+ * - `unknown`: lasting state that the router may be unable to query, such as custom settings with unknown names.
  */
 export type SideEffectLevel = 'nothing' | 'transaction' | 'state' | 'unknown';
 

@@ -38,7 +38,7 @@ export function getByteClass(byte: number | undefined): number {
   return byte === undefined ? 0 : (BYTE_CLASS[byte] as number);
 }
 
-/** 1 for each byte that may continue an unquoted identifier: letters, digits, `_`, `$` and all bytes above 127. */
+/** A lookup table that holds 1 for each byte that may continue an unquoted identifier (letters, digits, `_`, `$` and all bytes above 127), and 0 for all other bytes. */
 export const IS_IDENTIFIER_BYTE: Uint8Array = BYTE_CLASS.map(byteClass =>
   byteClass === BYTE_WORD || byteClass === BYTE_DIGIT || byteClass === BYTE_DOLLAR ? 1 : 0,
 );

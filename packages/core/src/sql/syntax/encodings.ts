@@ -22,9 +22,10 @@ const AMBIGUOUS_ENCODINGS: ReadonlySet<string> = new Set([
 ]);
 
 /**
- * Returns false if the router cannot reliably find the end of a string literal in the session's SQL. That is the case
- * for the encodings above, and if standard_conforming_strings is off, which makes backslash an escape character in
- * plain strings. All statements of such a session go to the primary.
+ * Returns false if the router cannot reliably find the end of a string literal in the session's SQL. All statements of such a session go to the primary. There are two causes:
+ *
+ * - The client encoding is one of `AMBIGUOUS_ENCODINGS`.
+ * - standard_conforming_strings is off, which makes backslash an escape character in plain strings.
  */
 export function canScanSqlBytes(clientEncoding: string, standardConformingStrings: string): boolean {
   const name = clientEncoding.toLowerCase().replaceAll(/[^a-z0-9]/g, '');

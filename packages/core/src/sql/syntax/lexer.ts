@@ -89,7 +89,7 @@ function findStringContinuation(source: Uint8Array, at: number, end: number): nu
       sawNewline = true;
       at++;
     } else if (getByteClass(byte) === BYTE_SPACE) at++;
-    // A comment counts as whitespace between the segments only after the newline.
+    // Between two segments of a string, a `--` comment counts as whitespace only if a newline precedes the comment.
     else if (sawNewline && byte === HYPHEN && at + 1 < end && source[at + 1] === HYPHEN)
       at = skipLineComment(source, at, end);
     else return -1;
@@ -117,8 +117,7 @@ function findDollarQuoteEnd(source: Uint8Array, at: number, end: number): number
     let matched = 1;
     while (matched < tagLength && source[i + matched] === source[at + matched]) matched++;
     if (matched === tagLength) return i + tagLength;
-    // A tag contains no inner dollar sign, so it cannot start within the matched bytes. Skipping them keeps the search
-    // linear.
+    // A tag contains no inner dollar sign, so the closing tag cannot start within the bytes just matched. Skipping those bytes keeps the search linear.
     i += matched - 1;
   }
   return end + 1;

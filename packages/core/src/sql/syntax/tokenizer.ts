@@ -1,4 +1,4 @@
-// Splits SQL or PL/pgSQL into tokens. It is used to analyze function bodies and to rewrite statements.
+// Splits SQL or PL/pgSQL into tokens. The tokens are used to analyze function bodies and to rewrite statements.
 
 import {
   BYTE_DIGIT,
@@ -35,7 +35,7 @@ const HYPHEN = 45;
 const SLASH = 47;
 const STAR = 42;
 
-/** Returns the tokens of a text, without comments. Any input is accepted: an unterminated token ends with the text. */
+/** Returns the tokens of a text, without comments. Any input is accepted: an unterminated token extends to the end of the text. */
 export function tokenizeSql(sql: string): readonly SqlToken[] {
   const bytes = new Uint8Array(maxUtf8Length(sql));
   const end = encodeUtf8(sql, bytes);
@@ -131,7 +131,7 @@ function createToken(kind: number, text: string): SqlToken {
   }
 }
 
-/** In multibyte encodings PostgreSQL folds only ASCII letters. */
+/** Lowercases an unquoted identifier. Only ASCII letters change, as in PostgreSQL with a multibyte encoding. */
 const foldIdentifier = (word: string): string =>
   /[A-Z]/.test(word) ? word.replace(/[A-Z]+/g, letters => letters.toLowerCase()) : word;
 

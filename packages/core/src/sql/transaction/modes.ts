@@ -1,6 +1,4 @@
-// Works with transaction modes (isolation level, read only, deferrable) and decides whether a transaction and its
-// statements can run on a replica. The router defers BEGIN until the first statement, so it also rebuilds the BEGIN
-// from the collected modes.
+// Works with transaction modes (isolation level, read only, deferrable) and decides whether a transaction and its statements can run on a replica. The router defers a client's BEGIN until the transaction's first statement arrives, so this module also rebuilds the BEGIN from the modes collected in the meantime.
 
 import { isServerSpecificSetting } from '../builtins/server-settings.ts';
 import type {
@@ -12,7 +10,7 @@ import type {
 } from '../statement/parsed-query.ts';
 import { UNSPECIFIED_TRANSACTION_MODES } from '../statement/set-statement.ts';
 
-/** Returns the transaction control command if it is the query's only statement, otherwise null. */
+/** Returns the query's transaction control command (BEGIN, COMMIT and so on) if that command is the only statement. Otherwise returns null. */
 export function getSoleTransactionControl({ statements }: Pick<ParsedQuery, 'statements'>): TransactionControl | null {
   const soleStatement = statements.length === 1 ? statements[0] : undefined;
   return soleStatement?.kind === 'transaction' ? soleStatement.control : null;
@@ -38,10 +36,7 @@ export function mergeTransactionModes(earlier: TransactionModes, later: Transact
 /**
  * Returns the statements that begin a transaction with these modes.
  *
- * @param inherited The modes inherited from the previous transaction through AND CHAIN. When a transaction fails,
- *   PostgreSQL reverts the modes that BEGIN and SET TRANSACTION set, but keeps inherited ones. A plain BEGIN would
- *   therefore behave differently, so inherited modes are reproduced with an empty transaction that ends in ROLLBACK AND
- *   CHAIN.
+ * @param inherited The modes inherited from the previous transaction through AND CHAIN. When a transaction fails, PostgreSQL reverts the modes set by BEGIN and SET TRANSACTION, but keeps the inherited modes. Passing inherited modes to a plain BEGIN would therefore behave differently after a failure. Instead, an empty transaction sets those modes and passes them on with ROLLBACK AND CHAIN.
  */
 export function buildBeginStatements(modes: TransactionModes, inherited: TransactionModes): readonly string[] {
   const inheritedClause = formatModes(inherited);
@@ -51,17 +46,13 @@ export function buildBeginStatements(modes: TransactionModes, inherited: Transac
 }
 
 /**
- * Returns a SET TRANSACTION that applies the modes of the first statement ahead of time. PostgreSQL rejects a change of
- * the isolation level or to READ WRITE once the transaction has a snapshot, so the caller sends this before anything
- * that takes one. The client's statement then only repeats the current modes, which PostgreSQL allows.
+ * Returns a SET TRANSACTION that applies the transaction modes of the client's first statement ahead of time. Once a transaction has a snapshot, PostgreSQL refuses to change the isolation level or to switch to READ WRITE. The caller therefore sends the returned statement before any query that takes a snapshot. The client's statement then only repeats the current modes, which PostgreSQL allows.
  *
- * Returns an empty string if no statement has to precede the snapshot. Returns null if applying the modes early cannot
- * work, which happens in three cases:
+ * Returns an empty string if no statement has to precede the snapshot. Returns null if applying the modes early cannot work, which happens in three cases:
  *
- * - The statement sets [NOT] DEFERRABLE, which is rejected after a snapshot even as a repetition
- *   (check_transaction_deferrable in variable.c).
- * - The statement imports a snapshot.
- * - A statement other than the first has to precede the snapshot.
+ * - The first statement sets [NOT] DEFERRABLE. After a snapshot, PostgreSQL rejects that mode even if the value is unchanged (check_transaction_deferrable in variable.c).
+ * - The first statement imports a snapshot.
+ * - A later statement has to precede the snapshot.
  */
 export function buildPreSnapshotSetTransaction([first, ...rest]: readonly Statement[]): string | null {
   if (rest.some(mustPrecedeSnapshot)) return null;
@@ -92,7 +83,7 @@ function formatModes({ isolation, readOnly, deferrable }: TransactionModes): str
 }
 
 /**
- * Returns true if the transaction is read only and not SERIALIZABLE, which a hot standby does not allow (predicate.c).
+ * Returns true if the transaction is read only and not SERIALIZABLE. A hot standby does not allow SERIALIZABLE (predicate.c).
  * @param defaults The session's default_transaction_* settings, used for unspecified modes.
  */
 export function canRunTransactionOnReplica(
@@ -170,10 +161,7 @@ export function isEndOfTransaction(statement: Statement): boolean {
   );
 }
 
-/**
- * Returns true if the first statement leaves the failed-transaction state (COMMIT, ROLLBACK or ROLLBACK TO) and more
- * statements follow, which the server will then run.
- */
+/** Returns true if the first statement would exit the failed-transaction state (COMMIT, ROLLBACK or ROLLBACK TO) and more statements follow. The server runs those later statements even though the transaction had failed. */
 export function exitsFailedTransactionAndContinues(statements: readonly Statement[]): boolean {
   const [first, second] = statements;
   return (
@@ -183,17 +171,11 @@ export function exitsFailedTransactionAndContinues(statements: readonly Statemen
   );
 }
 
-/**
- * Returns true if SHOW gives the same value on a replica as on the primary. transaction_read_only normally differs, but
- * inside a read-only transaction it is on for every server.
- */
+/** Returns true if SHOW gives the same value on a replica as on the primary. The value of transaction_read_only normally differs, but inside a read-only transaction the value is `on` everywhere. */
 const isSameOnAllServers = (setting: string): boolean =>
   setting === 'transaction_read_only' || !isServerSpecificSetting(setting);
 
-/**
- * Returns true for effects that end with the transaction, and for changes of ordinary settings. The router reads those
- * settings back from the replica when the transaction ends, so it can restore them on other connections.
- */
+/** Returns true for effects that end with the transaction, and for changes of ordinary settings. Changed settings are safe because the router reads them back from the replica when the transaction ends, and restores them on other connections. */
 function isEffectAllowedOnReplica(effect: SessionEffect): boolean {
   switch (effect.kind) {
     case 'set':

@@ -1,5 +1,4 @@
-// Predicts what a group of statements does to the transaction: whether it writes, whether it may commit, and which
-// state follows. The router uses this to decide what to do when a connection is lost.
+// Predicts how a group of statements affects the transaction: whether the group writes, whether it may commit, and what the transaction status is afterwards. The router uses these predictions to decide what to do when a connection is lost.
 
 import type { QueryDestination, Statement } from '../statement/parsed-query.ts';
 
@@ -38,7 +37,7 @@ function statementMayWrite(statement: Statement): boolean {
         reason.code === 'refused-read-only'
       );
     case 'session':
-      // The query of a WITH HOLD cursor runs to completion at commit. If that query needs the primary, it may write.
+      // The query of a WITH HOLD cursor runs to completion at commit. A query that needs the primary is assumed to write.
       if (statement.effect.kind === 'declare-cursor')
         return statement.effect.withHold && statement.effect.source === 'primary';
       return statement.effect.kind === 'execute';
@@ -51,10 +50,7 @@ function statementMayWrite(statement: Statement): boolean {
   }
 }
 
-/**
- * Returns true if the group may commit a write once a server has received it. Losing the connection then leaves the
- * outcome unknown.
- */
+/** Returns true if running the group may commit a write. If the connection is lost after such a group was sent, the outcome is unknown. */
 export function statementsMayCommitWrite(
   group: StatementGroup,
   initialStatus: ReadyForQueryStatus,
@@ -95,10 +91,7 @@ export function transactionStateAfter(
   return status;
 }
 
-/**
- * Returns `commit` or `rollback` if the statements are exactly one such command, otherwise null. The router uses this
- * after a transaction's server was lost, when either command ends the failed transaction.
- */
+/** Returns `commit` or `rollback` if the list consists of exactly one COMMIT or ROLLBACK, otherwise null. After the server of an open transaction is lost, the router treats the transaction as failed, and either command ends it. */
 export function getTransactionEndCommand(statements: readonly Statement[]): 'commit' | 'rollback' | null {
   const soleStatement = statements.length === 1 ? statements[0] : undefined;
   if (soleStatement?.kind !== 'transaction') return null;

@@ -14,10 +14,7 @@ export interface ActionContext {
   readonly server: PostgresServer;
   readonly binaries: InstalledBinaries;
   readonly repository: Settings['repository'];
-  /**
-   * Stores the highest election term that this member has promised, which means that it accepts no WAL from a primary
-   * of a lower term.
-   */
+  /** Stores the member's promise in an election: a term (election number) such that the member accepts no WAL from a primary of any lower term. */
   readonly termPromiseFile: TermPromiseFile;
   readonly localState: LocalAgentStateTracker;
   readonly monitor: ServerMonitor;
@@ -25,10 +22,7 @@ export interface ActionContext {
   readonly now: () => number;
   /** Returns the cluster's system identifier. Throws if the cluster has none yet. */
   readonly systemId: () => string;
-  /**
-   * True if no other member runs on this machine, so that files outside the member's directory (tablespaces) also
-   * belong to this member.
-   */
+  /** True if no other member runs on this machine. In that case, tablespaces outside the member's directory must belong to this member. */
   readonly isOnlyMemberOnHost: () => boolean;
   readonly emit: (kind: EventKind, message: string, inputs?: UnsavedEvent['inputs']) => void;
   /** Writes a line to the agent's log. */
@@ -37,9 +31,6 @@ export interface ActionContext {
   readonly onProgress: () => void;
   /** Called when the member has stopped its server in order to leave the cluster. */
   readonly onLeftCluster: () => void;
-  /**
-   * Called when Understudy has released the server, which means that PostgreSQL keeps running unmanaged and the agent
-   * exits.
-   */
+  /** Called when Understudy has stopped managing the server (a release). PostgreSQL keeps running, and the agent exits. */
   readonly onReleased: () => void;
 }

@@ -1,9 +1,9 @@
-// Executes the actions that `decide` returns for the local server: start, follow an upstream, promote, fence (kill the
-// server), clone and so on. The agent's loop starts an action and does not wait for it.
+// Executes the actions that `decideNextActions` returns for the local server: start, stream from another server, promote, fence (kill the server), clone and so on. The agent's loop starts an action and does not wait for it to finish.
 //
-// Two actions belong to the election protocol. A `promise` durably records that the member accepts no WAL from a
-// primary of a lower term (election number). A `confirm` records that enough synchronous standbys have flushed a new
-// primary's earlier WAL, after which the routers may use that primary.
+// Two actions belong to the election protocol, in which each election has a number, called its term:
+//
+// - `promise` durably records that the member accepts no WAL from a primary of a lower term.
+// - `confirm` records that enough synchronous standbys have flushed the WAL that a new primary had at its promotion or start. Routers may use the primary only after that.
 
 import { type MemberOperation, parseReplicaApplicationName } from '@understudy/core/cluster';
 import type { AgentAction, AgentDecision } from '@understudy/core/failover';
@@ -67,10 +67,7 @@ export class ActionExecutor {
     return this.#context.now() < (this.#failures.get(kind)?.retryAtMs ?? 0);
   }
 
-  /**
-   * Executes an action and resolves when it has succeeded or failed. A failure is emitted as an event instead of being
-   * thrown. Server actions other than a fence are skipped while another one is running.
-   */
+  /** Executes an action and resolves when the action has succeeded or failed. A failure is emitted as an event instead of being thrown. While an action that changes the server is running, further such actions are skipped, except for a fence. */
   async execute(action: LocalAction, reason: string, inputs: AgentDecision['inputs']): Promise<void> {
     switch (action.kind) {
       case 'promise':
@@ -89,9 +86,7 @@ export class ActionExecutor {
   /**
    * Aborts the running operation and fences the server.
    *
-   * `decide` returns the fence action again after every observation, so a repeated call waits for the fence that is
-   * already in progress. If such a call resolved at once, the agent would wake up and decide again in a tight loop.
-   * Node.js would then never get to process the event that completes the fence.
+   * `decideNextActions` returns the fence action again after every observation, so a repeated call waits for the fence that is already in progress. If a repeated call resolved at once, the agent would wake up and decide again in a tight loop. That loop would starve the Node.js event loop, and the fence would never complete.
    */
   async #fence(
     action: Extract<AgentAction, { kind: 'fence' }>,
@@ -275,10 +270,7 @@ export class ActionExecutor {
     localState.recordStart(startRole.role);
   }
 
-  /**
-   * Switches to the currently installed binaries, unless their major version differs from that of the data. In that
-   * case the previous binaries are tried, even though they may have been removed.
-   */
+  /** Switches to the currently installed binaries, unless their major version differs from that of the data directory. In that case the agent keeps using the previous binaries, even though they may have been uninstalled. */
   async #useInstalledBinaries(): Promise<void> {
     const { server, binaries, log } = this.#context;
     await binaries.refresh().catch((error: Error) => log(`the installed programs cannot be used: ${error.message}`));
@@ -290,16 +282,12 @@ export class ActionExecutor {
     this.#context.onProgress();
   }
 
-  /**
-   * Stops the server from receiving WAL. A member may vote in an election only once it receives no more WAL, so the
-   * whole server is killed if the agent cannot confirm that the walreceiver has exited.
-   */
+  /** Stops the server from receiving WAL. A member may vote in an election only after it has stopped receiving WAL. If the agent cannot confirm that the walreceiver has exited, it therefore kills the whole server. */
   async #stopReceivingWal(): Promise<void> {
     const { server, emit, log } = this.#context;
     try {
       await server.stopReceivingWal(SETTINGS_TIMEOUT_MS);
-      // Resume replay in case it was paused. A replica learns where its WAL ends by replaying it, and cannot be elected
-      // until then.
+      // Resume replay in case it was paused. A replica finds the end of its WAL only by replaying all of it, and cannot be elected until then.
       await server.resumeReplay(SETTINGS_TIMEOUT_MS).catch((error: Error) => log(`replay is paused: ${error.message}`));
     } catch (error) {
       const killed = await server.fence();
@@ -311,11 +299,7 @@ export class ActionExecutor {
     }
   }
 
-  /**
-   * Records the LSN that the synchronous standbys must flush before routers may use this primary. That is the flush LSN
-   * at which the server was first observed as a primary, because clients could read all data up to there. Later commits
-   * need no such barrier: `synchronous_standby_names` is already in effect, so they wait for the standbys anyway.
-   */
+  /** Records the LSN that the synchronous standbys must flush before routers may use this primary. The LSN is the flush position at which the server was first observed as a primary, because clients will be able to read all data up to that position. Later commits are already safe: `synchronous_standby_names` is in effect, so they wait for the standbys. */
   #beginPrimaryConfirmation(term: number): void {
     const { monitor, localState } = this.#context;
     const observation = monitor.observation;
@@ -323,11 +307,7 @@ export class ActionExecutor {
     if (localState.previousStartedAtMs !== null) void this.#recordRestartBoundary(localState.previousStartedAtMs);
   }
 
-  /**
-   * Reads and records the transaction ID boundary of this restart. Routers use it to determine the status of commits
-   * that were in flight when the previous postmaster exited. If the boundary cannot be read, the status of those
-   * commits stays unknown.
-   */
+  /** Reads and records the lowest transaction ID of which the server had no record after its restart. Routers use this boundary to determine the status of commits that were in flight when the previous postmaster exited. If the boundary cannot be read, the status of those commits stays unknown. */
   async #recordRestartBoundary(previousStartedAtMs: number): Promise<void> {
     const { server, localState } = this.#context;
     const xidBoundary = await server.readStartXidBoundary(SETTINGS_TIMEOUT_MS).catch(() => null);
@@ -345,10 +325,9 @@ export class ActionExecutor {
   /**
    * Promotes the server.
    *
-   * The server has run with an unsatisfiable `synchronous_standby_names` since it started, so it cannot acknowledge a
-   * commit until the new term's standby names take effect. Each PostgreSQL process loads those names at its own pace
-   * during the promotion. A promotion that times out could still take effect at any later time, so the server is fenced
-   * in that case.
+   * The server has run with an unsatisfiable `synchronous_standby_names` since it started. The real value is set during the promotion, and each PostgreSQL process reloads it at its own pace. Until a process has done so, it cannot acknowledge a commit.
+   *
+   * If the promotion times out, it could still take effect at any later time, so the server is killed.
    */
   async #promote({ term, timeline, synchronousNames }: Extract<AgentAction, { kind: 'promote' }>): Promise<void> {
     const { server, promotionMarker, localState } = this.#context;
@@ -356,7 +335,7 @@ export class ActionExecutor {
     if (currentNames.kind !== 'blocked') await server.setSynchronousNames({ kind: 'blocked' }, SETTINGS_TIMEOUT_MS);
     promotionMarker.write(term);
     const promoted = server.promote(timeline, PROMOTE_TIMEOUT_MS);
-    // Advancing the sequences runs in the background.
+    // Advance the sequences in the background.
     server
       .advanceSequences(promoted, PROMOTE_TIMEOUT_MS)
       .catch((error: Error) =>
@@ -377,10 +356,9 @@ export class ActionExecutor {
   }
 
   /**
-   * Starts the server as the primary. If its configuration file already names synchronous standbys of this term, that
-   * setting is used instead of the one in the action. The action is based on the store, which may be out of date
-   * because a standby is removed from PostgreSQL's setting first. The last commits were acknowledged under the setting
-   * that was in effect when the server stopped.
+   * Starts the server as the primary, with the `synchronous_standby_names` under which its last commits were acknowledged.
+   *
+   * If the configuration file already names synchronous standbys of the current term, the file's value is used. The value in the action comes from the stored cluster state and may be out of date, because a standby is removed from PostgreSQL's setting before it is removed from the cluster state.
    */
   async #startPrimary({ term, synchronousNames }: Extract<AgentAction, { kind: 'start-primary' }>): Promise<void> {
     const { synchronousNames: configuredNames } = await this.#context.server.replicationSettings();
@@ -396,9 +374,7 @@ export class ActionExecutor {
   /**
    * Requests a checkpoint in the background.
    *
-   * After a fast promotion, pg_control stays on the old timeline until the next checkpoint, which PostgreSQL spreads
-   * over minutes. A rewind, a restart and the inspection of a stopped server all rely on pg_control. The checkpoint is
-   * requested only after the primary has been confirmed, because it would slow down the first commits.
+   * After a fast promotion, pg_control stays on the old timeline until the next checkpoint, which PostgreSQL spreads over minutes. A rewind, a restart and the inspection of a stopped server all rely on pg_control. The agent requests the checkpoint only after the primary has been confirmed, because an earlier checkpoint would slow down the first commits.
    */
   #requestCheckpoint(): void {
     const { server, emit } = this.#context;
@@ -417,10 +393,7 @@ export class ActionExecutor {
     await this.#streamFrom(upstream);
   }
 
-  /**
-   * Streams from the source, the external cluster that a standby cluster replicates. The slot is created first, so that
-   * the source retains all WAL from this point on.
-   */
+  /** Streams from the source cluster, which is the external cluster that a standby cluster replicates. The slot is created first, so that the source cluster retains all WAL from this point on. */
   async #followSource({
     host,
     port,

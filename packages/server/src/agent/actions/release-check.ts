@@ -1,5 +1,4 @@
-// Checks that PostgreSQL will keep running after the Understudy service has exited. The check precedes a release, in
-// which Understudy stops managing the server and leaves it running.
+// Checks that PostgreSQL will keep running after the Understudy service has exited. The check runs before a release, the operation in which Understudy stops managing the server and leaves PostgreSQL running.
 
 import { execFile } from 'node:child_process';
 import { readFile } from 'node:fs/promises';
@@ -12,16 +11,16 @@ const SAFE_KILL_MODES: ReadonlySet<string> = new Set(['process', 'none']);
 /** Returns the systemd service named in the contents of /proc/PID/cgroup, or null if the process belongs to none. */
 export function parseSystemdService(cgroup: string): string | null {
   const path = cgroup.split('\n').find(line => line.startsWith('0::') || line.includes(':name=systemd:'));
-  // A process started from a desktop terminal runs in a scope unit below user@UID.service. That service does not stop
-  // when this process exits, so it is ignored.
+  // A process started from a desktop terminal runs in a scope unit below user@UID.service. That service does not stop when the process exits, so treat the process as belonging to no service.
   if (path?.endsWith('.scope')) return null;
   return /\/([^/]+\.service)(\/|$)/.exec(path ?? '')?.[1] ?? null;
 }
 
 /**
- * Checks that PostgreSQL would not be killed when this service exits. That would happen if systemd kills all processes
- * of the service's unit, or if the service is the first process of a container. A server that runs in a different
- * systemd unit passes the check.
+ * Checks that PostgreSQL would not be killed when the Understudy service exits. PostgreSQL would be killed in two cases:
+ *
+ * 1. It runs in the same systemd unit as Understudy, and systemd kills all processes of that unit.
+ * 2. Understudy is the first process of a container.
  *
  * @throws `release-failed`
  */

@@ -1,8 +1,6 @@
-// Brings a member's data directory back in line with its upstream, by a rewind or a new clone.
+// Repairs a member whose data has diverged from its upstream server, by a rewind or a new clone.
 //
-// A former primary may have WAL past the point where the new timeline forked. That WAL is saved first and its range is
-// reported (guarantee G7). Then a rewind is tried, and if that is not possible the member is cloned again. The old data
-// directory is kept as `<dataDirectory>.replaced` until the clone is complete.
+// A former primary may have WAL past the point where the new timeline forked. The agent first saves that WAL and reports its range, so that no WAL is discarded silently (guarantee G7). Then the agent tries a rewind, and clones the member again if a rewind is not possible. The old data directory is kept as `<dataDirectory>.replaced` until the clone is complete.
 
 import { rename, rm, stat } from 'node:fs/promises';
 import { formatLsn, type Lsn, type MemberOperation, type SourceConnectionSpec } from '@understudy/core/cluster';
@@ -22,7 +20,7 @@ import {
 import { formatErrorWithDetail } from '../../postgres/os/errors.ts';
 import type { ActionContext } from './context.ts';
 
-/** If more WAL than this has diverged, it is not discarded automatically and an operator must intervene. */
+/** Maximum amount of diverged WAL that the agent handles automatically. Above this limit an operator must intervene. */
 const MAX_DIVERGED_WAL_BYTES = 4 * 1024 ** 3;
 const STOP_TIMEOUT_MS = 10_000;
 const SOURCE_UNAVAILABLE_ERRORS: ReadonlySet<PostgresError['code']> = new Set([
@@ -57,11 +55,7 @@ export async function replaceDataWithClone(
   await runClone(context, action, signal, onProgress);
 }
 
-/**
- * Rewinds this member to the source (the external cluster that a standby cluster replicates), or clones the source.
- * Diverged WAL is saved first, and the old data is kept until the clone is complete. The agent has just observed the
- * source, and the source's data is authoritative.
- */
+/** Rewinds this member to the source cluster (the external cluster that a standby cluster replicates), or clones the source cluster. Diverged WAL is saved first, and the old data is kept until the clone is complete. The agent has just observed the source cluster, whose data is authoritative. */
 export async function resyncFromSourceCluster(
   context: ActionContext,
   { host, port, source, slot, forkLsn }: Extract<AgentAction, { kind: 'copy-source' }>,
@@ -70,15 +64,13 @@ export async function resyncFromSourceCluster(
 ): Promise<void> {
   const { server, monitor } = context;
   const from: CloneSource = { from: 'the source', host, port };
-  // Take the end of WAL from the monitor's report. A replica that accepts no connections cannot be queried, so it has a
-  // report but no observation.
+  // Take the end of WAL from the monitor's report, which is available even if the replica accepts no connections and cannot be queried.
   const serverReport = monitor.report();
   if (forkLsn !== null) {
     const endLsn = serverReport?.kind === 'replica' ? (serverReport.walEnd?.lsn ?? null) : null;
     if (server.pid !== null) await server.stop(STOP_TIMEOUT_MS);
     await saveDivergedWal(context, { fromLsn: forkLsn, primary: from.from }, endLsn);
-    // A rewind connects as a superuser. That password is known only if the source takes the same credentials as this
-    // cluster's members.
+    // A rewind connects as a superuser. The agent knows the superuser's password only if the source cluster accepts the same credentials as this cluster's members.
     const hasSameCredentials =
       source.user === null && source.tls === null && server.spec.credentials.source === undefined;
     if (hasSameCredentials && (await tryRewind(context, from, slot, signal))) return;
@@ -87,7 +79,7 @@ export async function resyncFromSourceCluster(
   await runClone(context, from, signal, onProgress, { source, slot });
 }
 
-/** Moves the data directory out of the way. The clone is renamed into its place once it is complete. */
+/** Moves the data directory out of the way, so that the finished clone can be renamed to the original path. */
 async function moveDataDirectoryAside(context: ActionContext): Promise<void> {
   const { server } = context;
   const { paths } = server.spec;
@@ -129,10 +121,7 @@ async function runClone(
   emit('clone-finished', `${member} has a verified copy of ${source.from} (${files} files).`, { bytes, files });
 }
 
-/**
- * Tries to clone from the backup repository. Returns false if none is configured or the restore failed, so the data
- * must come from the source.
- */
+/** Tries to clone from the backup repository. Returns false if no repository is configured or the restore failed. The caller must then copy the data from the upstream server. */
 async function tryCloneFromRepository(
   context: ActionContext,
   source: CloneSource,
@@ -162,10 +151,7 @@ async function tryCloneFromRepository(
   return true;
 }
 
-/**
- * Repairs a member whose WAL continues past the fork point. Saves that WAL and reports its range, then rewinds the
- * member if that is safe, and clones it otherwise. The old data directory is kept until the clone is complete.
- */
+/** Repairs a member whose WAL continues past the point where the new timeline forked. Saves the diverged WAL and reports its range. Then rewinds the member if that is safe, and clones it otherwise. The old data directory is kept until the clone is complete. */
 export async function rewindOrClone(
   context: ActionContext,
   action: RejoinAction,
@@ -207,7 +193,7 @@ async function saveDivergedWal(
   );
 }
 
-/** Returns false if a new clone is needed. */
+/** Tries to rewind the member. Returns false if a new clone is needed instead. */
 async function tryRewind(
   context: ActionContext,
   source: CloneSource,
@@ -215,7 +201,7 @@ async function tryRewind(
   signal: AbortSignal,
 ): Promise<boolean> {
   const { server, member, emit } = context;
-  // Replaying CREATE TABLESPACE would point the link at the source's files if the source is on the same machine.
+  // Do not rewind a member with tablespaces if it shares its machine. Replaying CREATE TABLESPACE could point the tablespace link at the upstream server's files.
   if (!context.isOnlyMemberOnHost() && (await listLinkedTablespaces(server.spec.paths.dataDirectory)).length > 0)
     return false;
   try {
@@ -227,8 +213,7 @@ async function tryRewind(
     );
     return true;
   } catch (error) {
-    // If the action was aborted or the source is unavailable, a clone would fail as well. Rethrow, so that the existing
-    // data is kept for the next attempt.
+    // If the action was aborted or the upstream server is unavailable, a clone would fail as well. Rethrow, so that the existing data is kept for the next attempt.
     if (signal.aborted || (error instanceof PostgresError && SOURCE_UNAVAILABLE_ERRORS.has(error.code))) throw error;
     emit('decision', `${member} cannot be rewound, and is copied again: ${(error as Error).message}.`);
     return false;

@@ -1,10 +1,9 @@
-// Converts the `synchronous_standby_names` string in an action back into the structured form that the server's
-// configuration takes.
+// Parses the `synchronous_standby_names` string of an agent action into the structured form that is used to configure the server.
 
 import type { SynchronousStandbyNames } from '../../postgres/index.ts';
 
 /**
- * Parses a value of `synchronous_standby_names` in the form that `decide` produces.
+ * Parses a value of `synchronous_standby_names` in the form that `decideNextActions` produces.
  *
  * @throws RangeError for any other form.
  */

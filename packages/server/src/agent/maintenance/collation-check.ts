@@ -9,7 +9,7 @@ import { PeriodicTask } from './periodic-task.ts';
 const INTERVAL_MS = 10_000;
 const QUERY_TIMEOUT_MS = 5000;
 
-/** Detects that this machine sorts text differently from the one on which the indexes were built. */
+/** Detects that this machine sorts text differently from the machine on which the indexes were built. */
 export class CollationCheck {
   readonly #server: PostgresServer;
   readonly #task: PeriodicTask;

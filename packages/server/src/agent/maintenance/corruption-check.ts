@@ -6,7 +6,7 @@ import { PeriodicTask } from './periodic-task.ts';
 
 /** Interval between steps. Each step reads the server log for corruption errors and scans a few more pages. */
 const INTERVAL_MS = 500;
-/** Amounts to 1 MiB per second on a replica and a quarter of that on a primary. */
+/** Pages scanned per step. This amounts to 1 MiB per second on a replica and a quarter of that on a primary. */
 const PAGES_PER_STEP = { replica: 64, primary: 16 };
 /** Time from the start of one full pass to the start of the next. */
 const PASS_INTERVAL_MS = 86_400_000;
@@ -21,10 +21,7 @@ export class CorruptionCheck {
   readonly #logOnlyTask: PeriodicTask;
   #passDueAtMs: number;
 
-  /**
-   * @param maintenanceClock A clock that runs slowly while the cluster is idle. It schedules the steps between two full
-   *   passes, which only read the server log.
-   */
+  /** @param maintenanceClock A clock that runs slowly while the cluster is idle. Between two full passes, steps only read the server log, and are scheduled by this clock. */
   constructor(server: PostgresServer, now: () => number, maintenanceClock: () => number) {
     const { dataDirectory, logFile } = server.spec.paths;
     this.#scan = new ChecksumScan({ dataDirectory, logFile, endpoint: () => server.endpoint });

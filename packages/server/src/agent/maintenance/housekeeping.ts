@@ -6,7 +6,7 @@ import { memberSlotName, type ObservedMember } from '@understudy/core/failover';
 import type { PostgresServer } from '../../postgres/index.ts';
 import { PeriodicTask } from './periodic-task.ts';
 
-/** A slot that no member streams from advances only when the agent advances it. Until then it retains WAL. */
+/** How often the agent advances the slots of other members. A slot that no member streams from would otherwise retain WAL indefinitely. */
 const SLOTS_INTERVAL_MS = 10_000;
 const LOG_INTERVAL_MS = 60_000;
 const QUERY_TIMEOUT_MS = 3000;
@@ -23,7 +23,7 @@ export class LogAndSlotHousekeeping {
     this.#logTask = new PeriodicTask(LOG_INTERVAL_MS, now);
   }
 
-  /** Runs the tasks that are due. Rejects if one fails, and that task is retried at its next interval. */
+  /** Runs the tasks that are due. Rejects if a task fails; the failed task is retried at its next interval. */
   async runIfDue(
     self: MemberId,
     slots: readonly string[],

@@ -19,10 +19,7 @@ export class ServerProblemTracker {
     this.#emit = emit;
   }
 
-  /**
-   * Sets the state of one problem. `description` is usually the server's error message, and is null if the problem is
-   * absent. Reports and events carry it in their `words` field.
-   */
+  /** Sets or clears one problem. `description` is usually the server's error message, and null clears the problem. Reports and events carry the description in their `words` field. */
   update(code: ServerProblemCode, description: string | null): void {
     const previous = this.#descriptionsByCode.get(code) ?? null;
     if (description === null) this.#firstSeenAtMs.delete(code);

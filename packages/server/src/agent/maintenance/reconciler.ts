@@ -1,10 +1,9 @@
-// Restores what Understudy needs in the local server after a DBA has changed or dropped it: the managed roles and
-// database, and the `pg_hba.conf` lines for its logins.
+// Restores the objects that Understudy needs in the local server after a DBA has changed or dropped them: the managed roles, the managed database, and the `pg_hba.conf` lines for Understudy's logins.
 
 import { PostgresError, type PostgresServer } from '../../postgres/index.ts';
 import { PeriodicTask } from './periodic-task.ts';
 
-/** A change to a managed object is noticed within this time, usually before the next login that depends on it. */
+/** A change to a managed object is noticed within this time, usually before the next login that depends on the object. */
 const INTERVAL_MS = 2000;
 const QUERY_TIMEOUT_MS = 5000;
 
@@ -35,9 +34,11 @@ export class ManagedObjectReconciler {
   }
 
   /**
-   * Reconciles authentication rules on every server, and database objects only on a primary. Returns PostgreSQL's error
-   * message if they could not be restored, null if they are correct, and undefined if the run was not due or was
-   * inconclusive.
+   * Reconciles authentication rules on every server, and database objects only on a primary. Returns:
+   *
+   * - null if everything is correct or was restored;
+   * - PostgreSQL's error message if something could not be restored;
+   * - undefined if the run was not due or was inconclusive.
    */
   async runIfDue(isPrimary: boolean): Promise<string | null | undefined> {
     if (isPrimary && !this.#wasPrimary) this.#task.markDue();
@@ -53,7 +54,7 @@ export class ManagedObjectReconciler {
       const restored = await this.#server.reconcileManagedObjects(QUERY_TIMEOUT_MS);
       if (restored.length > 0) {
         this.#onRestored(restored);
-        // A database that was just restored may contain more to repair, so run again soon.
+        // Objects inside a database that was just restored may need repair too, so run again soon.
         this.#task.markDue();
       }
       return null;

@@ -1,22 +1,15 @@
-// Measures how long a server has been hung. Time without a response is weighted by its likely cause, so that an
-// overloaded server gets more time and a stopped one gets less.
+// Measures how long a server has been hung. Time without a response is weighted by its likely cause: it counts less for an overloaded server, and more for a server that was stopped by a signal.
 
 import { cpuWaitBetweenMs, type ServerProcessStats } from '../../postgres/index.ts';
 
-/**
- * A server counts as starved of CPU if it or the agent waited for a processor for at least this fraction of a time
- * span.
- */
+/** A server counts as starved of CPU if the server or the agent waited for a processor for at least this fraction of a time span. */
 const CPU_STARVED_THRESHOLD = 0.1;
 /**
  * Weight for a server that responds to pings but not to queries. Its sessions are presumably waiting for a lock on a
  * system catalog (held by VACUUM FULL, for example), and will continue when the lock is released.
  */
 const LOCK_WAIT_WEIGHT = 1 / 20;
-/**
- * Weight for a server that is starved of CPU. It will respond when it is scheduled, and a restart would only add to the
- * load.
- */
+/** Weight for a server that is starved of CPU. The server will respond when it is scheduled, and a restart would only add to the load. */
 const CPU_STARVED_WEIGHT = 1 / 8;
 /**
  * Weight for a server that was stopped by a signal during the whole span. It certainly cannot respond, so there is no
@@ -25,11 +18,15 @@ const CPU_STARVED_WEIGHT = 1 / 8;
 const STOPPED_WEIGHT = 8;
 
 /**
- * Returns how many milliseconds of a time span without a response count as a hang.
+ * Returns the weighted length, in milliseconds, of a time span in which the server did not respond.
  *
- * The span is capped at `maxSpanMs`, because a longer one means that the agent itself was not running. The first weight
- * that applies is used: the server was stopped by a signal, it responds to pings and is not waiting for its disk, or it
- * is starved of CPU.
+ * The span is capped at `maxSpanMs`, because a longer span means that the agent itself was not running. The first matching case determines the weight:
+ *
+ * 1. The server was stopped by a signal.
+ * 2. The server responds to pings and is not waiting for its disk.
+ * 3. The server is starved of CPU.
+ *
+ * Otherwise the weight is 1.
  */
 export function weightedHangMs(
   spanMs: number,
@@ -48,11 +45,7 @@ export function weightedHangMs(
     : cappedSpanMs;
 }
 
-/**
- * Accumulates the weighted time for which a server has not responded. It is updated in every iteration of the agent's
- * loop and restarts with each response. It only affects how soon a failover starts; safety does not depend on any
- * clock.
- */
+/** Accumulates the weighted time for which a server has not responded. The timer is updated in every iteration of the agent's loop and restarts with each response. The timer only affects how soon a failover starts; safety does not depend on any clock. */
 export class HangTimer {
   readonly #maxSpanMs: number;
   #weightedHangMs = 0;

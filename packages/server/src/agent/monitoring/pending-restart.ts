@@ -10,10 +10,7 @@ const INTERVAL_MS = 5000;
 const BINARIES_INTERVAL_MS = 1000;
 const QUERY_TIMEOUT_MS = 2000;
 
-/**
- * Within this time after new binaries were installed, every agent with a responsive server has reported them, unless
- * its machine is very slow.
- */
+/** Time within which an agent reports newly installed binaries, provided that its server responds and its machine is not very slow. */
 export const INSTALLED_VERSION_REPORT_DELAY_MS: number = BINARIES_INTERVAL_MS + QUERY_TIMEOUT_MS;
 
 /**
@@ -49,7 +46,7 @@ export class PendingRestartMonitor {
     this.#settingsCheckedAtMs = Number.NEGATIVE_INFINITY;
   }
 
-  /** Runs the checks that are due. Rejects if one fails, and that check is retried later. */
+  /** Runs the checks that are due. Rejects if a check fails; the failed check is retried later. */
   async checkIfDue(): Promise<void> {
     if (this.#isChecking || this.#server.pid === null) return;
     this.#isChecking = true;

@@ -1,12 +1,12 @@
 // Measures the age of the walreceiver's last message in a way that is safe against changes of the system clock.
 
-/** The walreceiver's last message, as PostgreSQL reports it by the server's wall clock. */
+/** The walreceiver's last message, as PostgreSQL reports it. Times are based on the server's wall clock. */
 export interface WalReceiverLastMessage {
   /** Process ID of the walreceiver. */
   readonly pid: number;
   /** The receipt timestamp as text, or null if no message has arrived yet. */
   readonly receivedAt: string | null;
-  /** Age by the server's wall clock, which may have been changed since the message arrived. */
+  /** Age of the message according to the server's wall clock. The clock may have been adjusted since the message arrived. */
   readonly ageMs: number;
 }
 

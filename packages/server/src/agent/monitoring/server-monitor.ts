@@ -1,7 +1,6 @@
 // Observes the local PostgreSQL server and its disk, and derives the `ServerReport` that the member publishes.
 //
-// An observation queries the server over a persistent connection. A ping opens a new connection without logging in,
-// which distinguishes a hung server from one that is only waiting for a lock.
+// An observation queries the server over a persistent connection. A ping opens a new connection without logging in. Pings distinguish a hung server from a server whose sessions are only waiting for a lock.
 
 import type { FailoverConfig, ServerReport } from '@understudy/core/cluster';
 import {
@@ -20,39 +19,25 @@ import { WalReceiverMessageAgeTracker } from './receiver-message-clock.ts';
 const DISK_INTERVAL_MS = 1000;
 /** The disk is still probed in idle mode, because other programs can fill it. */
 const IDLE_DISK_INTERVAL_MS = 3000;
-/**
- * A server is reported as unresponsive after this long without a response. A shorter delay is normal on a busy machine,
- * and would make routers hold requests needlessly.
- */
+/** A server is reported as unresponsive after this long without a response. Shorter delays are normal on a busy machine, and reporting them would make routers hold requests needlessly. */
 const UNRESPONSIVE_AFTER_MS = 1000;
-/**
- * A replica must reject connections for this long before it is inspected without a connection. A replica that is about
- * to accept connections briefly looks the same.
- */
+/** A replica must reject connections for this long before the agent inspects its files instead. The delay is needed because a replica that starts normally also rejects connections briefly. */
 const REJECTING_CONNECTIONS_GRACE_MS = 1000;
-/**
- * Timeout of an observation. It doubles after each failure, up to the maximum, because short observations would never
- * complete on an overloaded machine.
- */
+/** Timeout of an observation. The timeout doubles after each failure, up to the maximum, because on an overloaded machine no observation would complete within a short timeout. */
 const OBSERVE_TIMEOUT_MS = 1000;
 const MAX_OBSERVE_TIMEOUT_MS = 8000;
-/**
- * How often an observation includes a ping, for which the server has to fork a process. Pings can be rare: a postmaster
- * stopped by a signal is detected from its process state in every iteration, and other causes, such as a hung disk,
- * usually block the observation too.
- */
+/** How often an observation includes a ping. Each ping makes the server fork a process. Rare pings are enough: a postmaster stopped by a signal is detected from its process state in every iteration, and other causes of a hang, such as a hung disk, usually block the observation's query too. */
 const HEALTHY_PING_INTERVAL_MS = 10_000;
 /** Interval and timeout of pings while the server does not respond to observations. */
 const UNRESPONSIVE_PING_INTERVAL_MS = 500;
 const PING_TIMEOUT_MS = 1500;
-/** Error codes that prove that the server is alive, because it sent them. */
+/** Error codes for errors that the server itself sent, which prove that the server is alive. */
 const SERVER_ALIVE_ERRORS: ReadonlySet<string> = new Set(['authentication-failed', 'query-failed']);
 
 /**
  * Monitors one server. The latest result is always available without waiting, so a hung server cannot hang its agent.
  *
- * Every observation has a timeout, and a refused login counts as a response. At most one periodic observation runs at a
- * time. Observations after an action may overlap with it, and the one that started last wins.
+ * Every observation has a timeout, and a refused login counts as a response. At most one periodic observation runs at a time, but an observation that follows an action may overlap with the periodic one. In that case the result of the observation that started last is kept.
  */
 export class ServerMonitor {
   readonly #server: PostgresServer;
@@ -64,11 +49,12 @@ export class ServerMonitor {
   #systemId: string | null = null;
   /** When the running server last responded, or null if it has not yet. */
   #respondedAtMs: number | null = null;
-  /** Since when the server has appeared to be a replica that accepts no connections. */
+  /** When the server was first seen to be a replica that rejects connections. Null if it is not in that state. */
   #rejectingConnectionsSinceMs: number | null = null;
   #failedObservations = 0;
-  /** When the last successful ping began, and when the last ping outside an observation was sent. */
+  /** When the last successful ping began. */
   #pingSucceededAtMs = Number.NEGATIVE_INFINITY;
+  /** When the last ping to an unresponsive server was sent. Pings that are part of an observation do not count. */
   #pingSentAtMs = Number.NEGATIVE_INFINITY;
   /** True if the server recently responded to a ping although it does not respond to observations. */
   #respondsToPing = false;
@@ -140,12 +126,12 @@ export class ServerMonitor {
     );
   }
 
-  /** True if the postmaster was stopped by a signal at the last check of its process state. */
+  /** True if the postmaster was stopped by a signal (SIGSTOP) at the last check of its process state. */
   get isStopped(): boolean {
     return this.#isStopped;
   }
 
-  /** How long the disk has been full, whether or not the server runs. Null if it has free space. */
+  /** How long the disk has been full, whether or not the server runs. Null if the disk has free space. */
   get diskFullForMs(): number | null {
     return this.#diskProblem?.report.kind === 'full' ? Math.round(this.#now() - this.#diskProblem.sinceMs) : null;
   }
@@ -171,7 +157,7 @@ export class ServerMonitor {
       this.#pingSentAtMs = now;
       void this.#ping(PING_TIMEOUT_MS);
     }
-    // A ping counts only if it is recent and more recent than the last response.
+    // A successful ping counts only if it is recent and came after the server's last response to an observation.
     this.#respondsToPing =
       this.#pingSucceededAtMs > (this.#respondedAtMs ?? 0) && now - this.#pingSucceededAtMs < PING_TIMEOUT_MS;
     this.#hangTimer.recordSample(now, isUnresponsive ? readServerProcessStats(pid) : null, this.#respondsToPing);
@@ -191,9 +177,7 @@ export class ServerMonitor {
     if (this.#report?.kind === 'starting') return { ...this.#report, sinceMs: hangMs };
     if (this.#report?.kind !== 'primary' && this.#report?.kind !== 'replica') return this.#report;
     const lastRole = this.#report.kind;
-    // Allow more time if the server responds to pings, because the agent's query is then probably waiting for a lock. A
-    // client transaction that runs through a router may hold that lock. The router would not send its COMMIT to a
-    // server that is reported as unresponsive, so the lock would never be released.
+    // Allow more time if the server responds to pings, because the agent's query is then probably waiting for a lock. A client transaction that runs through a router may hold that lock. If the server were reported as unresponsive, the router would not forward that client's COMMIT, and the lock would never be released.
     const thresholdMs = this.#respondsToPing
       ? this.#config.hangTimeoutMs
       : Math.min(UNRESPONSIVE_AFTER_MS, this.#config.hangTimeoutMs);
@@ -223,7 +207,7 @@ export class ServerMonitor {
     await this.#runningObservation;
   }
 
-  /** Always starts a new observation, because one in progress may predate the change that the caller has just made. */
+  /** Always starts a new observation, because an observation in progress may predate the change that the caller has just made. */
   async observeAfterChange(): Promise<void> {
     await this.#timedObserve();
   }
@@ -236,7 +220,7 @@ export class ServerMonitor {
     });
   }
 
-  /** Repeats the observation if the postmaster started or exited during it. */
+  /** Observes the server, and starts over if the postmaster started or exited in the meantime. */
   async #observe(): Promise<void> {
     for (;;) {
       const { pid } = this.#server;
@@ -289,10 +273,7 @@ export class ServerMonitor {
     }
   }
 
-  /**
-   * Handles a server that accepts no connections. It is reported as starting, unless it is a replica that has rejected
-   * connections for a while. Such a replica is inspected without a connection.
-   */
+  /** Observes a server that accepts no connections. The server is reported as starting, unless it is a replica that has rejected connections for a while. The state of such a replica is read from its files. */
   async #observeWithoutConnection(pid: number, startMs: number): Promise<void> {
     const rejectsConnections = await this.#server.isUnqueryableReplica();
     if (this.#server.pid !== pid) return;
@@ -319,9 +300,10 @@ export class ServerMonitor {
   }
 
   /**
-   * Records that the server rejected the agent's login or query. If the server has responded before, it counts as
-   * working and the last observation stays valid. If it has rejected the agent ever since it started, its state is
-   * unknown, and the hang timer keeps running as for a starting server.
+   * Records that the server rejected the agent's login or query. There are two cases:
+   *
+   * 1. The server has responded before. It counts as working, and the last observation stays valid.
+   * 2. The server has rejected the agent ever since it started. Its state is unknown, and the hang timer keeps running as for a starting server.
    */
   #recordLoginError(message: string): void {
     this.#loginError = message;

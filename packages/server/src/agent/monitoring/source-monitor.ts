@@ -1,5 +1,6 @@
-// Monitors the source cluster that a standby cluster follows. It finds the source's primary, measures the lag,
-// maintains this cluster's replication slot on the source's servers, and drops those slots after a promotion.
+// Monitors the source: the external cluster from which this standby cluster streams WAL. The monitor finds the source's primary, measures the lag, maintains this cluster's replication slot on each source server, and drops those slots after this cluster is promoted.
+//
+// Only one member, the standby leader, streams from the source. In the cluster state, `rule.primary` names the elected leader, and `proposal.by` names the candidate in an election.
 
 import {
   type ClusterState,
@@ -28,22 +29,19 @@ import {
   sourceEndpoint,
 } from '../../postgres/index.ts';
 
-/**
- * The standby leader (the member that streams from the source) observes often, to measure the lag and to notice a
- * failover in the source. The other members only check that they could take over from the leader.
- */
+/** How often a member polls the source. The standby leader polls often, to measure the lag and to notice a failover in the source. The other members only check that they could take over from the leader. */
 const OBSERVE_INTERVAL_MS = { leader: 500, other: 5000 };
 const QUERY_TIMEOUT_MS = 2000;
-/** Slots on servers that this cluster does not stream from must be advanced explicitly. */
+/** How often the slots on the source's servers are advanced. A slot that this cluster does not stream from does not advance by itself. */
 const SLOTS_INTERVAL_MS = 10_000;
 /** The check for a shutdown checkpoint needs a restartpoint, which can take a long time on a large server. */
 const SHUTDOWN_CHECK_TIMEOUT_MS = 60_000;
 const SHUTDOWN_CHECK_INTERVAL_MS = 1000;
 
-/** After a promotion, the agent tries for this long to drop its slots on the former source. */
+/** After a promotion, the agent tries for this long to drop this cluster's slots on the former source. */
 const SLOT_CLEANUP_TIMEOUT_MS = 86_400_000;
 
-/** Whether the last local WAL record was a shutdown checkpoint when the WAL ended at `lsn`. */
+/** The result of checking whether the local WAL ends with a shutdown checkpoint. `lsn` is where the WAL ended at the time of the check. */
 interface ShutdownCheck {
   readonly isShutdownRecord: boolean | null;
   readonly lsn: Lsn | null;
@@ -63,10 +61,7 @@ type ObservationResult =
   | { readonly kind: 'seen'; readonly systemId: string; readonly server: ObservedSourceCluster['servers'][number] }
   | { readonly kind: 'fault'; readonly fault: ObservedSourceCluster['faults'][number] };
 
-/**
- * Polls the source's servers over one persistent connection each, and remembers the furthest position seen. No method
- * blocks the caller.
- */
+/** Polls the source's servers, with one persistent connection per server, and remembers the furthest WAL position seen. No method blocks the caller. */
 export class SourceClusterMonitor {
   readonly #self: MemberId;
   readonly #server: PostgresServer;
@@ -77,7 +72,7 @@ export class SourceClusterMonitor {
   readonly #histories = new Map<string, Map<number, TimelineHistory>>();
   #source: SourceConnectionSpec | null = null;
   #slotName = '';
-  /** The source that was followed before the promotion, and its servers that may still have this cluster's slot. */
+  /** The source from which this cluster streamed before its promotion. `hosts` lists the servers that may still have this cluster's slot. */
   #formerSource: {
     readonly source: SourceConnectionSpec;
     readonly hosts: readonly SourceServerAddress[];
@@ -130,7 +125,7 @@ export class SourceClusterMonitor {
       ageMs: this.#observedAtMs === null ? null : Math.round(now - this.#observedAtMs),
       newest: newest && { timeline: newest.timeline, lsn: newest.lsn, ageMs: Math.round(now - newest.atMs) },
       primarySeenMs: this.#primarySeenAtMs === null ? null : Math.round(now - this.#primarySeenAtMs),
-      // A result for an earlier end of WAL does not apply to the current one.
+      // The result of the check is valid only if the local WAL has not grown since.
       endsWithShutdown: lsn !== null && lsn === durableLsn(server) ? isShutdownRecord : null,
     };
   }
@@ -181,8 +176,7 @@ export class SourceClusterMonitor {
     const systemId = successes[0]?.systemId ?? null;
     this.#observation = {
       systemId,
-      // Keep only the servers that have the same system identifier as the first one. This matters only until the
-      // cluster has a system identifier, which is then required of every server.
+      // Keep only the servers that have the same system identifier as the first server that responded. The filter matters only until this cluster has its own system identifier. After that, every source server is checked against it.
       servers: successes.filter(each => each.systemId === systemId).map(({ server }) => server),
       faults: outcomes.flatMap(outcome => (outcome.kind === 'fault' ? [outcome.fault] : [])),
     };
@@ -230,10 +224,7 @@ export class SourceClusterMonitor {
     }
   }
 
-  /**
-   * Runs `use` on the persistent connection. That connection may have broken unnoticed, so a failure is retried once on
-   * a new one.
-   */
+  /** Runs `use` on the persistent connection. That connection may have broken unnoticed, so a failure is retried once on a new connection. */
   async #withConnection<T>(
     source: SourceConnectionSpec,
     address: SourceServerAddress,
@@ -261,10 +252,7 @@ export class SourceClusterMonitor {
     }
   }
 
-  /**
-   * Checks in the background whether the local WAL ends with a shutdown checkpoint. This runs only while no primary of
-   * the source responds, because it needs a restartpoint, which can be slow.
-   */
+  /** Checks in the background whether the local WAL ends with a shutdown checkpoint. The check needs a restartpoint, which can be slow, so it runs only while no primary of the source responds. */
   #checkForShutdownRecord(report: ServerReport): void {
     const hasPrimary = this.#observation?.servers.some(({ role }) => role === 'primary');
     const localLsn = durableLsn(report);
@@ -316,10 +304,7 @@ export class SourceClusterMonitor {
     this.#primarySeenAtMs = null;
   }
 
-  /**
-   * Drops this cluster's slots on the former source, where they would retain WAL. Its servers may be down for a while,
-   * so each is retried until it responds.
-   */
+  /** Drops this cluster's slots on the former source, because they would retain WAL. The source's servers may be down for a while, so the drop is retried on each server until that server responds. */
   #dropFormerSlots(): void {
     const former = this.#formerSource;
     if (former === null || this.#isObserving || this.#now() - former.triedAtMs < SLOTS_INTERVAL_MS) return;

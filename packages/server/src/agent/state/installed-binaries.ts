@@ -8,10 +8,7 @@ export class InstalledBinaries {
   readonly #findProvider: () => Promise<PostgresProvider>;
   readonly #getSentinelPath: (provider: PostgresProvider) => string;
   #provider: PostgresProvider;
-  /**
-   * Cached path of the sentinel file, which changes whenever the binaries do. Locating that file is slower than a
-   * `stat` of it. Null if it must be located again.
-   */
+  /** Cached path of the sentinel file, a file that changes whenever the binaries do. The path is cached because locating the file is slower than a `stat` call. Null if the file must be located again. */
   #sentinelPath: string | null = null;
   #fingerprint: string | null = null;
 
@@ -38,7 +35,7 @@ export class InstalledBinaries {
     return toServerVersionNum(this.#provider.version);
   }
 
-  /** Picks up newly installed binaries. Rejects if they are unusable, and keeps the previous ones in that case. */
+  /** Picks up newly installed binaries. If the new binaries are unusable, rejects and keeps the previous ones. */
   async refresh(): Promise<void> {
     const fingerprint = await this.#readFingerprint();
     if (fingerprint === this.#fingerprint) return;

@@ -1,7 +1,8 @@
-// Accumulates the `LocalAgentState` that the agent passes to `decide`. It records when each member last streamed, how
-// often repairs have failed, and when the agent first saw these parts of the cluster state: the proposal (an election
-// in progress), the rule (the primary and synchronous standbys of a term, which is an election number), and the intent
-// (an operation that an operator has requested).
+// Accumulates the `LocalAgentState` that the agent passes to `decideNextActions`. The tracker records when each member last streamed and how often repairs have failed. It also records when the agent first saw each of these parts of the cluster state:
+//
+// - the proposal: an election in progress;
+// - the rule: the primary and the synchronous standbys of the current term (election number);
+// - the intent: an operation that an operator has requested.
 
 import {
   type ClusterState,
@@ -22,7 +23,7 @@ import {
 } from '@understudy/core/failover';
 import type { ServerObservation } from '../../postgres/index.ts';
 
-/** The repair state of a member that streams or is the primary. Earlier failures no longer count. */
+/** The repair state with no recorded failures. A member returns to this state once it streams or is the primary. */
 const NO_REPAIR_FAILURES: LocalAgentState['repair'] = { attempts: 0, lastAttemptAtMs: 0, failureCause: 'unknown' };
 
 /** If the primary has not reported itself as the active primary for this long, it is considered to have been down. */
@@ -30,10 +31,7 @@ const PRIMARY_DOWN_AFTER_MS = 2000;
 
 type Slot = ServerObservation['slots'][number];
 
-/**
- * The agent's memory between iterations, fed with every cluster state, member report and observation. Nothing here is
- * durable. After a restart of the agent all timers start again, which can only make `decide` wait longer.
- */
+/** The agent's memory between iterations. The agent passes in every cluster state, member report and observation. Nothing here is durable. After a restart of the agent all timers start again, which can only make `decideNextActions` wait longer. */
 export class LocalAgentStateTracker {
   readonly #self: MemberId;
   readonly #startedAtMs: number;
@@ -113,10 +111,7 @@ export class LocalAgentStateTracker {
       this.#primaryFlush = { term: rule.term, lsn: activePrimary.flushLsn };
   }
 
-  /**
-   * Handles a report in a standby cluster, which has no primary. Its leader counts as active while it runs as a
-   * replica, and each member's streaming state is taken from that member's report.
-   */
+  /** Handles a report in a standby cluster, which has a leader instead of a primary. The leader counts as active while it runs as a replica. Each member's streaming state is taken from that member's own report. */
   #recordStandbyReport({ id, server }: MemberReport, leader: MemberId, nowMs: number): void {
     if (server.kind !== 'replica') return;
     if (id === leader) this.#primaryActiveAtMs = nowMs;
@@ -150,7 +145,7 @@ export class LocalAgentStateTracker {
           this.#primaryMessageAtMs,
           nowMs - (observation.receiver?.lastMessageAgeMs ?? Number.POSITIVE_INFINITY),
         );
-      // A delayed replica that deliberately requests no WAL yet counts as streaming.
+      // A delayed replica counts as streaming while it deliberately requests no WAL.
       if (isStreaming || isDelayingReplay(this.#state?.members[this.#self], observation))
         this.#streamedAtMs[this.#self] = nowMs;
       return;
@@ -178,10 +173,7 @@ export class LocalAgentStateTracker {
     this.#leftoverSlotNames = [];
   }
 
-  /**
-   * Records a start of the server in the given role. `previousStartedAtMs` becomes null unless the server starts as a
-   * primary and the previous postmaster was observed as a primary.
-   */
+  /** Records a start of the server in the given role. `previousStartedAtMs` is set only if a primary restarts as a primary; otherwise it becomes null. */
   recordStart(role: 'primary' | 'replica'): void {
     this.previousStartedAtMs = role === 'primary' ? this.#primaryStartedAtMs : null;
     this.#primaryStartedAtMs = null;
@@ -196,10 +188,7 @@ export class LocalAgentStateTracker {
    */
   restart: PrimaryRestart | null = null;
 
-  /**
-   * See `MemberReport.xidBoundary`. It decides the commit status of transactions from before this postmaster became the
-   * primary.
-   */
+  /** The lowest transaction ID for which this server had received no commit when it was promoted. Routers use it to determine whether transactions of the previous primary committed. See `MemberReport.xidBoundary`. */
   xidBoundary: string | null = null;
 
   /** Returns the time since the last message from the current term's primary. */
@@ -248,18 +237,12 @@ export class LocalAgentStateTracker {
     this.#isReleased = true;
   }
 
-  /**
-   * The term in which this primary has confirmed that enough synchronous standbys have flushed its earlier WAL, so that
-   * routers may use it. Null until then. Published as `confirmedTerm`.
-   */
+  /** The term for which this primary is confirmed, or null if it is not confirmed yet. A primary is confirmed, and routers may use it, once enough synchronous standbys have flushed the WAL that it had at its promotion or start. Published as `openTerm` in the member's report. */
   get confirmedTerm(): number | null {
     return this.#primaryConfirmation?.confirmed ? this.#primaryConfirmation.term : null;
   }
 
-  /**
-   * All WAL that this primary had when it started lies before this LSN. Null until enough synchronous standbys have
-   * flushed it. Published as `confirmedBarrierLsn`.
-   */
+  /** The LSN that the synchronous standbys had to flush for this primary to be confirmed. All WAL that the primary had at its promotion or start lies before this LSN. Null until the primary is confirmed. Published as `openLsn` in the member's report. */
   get confirmedBarrierLsn(): Lsn | null {
     return this.#primaryConfirmation?.confirmed ? this.#primaryConfirmation.barrierLsn : null;
   }
@@ -299,10 +282,7 @@ function isUsableManagedSlot(slot: Slot): boolean {
   return slot.kind === 'physical' && slot.name.startsWith('understudy_') && slot.walStatus !== 'lost';
 }
 
-/**
- * On a replica, a failover slot that is not synchronized from the primary is left over from when this server was the
- * primary.
- */
+/** True for a failover slot that is inactive and not synchronized from the primary. On a replica, such a slot is left over from when this server was the primary. */
 function isLeftoverFailoverSlot(slot: Slot): boolean {
   return slot.kind === 'logical' && slot.failover && !slot.synced && !slot.active;
 }

@@ -6,15 +6,12 @@ import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { writeFileDurably } from '../../store/durable-file.ts';
 
-/**
- * The file that holds a member's promised term. It is written with fsync before the promise is reported. The file is
- * outside the data directory, so that a clone or a rewind cannot restore an older promise.
- */
+/** The file that holds a member's promised term. The file is written with fsync before the member reports the promise. It is outside the data directory, so that a clone or a rewind cannot restore an older promise. */
 export class TermPromiseFile {
   readonly #path: string;
   #term: number;
 
-  /** @throws `state-corrupt` if the file is unreadable, which must not be mistaken for having made no promise. */
+  /** @throws `state-corrupt` if the file exists but is unreadable. Treating such a file as missing would break a promise made earlier. */
   constructor(memberDirectory: string) {
     this.#path = join(memberDirectory, 'promise.json');
     this.#term = existsSync(this.#path) ? readTerm(this.#path) : 0;
@@ -25,9 +22,9 @@ export class TermPromiseFile {
   }
 
   /**
-   * Durably promises a term.
+   * Records on disk that this member has promised `term`.
    *
-   * @throws RangeError if the term is lower than the one already promised.
+   * @throws RangeError if `term` is lower than the term already promised.
    */
   promiseTerm(term: number): void {
     if (term < this.#term) throw new RangeError(`term ${term} is below the promised ${this.#term}`);

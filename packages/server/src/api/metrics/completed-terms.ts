@@ -1,5 +1,4 @@
-// Detects completed changes of primary, for metrics and traces. Each change begins a term (the numbered period of one
-// primary), and is complete once the term is established, which means that the new primary accepts writes.
+// Detects completed changes of primary, for metrics and traces. Each change begins a new term (the numbered period in which one member is the primary). The change is complete once the new primary accepts writes; the term is then called "established".
 
 import type { TermRecord } from '@understudy/core/cluster';
 import type { ClusterFacade } from '../facade.ts';
@@ -21,7 +20,7 @@ export class PrimaryChangeTracker {
     );
   }
 
-  /** Returns the terms that have been established since the last call. */
+  /** Returns the records of the terms that have become established since the last call. */
   takeCompleted(history: readonly TermRecord[]): readonly TermRecord[] {
     const completed = history.filter(record => record.term > this.#lastTerm && isEstablished(record));
     this.#lastTerm = Math.max(this.#lastTerm, ...completed.map(record => record.term));

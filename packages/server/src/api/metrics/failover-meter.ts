@@ -25,10 +25,7 @@ const TRIGGERS: Readonly<Record<FailoverTrigger, true>> = {
 export const FAILOVER_PHASES = ['detect', 'elect', 'promote', 'establish'] as const;
 export type FailoverPhase = (typeof FAILOVER_PHASES)[number];
 
-/**
- * Counts the events and changes of primary since this process started. The stored history is truncated, so it cannot
- * serve as a counter.
- */
+/** Counts the events and changes of primary since this process started. The counts cannot be taken from the stored history, because old entries are dropped from it. */
 export class FailoverMetrics {
   readonly eventCounts: Map<EventKind, number> = new Map(Object.keys(EVENT_KINDS).map(kind => [kind as EventKind, 0]));
   readonly failoverCounts: Map<FailoverTrigger, number> = new Map(

@@ -10,13 +10,10 @@ import type { MemberStatus, StatusDocument } from '../types.ts';
 import { MetricsExposition } from './exposition.ts';
 import { computePhaseDurations, type FailoverMetrics } from './failover-meter.ts';
 
-/** Each role is a separate series, so that a role change shows as a change of value. */
+/** `member_role` has one series for each of these roles, with the value 1 or 0. A role change therefore changes values instead of creating a new series. */
 const ROLES: readonly MemberStatus['role'][] = ['primary', 'replica', 'none'];
 const HEALTH_STATES: readonly StatusDocument['verdict'][] = ['healthy', 'degraded', 'no-primary'];
-/**
- * Values of the `cause` label of `router_retries_total`; the metric's help text explains them. They are exported as 0
- * from the start, so that the first occurrence shows as an increase.
- */
+/** Values of the `cause` label of `router_retries_total`, explained in the metric's help text. Each cause is exported as 0 before it first occurs, so that Prometheus sees the first occurrence as an increase. */
 const RETRY_CAUSES = [
   '25006',
   '40001',
@@ -155,13 +152,13 @@ function addResourceMetrics(
   }
 }
 
-/** Returns null if either LSN is unknown. */
+/** Returns how many bytes of the primary's WAL the member has not received yet, or null if either server's LSN is unknown. */
 function receiveLagBytes(status: StatusDocument, member: MemberStatus): number | null {
   const primaryFlushLsn = status.members.find(({ id }) => id === status.primary)?.receiveLsn;
   return primaryFlushLsn && member.receiveLsn ? lagBytes(parseLsn(primaryFlushLsn), parseLsn(member.receiveLsn)) : null;
 }
 
-/** Exports the recent terms by cause, and the phases of the last change of primary. */
+/** Exports the number of recent elections by cause, and the phase durations of the last change of primary. */
 function addHistoryMetrics(exposition: MetricsExposition, history: readonly TermRecord[]): void {
   const terms = new Map<string, number>();
   for (const { trigger } of history) terms.set(trigger, (terms.get(trigger) ?? 0) + 1);

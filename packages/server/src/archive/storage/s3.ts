@@ -43,8 +43,7 @@ export class S3Storage implements ArchiveStorage {
     this.#client = new S3Client({
       forcePathStyle: pathStyle,
       maxAttempts: MAX_ATTEMPTS,
-      // Send checksums only where they are required. Some S3-compatible services do not support the SDK's newer
-      // checksums, and would store them as part of the object. New objects are verified by reading them back anyway.
+      // Send checksums only where they are required. Some S3-compatible services do not support the SDK's newer checksums, and would store them as part of the object. The checksums are not needed, because `create` verifies each new object by reading it back.
       requestChecksumCalculation: 'WHEN_REQUIRED',
       responseChecksumValidation: 'WHEN_REQUIRED',
       requestHandler: { connectionTimeout: CONNECTION_TIMEOUT_MS, requestTimeout: REQUEST_TIMEOUT_MS },
@@ -80,10 +79,7 @@ export class S3Storage implements ArchiveStorage {
     return await this.#withArchiveErrors(name, () => this.#get(name));
   }
 
-  /**
-   * Uses If-None-Match to refuse a second writer. For services that lack it, the name is also checked before the upload
-   * and the content is compared afterwards.
-   */
+  /** Uploads with If-None-Match, so that the service rejects a second writer of the same name. Some services do not support that header, so this method also checks that the name is free before the upload, and compares the stored content afterwards. */
   async create(name: string, content: Buffer): Promise<boolean> {
     return await this.#withArchiveErrors(name, async () => {
       if (await this.#exists(name)) return false;

@@ -1,22 +1,16 @@
 // The object store interface on which an archive is built, and the archive's errors.
 
-/**
- * A store of named objects of up to a few tens of megabytes, most of which are written once. Methods have no timeout of
- * their own, and throw `ArchiveError` on failure.
- */
+/** A store of named objects. An object holds up to a few tens of megabytes, and most objects are written only once. The methods have no timeout of their own, and throw `ArchiveError` on failure. */
 export interface ArchiveStorage {
   /** A path or URL for messages, without secrets. */
   readonly displayName: string;
-  /** How long new WAL is buffered before it is written. This is longer for storage that charges per request. */
+  /** How long new WAL is buffered before it is written. Storage that charges per request uses a longer interval. */
   readonly flushIntervalMs: number;
   /** Lists the names that start with `prefix`, in no particular order. The prefix is empty or ends with a slash. */
   list(prefix: string): Promise<readonly string[]>;
   /** Returns null if the object does not exist. */
   read(name: string): Promise<Buffer | null>;
-  /**
-   * Durably writes a new object and verifies it by reading it back. Returns false, and changes nothing, if the name
-   * exists. Of two concurrent writers of one name, one gets false.
-   */
+  /** Durably writes a new object and verifies it by reading it back. Returns false, and changes nothing, if the name exists. If two callers create the same name concurrently, only one gets true. */
   create(name: string, content: Buffer): Promise<boolean>;
   /** Atomically creates or overwrites an object, so that a reader gets either the old or the new content. */
   replace(name: string, content: Buffer): Promise<void>;

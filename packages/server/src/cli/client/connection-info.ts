@@ -1,4 +1,4 @@
-// Prints how to connect to a cluster once it is ready, at the end of `up`, `switch` and `restore`.
+// Prints the instructions for connecting to a cluster. The `up`, `switch` and `restore` commands show them when the cluster is ready.
 
 import { removeUrlPassword } from '../../api/redact.ts';
 import type { StatusDocument } from '../../api/types.ts';
@@ -21,7 +21,7 @@ export function printConnectionInfo(info: ConnectionInfo, context: CommandContex
   terminal.out(json ? `${JSON.stringify(info.status, null, 2)}\n` : formatWelcome(info, context));
 }
 
-/** Includes secrets only on a terminal, because any other output may end up in a log. */
+/** Formats the instructions. The password and the token are included only if stdout is a terminal, because redirected output may end up in a log. */
 function formatWelcome({ status, url, token, mode }: ConnectionInfo, { terminal, invocation }: CommandContext): string {
   const command = (text: string): string => formatCommand(invocation, text);
   const { bold, dim, green } = terminal.outColors;

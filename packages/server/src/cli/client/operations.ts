@@ -1,9 +1,9 @@
-// Maps the flags and arguments of each command that changes a running cluster to its API request and its messages.
+// Builds a `CliOperation` for each command that changes a running cluster. A `CliOperation` holds the API request for the command's flags and arguments, and the messages to show to the user.
 
 import { formatDuration, MAX_APPLY_DELAY_MS, parseDuration, UnderstudyError } from '@understudy/core/cluster';
 import type { CliOperation } from './run-operation.ts';
 
-/** For operations that clone servers or restart them one at a time. */
+/** Timeout for operations that clone servers or restart them one at a time. */
 const LONG_TIMEOUT_MS = 3_600_000;
 
 export function buildSwitchoverOperation({ to }: { readonly to?: string }): CliOperation {
@@ -86,10 +86,7 @@ export function buildReleaseServersOperation(): CliOperation {
   };
 }
 
-/**
- * `understudy promote`: makes a standby cluster accept writes. With `split`, it does so even if the source cluster
- * still accepts writes.
- */
+/** `understudy promote`: makes a standby cluster accept writes. With `split`, the standby cluster is promoted even if the cluster that it replicates from still accepts writes. */
 export function buildPromoteOperation({
   acceptDataLoss = false,
   split = false,
@@ -131,10 +128,7 @@ export function buildResumeOperation(): CliOperation {
   };
 }
 
-/**
- * `understudy replica add`. `follows` names the upstream of a cascading replica. Throws `bad-option` for an invalid
- * --delay.
- */
+/** `understudy replica add`. For a cascading replica, `follows` is the member from which the new replica streams WAL. Throws `bad-option` for an invalid --delay. */
 export function buildAddReplicaOperation({
   delay,
   follows,

@@ -16,21 +16,14 @@ export interface StopOutcome {
   readonly stopped: boolean;
 }
 
-/**
- * Stops the supervisor (through its API, or with SIGTERM if it does not respond), or the servers that a killed
- * supervisor left running. Throws `timed-out`.
- */
+/** Stops the cluster's supervisor process through its API, or with SIGTERM if the API does not respond. If no supervisor is running, stops any PostgreSQL servers that a killed supervisor left behind. Throws `timed-out`. */
 export async function stopCluster(cluster: LocalCluster, print: (text: string) => void): Promise<StopOutcome> {
-  // A restore that was killed may have left its restart request behind. Remove it, or the supervisor would restart the
-  // cluster instead of exiting.
+  // A restore that was killed may have left a restart request behind. Remove the request, or the supervisor would restart the cluster instead of exiting.
   clearRestartRequest(cluster.paths);
   return await stop(cluster, print);
 }
 
-/**
- * Like `stopCluster`, but first asks a running supervisor to restart the cluster once the restore has finished and
- * unlocked the directory. Throws `timed-out`.
- */
+/** Stops the cluster like `stopCluster`, but first writes a restart request. The request makes a running supervisor start the cluster again after the restore has finished. Throws `timed-out`. */
 export async function stopClusterForRestore(cluster: LocalCluster, print: (text: string) => void): Promise<void> {
   if (cluster.supervisorPid !== null) requestRestart(cluster.paths);
   await stop(cluster, print);
@@ -41,8 +34,7 @@ async function stop(cluster: LocalCluster, print: (text: string) => void): Promi
   if (supervisorPid === null) return await stopOrphanedServers(paths.root);
   print(`Stopping the cluster in ${paths.root}…`);
   await requestShutdown(cluster, supervisorPid);
-  // Wait for the supervisor to release the directory lock. Testing only whether its PID exists would be wrong if the
-  // PID has been reused.
+  // Wait for the supervisor to unlock the cluster directory. Checking for its PID is not enough, because another process may have reused the PID.
   const exited = await poll(
     () => (findLockHolderPid(paths.lock) === supervisorPid ? null : true),
     STOP_TIMEOUT_MS,
@@ -56,7 +48,7 @@ async function stop(cluster: LocalCluster, print: (text: string) => void): Promi
   return { message: `The cluster in ${paths.root} is stopped.`, stopped: true };
 }
 
-/** Returns the dry-run plan for stopping the cluster. An unresponsive supervisor would be stopped by a signal. */
+/** Returns the dry-run plan for stopping the cluster. If the supervisor's API does not respond, the plan is to stop the supervisor with a signal. */
 export async function planClusterStop(cluster: LocalCluster): Promise<PlanResponse> {
   const planWith = (...steps: string[]): PlanResponse => ({ allowed: true, member: null, steps, refusal: null });
   const { paths, supervisorPid } = cluster;

@@ -15,7 +15,7 @@ import { ApiClient } from './api-client.ts';
 /** A cluster in a directory of this machine. */
 export interface LocalCluster {
   readonly paths: ClusterPaths;
-  /** Null if no supervisor is running, or it has not yet written its runtime file. */
+  /** The contents of the supervisor's runtime file, such as the API address and token. Null if no supervisor is running, or if the supervisor has not yet written the file. */
   readonly runtime: RuntimeInfo | null;
   /** The PID of the running supervisor, known even before it writes its runtime file. Null if none is running. */
   readonly supervisorPid: number | null;

@@ -10,11 +10,7 @@ import { createLocalClient, inspectLocalCluster, type LocalCluster } from './tar
 
 const POLL_INTERVAL_MS = 100;
 
-/**
- * Waits until the restarting cluster is healthy, then prints how to connect. A cluster that was not running stays
- * stopped, because only its operator knows how it should be started. An interrupt ends the wait. Throws
- * `not-healthy-yet`, or `not-running` if the supervisor has exited.
- */
+/** Waits until the restarting cluster is healthy, then prints how to connect. If the cluster was not running before the restore, it stays stopped, because the options with which to start it are unknown. Aborting `signal` ends the wait. Throws `not-healthy-yet` if startup stalls, and `not-running` if the supervisor has exited. */
 export async function waitForRestart(
   { paths, supervisorPid }: LocalCluster,
   context: CommandContext,

@@ -5,7 +5,7 @@ import type { Command } from 'commander';
 export const SHELLS = ['bash', 'zsh', 'fish'] as const;
 export type Shell = (typeof SHELLS)[number];
 
-/** A command with the subcommands and flags that can follow it. */
+/** A command, together with the subcommands and flags that can be typed after it. */
 export interface CompletionEntry {
   /** The command's words, such as `replica add`; empty for the program itself. */
   readonly path: string;

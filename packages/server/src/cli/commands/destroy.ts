@@ -70,10 +70,7 @@ function removeEmptyDirectory(path: string): void {
   }
 }
 
-/**
- * Removes the cluster's files, and returns the paths of the first few other files that remain. The marker file, which
- * identifies the directory as a cluster's, is removed last, so that an interrupted `destroy` can be run again.
- */
+/** Removes the cluster's files. Returns the paths of up to `MAX_LISTED_FILES` unrelated files that remain in the directory. The marker file, which identifies a cluster directory, is removed last, so that an interrupted `destroy` can be run again. */
 export function removeClusterFiles(paths: ClusterPaths): readonly string[] {
   const {
     members,

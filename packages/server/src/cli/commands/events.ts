@@ -1,4 +1,4 @@
-// `understudy events`: prints the cluster's events, and optionally follows new ones.
+// `understudy events`: prints the cluster's recent events. With --follow, keeps printing new events as they arrive.
 
 import { type ClusterEvent, EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { sleep } from '../../waiting.ts';
@@ -29,10 +29,7 @@ export async function run(context: CommandContext, options: EventsOptions): Prom
   return EXIT_CODES.ok;
 }
 
-/**
- * Prints events as they arrive, and resumes after the last one when the connection breaks. Throws `api-unreachable` if
- * the API stays unreachable.
- */
+/** Prints events as they arrive. If the connection breaks, reconnects and resumes after the last printed event. Throws `api-unreachable` if the API stays unreachable. */
 async function follow(
   client: ApiClient,
   context: CommandContext,

@@ -37,7 +37,7 @@ export interface RouteExplanation {
    */
   readonly servers: readonly MemberId[];
   readonly reason: string;
-  /** Functions that are unknown to the router, which therefore assumes that they write. */
+  /** Functions in the statement that the router cannot classify. The router assumes that such functions write. */
   readonly unknownFunctions: readonly string[];
   /** If this is a standby cluster, the address of the cluster that it replicates from; otherwise null. */
   readonly elsewhere: string | null;
@@ -57,10 +57,7 @@ export async function run(context: CommandContext, options: ExplainOptions): Pro
   return EXIT_CODES.ok;
 }
 
-/**
- * Loads the database's catalog as the router does. If that fails the catalog stays empty, and statements on its
- * relations are routed to the primary.
- */
+/** Loads the database's catalog in the same way as the router. If loading fails, the catalog stays empty, and any statement that uses a table is reported as going to the primary. */
 async function loadCatalog(api: ApiClient, databaseFacts: LatestCatalogFacts, database: string | null): Promise<void> {
   try {
     const url = new URL(await api.connectionUrl('router'));
@@ -86,7 +83,7 @@ async function loadCatalog(api: ApiClient, databaseFacts: LatestCatalogFacts, da
   }
 }
 
-/** Returns the first column of the first row as unparsed text, which the catalog reader expects. */
+/** Returns the first column of the first row. The value is left as text, because the catalog reader expects text. */
 async function queryScalar(client: pg.Client, text: string): Promise<string | null> {
   const types = { getTypeParser: () => (value: string) => value } as never;
   const { rows } = await client.query<[string | null]>({ text, rowMode: 'array', types });

@@ -1,4 +1,4 @@
-// `understudy fork`: starts a separate copy of a local cluster, restored from its archive to a chosen point in time.
+// `understudy fork`: restores a local cluster's archive to a chosen point in time, and starts the result as a separate cluster.
 
 import { existsSync, readdirSync } from 'node:fs';
 import { resolve } from 'node:path';
@@ -56,7 +56,7 @@ export async function run(context: CommandContext, options: ForkOptions): Promis
     return exitCode;
   } catch (error) {
     const { paths: forkPaths, supervisorPid } = inspectLocalCluster(directory);
-    // Remove an incomplete copy, but keep one that is running and merely slow to become healthy.
+    // Delete the incomplete fork, unless its supervisor is running. A running fork may only be slow to become healthy.
     if (supervisorPid === null && existsSync(directory)) removeClusterFiles(forkPaths);
     return reportFailure(error, forkContext.terminal, json);
   }

@@ -26,10 +26,7 @@ export interface InitOptions extends CommonCliOptions {
   readonly at?: string;
 }
 
-/**
- * Both ways of rotating secrets can surprise the operator. --rotate leaves a leaked superuser password valid, and
- * --rotate-all locks out applications that still use the old one.
- */
+/** Warnings printed after secrets are rotated. --rotate keeps the superuser password, even if that password has leaked. --rotate-all changes it, which locks out applications that still use the old password. */
 const SUPERUSER_NOTICES = {
   rotate: "The superuser's password is unchanged. If secrets.json has leaked, run this again with --rotate-all.",
   'rotate-all':

@@ -1,4 +1,4 @@
-// `understudy proxy`: runs a proxy for a multi-machine cluster, or for external PostgreSQL servers.
+// `understudy proxy`: runs a proxy for a multi-machine cluster, or for external PostgreSQL servers (servers that Understudy does not manage).
 
 import { EXIT_CODES, type ExitCode, type Settings, UnderstudyError } from '@understudy/core/cluster';
 import type { ServerDiscoveryConfig } from '@understudy/router';
@@ -12,10 +12,7 @@ import type { CommandContext } from '../context/command-context.ts';
 import { loadExternalProxyConfig, type ProxyCommandOptions, parseExternalServers } from '../options/external-proxy.ts';
 import { createServiceContext, loadServiceConfig } from '../options/service.ts';
 
-/**
- * Runs the proxy until it is stopped. With --servers or --patroni it serves external servers; otherwise it reads its
- * configuration file and uses etcd.
- */
+/** Runs the proxy until it is stopped. With --servers or --patroni, the proxy routes to external servers. Otherwise it reads its configuration file and finds the cluster's members in etcd. */
 export async function run(context: CommandContext, options: ProxyCommandOptions): Promise<ExitCode> {
   if (options.setupSql) {
     context.terminal.out(ROUTER_SETUP_SQL);

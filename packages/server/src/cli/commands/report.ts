@@ -18,10 +18,7 @@ export interface ReportOptions extends CommonCliOptions {
 const LOG_TAIL_BYTES = 64 * 1024;
 const EVENTS_LIMIT = 2000;
 
-/**
- * Collects whatever is available, whether or not the cluster is running. An item that cannot be read is replaced by its
- * error message.
- */
+/** Writes the report with whatever information is available, whether or not the cluster is running. An item that cannot be read is replaced by its error message. */
 export async function run(context: CommandContext, options: ReportOptions): Promise<ExitCode> {
   const text = redactSecrets(
     `${JSON.stringify(await collectReport(context, options), null, 2)}\n`,
@@ -97,10 +94,7 @@ async function collectSecrets(context: CommandContext, options: ReportOptions): 
   }
 }
 
-/**
- * Redacts the cluster's own secrets by value, and other passwords where they appear in a URL, an SQL statement or a
- * SCRAM verifier.
- */
+/** Replaces every occurrence of the given `secrets` in the text. Also redacts any other password that appears in a URL or an SQL statement, and any SCRAM verifier. */
 export function redactSecrets(text: string, secrets: readonly string[]): string {
   let redacted = text;
   for (const secret of secrets)

@@ -30,16 +30,13 @@ import { createProgressView } from '../output/progress-view.ts';
 
 export interface RestoreCommandOptions extends CommonCliOptions {
   readonly to?: string;
-  /** Restore to just before this statement ran. Only `drop table NAME` is supported. */
+  /** Restore to the moment just before this SQL statement ran. Only `drop table NAME` is supported. */
   readonly before?: string;
   readonly yes?: boolean;
   readonly dryRun?: boolean;
 }
 
-/**
- * Restores the earlier data into a staging directory while the cluster keeps running, shows what would be undone, asks
- * for confirmation, and only then swaps the data in.
- */
+/** First restores the data into a staging directory, while the cluster keeps running. Then shows which changes would be undone and asks for confirmation. Only after that is the cluster's data replaced with the staged data. */
 export async function run(context: CommandContext, options: RestoreCommandOptions): Promise<ExitCode> {
   let cluster = await findLocalCluster(context, options, 'restore');
   const { paths } = cluster;
@@ -70,7 +67,7 @@ export async function run(context: CommandContext, options: RestoreCommandOption
       });
     await confirmRestore(context, options, prepared);
     signal.throwIfAborted();
-    // The cluster may have been stopped or started in the meantime.
+    // Inspect the cluster again, because it may have been stopped or started while the data was being staged.
     cluster = inspectLocalCluster(paths.root);
     await swapData(cluster, prepared, context, options);
   } catch (error) {
@@ -159,10 +156,7 @@ async function prepareRestoreToTarget(plan: RestorePlan, stageOptions: StageRest
   };
 }
 
-/**
- * Stages the data from just before a table was dropped. The drop may have just happened, so a running cluster is first
- * given time to archive its newest commits.
- */
+/** Restores into the staging directory, up to the moment just before a table was dropped. The drop may be too recent to be in the archive, so a running cluster is first given time to archive its newest commits. */
 async function prepareRestoreBeforeDrop(
   paths: ClusterPaths,
   statement: string,

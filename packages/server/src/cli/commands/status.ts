@@ -64,7 +64,7 @@ async function watch(client: ApiClient, context: CommandContext, json: boolean):
   return EXIT_CODES.ok;
 }
 
-/** Returns the rendered status. An API error is rendered too, so that watching continues while the cluster is down. */
+/** Fetches the status and returns it as text. If the API request fails, returns the error as text, so that --watch continues while the cluster is down. */
 async function fetchFrame(client: ApiClient, terminal: Terminal, json: boolean): Promise<string> {
   try {
     const status = await client.status();

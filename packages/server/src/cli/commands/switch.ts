@@ -1,5 +1,4 @@
-// `understudy switch`: the cutover of an import started with `up --from … --follow`. The new cluster stops replicating
-// from the source server and starts accepting writes.
+// `understudy switch`: performs the cutover of an import that was started with `up --from … --follow`. The new cluster stops replicating from the server that it is importing (the source server) and starts accepting writes.
 
 import { existsSync } from 'node:fs';
 import { type ExitCode, UnderstudyError } from '@understudy/core/cluster';
@@ -20,10 +19,7 @@ export interface SwitchOptions extends CommonCliOptions {
 const HEALTHY_TIMEOUT_MS = 3_600_000;
 const POLL_MS = 100;
 
-/**
- * Asks the import to stop following its source server, then waits until the cluster is healthy. Throws `not-following`,
- * `switch-refused`, `supervisor-failed` or `timed-out`.
- */
+/** Requests the cutover, then waits until the cluster is healthy. Throws `not-following`, `switch-refused`, `supervisor-failed` or `timed-out`. */
 export async function run(context: CommandContext, options: SwitchOptions): Promise<ExitCode> {
   const { paths, supervisorPid } = await findLocalCluster(context, options, 'switch');
   if (supervisorPid === null || !existsSync(paths.followFile))

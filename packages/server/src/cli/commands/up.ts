@@ -14,10 +14,7 @@ import { parseRecoveryTargetOption, resolveArchiveLocation } from '../options/re
 import { isServerUrl, parseServerUrl } from '../options/server-url.ts';
 import { loadUpSettings, type UpOptions } from '../options/up.ts';
 
-/**
- * Creates or resumes the cluster, in this process or a detached one. A cluster that is already running is not
- * restarted.
- */
+/** Starts the cluster in this process or in a detached one, first creating the cluster if it does not exist. A cluster that is already running is not restarted. */
 export async function run(context: CommandContext, options: UpOptions): Promise<ExitCode> {
   if (options.url !== undefined)
     throw new UnderstudyError('bad-option', {
@@ -33,8 +30,7 @@ export async function run(context: CommandContext, options: UpOptions): Promise<
   let origin = parseOrigin(context, options);
   if (origin !== null && hasClusterData(clusterPaths(path))) {
     if (!options.background) throw new UnderstudyError('restore-into-existing', { path });
-    // This is a detached supervisor that was killed and restarted with its original arguments. Its first run already
-    // restored the data, so ignore the restore options.
+    // This process is a detached supervisor that was killed and then restarted with its original arguments. The data was already restored during the first run, so ignore the restore options.
     origin = null;
   }
   const existing = inspectLocalCluster(path);
@@ -51,8 +47,7 @@ export async function run(context: CommandContext, options: UpOptions): Promise<
     const { startDetached } = await import('../up/detached.ts');
     return await startDetached(path, context, json, buildSupervisorArgs(options, origin)).catch(
       async (error: unknown) => {
-        // Another process started the cluster first, so attach to that cluster. This can happen when a killed
-        // supervisor is restarted automatically at the same moment.
+        // Another process started the cluster first, so treat the cluster as already running. This can happen when a killed supervisor is restarted automatically at the same moment.
         if (!(error instanceof UnderstudyError && error.code === 'already-running')) throw error;
         return await (await import('../up/already-running.ts')).attachToRunningCluster(
           path,
@@ -72,10 +67,7 @@ export async function run(context: CommandContext, options: UpOptions): Promise<
   return EXIT_CODES.ok;
 }
 
-/**
- * Builds the detached supervisor's command line. The supervisor parses it later, and again after each restart, so a
- * relative time such as `10m-ago` is replaced by an absolute one.
- */
+/** Builds the detached supervisor's command line. A relative time such as `10m-ago` is replaced by an absolute time, because the supervisor parses its arguments later, and again after each restart. */
 function buildSupervisorArgs(options: UpOptions, origin: DataOrigin | null): readonly string[] {
   const args = movePasswordToEnvironment(process.argv.slice(2), options);
   const { at } = options;
@@ -95,7 +87,7 @@ function movePasswordToEnvironment(args: readonly string[], { from }: UpOptions)
   return args.map(each => each.replace(from, removeUrlPassword(from)));
 }
 
-/** Returns the source of a new cluster's initial data, or null for an empty cluster. Throws `bad-option`. */
+/** Returns where a new cluster gets its initial data: a backup, an archive or a running server. Returns null if the cluster starts empty. Throws `bad-option`. */
 function parseOrigin({ cwd, env }: CommandContext, { fromBackup, from, at, follow }: UpOptions): DataOrigin | null {
   const badOptionError = (option: string, why: string): UnderstudyError =>
     new UnderstudyError('bad-option', { option, why, command: 'up' });

@@ -1,5 +1,4 @@
-// Rewrites the commands that messages suggest, so that the user can copy and run them: with the program name and the
-// --data flag that the user typed.
+// Messages often suggest a command to run next, such as `understudy status` (a command hint). This file rewrites each hint to use the program name and the --data flag that the user typed, so that the user can copy and run it.
 
 import { sep } from 'node:path';
 
@@ -12,11 +11,9 @@ export interface CliInvocation {
 }
 
 /**
- * Returns the command by which the user can run this program again, derived from the script path and the working
- * directory.
+ * Returns the command by which the user can run this program again, derived from the script path and the working directory.
  *
- * If npx downloaded the package for a single run, `understudy` is not on PATH, and `npx understudy` would download an
- * unrelated package of that name. That case returns `npx pg-understudy`.
+ * Returns `npx pg-understudy` if npx downloaded the package for a single run. In that case `understudy` is not on PATH, and `npx understudy` would download an unrelated package.
  */
 export function detectProgramName(path: string, cwd: string): string {
   if (/[/\\]_npx[/\\]/.test(path)) return 'npx pg-understudy';

@@ -1,4 +1,4 @@
-// Wraps a terminal so that the commands suggested in messages match how the user invoked the program.
+// Wraps a terminal so that command hints (commands that a message suggests running next) match how the user invoked the program.
 
 import type { CommandContext } from './command-context.ts';
 import { type CliInvocation, rewriteCommandHints } from './command-hints.ts';

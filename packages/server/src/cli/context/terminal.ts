@@ -12,7 +12,7 @@ export interface Terminal {
   readonly errIsTty: boolean;
   /** Width of `out` in characters. */
   columns(): number;
-  /** Colours for `out`. They are disabled if it is not a TTY or NO_COLOR is set. */
+  /** Colours for `out`. They are disabled if `out` is not a TTY or if NO_COLOR is set. */
   readonly outColors: Colors;
   readonly errColors: Colors;
 }

@@ -23,7 +23,7 @@ interface ProcessReport {
   readonly userLimits?: { readonly open_files?: { readonly soft: number | string } };
 }
 
-/** The embedded and conda-forge binaries are linked against glibc, which Alpine lacks. */
+/** Checks for glibc. The embedded and conda-forge PostgreSQL binaries are linked against glibc, which Alpine lacks. */
 export const checkLibc: DoctorCheck = ({ loadedSettings }) => {
   const { glibcVersionRuntime } = (process.report.getReport() as unknown as ProcessReport).header;
   if (process.platform !== 'linux') return passedResult('libc', 'not Linux: nothing to check');
@@ -88,7 +88,7 @@ export const checkDiskSpace: DoctorCheck = ({ cluster }) => {
   );
 };
 
-/** Only warns: safety does not depend on the clock, but timestamps in data and logs do. */
+/** Checks whether the clock was set back. The result is at most a warning: data safety does not depend on the clock, but timestamps in data and logs would be wrong. */
 export const checkClock: DoctorCheck = ({ cluster }) => {
   const { state } = cluster.paths;
   const mtimeAheadMs = existsSync(state) ? statSync(state).mtimeMs - Date.now() : 0;

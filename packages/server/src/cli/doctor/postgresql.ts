@@ -58,10 +58,7 @@ export const checkPostgresBinaries: DoctorCheck = async context => {
   }
 };
 
-/**
- * Returns the settings, changed to select the PostgreSQL binaries that the existing cluster uses, if there is a
- * cluster. Errors are ignored here, because `checkDataDirectory` reports them.
- */
+/** Returns the settings with which to look for PostgreSQL. If a cluster exists, they select the binaries that the cluster uses. Errors in reading the cluster directory are ignored here, because `checkDataDirectory` reports them. */
 function effectiveSettings({ loadedSettings, cluster }: DoctorContext): Settings {
   try {
     const content = inspectClusterDirectory(cluster.paths);
@@ -86,13 +83,13 @@ export const checkDataDirectory: DoctorCheck = ({ cluster }) => {
   }
 };
 
-/** The address of the router or the API: where a running cluster listens, or where a stopped or new cluster would. */
+/** Describes the listening socket of the router or of the HTTP API, for the port checks. */
 interface Listener {
   readonly name: 'port' | 'http port';
   readonly key: 'port' | 'httpPort';
   readonly flag: string;
   readonly host: string;
-  /** Null if the cluster is not running or has not yet written its runtime file. */
+  /** The port on which the running cluster listens. Null if the cluster is not running or has not yet written its runtime file. */
   readonly boundPort: number | null;
 }
 

@@ -12,7 +12,7 @@ import { readUsersFile } from '../../settings/users-file.ts';
 import type { CommandContext } from '../context/command-context.ts';
 import type { ServiceOptions } from './service.ts';
 
-/** Flags of `proxy`. All except --config apply only to external servers. */
+/** Flags of `understudy proxy`. The flags declared here apply only to external servers. */
 export interface ProxyCommandOptions extends ServiceOptions {
   readonly servers?: string;
   readonly patroni?: string;
@@ -45,8 +45,7 @@ export function parseExternalServers(
     });
   if (patroni !== undefined) return { kind: 'patroni', apis: addresses('--patroni', patroni, PATRONI_PORT) };
   if (servers !== undefined) return { kind: 'addresses', addresses: addresses('--servers', servers) };
-  // UNDERSTUDY_SERVERS is ignored if --config is given, because that file may configure the proxy for a cluster that
-  // Understudy manages.
+  // UNDERSTUDY_SERVERS is ignored if --config is given, because the configuration file may be for a cluster that Understudy manages.
   const serversFromEnv = config === undefined ? env['UNDERSTUDY_SERVERS'] : undefined;
   return serversFromEnv ? { kind: 'addresses', addresses: addresses('UNDERSTUDY_SERVERS', serversFromEnv) } : null;
 }

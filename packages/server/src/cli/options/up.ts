@@ -25,9 +25,10 @@ export interface UpOptions extends CommonCliOptions {
   readonly config?: string;
   /** The directory of a backup to create the cluster from. */
   readonly fromBackup?: string;
-  /** The URL of a running server, or an archive. For an archive, `at` is the recovery target. */
+  /** Where to copy the initial data from: the URL of a running server, or the location of an archive. For an archive, `at` is the recovery target. */
   readonly from?: string;
   readonly at?: string;
+  /** After importing the server named by `from`, keep replicating its changes until `understudy switch` is run. */
   readonly follow?: boolean;
   readonly detach?: boolean;
   /** True if this process was started by `up --detach` and reports its progress over IPC. */

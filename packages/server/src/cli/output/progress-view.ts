@@ -96,7 +96,7 @@ class LiveProgress implements ProgressView {
     const width = this.#terminal.columns() - 1;
     const { cyan } = this.#terminal.errColors;
     for (const event of this.#runningSteps.values()) {
-      // Truncate, because a wrapped line would not be erased completely.
+      // Truncate the text to the terminal's width, because a wrapped line would not be erased completely.
       const text = formatProgressStep(event).slice(0, width - 2);
       this.#terminal.err(`${cyan(SPINNER_FRAMES[this.#frame]!)} ${text}\n`);
       this.#drawnLines += 1;

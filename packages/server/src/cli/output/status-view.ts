@@ -91,7 +91,7 @@ function buildTree(status: StatusDocument): readonly TreeRow[] {
   return [{ member: primary, branch: '' }, ...rowsBelow(primary.id, others, '')];
 }
 
-/** Returns the rows of the members that stream from `parent`, each followed by its own downstream replicas. */
+/** Returns the rows for the members that stream from `parent`. After each member's row come the rows of its own downstream replicas. */
 function rowsBelow(parent: string, members: readonly MemberStatus[], indent: string): readonly TreeRow[] {
   const children = members.filter(
     member =>
@@ -104,10 +104,7 @@ function rowsBelow(parent: string, members: readonly MemberStatus[], indent: str
   });
 }
 
-/**
- * Returns the replica that the member streams from, or null if it streams from the primary or not at all. Members
- * report at different times, so their upstreams can appear to form a cycle; that also returns null.
- */
+/** Returns the replica that the member streams from, or null if the member streams from the primary or not at all. Also returns null if the reported upstreams form a cycle, which can happen because members report at different times. */
 function findUpstreamReplica(member: MemberStatus, members: readonly MemberStatus[]): string | null {
   const upstreamId = (id: string | null | undefined): string | null =>
     members.find(each => each.id === id)?.cascade?.from ?? null;
@@ -204,7 +201,7 @@ function stateColor(member: MemberStatus, colors: Colors): (text: string) => str
   }
 }
 
-/** Formats the term, the durability and the router's counters on one line, which wraps only between items. */
+/** Formats the election term, the durability settings and the router's counters as one line. If the line is too long, it is wrapped only between items. */
 function summaryLines(
   { router, durability, paused, term, standby }: StatusDocument,
   columns: number,

@@ -12,7 +12,7 @@ export interface TableColumn<Row> {
 
 const GAP = '  ';
 
-/** Returns the lines of a table, starting with the header. Drops columns as needed and allowed to fit `width`. */
+/** Returns the lines of a table, starting with the header. If the table is wider than `width`, columns are dropped according to their `dropPriority`. */
 export function formatTable<Row>(
   rows: readonly Row[],
   columns: readonly TableColumn<Row>[],

@@ -1,5 +1,4 @@
-// Defines the commands for multi-machine clusters: their services, and the setup commands that root runs on each
-// machine.
+// Defines the commands for multi-machine clusters: the long-running `member` and `proxy` services, and the commands that set up the machines.
 
 import { CONSISTENCY_LEVELS, TLS_MODES } from '@understudy/core/cluster';
 import { type Command, Option } from 'commander';

@@ -13,7 +13,7 @@ import { addOperationCommands } from './operations.ts';
 /** Receives the exit code of the command that ran. */
 export type ExitCodeListener = (code: ExitCode) => void;
 
-/** Creates the command tree. The CLI reference and shell completion are generated from it too. */
+/** Creates the command tree. The tree is also used to generate the CLI reference and the shell completion scripts. */
 export function createProgram(context: CommandContext, onExit: ExitCodeListener, version: string): Command {
   const program = new Command('understudy')
     .description(

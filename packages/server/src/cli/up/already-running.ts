@@ -24,10 +24,7 @@ const LISTEN_TIMEOUT_MS = 120_000;
 const POLL_INTERVAL_MS = 100;
 const ADD_REPLICA_TIMEOUT_MS = 3_600_000;
 
-/**
- * Adds replicas if --replicas asks for more than exist, and prints how to connect. With --detach it first waits for the
- * cluster to be healthy. Throws `needs-restart` or `timed-out`.
- */
+/** Adds replicas if --replicas asks for more than exist, and prints how to connect. With --detach, waits for the cluster to become healthy before printing. Throws `needs-restart` or `timed-out`. */
 export async function attachToRunningCluster(
   directory: string,
   loadedSettings: LoadedSettings,
@@ -62,10 +59,7 @@ async function waitUntilHealthyOrStalled(client: ApiClient): Promise<void> {
   }
 }
 
-/**
- * Throws `needs-restart` if a flag changes a setting that a running cluster cannot apply. Otherwise the flag would be
- * silently ignored.
- */
+/** Throws `needs-restart` if a flag changes a setting that takes effect only when the cluster starts. Without this check, the flag would be silently ignored. */
 function requireNoRestartNeeded(
   { settings, sources }: LoadedSettings,
   directory: string,

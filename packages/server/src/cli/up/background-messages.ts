@@ -25,7 +25,7 @@ export async function sendToParent(message: OutgoingMessage): Promise<void> {
   await new Promise<void>(resolve => process.send?.(serialized, undefined, undefined, () => resolve()));
 }
 
-/** Rebuilds an error that the child process sent, so that it can be thrown in this process. */
+/** Rebuilds an error that the detached supervisor sent, so that the parent command can throw it. */
 export function deserializeError({ code, details }: ErrorBody): UnderstudyError {
   return Object.hasOwn(ERROR_CATALOG, code)
     ? new UnderstudyError(code as ErrorCode, details)

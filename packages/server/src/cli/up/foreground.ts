@@ -24,13 +24,13 @@ export interface ForegroundOptions {
    * True if started by `up --detach`. Progress and the result are then sent over IPC, and other output goes to the log.
    */
   readonly isDetachedChild: boolean;
-  /** The source of a new cluster's initial data; null for an empty cluster. */
+  /** Where a new cluster gets its initial data. Null if the cluster starts empty. */
   readonly origin: DataOrigin | null;
   /** Reads the settings again. */
   readonly reloadSettings: () => LoadedSettings;
 }
 
-/** Runs the cluster until it is stopped, and restarts it after a restore. Throws if it cannot start. */
+/** Runs the cluster until it is stopped. If `understudy restore` stopped the cluster, starts it again. Throws if the cluster cannot start. */
 export async function runForeground(
   loadedSettings: LoadedSettings,
   directory: string,
@@ -49,10 +49,7 @@ export async function runForeground(
     });
 }
 
-/**
- * Reloads the settings. If the file has become unreadable, the previous settings are used so that the cluster still
- * restarts.
- */
+/** Reloads the settings. If the configuration file has become unreadable, returns the previous settings, so that the cluster still restarts. */
 function tryReloadSettings(previousSettings: LoadedSettings, { reloadSettings }: ForegroundOptions): LoadedSettings {
   try {
     return reloadSettings();
@@ -117,10 +114,7 @@ async function runSupervisorOnce({
   }
 }
 
-/**
- * Starts tracing if the OpenTelemetry environment variables enable it; otherwise the library is not loaded. Returns a
- * function that stops tracing.
- */
+/** Starts tracing if the OpenTelemetry environment variables enable it. The OpenTelemetry library is loaded only in that case. Returns a function that stops tracing. */
 async function startTracing(
   { operator }: Supervisor,
   { logLevel, logFormat }: Settings,
@@ -138,7 +132,7 @@ async function startTracing(
   });
 }
 
-/** Waits until the cluster is healthy, reports that, and then logs the cluster's events. */
+/** Waits until the cluster is healthy. Then prints the connection details or, in a detached supervisor, notifies the parent command. Finally starts logging the cluster's events. */
 async function announceWhenHealthy(
   supervisor: Supervisor,
   settings: Settings,

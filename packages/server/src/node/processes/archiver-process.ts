@@ -1,4 +1,4 @@
-// The parent's handle on the archiver process: starts it, sends it the current servers and receives its status.
+// Controls the archiver child process from its parent: starts the archiver, sends it the current primary and replicas, and receives its status.
 
 import { join } from 'node:path';
 import type { ArchiveStatus } from '@understudy/core/archive';
@@ -43,7 +43,7 @@ export class ArchiverProcess {
       programPath: 'archive/main',
       logFile: join(options.logDirectory, 'archive.log'),
       onStart: link => this.#onStart(link),
-      // Nothing to do: the archiver is restarted and resumes. Repeated failures show up in the archive status.
+      // Nothing to do: `SupervisedProcess` restarts the archiver, which resumes its work. Repeated failures show up in the archive status.
       onExit: () => undefined,
     });
   }
@@ -77,7 +77,7 @@ export class ArchiverProcess {
 
   #onStart(link: IpcLink): void {
     const control = openChannel(link, 'control');
-    // The archive no longer counts as new if the process archived something before it was restarted.
+    // The archive no longer counts as new if an earlier archiver process has already archived something.
     let isNewArchive = this.#options.archiver.isNewArchive && this.#status?.newestAtMs == null;
     this.#controlChannel = control;
     control.onMessage(message => {

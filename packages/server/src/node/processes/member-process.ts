@@ -1,5 +1,4 @@
-// The parent's handle on a member's agent process: starts it, serves it the store over IPC and forwards control
-// messages.
+// Controls a member's agent process from its parent: starts the agent, gives it access to the cluster state store over IPC, and forwards control messages.
 
 import { join } from 'node:path';
 import type { MemberSpec, PostgresSettings, Store, UnsavedEvent } from '@understudy/core/cluster';
@@ -11,21 +10,18 @@ import { SupervisedProcess } from './supervised-process.ts';
 export interface MemberProcessOptions {
   readonly spec: MemberSpec;
   readonly agent: AgentOptions;
-  /** PostgreSQL settings that apply unless the operator overrides them. */
+  /** PostgreSQL settings that apply unless the same setting is given in `agent.postgres`. */
   readonly inheritedSettings?: PostgresSettings | undefined;
   readonly store: Store;
   readonly logDirectory: string;
   readonly onEvent: (event: UnsavedEvent) => void;
-  /** Called when the member has been released: Understudy no longer manages its server, which keeps running. */
+  /** Called when the agent has stopped managing its PostgreSQL server because of `understudy release`. The server keeps running. */
   readonly onReleased: () => void;
   /** Called when the agent exits unexpectedly. */
   readonly onAgentExit: () => void;
 }
 
-/**
- * The agent process of one member, restarted whenever it dies. PostgreSQL keeps running when the agent dies, and the
- * next agent takes control of it.
- */
+/** Runs the agent process of one member, and restarts the agent whenever it dies. PostgreSQL keeps running in the meantime, and the new agent attaches to the running postmaster. */
 export class MemberProcess {
   readonly #options: MemberProcessOptions;
   readonly #child: SupervisedProcess;
@@ -59,14 +55,14 @@ export class MemberProcess {
     this.#controlChannel?.send({ kind: 'drained', intentId } satisfies MessageToAgent);
   }
 
-  /** Applies these PostgreSQL settings to the running agent and to any restarted one. */
+  /** Sends these PostgreSQL settings to the running agent, and keeps them for when the agent is restarted. */
   setSettings(settings: PostgresSettings): void {
     const postgres = { ...this.#options.inheritedSettings, ...settings };
     this.#agentOptions = { ...this.#agentOptions, postgres };
     this.#controlChannel?.send({ kind: 'settings', postgres } satisfies MessageToAgent);
   }
 
-  /** Applies new passwords for Understudy's roles to the running agent and to any restarted one. */
+  /** Sends new passwords for Understudy's roles to the running agent, and keeps them for when the agent is restarted. */
   setCredentials(credentials: AgentOptions['credentials']): void {
     this.#agentOptions = { ...this.#agentOptions, credentials };
     this.#controlChannel?.send({ kind: 'credentials', credentials } satisfies MessageToAgent);
@@ -106,7 +102,7 @@ export class MemberProcess {
         case 'failed':
           onEvent(createEventDraft('alarm', spec.id, received.message));
           return;
-        // These need no handling. The parent detects the removal of a member from the cluster state.
+        // These messages need no handling. To detect that a member was removed, the parent watches the cluster state instead.
         case 'left':
         case 'stopped':
           return;

@@ -1,5 +1,4 @@
-// The parent's handle on the proxy process: starts it, serves it the store over IPC, forwards reloads and receives its
-// statistics.
+// Controls the proxy child process, which runs the router, from its parent: starts the proxy, gives it access to the cluster state store over IPC, forwards reloads, and receives its statistics.
 
 import { join } from 'node:path';
 import { type FailoverConfig, type Store, UnderstudyError, type UnsavedEvent } from '@understudy/core/cluster';
@@ -42,10 +41,7 @@ export class ProxyProcess {
   readonly #options: ProxyProcessOptions;
   readonly #child: SupervisedProcess;
   #proxyOptions: ProxyOptions;
-  /**
-   * Resolves when the proxy first listens. Rejects with `supervisor-failed` if it fails, exits or is stopped before
-   * that.
-   */
+  /** Resolves when the proxy first listens. Rejects with `supervisor-failed` if the proxy fails, exits or is stopped before it listens. */
   readonly listening: Promise<void>;
   #listeningResolvers: { resolve: () => void; reject: (error: Error) => void } | null = null;
   #controlChannel: IpcLink | null = null;
@@ -93,10 +89,7 @@ export class ProxyProcess {
     this.#controlChannel?.send({ kind: 'view-confirmed', atNs } satisfies MessageToProxy);
   }
 
-  /**
-   * Applies new options to the running proxy and to any restarted one. Changes to the address, the number of workers
-   * and the router's login are ignored.
-   */
+  /** Sends new options to the running proxy, and keeps them for when the proxy is restarted. Changes to the address, the number of workers and the router's login are ignored. */
   reload(options: ProxyOptions): void {
     this.#proxyOptions = {
       ...options,

@@ -25,7 +25,7 @@ export interface SupervisedProcessOptions {
   readonly logFile: string;
   /** Descriptors that the child inherits each time it starts, numbered from {@link FIRST_INHERITED_FD}. */
   readonly inheritedFds?: readonly number[];
-  /** Called each time the child starts, to send it its options and serve it the store. */
+  /** Called each time the child starts. The callback sends the child its options and gives it access to the store over `link`. */
   readonly onStart: (link: IpcLink, pid: number) => void;
   /** Called when the child exits unexpectedly or fails to start. */
   readonly onExit: (cause: string) => void;
@@ -48,10 +48,7 @@ export class SupervisedProcess {
     return this.#process?.pid ?? null;
   }
 
-  /**
-   * Disables restarts and waits for the process to exit, which the caller must have requested. Kills it after the
-   * timeout.
-   */
+  /** Disables restarts and waits for the child to exit. The caller must already have asked the child to exit. After `timeoutMs` the child is killed. */
   async stop(timeoutMs: number): Promise<void> {
     this.#shouldRestart = false;
     if (this.#restartTimer) clearTimeout(this.#restartTimer);
@@ -129,9 +126,9 @@ function openLog(path: string): WriteStream {
 }
 
 /**
- * Returns the path and the Node.js arguments of the compiled program or, when this process runs from source (in tests),
- * of its source with tsx. Source maps are not enabled, because reading them takes a fifth of a process's startup time.
- * Stack traces therefore show positions in the compiled code, though with the original function names.
+ * Returns the path and the Node.js arguments with which to run a program. Normally that is the compiled program. If this process itself runs from TypeScript source, as in tests, it is the program's source file, run with tsx.
+ *
+ * Source maps are not enabled, because reading them takes a fifth of a process's startup time. Stack traces therefore show positions in the compiled code, though with the original function names.
  */
 function resolveProgram(programPath: string): { path: string; execArgv: string[] } {
   const fromSource = import.meta.url.endsWith('.ts');

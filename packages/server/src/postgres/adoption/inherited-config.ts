@@ -1,5 +1,4 @@
-// Finds out which parts of an adopted server's configuration its future replicas will inherit, and which binaries the
-// server runs.
+// Inspects an adopted server (an existing server that Understudy takes over) to find which parts of its configuration future replicas will inherit, and which binaries it runs.
 
 import { readFile } from 'node:fs/promises';
 import { dirname, join } from 'node:path';

@@ -1,4 +1,4 @@
-// Checks, before a replica is adopted, that its machine can open a replication connection to the cluster's primary.
+// Before an existing replica is adopted into the cluster, checks that the replica's machine can open a replication connection to the primary.
 
 import type { IdentifyPrimaryResult } from '@understudy/core/adoption';
 import { parseLsn } from '@understudy/core/cluster';

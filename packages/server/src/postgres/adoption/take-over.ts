@@ -63,16 +63,13 @@ export function getAdoptedSettings(record: AdoptionRecord): AdoptedSettings {
   return { listenAddresses, socketDirectories, maxWalSenders, maxReplicationSlots };
 }
 
-/**
- * Returns where the server's files are. `configFile` is null if PostgreSQL finds it in the data directory by itself.
- */
+/** Returns the locations of the server's files. `configFile` is null if postgresql.conf is in the data directory, where PostgreSQL looks by default. */
 export function getServerLocation({ dataDirectory, configFile, hbaFile }: AdoptionRecord): ServerLocation {
   return { dataDirectory, configFile: dirname(configFile) === dataDirectory ? null : configFile, hbaFile };
 }
 
 /**
- * Adds Understudy's settings and HBA rules to a running server's files, and reloads it. The existing lines stay, but
- * Understudy's take precedence. Idempotent.
+ * Adds Understudy's settings and HBA rules to a running server's files, and reloads the configuration. The existing lines stay, but Understudy's take precedence. Idempotent.
  *
  * @returns A function that restores the previous files.
  * @throws `adoption-failed` if PostgreSQL finds an error in the result. All files are restored first.

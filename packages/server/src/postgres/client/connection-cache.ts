@@ -5,9 +5,10 @@ import { monotonicMs } from '../os/wait.ts';
 import { type Connection, type Endpoint, type OpenedConnection, openConnection } from './connection.ts';
 
 /**
- * `fresh` opens a new connection, which also shows that the server accepts connections. The server has to start a
- * process for it, which takes 30 ms on systems where mapping memory is slow. `cached` reuses a cached connection, and
- * costs one round trip.
+ * How a caller obtains its connection:
+ *
+ * - `fresh` opens a new connection, which also proves that the server accepts connections. The server has to start a backend, which takes 30 ms on systems where mapping memory is slow.
+ * - `cached` reuses an idle connection, so a query costs only one round trip.
  */
 export type ConnectionCacheMode = 'fresh' | 'cached';
 
@@ -16,25 +17,17 @@ export type ConnectionCacheMode = 'fresh' | 'cached';
  * open a new connection.
  */
 const MAX_IDLE_CONNECTIONS = 2;
-/**
- * How long a caller that finds no idle connection waits for a busy one. Waiting is usually faster than connecting.
- * Also, a new login to a replica can block on a catalog lock that was replayed from the primary. If that primary has
- * failed, the lock stays until the replica is promoted.
- */
+/** If no connection is idle, a caller waits this long for a busy connection to become free. Waiting is usually faster than connecting. Also, a new login to a replica can block on a catalog lock that was replayed from the primary. If that primary has failed, the lock stays until the replica is promoted. */
 const RELEASE_WAIT_MS = 100;
 
-/** Keeps connections to one server open between uses. Concurrent uses get one connection each. */
+/** Keeps connections to one server open between uses. Concurrent callers each get their own connection. */
 export class ConnectionCache {
   /** The most recently used connection is last. */
   readonly #idle: OpenedConnection[] = [];
   #inUseCount = 0;
   readonly #waiters = new Set<() => void>();
 
-  /**
-   * Runs `use` on a connection within the timeout, and caches the connection unless the use failed. Throws the same
-   * errors as withConnection. A cached connection may have died unnoticed, in which case the use fails and the caller
-   * must retry.
-   */
+  /** Runs the callback `use` on a connection within the timeout. The connection is cached afterwards, unless the callback failed. Throws the same errors as withConnection. A cached connection may have died unnoticed, in which case the call fails and the caller must retry. */
   async use<T>(
     endpoint: Endpoint,
     cacheMode: ConnectionCacheMode,

@@ -48,11 +48,7 @@ export interface ConnectionLogin extends Login {
 
 export type QueryRow = Readonly<Record<string, string | null>>;
 
-/**
- * A connection to one server. By default it is a walsender connection to the agent database. Walsenders have their own
- * limit (max_wal_senders), so clients cannot exhaust it, and they accept both SQL and replication commands. All values
- * arrive as text.
- */
+/** A connection to one server. By default it is a walsender connection to the agent database, for two reasons. Walsenders have their own connection limit (max_wal_senders), which ordinary clients cannot exhaust. Walsenders also accept both SQL and replication commands. All values arrive as text. */
 export interface Connection {
   /** The role and database that the login succeeded with. */
   readonly login: ConnectionLogin;
@@ -74,16 +70,13 @@ export interface ConnectionOptions {
   readonly signal?: AbortSignal;
 }
 
+/** The default application_name of administrative connections. */
 export const OBSERVER_APPLICATION_NAME = 'understudy_observer';
 
 /** Disables type parsing. Callers parse LSNs, 64-bit numbers and times themselves. */
 const RAW_TEXT_TYPES: pg.CustomTypesConfig = { getTypeParser: () => (value: unknown) => value };
 
-/**
- * Opens a new connection, runs `use`, and closes it. At the timeout the socket is destroyed, whatever the server is
- * doing. search_path is pg_catalog alone, because any user may have defined functions and operators in `public`. Throws
- * `server-unresponsive`, `connection-refused`, `server-not-accepting`, `authentication-failed` or `query-failed`.
- */
+/** Opens a new connection, runs `use`, and closes the connection. At the timeout the socket is destroyed, whatever the server is doing. search_path contains only pg_catalog, because any user may have defined functions and operators in `public`. Throws `server-unresponsive`, `connection-refused`, `server-not-accepting`, `authentication-failed` or `query-failed`. */
 export async function withConnection<T>(
   endpoint: Endpoint,
   options: ConnectionOptions,
@@ -106,10 +99,7 @@ export async function withConnection<T>(
  */
 const LOGIN_DATABASES: readonly string[] = [AGENT_DATABASE, 'postgres', 'template1'];
 
-/**
- * Connects with the first login and database that the server accepts. Throws the same errors as withConnection. If the
- * server rejects all attempts, throws the error of the first one, because that is the preferred login.
- */
+/** Connects with the first login and database that the server accepts. Throws the same errors as withConnection. If the server rejects all attempts, throws the error of the first attempt, which used the preferred login. */
 export async function openConnection(endpoint: Endpoint, options: ConnectionOptions): Promise<OpenedConnection> {
   const deadlineMs = options.timeoutMs === null ? null : monotonicMs() + options.timeoutMs;
   let firstError: unknown = null;
@@ -272,7 +262,7 @@ function memberTlsOptions({ ca, cert, key }: TlsFilePaths): TlsConnectionOptions
   };
 }
 
-/** Behaves as libpq does for the same sslmode. */
+/** Returns the TLS options for connecting to the source of a standby cluster. They behave as libpq does with the same sslmode. */
 function sourceTlsOptions({ mode, rootCert, cert, key }: SourceTlsSettings): TlsConnectionOptions | false {
   if (mode === 'disable') return false;
   return {

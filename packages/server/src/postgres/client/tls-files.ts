@@ -18,10 +18,7 @@ export function tlsFilePaths(directory: string): TlsFilePaths {
   return { ca: join(directory, 'ca.crt'), cert: join(directory, 'machine.crt'), key: join(directory, 'machine.key') };
 }
 
-/**
- * Copies the TLS files into a directory that only PostgreSQL's account can read, because PostgreSQL rejects a key with
- * another owner. Returns true if a file changed.
- */
+/** Copies the TLS files into a directory that only PostgreSQL's operating-system account can read. The copy is needed because PostgreSQL rejects a key file that another account owns. Returns true if a file changed. */
 export async function installTlsFiles(
   account: Account | null,
   sources: TlsFilePaths,
@@ -30,8 +27,7 @@ export async function installTlsFiles(
   await makePrivateDirectory(account, directory);
   const targets = tlsFilePaths(directory);
   let changed = false;
-  // Write the key last. A server that reloads in between finds a certificate and a key that do not match, and keeps
-  // using the pair that it has loaded.
+  // Write the key last. If the server reloads before the key is written, it finds that the certificate and the key do not match, and keeps using the previous pair.
   for (const fileKind of ['ca', 'cert', 'key'] as const) {
     const text = await readFile(sources[fileKind], 'utf8');
     if (text === (await readIfExists(targets[fileKind]))) continue;

@@ -3,10 +3,7 @@
 
 import { quoteSetting } from './settings.ts';
 
-/**
- * These settings are not restored to their values from before the adoption, because the servers that those values refer
- * to may have changed roles since. `understudy release` computes new values instead.
- */
+/** These settings are not restored to their values from before the adoption, because the old values refer to servers that may have changed roles since. `understudy release` computes new values instead. */
 const REPLICATION_SETTINGS: ReadonlySet<string> = new Set([
   'primary_conninfo',
   'primary_slot_name',
@@ -23,9 +20,11 @@ function parseSettingName(line: string): string | null {
 }
 
 /**
- * Returns the postgresql.auto.conf for a server that Understudy stops managing. It contains the lines of `currentText`,
- * the lines of `originalText` that adoption removed (except replication settings), and `settings`, which override both.
- * Pure.
+ * Returns the postgresql.auto.conf for a server that Understudy stops managing. Pure. The result contains:
+ *
+ * 1. The lines of `currentText`.
+ * 2. The lines of `originalText` that the adoption removed, except replication settings.
+ * 3. `settings`, which override both.
  */
 export function renderUnmanagedAutoConf(
   currentText: string,

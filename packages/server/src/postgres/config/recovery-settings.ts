@@ -1,5 +1,4 @@
-// Computes the settings that PostgreSQL needs in order to recover a given data directory, such as limits at least as
-// high as those of the primary that wrote its WAL.
+// Computes the settings that PostgreSQL needs in order to recover a given data directory. For example, limits such as max_connections must be at least as high as on the primary that wrote the WAL.
 
 import { readdir, readFile } from 'node:fs/promises';
 import { join } from 'node:path';
@@ -13,14 +12,10 @@ import { HOT_STANDBY_DEFAULTS } from './settings.ts';
 import type { ServerSpec } from './spec.ts';
 
 const TIMEOUT_MS = 10_000;
-/** Earlier versions neither have nor need allow_in_place_tablespaces. */
+/** PostgreSQL versions before 14.5 neither have nor need allow_in_place_tablespaces. */
 const MIN_IN_PLACE_TABLESPACES_VERSION = 140_005;
 
-/**
- * Returns command-line arguments that raise a replica's limits to its primary's values where its files set lower ones
- * (CheckRequiredParameterValues in xlogrecovery.c). Arguments override every file. The configured values are read with
- * `postgres -C`.
- */
+/** Returns a command-line argument for each hot standby limit, such as max_connections, that is configured lower on this replica than on the primary (CheckRequiredParameterValues in xlogrecovery.c). The argument sets the primary's value, and overrides every configuration file. The configured values are read with `postgres -C`. */
 export async function computeStandbyLimitArgs(spec: ServerSpec): Promise<readonly string[]> {
   const { requiredStandbySettings } = await readControlFile(spec.paths.dataDirectory);
   if (requiredStandbySettings === null || (await areDefaultsSufficient(spec, requiredStandbySettings))) return [];
@@ -35,10 +30,10 @@ export async function computeStandbyLimitArgs(spec: ServerSpec): Promise<readonl
 }
 
 /**
- * Returns the command-line arguments that PostgreSQL needs in order to start on this data directory. A directory
- * restored or copied from another server may contain in-place tablespaces, which recovery accepts only if they are
- * allowed (CheckTablespaceDirectory in xlogrecovery.c). It may also contain more prepared transactions than
- * max_prepared_transactions permits.
+ * Returns the command-line arguments that PostgreSQL needs in order to start on this data directory. A directory restored or copied from another server may contain:
+ *
+ * - In-place tablespaces, which recovery rejects without allow_in_place_tablespaces (CheckTablespaceDirectory in xlogrecovery.c).
+ * - More prepared transactions than max_prepared_transactions permits.
  */
 export async function computeRequiredStartupArgs(spec: ServerSpec): Promise<readonly string[]> {
   const { dataDirectory } = spec.paths;
@@ -53,7 +48,7 @@ export async function computeRequiredStartupArgs(spec: ServerSpec): Promise<read
   ];
 }
 
-/** The max_prepared_transactions to use for a recovery when it is unknown how many the WAL contains. */
+/** The value of max_prepared_transactions during a recovery, when the number of prepared transactions in the WAL is unknown. */
 const RECOVERY_PREPARED_TRANSACTIONS = 1000;
 
 /**
@@ -76,10 +71,7 @@ export async function computeRecoverySettings(
   ];
 }
 
-/**
- * True if only Understudy's defaults and the operator's settings define these limits, and they are high enough. This
- * avoids starting five `postgres -C` processes in the middle of a failover.
- */
+/** Returns true if the hot standby limits are high enough and come only from Understudy's defaults or the operator's settings. This shortcut avoids starting five `postgres -C` processes in the middle of a failover. */
 async function areDefaultsSufficient(
   { paths, settings }: ServerSpec,
   requiredSettings: Readonly<Record<string, number>>,
@@ -105,10 +97,7 @@ async function readConfiguredValue({ account, paths, provider }: ServerSpec, nam
 
 const RUNNING_SETTINGS_SQL = `SELECT name, setting FROM pg_catalog.pg_settings WHERE name IN (${HOT_STANDBY_SETTINGS.map(name => `'${name}'`).join(', ')}) ORDER BY name`;
 
-/**
- * Describes the settings that are lower on this replica than on its primary, which makes PostgreSQL pause replay. If
- * replay is paused and the list is empty, a user paused it.
- */
+/** Describes each hot standby limit that is lower on this replica than on its primary. PostgreSQL pauses replay when there is such a limit. If replay is paused although the list is empty, a user has paused it. */
 export async function findSettingsBelowPrimary(
   connection: Connection,
   dataDirectory: string,

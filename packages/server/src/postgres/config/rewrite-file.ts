@@ -10,7 +10,7 @@ import { syncDirectory } from '../os/files.ts';
  * after a crash.
  */
 export async function rewriteFile(linkOrPath: string, text: string): Promise<void> {
-  // If the path is a symbolic link, replace its target.
+  // If the path is a symbolic link, keep the link and replace the file that it points to.
   const path = await realpath(linkOrPath);
   const { uid, gid, mode } = await stat(path);
   const tempPath = `${path}.${randomBytes(4).toString('hex')}.tmp`;

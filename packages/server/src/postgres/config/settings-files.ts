@@ -1,5 +1,8 @@
-// Reads and writes the configuration files in a data directory. postgresql.conf includes three files, of which later
-// ones win: understudy-defaults.conf, user.conf, and understudy.conf with the settings that failover depends on.
+// Reads and writes the configuration files in a data directory. postgresql.conf includes three files, and later ones override earlier ones:
+//
+// 1. understudy-defaults.conf
+// 2. user.conf
+// 3. understudy.conf, with the settings that failover depends on
 
 import { readFileSync } from 'node:fs';
 import { appendFile, copyFile, readFile } from 'node:fs/promises';
@@ -58,10 +61,7 @@ export async function copySettingsFiles(account: Account | null, from: string, t
 
 const USER_CONF = '# Your own PostgreSQL settings. Understudy never touches this file.\n';
 
-/**
- * Adapts the configuration of a copy of another cluster's data. Adds the include lines if they are missing, and
- * replaces pg_hba.conf, because the other cluster may require certificates that this one does not have.
- */
+/** Adapts the configuration files in a data directory that was copied from another cluster. Adds the include lines if they are missing. Also replaces pg_hba.conf, because the copied rules may require certificates that this cluster does not have. */
 export async function adaptCopiedSettingsFiles(
   account: Account | null,
   dataDirectory: string,
@@ -77,10 +77,7 @@ export async function adaptCopiedSettingsFiles(
   await writeFileAtomically(account, join(dataDirectory, 'pg_hba.conf'), renderHba(replicationAuth));
 }
 
-/**
- * Creates any missing configuration files. A clone lacks them if its source is an adopted server that keeps them
- * outside its data directory.
- */
+/** Creates any missing configuration files. They are missing in a clone of an adopted server that keeps its configuration outside its data directory. */
 export async function createMissingSettingsFiles(
   account: Account | null,
   dataDirectory: string,
@@ -183,7 +180,7 @@ export async function writeManagedConfigUnsynced(inputs: ManagedConfigInputs): P
   replaceFileWithoutFsync(account, managedConfigPath(dataDirectory), renderManagedConfig(inputs));
 }
 
-/** Makes the changes of writeManagedConfigUnsynced durable. */
+/** Makes the changes of writeManagedConfigWithoutFsync durable. */
 export async function fsyncManagedConfig(dataDirectory: string): Promise<void> {
   await syncFile(managedConfigPath(dataDirectory));
   await syncDirectory(dataDirectory);
@@ -208,10 +205,7 @@ export async function loadReplicationSettings(dataDirectory: string): Promise<Re
   return replication;
 }
 
-/**
- * Removes the settings that failover depends on from postgresql.auto.conf, which ALTER SYSTEM writes and which
- * overrides all other files. Returns the names that were removed.
- */
+/** Removes the settings that failover depends on from postgresql.auto.conf. ALTER SYSTEM writes that file, and it overrides all other files. Returns the names of the removed settings. */
 export async function removeAutoConfOverrides(
   account: Account | null,
   dataDirectory: string,

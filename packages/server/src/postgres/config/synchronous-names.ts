@@ -3,10 +3,9 @@
 /**
  * The standbys whose acknowledgement a commit waits for.
  *
- * Every server starts as `blocked`, where commits wait for a standby that never exists, until the cluster's quorum rule
- * (which standbys must acknowledge a commit, and how many) is applied. Starting with an empty list would be unsafe.
- * Commits would not wait at all after a promotion, or between the postmaster's start and the checkpointer's first
- * reading of the configuration (SyncRepWaitForLSN in syncrep.c skips the wait until sync_standbys_defined is set).
+ * Every server starts as `blocked`: commits wait for a standby that does not exist. The server stays blocked until the cluster's quorum rule (which standbys must acknowledge a commit, and how many) is applied.
+ *
+ * Starting with an empty list would be unsafe, because commits would not wait at all in two situations: after a promotion, and between the postmaster's start and the checkpointer's first reading of the configuration (SyncRepWaitForLSN in syncrep.c skips the wait until sync_standbys_defined is set).
  */
 export type SynchronousStandbyNames =
   | { readonly kind: 'blocked' }
@@ -56,11 +55,7 @@ export interface WalSenderPriority {
   readonly syncPriority: number;
 }
 
-/**
- * True if every walsender that could release a waiting commit has loaded this value of synchronous_standby_names. Each
- * walsender reloads its configuration separately, and applies the old value until then. Its sync_priority shows which
- * value it has: the priority is above 0 only if that value lists its standby.
- */
+/** Returns true if every walsender that could unblock a waiting commit has loaded `value` as its synchronous_standby_names. Each walsender reloads its configuration separately, and uses the old value until then. The check relies on sync_priority, which is above 0 only if the walsender's standby is listed in the value that the walsender has loaded. */
 export function haveWalSendersReloaded(value: string, senders: readonly WalSenderPriority[]): boolean {
   const names = parseSynchronousStandbyNames(value);
   if (names === null) return false;

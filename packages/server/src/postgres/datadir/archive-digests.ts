@@ -36,8 +36,7 @@ export class TarArchiveHasher {
       this.#onDrain();
     });
     const digests = hashTarEntries(reader, tablespace === null ? '' : `${tablespacePath(tablespace.oid)}/`);
-    // end() rethrows a failure. This empty handler keeps Node.js from treating it as an unhandled rejection before
-    // then.
+    // end() rethrows a failure. Until then, this empty handler keeps Node.js from reporting an unhandled rejection.
     digests.catch(() => undefined);
     this.#reader = reader;
     this.#digests.push(digests);
@@ -58,10 +57,7 @@ export class TarArchiveHasher {
   }
 }
 
-/**
- * Returns a tablespace's path relative to the data directory. It is a symbolic link or, for an in-place tablespace, a
- * directory.
- */
+/** Returns a tablespace's path relative to the data directory. That path is a symbolic link or, for an in-place tablespace, a directory. */
 export function tablespacePath(oid: string): string {
   return `pg_tblspc/${oid}`;
 }

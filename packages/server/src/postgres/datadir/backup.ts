@@ -1,5 +1,4 @@
-// Takes a base backup into a local directory, and verifies such a backup against its manifest. `restore.ts` turns one
-// into a data directory.
+// Takes a base backup into a local directory, and verifies such a backup against its manifest. `restore.ts` turns a backup into a data directory.
 
 import { createReadStream, createWriteStream, type WriteStream } from 'node:fs';
 import { readdir, readFile, rename, rm } from 'node:fs/promises';
@@ -40,11 +39,7 @@ export interface BackupInfo {
   readonly files: number;
 }
 
-/**
- * Takes a base backup of a running server, including the WAL that it needs, into a new directory. The backup is
- * verified against its manifest as it is written and renamed into place at the end, so `directory` exists only if it is
- * complete. Throws `data-directory-foreign` if it already exists, `clone-unverified`, and the errors of withConnection.
- */
+/** Takes a base backup of a running server, including the WAL that the backup needs, into a new directory. The backup is written to a staging directory, verified against its manifest, and then renamed, so `directory` never holds an incomplete backup. Throws `data-directory-foreign` if `directory` already exists. Also throws `clone-unverified` and the errors of withConnection. */
 export async function takeBackup(endpoint: Endpoint, cluster: string, directory: string): Promise<BackupInfo> {
   if (await exists(directory)) throw new PostgresError('data-directory-foreign', `${directory} exists already`);
   const staging = `${directory}.unfinished`;
@@ -233,8 +228,7 @@ class FileSink implements BackupSink {
   #open(name: string): WriteStream {
     const file = createWriteStream(join(this.#directory, name), { mode: 0o600 });
     const closePromise = waitForClose(file);
-    // end() rethrows a failure. This empty handler keeps Node.js from treating it as an unhandled rejection before
-    // then.
+    // end() rethrows a failure. Until then, this empty handler keeps Node.js from reporting an unhandled rejection.
     closePromise.catch(() => undefined);
     this.#files.push(file);
     this.#closePromises.push(closePromise);

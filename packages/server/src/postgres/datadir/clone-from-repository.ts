@@ -1,5 +1,4 @@
-// Creates a replica from the backup repository of an external tool such as pgBackRest, Barman or WAL-G, so that the
-// source does not have to send all of its data.
+// Creates a replica from the backup repository of an external tool such as pgBackRest, Barman or WAL-G. The source (the member that the new replica streams from) then only has to send recent WAL instead of all its data.
 
 import { randomBytes } from 'node:crypto';
 import { readdir, rename, rm } from 'node:fs/promises';
@@ -35,7 +34,7 @@ interface RepositoryCloneOptions {
   readonly repository: BackupRepository;
   /** The member to stream from. */
   readonly source: SourceServerAddress;
-  /** The physical slot to create on the source, which retains the WAL that is not in the repository yet. */
+  /** The physical slot to create on the source. The slot retains the WAL that is not in the repository yet. */
   readonly slotName: string;
   readonly signal: AbortSignal;
 }
@@ -50,11 +49,9 @@ const STALL_TIMEOUT_MS = 60_000;
 const SEGMENT_NAME = /^[0-9A-F]{24}$/;
 
 /**
- * Creates this member's data directory from an external tool's backup. Members never fetch WAL from an archive (their
- * restore_command is empty), so the restored copy first runs as a temporary standby until it has caught up with the
- * source. That standby accepts no connections, and uses an application_name that is never synchronous. Nothing is left
- * behind on error. Throws `clone-failed`, `system-identifier-mismatch`, the command's error, and the errors of
- * withConnection.
+ * Creates this member's data directory from an external tool's backup. The backup needs WAL from the repository, but members never fetch WAL from an archive (their restore_command is empty). The restored copy therefore first runs as a temporary standby until it has caught up with the source. That standby accepts no connections, and never counts as a synchronous standby.
+ *
+ * Nothing is left behind on error. Throws `clone-failed`, `system-identifier-mismatch`, the error of the restore command, and the errors of withConnection.
  */
 export async function cloneFromRepository(spec: ServerSpec, options: RepositoryCloneOptions): Promise<void> {
   const { credentials, settings } = spec;
@@ -67,8 +64,7 @@ export async function cloneFromRepository(spec: ServerSpec, options: RepositoryC
   };
   const withSourceConnection: WithSourceConnection = use =>
     withConnection(endpoint, { timeoutMs: QUERY_TIMEOUT_MS, applicationName: 'understudy_clone', signal }, use);
-  // Tablespaces are not supported. The tools restore them to the same paths as on the source, which would overwrite the
-  // source's files if it runs on this machine.
+  // Tablespaces are not supported. The tools restore them to their original paths. If the source runs on this machine, that would overwrite its files.
   const [tablespaces = []] = await withSourceConnection(connection =>
     connection.query("SELECT pg_catalog.pg_ls_dir('pg_tblspc')"),
   );
@@ -87,10 +83,7 @@ export async function cloneFromRepository(spec: ServerSpec, options: RepositoryC
   await createDataDirectoryAtomically(spec, populate, signal);
 }
 
-/**
- * Runs the restore command in a uniquely named directory, and renames that to `staging`. A restore that runs from
- * another machine may keep writing after it was aborted, and must not write into the directory of the next attempt.
- */
+/** Runs the restore command in a uniquely named directory, and then renames the directory to `staging`. The unique name is needed because a restore that is driven from another machine may keep writing after it was aborted. Those writes must not reach the directory of the next attempt. */
 async function fetchBackup(
   { account }: ServerSpec,
   { repository, signal }: RepositoryCloneOptions,
@@ -134,10 +127,7 @@ async function assertUsableBackup(staging: string, systemId: string): Promise<vo
     throw new PostgresError('clone-failed', 'the backup has tablespaces');
 }
 
-/**
- * Replaces the backup's configuration files with the source's current ones. The old files may admit users who have
- * since been locked out, and the tools modify them (Barman turns archiving off).
- */
+/** Replaces the backup's configuration files with the source's current ones. The backup's files may admit users who have since been locked out, and the backup tool may have modified the files (Barman turns archiving off). */
 async function fetchSettingsFiles(
   { account, settings }: ServerSpec,
   connection: Connection,
@@ -215,10 +205,7 @@ async function catchUp(
   }
 }
 
-/**
- * Waits until the copy streams and has replayed all the WAL that the source had at that point. Returns false if the
- * postmaster exited or replay stalled.
- */
+/** Waits until the restored copy is streaming, and has replayed up to the position that the source had when streaming began. Returns false if the postmaster exited or replay stalled. */
 async function waitForCatchUp(
   postmaster: Postmaster,
   staging: string,

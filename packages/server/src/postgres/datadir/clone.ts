@@ -1,5 +1,4 @@
-// Creates a replica's data directory from a base backup of a running server, as pg_basebackup does. The archives are
-// unpacked as they arrive, and verified against the manifest.
+// Creates a replica's data directory from a base backup of a running server (the source), as pg_basebackup does. The archives are unpacked as they arrive, and verified against the manifest.
 
 import { isAbsolute, join } from 'node:path';
 import type { SourceConnectionSpec, SourceServerAddress } from '@understudy/core/cluster';
@@ -27,14 +26,14 @@ import { type TarEntries, unpackArchive } from './unpack.ts';
 
 export interface CloneProgress {
   readonly bytesDone: number;
-  /** The source's estimate, which excludes WAL, so `bytesDone` may end up higher. Null until it is known. */
+  /** The source's estimate of the total size, or null until it is known. The estimate excludes WAL, so `bytesDone` may end up higher. */
   readonly bytesTotal: number | null;
 }
 
 interface CloneOptions {
   /** The server to copy. The connection uses the replication role. */
   readonly source: SourceServerAddress;
-  /** Set if the source belongs to another cluster, of which this one becomes a standby. */
+  /** Set if the source belongs to another cluster, and this cluster is becoming a standby of that cluster. */
   readonly standbyOf?: SourceConnectionSpec;
   /** The system identifier that the source must have, in decimal. */
   readonly systemId: string;
@@ -135,10 +134,7 @@ export async function receiveBaseBackup(
   });
 }
 
-/**
- * Streams and unpacks concurrently. If either fails, the other is stopped, and both have finished when this returns or
- * throws.
- */
+/** Streams and unpacks concurrently. If either task fails, the other is stopped. Both tasks have finished by the time this function returns or throws. */
 async function streamAndUnpack(connection: Connection, sink: UnpackingSink, major: number): Promise<CloneResult> {
   const failures: unknown[] = [];
   const streamed = streamBaseBackup(connection, major, sink).then(

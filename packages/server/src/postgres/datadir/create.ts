@@ -1,4 +1,4 @@
-// The steps that all ways of creating a data directory share: initdb, clone, restore and import.
+// Steps shared by all ways of creating a data directory: initdb, clone, restore and import.
 
 import { rename, rm } from 'node:fs/promises';
 import { dirname } from 'node:path';
@@ -46,7 +46,7 @@ export async function createDataDirectoryAtomically<T>(
   }
 }
 
-/** Writes the settings files for a server that has no upstream and cannot acknowledge commits. */
+/** Writes the settings files for an isolated server, which has no upstream and cannot confirm commits to clients. */
 export async function writeSettingsWithoutReplication(
   {
     account,

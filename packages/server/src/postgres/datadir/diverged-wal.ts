@@ -21,7 +21,7 @@ interface DivergedWal {
   readonly timeline: number;
   /** The LSN of the first WAL byte that the rest of the cluster does not have. */
   readonly fromLsn: Lsn;
-  /** This server's latest checkpoint. If the server crashed, the segments also contain WAL after it. */
+  /** This server's latest checkpoint. If the server crashed, the segments also contain WAL past this position. */
   readonly toLsn: Lsn;
   readonly segments: readonly string[];
   readonly bytes: number;
@@ -30,17 +30,13 @@ interface DivergedWal {
 interface ArchiveOptions {
   /** Where this server's history diverges from the cluster's. */
   readonly forkLsn: Lsn;
-  /** The name of the archive, unique per rejoin, such as `term-7`. An existing archive of that name is replaced. */
+  /** The name of the archive, such as `term-7`. Each time a server rejoins the cluster it uses a new name. An existing archive of the same name is replaced. */
   readonly name: string;
   /** Larger archives are rejected with `archive-too-large`. */
   readonly maxBytes: number;
 }
 
-/**
- * Copies a stopped server's WAL from the fork point on to `<member>/diverged/<name>`, with its LSN range in
- * `range.json`. Call it before a rewind or a new clone destroys that WAL. Keeps the ten newest archives. Throws
- * `archive-too-large` or `data-directory-corrupt`.
- */
+/** Copies a stopped server's WAL, starting at the fork point, into `<member>/diverged/<name>`, and records the LSN range in `range.json`. Call this function before a rewind or a new clone destroys that WAL. Keeps the ten newest archives. Throws `archive-too-large` or `data-directory-corrupt`. */
 export async function archiveDivergedWal(spec: ServerSpec, options: ArchiveOptions): Promise<DivergedWal> {
   const { dataDirectory, divergedDirectory } = spec.paths;
   const control = await readControlFile(dataDirectory);
@@ -74,8 +70,10 @@ export async function archiveDivergedWal(spec: ServerSpec, options: ArchiveOptio
 }
 
 /**
- * Returns the sorted names of the history files, and of the WAL segments (TTTTTTTTXXXXXXXXYYYYYYYY) up to this timeline
- * that cover `fromLsn` or later.
+ * Selects from `names`, and returns sorted:
+ *
+ * - All timeline history files.
+ * - The WAL segments that belong to `timeline` or an earlier timeline, and that contain `fromLsn` or come after it.
  */
 export function selectDivergedSegments(
   names: readonly string[],
@@ -95,10 +93,7 @@ export function selectDivergedSegments(
     .sort();
 }
 
-/**
- * True for a segment that PostgreSQL has preallocated or recycled for later use, of which there can be up to
- * max_wal_size. The address in its first page does not match its name.
- */
+/** Returns true if PostgreSQL has only preallocated or recycled this segment for later use. Such segments can add up to max_wal_size. They are recognized by the WAL address in their first page, which does not match the file name. */
 async function isPreallocated(walDirectory: string, name: string, segmentBytes: number): Promise<boolean> {
   if (!WAL_SEGMENT_NAME.test(name)) return false;
   const file = await open(join(walDirectory, name));

@@ -1,5 +1,4 @@
-// Keeps a physical import up to date by running the copy as a standby of its source, until the operator requests the
-// cutover (`understudy switch`) and the copy has caught up.
+// Keeps a physical import up to date. The imported data directory (the copy) runs as a standby of the server that it was copied from (the source). Streaming ends when the operator has requested the cutover (`understudy switch`) and the copy has caught up.
 
 import { randomBytes } from 'node:crypto';
 import { rm } from 'node:fs/promises';
@@ -21,23 +20,23 @@ import { writeFileAtomically } from '../os/files.ts';
 import { monotonicMs, pollUntil } from '../os/wait.ts';
 
 /**
- * The operator's instruction to a copy that is following its source. `follow` keeps streaming, and `switch` requests
- * the cutover. `force-switch` requests it even if the source is unreachable and its last writes may be missing.
+ * The operator's current instruction for an import:
+ *
+ * - `follow`: keep streaming from the source.
+ * - `switch`: cut over once the copy has caught up.
+ * - `force-switch`: cut over even if the source is unreachable and its last writes may be missing.
  */
 export type CutoverCommand = 'follow' | 'switch' | 'force-switch';
 
-/** Callbacks that report on and control a copy while it follows its source. */
+/** Callbacks that report on and control an import, physical or logical, while the copy streams from the source. */
 export interface FollowSourceOptions {
-  /** Called when the copy starts following. */
+  /** Called when the copy begins to replicate from the source. */
   readonly onBegin: () => void;
-  /** Called about once a second with the WAL bytes that the copy lacks, or null while it is not streaming. */
+  /** Called about once a second with the copy's lag in bytes of WAL, or with null while the copy is not streaming. */
   readonly onLag: (lagBytes: number | null) => void;
   /** Polled frequently for the operator's current instruction. */
   readonly getCommand: () => CutoverCommand;
-  /**
-   * Called when a requested cutover is refused because it could lose data. The copy keeps following. `reason` is worded
-   * to follow the source server's name, as in "does not answer, …".
-   */
+  /** Called when a requested cutover is refused because it could lose data. The copy then resumes streaming. `reason` continues a sentence that begins with the source's name, for example "does not answer, …". */
   readonly onCutoverRefused: (reason: string) => void;
   readonly signal?: AbortSignal;
 }
@@ -45,18 +44,16 @@ export interface FollowSourceOptions {
 const POLL_MS = 100;
 const REPORT_INTERVAL_MS = 1000;
 const QUERY_TIMEOUT_MS = 5000;
-/** How long streaming may keep failing to start. */
+/** The import fails if the copy's attempts to start streaming keep failing for this long. */
 const STREAM_START_TIMEOUT_MS = 15_000;
 /** How long the source may be unresponsive after the cutover was requested. */
 const UNRESPONSIVE_TIMEOUT_MS = 5_000;
 const SHUTDOWN_TIMEOUT_MS = 300_000;
 
 /**
- * Runs the copy in `directory` as a standby of its source, without accepting connections. Shuts it down once the
- * cutover has been requested and it has all WAL written until then.
+ * Runs the copy in `directory` as a standby of the source. The copy accepts no connections. It is shut down once the cutover has been requested and all WAL written before the request has arrived.
  *
- * `onStreaming` is called when streaming has started. From then on only `wal_keep_size` retains WAL for the copy,
- * because a slot would fill the source's disk if this process died.
+ * `onStreaming` is called when streaming has started. From then on, the source retains WAL for the copy only through `wal_keep_size`. No slot is used, because a slot would fill the source's disk if this process died.
  *
  * @returns The number of client sessions still open on the source. Their later writes are not in the copy.
  * @throws `clone-failed`, `start-failed`, and the signal's reason.
@@ -127,10 +124,7 @@ export async function followSourceUntilCutover(
   return result.kind === 'caught-up' ? result.clientSessions : 0;
 }
 
-/**
- * Postmaster arguments for a copy that accepts no connections. Without hot standby, its limits need not be as high as
- * the source's. fsync is off, because the directory is synced before it becomes a member's data.
- */
+/** Postmaster arguments for a copy that accepts no connections. With hot standby off, limits such as max_connections need not be as high as on the source. fsync is off, because the whole directory is synced before it becomes a member's data directory. */
 export const NO_CONNECTIONS_ARGS: readonly string[] = [
   '-c',
   'hot_standby=off',
@@ -140,7 +134,7 @@ export const NO_CONNECTIONS_ARGS: readonly string[] = [
   'fsync=off',
 ];
 
-/** How following ended. `lastSourceLsn` is the source's WAL position when it last responded. */
+/** How streaming ended. `lastSourceLsn` is the last WAL position that the source reported. */
 type FollowResult = { readonly lastSourceLsn: Lsn } & (
   | { readonly kind: 'caught-up'; readonly clientSessions: number }
   | { readonly kind: 'unresponsive' }

@@ -17,12 +17,12 @@ const MAGIC = 0xd3ae1f0d;
 const FIXED_HEADER_BYTES = 12;
 /** Up to this many adjacent blocks are copied in one operation. */
 const MAX_RUN_BLOCKS = 128;
-/** Matches the prefix of an incremental relation file, in a database directory or among the shared catalogs. */
+/** Matches the `INCREMENTAL.` prefix in the name of a relation file that is in a database directory or in `global`. */
 const INCREMENTAL_PREFIX = /(?<=^(?:global|base\/\d+|pg_tblspc\/\d+\/[^/]+\/\d+)\/)INCREMENTAL\./;
 
 /** The header of a file that contains only changed blocks (sendFile in basebackup.c). */
 interface IncrementalHeader {
-  /** The truncation length: this many blocks of the earlier file are still valid. */
+  /** The number of leading blocks that are still valid in the full backup's version of the file. */
   readonly truncationBlockLength: number;
   /** The numbers of the blocks that follow, in ascending order. */
   readonly blockNumbers: readonly number[];
@@ -30,12 +30,9 @@ interface IncrementalHeader {
 }
 
 /**
- * Turns an unpacked incremental backup into a full one, in place, as pg_combinebackup does. `paths` lists its files.
- * Files are moved, not copied, out of `fullBackupDirectory`, the unpacked full backup that it is based on. Throws
- * `clone-unverified`.
+ * Turns the unpacked incremental backup in `directory` into a full backup, in place, as pg_combinebackup does. `paths` lists the files in `directory`. `fullBackupDirectory` holds the unpacked full backup on which the incremental backup is based. Files are moved out of `fullBackupDirectory`, not copied. Throws `clone-unverified`.
  *
- * The visibility map of a changed table is deleted. In several releases of PostgreSQL 17 and 18, incremental backups
- * miss changes to the map, and index-only scans would then return deleted rows. VACUUM rebuilds the map.
+ * The visibility map of a changed table is deleted. In several minor versions of PostgreSQL 17 and 18, incremental backups miss changes to the map, and index-only scans would then return deleted rows. VACUUM rebuilds the map.
  */
 export async function combineBackups(
   directory: string,
@@ -59,7 +56,7 @@ export async function combineBackups(
   await writeFile(label, (await readFile(label, 'utf8')).replaceAll(/^INCREMENTAL FROM .*\n/gm, ''));
 }
 
-/** Applies an incremental file to the full file `to`, and deletes it. Returns false if it contained no changes. */
+/** Applies the incremental file `from` to the full file `to`, then deletes `from`. Returns false if `from` contained no changes. */
 async function applyIncrementalFile(from: string, to: string): Promise<boolean> {
   const source = await open(from);
   try {
@@ -100,8 +97,7 @@ async function readIncrementalHeader(file: FileHandle, path: string): Promise<In
     throw new PostgresError('clone-unverified', `${path} is not a file of an incremental backup`);
   const blockNumberBytes = await readAt(file, FIXED_HEADER_BYTES, 4 * count);
   const blockNumbers = Array.from({ length: count }, (_, i) => blockNumberBytes.readUInt32LE(4 * i));
-  // For a truncated table, early PostgreSQL releases store the length of the whole table in each of its segment files,
-  // so cap it at one segment.
+  // For a truncated table, early PostgreSQL versions store the length of the whole table in the header of each incremental file. The length is therefore capped at one segment.
   return { truncationBlockLength: Math.min(head.readUInt32LE(8), BLOCKS_PER_SEGMENT), blockNumbers, dataOffset };
 }
 

@@ -27,12 +27,7 @@ export interface InitdbOptions {
   readonly signal?: AbortSignal;
 }
 
-/**
- * Creates a new database cluster with checksums, UTF-8, SCRAM for every connection, and Understudy's roles and
- * settings. The work is done in a staging directory that is renamed into place at the end. The roles are created in
- * single-user mode, so no client can connect meanwhile. Throws `data-directory-foreign` if the directory exists,
- * `initdb-failed` or `disk-full`.
- */
+/** Creates a new database cluster with checksums, UTF-8, SCRAM for every connection, and Understudy's roles and settings. The work is done in a staging directory that is renamed into place at the end. The roles are created in single-user mode, so no client can connect meanwhile. Throws `data-directory-foreign` (if the directory already exists), `initdb-failed` or `disk-full`. */
 export async function initializeDataDirectory(options: InitdbOptions): Promise<void> {
   const { account, settings } = options;
   await createDataDirectoryAtomically(options, async staging => {
@@ -115,8 +110,7 @@ function roleStatements(credentials: Credentials): readonly string[] {
     `CREATE ROLE ${AGENT_ROLE} SUPERUSER REPLICATION LOGIN PASSWORD '${agentVerifier}'`,
     `CREATE ROLE ${REPLICATION_ROLE} LOGIN REPLICATION PASSWORD ${quotePasswordLiteral(replication)}`,
     `CREATE ROLE ${ROUTER_ROLE} LOGIN PASSWORD ${quotePasswordLiteral(router)}`,
-    // Create the agent database's objects in `postgres`, copy that database, and drop them from `postgres` again. That
-    // is faster than starting single-user mode a second time in the new database.
+    // Create the agent database's objects in `postgres`, use `postgres` as the template of the agent database, and then drop the objects from `postgres`. That is faster than starting single-user mode a second time in the new database.
     ...managedObjectStatements(agentVerifier),
     `CREATE DATABASE ${AGENT_DATABASE} TEMPLATE postgres`,
     'DROP SCHEMA understudy CASCADE',

@@ -41,7 +41,7 @@ export async function restoreBackup(spec: ServerSpec, backupDirectory: string): 
   return await createDataDirectoryAtomically(spec, async staging => {
     await makePrivateDirectory(account, staging);
     await unpackBackup(spec, backupDirectory, staging);
-    // The file is present if the backup was taken from a replica.
+    // standby.signal is present if the backup was taken from a replica.
     await rm(join(staging, 'standby.signal'), { force: true });
     await writeSettingsWithoutReplication(spec, staging);
     const settings = await computeRecoverySettings(spec, staging);
@@ -56,20 +56,13 @@ export async function restoreBackup(spec: ServerSpec, backupDirectory: string): 
   });
 }
 
-/**
- * Returns the statements that turn a copy of another cluster's data into an independent cluster: they set the
- * superuser's password, and include postRestoreStatements.
- */
+/** Returns the statements that turn a copy of another cluster's data into an independent cluster: one that sets the superuser's password, followed by those of `postRestoreStatements`. */
 export function newClusterStatements(credentials: Credentials): readonly string[] {
   const { superuser, superuserRole } = credentials;
   return [passwordStatement({ user: superuserRole, password: superuser }), ...postRestoreStatements(credentials)];
 }
 
-/**
- * Returns the statements to run after restoring earlier data. They set the current passwords on those of Understudy's
- * roles that exist; the agent recreates any that were dropped or renamed. They also disable subscriptions, which would
- * otherwise fetch changes that were already consumed, or that are meant for the original server.
- */
+/** Returns the statements to run after restoring earlier data. The statements set the current password on each of Understudy's roles that exists. (The agent later recreates a role that was dropped or renamed.) They also disable logical subscriptions, which would otherwise fetch changes that were already consumed, or that are meant for the original server. */
 export function postRestoreStatements(credentials: Credentials): readonly string[] {
   const { replication, router } = credentials;
   const logins = [

@@ -14,10 +14,7 @@ import { BlockWriter } from '../os/block-writer.ts';
 import { PostgresError } from '../os/errors.ts';
 import { tablespacePath } from './archive-digests.ts';
 
-/**
- * An iterator over the entries of a tar stream. Obtain it before the first byte is written, because entries without a
- * listener are lost.
- */
+/** An iterator over the entries of a tar stream. Obtain the iterator before writing to the stream, because entries that arrive without a listener are lost. */
 export type TarEntries = ReturnType<Extract[typeof Symbol.asyncIterator]>;
 
 /**
@@ -25,11 +22,7 @@ export type TarEntries = ReturnType<Extract[typeof Symbol.asyncIterator]>;
  */
 const SMALL_FILE_BYTES = 256 * 1024;
 
-/**
- * Unpacks a tar stream into `directory` without syncing, and returns the digest of every file by path.
- * `tablespacePaths` maps tablespace OIDs to the targets of their links, or to null for in-place tablespaces. Throws
- * `clone-failed` on any other link, or on a path that leads outside the directory.
- */
+/** Unpacks a tar stream into `directory` without fsync, and returns the digest of every file by path. `tablespacePaths` maps each tablespace OID to the target of its symlink in pg_tblspc, or to null for an in-place tablespace. Throws `clone-failed` on any other link, or on a path that leads outside the directory. */
 export async function unpackArchive(
   archive: Extract | TarEntries,
   directory: string,
@@ -82,8 +75,7 @@ export async function unpackStream(
   const piping = pipeline(source, archive);
   const unpacked = unpackArchive(archive, directory, account, tablespacePaths);
   const [piped, digests] = await Promise.allSettled([piping, unpacked]);
-  // Prefer the unpacking error. It includes any error of the source, whereas the pipeline only reports that its
-  // consumer went away.
+  // Prefer the unpacking error, which also covers a failure of the input stream. If unpacking fails, the pipeline reports only that its consumer went away.
   if (digests.status === 'rejected') throw digests.reason;
   if (piped.status === 'rejected') throw piped.reason;
   return digests.value;
@@ -129,10 +121,7 @@ async function readAll(content: AsyncIterable<Buffer>): Promise<Buffer> {
   return Buffer.concat(chunks);
 }
 
-/**
- * Synchronous, because the four system calls only touch the page cache. Going through Node.js's thread pool would make
- * them twenty times slower.
- */
+/** Writes synchronously, because the four system calls only touch the page cache. Going through Node.js's thread pool would make the calls twenty times slower. */
 function writeSmallFile(account: Account | null, path: string, content: Buffer): FileDigest {
   const fd = openSync(path, 'w', 0o600);
   try {

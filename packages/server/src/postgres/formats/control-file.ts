@@ -29,13 +29,9 @@ export interface ControlFile {
   /** Where recovery from that checkpoint begins. */
   readonly redoLsn: Lsn;
   readonly timeline: number;
-  /**
-   * The settings that must be at least as high on a standby as on its primary (such as max_connections), with their
-   * values on the server that wrote the latest WAL. Null if the layout of this PostgreSQL version is unknown, or the
-   * values are implausible.
-   */
+  /** The settings that must be at least as high on a standby as on its primary, such as max_connections. The values are those of the server that wrote the latest WAL. Null if the pg_control layout of this PostgreSQL version is unknown, or the values are implausible. */
   readonly requiredStandbySettings: Readonly<Record<string, number>> | null;
-  /** Null if the layout of this PostgreSQL version is unknown. */
+  /** The fields needed for recovery and rewind. Null if the pg_control layout of this PostgreSQL version is unknown. */
   readonly recovery: {
     /** minRecoveryPoint: a standby's data files contain no change beyond this position. 0 on a primary. */
     readonly minRecoveryLsn: Lsn;
@@ -58,14 +54,14 @@ interface ControlLayout {
 }
 
 const CHECKPOINT_OFFSET = 40;
-/** Keyed by pg_control_version, for PostgreSQL 14 to 16, 17, 18 and 19. */
+/** Keyed by pg_control_version. The four entries are for PostgreSQL 14–16, 17, 18 and 19. */
 const LAYOUTS: Readonly<Record<number, ControlLayout>> = {
   1300: { nextXid: 64, minRecoveryPoint: 136, checksumVersion: 252 },
   1700: { nextXid: 64, minRecoveryPoint: 136, checksumVersion: 252 },
   1800: { nextXid: 64, minRecoveryPoint: 136, checksumVersion: 252 },
   1905: { nextXid: 72, minRecoveryPoint: 144, checksumVersion: 268 },
 };
-/** Offsets relative to minRecoveryPoint, which are the same in all these versions. */
+/** Field offsets relative to minRecoveryPoint. They are the same in all versions in `LAYOUTS`. */
 const FIELD_OFFSETS = { timeline: 8, backupStart: 16, walLogHints: 40, requiredSettings: 44 };
 /** PG_CONTROL_MAX_SAFE_SIZE: the rest of the file is padding. */
 const USED_BYTES = 512;
@@ -149,13 +145,10 @@ export async function readControlFile(dataDirectory: string): Promise<ControlFil
   }
 }
 
-/**
- * Returns a copy of pg_control, changed to that of a standby which becomes consistent once it has replayed up to `end`.
- * Throws `data-directory-corrupt` if the input's checksum is wrong.
- */
+/** Returns a copy of pg_control with the state set to archive recovery and minRecoveryPoint set to `end`. The server then becomes consistent once it has replayed up to `end`. Throws `data-directory-corrupt` if the input's checksum is wrong. */
 export function withMinRecoveryPoint(bytes: Buffer, end: { readonly timeline: number; readonly lsn: Lsn }): Buffer {
   const minRecoveryOffset = findLayout(bytes)?.minRecoveryPoint ?? USED_BYTES;
-  // The checksum is the last field, and its offset depends on the version, so search for it.
+  // The checksum is the last field. Its offset depends on the version, so try each offset until the checksum matches.
   for (let crcOffset = minRecoveryOffset; crcOffset < USED_BYTES; crcOffset += 4) {
     if (crc32c(bytes.subarray(0, crcOffset)) !== bytes.readUInt32LE(crcOffset)) continue;
     const patched = Buffer.from(bytes);

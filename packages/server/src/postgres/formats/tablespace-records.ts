@@ -1,5 +1,4 @@
-// Patches CREATE TABLESPACE records in WAL segments, so that a restored copy creates its tablespaces inside its own
-// data directory instead of in the original's locations.
+// Patches CREATE TABLESPACE records in WAL segments, so that a restored copy creates its tablespaces inside its own data directory instead of at the original server's paths.
 
 import { crc32c } from './crc32c.ts';
 
@@ -27,19 +26,16 @@ const SLASH = 0x2f;
 const MAX_RECORD_BYTES = PATH_OFFSETS[1] + 1024;
 
 /**
- * Returns the WAL segment with the location cleared in every CREATE TABLESPACE record, so that replay creates an
- * in-place tablespace. Without this, a restored copy would write into the original server's tablespace directory,
- * because create_tablespace_directories in tablespace.c reuses an existing one. The input buffer may be modified.
+ * Returns the WAL segment with the location cleared in every CREATE TABLESPACE record, so that replay creates an in-place tablespace. Without this, a restored copy would write into the original server's tablespace directory, because create_tablespace_directories in tablespace.c reuses an existing directory. The input buffer may be modified.
  *
- * `readPrevious` and `readNext` fetch the adjacent segments for a record that spans a boundary, and return null if
- * there is none.
+ * `readPrevious` and `readNext` fetch the adjacent segments for a record that spans a segment boundary. They return null if that segment does not exist.
  */
 export async function clearTablespaceLocations(
   segment: Buffer,
   readPrevious: () => Promise<Buffer | null>,
   readNext: () => Promise<Buffer | null>,
 ): Promise<Buffer> {
-  // PostgreSQL rejects a segment without a valid first page anyway.
+  // Leave a segment without a valid first page unchanged. PostgreSQL rejects it anyway.
   if (segment.readUInt32LE(PAGE_LAYOUT.blockSizeOffset) === 0) return segment;
   const previousSegment = mayStartInsideRecord(segment) ? await readPrevious() : null;
   const continuesInNext = clearLocations(segment);
@@ -51,26 +47,20 @@ export async function clearTablespaceLocations(
   return joined.subarray(start, start + segment.length);
 }
 
-/**
- * True if this segment may start inside a CREATE TABLESPACE record, at or before its path. The byte to clear is then in
- * this segment, but the record's header is in the previous one, so both are needed.
- */
+/** True if this segment may start inside a CREATE TABLESPACE record, at or before the record's path. The byte to clear is then in this segment while the record starts in the previous one, so both segments are needed. */
 function mayStartInsideRecord(segment: Buffer): boolean {
   const remaining = segment.readUInt32LE(PAGE_LAYOUT.remainingLengthOffset);
   if ((segment.readUInt16LE(PAGE_LAYOUT.infoOffset) & XLP_FIRST_IS_CONTRECORD) === 0 || remaining > MAX_RECORD_BYTES)
     return false;
   const continuation = segment.subarray(PAGE_LAYOUT.longHeaderBytes, PAGE_LAYOUT.longHeaderBytes + remaining);
-  // Records are aligned to 8 bytes, so the previous segment holds a multiple of 8 bytes of this one.
+  // Records are aligned to 8 bytes, so the part of the record in the previous segment is a multiple of 8 bytes long.
   const pathOffsets = PATH_OFFSETS.flatMap(offset =>
     [8, 16, 24, 32].map(bytesInPreviousSegment => offset - bytesInPreviousSegment),
   );
   return continuation.at(-1) === 0 && pathOffsets.some(offset => offset >= 0 && continuation[offset] === SLASH);
 }
 
-/**
- * Patches the records that are complete in these segments. Returns true if the last record continues in the next
- * segment and may be a CREATE TABLESPACE.
- */
+/** Patches the CREATE TABLESPACE records that lie entirely within `wal`. Returns true if the last record continues in the next segment and may be a CREATE TABLESPACE. */
 function clearLocations(wal: Buffer): boolean {
   const pages = new WalBuffer(wal);
   for (let offset = pages.firstRecord(); offset !== null; ) {
@@ -91,10 +81,7 @@ function clearLocations(wal: Buffer): boolean {
   return false;
 }
 
-/**
- * Clears the record's path and updates its checksum. Returns false if the checksum is wrong, which means that the bytes
- * are stale file content.
- */
+/** Clears the record's path and updates its checksum. Changes nothing and returns false if the existing checksum is wrong, which means that the bytes are stale file content. */
 function clearLocation(record: Buffer): boolean {
   const computeCrc = (): number =>
     crc32c(record.subarray(0, RECORD_LAYOUT.crcOffset), crc32c(record.subarray(RECORD_LAYOUT.headerBytes)));
@@ -149,7 +136,7 @@ class WalBuffer {
       : this.read(offset, RECORD_LAYOUT.headerBytes);
   }
 
-  /** Returns fewer bytes if the segments end first. */
+  /** Reads `bytes` bytes from `offset`, skipping page headers. Returns fewer bytes if the buffer ends first. */
   read(offset: number, bytes: number): Buffer {
     return Buffer.concat([...this.#fragments(offset, bytes)]);
   }

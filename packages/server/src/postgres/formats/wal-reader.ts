@@ -27,7 +27,7 @@ const XLP_FIRST_IS_OVERWRITE_CONTRECORD = 0x08;
 
 const RECORD_HEADER_BYTES = 24;
 const CRC_OFFSET = 20;
-/** After this record, the rest of the segment is unused. */
+/** The xl_info of a WAL switch record. After such a record, the rest of the segment is unused. */
 const XLOG_SWITCH = 0x40;
 
 /**
@@ -50,20 +50,17 @@ export async function readWalEndFromFiles(dataDirectory: string): Promise<WalEnd
   return end !== null && isUnchanged && isOnLineage(lineage, end) ? end : null;
 }
 
-/** A timeline and its ancestors, oldest first. The newest has no end. */
+/** A timeline and its ancestors, oldest first. `endLsn` is null for the newest timeline. */
 type TimelineLineage = readonly { readonly timeline: number; readonly endLsn: Lsn | null }[];
 
-/**
- * True if the end position is within the range of the timeline whose file contains it: after that timeline's start, and
- * not past the point where the cluster left it.
- */
+/** True if `lsn` is within the range of `timeline`: after that timeline's start, and not past the point where the next timeline branched off. */
 function isOnLineage(lineage: TimelineLineage, { timeline, lsn }: WalEnd): boolean {
   const index = lineage.findIndex(entry => entry.timeline === timeline);
   const [begin, end] = [lineage[index - 1]?.endLsn ?? 0n, lineage[index]?.endLsn ?? null];
   return lsn > begin && (end === null || lsn <= end);
 }
 
-/** Returns null if there is no valid record at `from`. */
+/** Returns the end of the last valid record, reading from `from`. Returns null if there is no valid record at `from`. */
 async function findEndOfRecords(pages: WalPageReader, from: Lsn): Promise<WalEnd | null> {
   let end: WalEnd | null = null;
   for await (const { nextLsn } of readWalRecords(pages, from)) end = { timeline: pages.timeline, lsn: nextLsn };
@@ -91,7 +88,7 @@ export interface WalRecord {
  */
 const MIN_RETAINED_BODY_BYTES = 1024;
 
-/** Yields the records from this position on, as long as they are complete and correctly linked. */
+/** Yields the records starting at `from`. Stops at the first record that is incomplete or does not link back to its predecessor. */
 export async function* readWalRecords(pages: WalPageReader, from: Lsn): AsyncGenerator<WalRecord, void> {
   let previous: Lsn | null = null;
   for (let at = from; ; ) {
@@ -107,7 +104,7 @@ export async function* readWalRecords(pages: WalPageReader, from: Lsn): AsyncGen
 /** A record, or the position to resume at after an aborted record. */
 type RecordOrGap = WalRecord | { readonly lsn: null; readonly nextLsn: Lsn };
 
-/** Returns the record at `at`, or null if there is no complete record that links back to `previous`. */
+/** Returns the record at `startLsn`, or null if there is no complete record that links back to `previous`. */
 async function readRecord(pages: WalPageReader, at: Lsn, previous: Lsn | null): Promise<RecordOrGap | null> {
   let pageLsn = at - (at % BigInt(PAGE_BYTES));
   let page = await pages.read(pageLsn);

@@ -1,5 +1,4 @@
-// Physical import: fills a new cluster from a base backup of an external server, and can keep streaming from that
-// server until the cutover. The external server keeps running independently.
+// Physical import: fills a new cluster from a base backup of an external server (the "source"), and can keep streaming WAL from the source until the cutover. The source keeps running independently.
 
 import { randomBytes } from 'node:crypto';
 import { rm } from 'node:fs/promises';
@@ -24,41 +23,31 @@ const QUERY_TIMEOUT_MS = 10_000;
 /** The properties of an external server that matter for importing it. */
 export interface ExternalServerInfo {
   readonly major: number;
-  /** The total size of its databases. */
+  /** The total size of the server's databases. */
   readonly bytes: number;
-  /** Its max_prepared_transactions. Replaying its WAL needs at least the same value. */
+  /** The server's max_prepared_transactions. A copy needs at least the same value to replay the server's WAL. */
   readonly maxPreparedTransactions: number;
-  /**
-   * True if its synchronous_standby_names contains `*`, so that any standby, including the copy, could acknowledge its
-   * commits.
-   */
+  /** True if the server's synchronous_standby_names contains `*`. Any standby, including the copy, could then acknowledge the server's commits. */
   readonly hasWildcardSynchronousStandby: boolean;
-  /** The locales that must be installed to open its databases. */
+  /** The locales that must be installed to open the server's databases. */
   readonly locales: readonly string[];
-  /**
-   * The glibc version that its text indexes are sorted by, such as `2.36`. Null if PostgreSQL's own rules are used or
-   * the version is unknown.
-   */
+  /** The glibc version that determined the order of the server's text indexes, such as `2.36`. Null if PostgreSQL's own collation rules are used or the version is unknown. */
   readonly libcVersion: string | null;
-  /** True if its text indexes are sorted by the operating system's rules. */
+  /** True if the server's text indexes are sorted by the operating system's collation rules. */
   readonly usesLibcCollation: boolean;
 }
 
 /** SQL condition for the C and POSIX locales, which exist everywhere and never change. */
 const isBuiltinLocaleSql = (column: string): string => `${column} IN ('C', 'POSIX') OR ${column} LIKE 'C.%'`;
 
-/**
- * Checks that the role may take a base backup and, if `willFollow`, open a physical replication connection. Throws
- * `clone-failed` and connection errors.
- */
+/** Checks that the role may take a base backup and, if `willStream`, open a physical replication connection. Throws `clone-failed` and connection errors. */
 export async function assertCanTakeBaseBackup(endpoint: Endpoint, willFollow: boolean): Promise<void> {
   const options = { timeoutMs: QUERY_TIMEOUT_MS };
   if (willFollow)
     await withConnection({ ...endpoint, protocol: 'replication' }, options, connection =>
       connection.query('IDENTIFY_SYSTEM'),
     );
-  // A successful connection is not enough: managed services also accept roles without REPLICATION, but only for logical
-  // replication.
+  // A successful connection is not enough. Managed services accept replication connections from roles without the REPLICATION attribute, but allow those roles only logical replication.
   const sql = 'SELECT rolname FROM pg_catalog.pg_roles WHERE rolname = current_user AND (rolsuper OR rolreplication)';
   const [rows = []] = await withConnection(endpoint, options, connection => connection.query(sql));
   if (rows.length === 0) throw new PostgresError('clone-failed', 'the role does not have REPLICATION');
@@ -99,10 +88,7 @@ export async function inspectExternalServer(endpoint: Endpoint): Promise<Externa
 
 export interface PhysicalImportOptions {
   readonly onProgress: (progress: CloneProgress) => void;
-  /**
-   * How to keep following the source after the base backup. If null, the copy reflects the moment at which the backup
-   * ends.
-   */
+  /** Options for streaming from the source after the base backup, until the cutover. If null, the copy is as of the end of the backup. */
   readonly followOptions: FollowSourceOptions | null;
   /** The source's max_prepared_transactions. */
   readonly maxPreparedTransactions: number;
@@ -110,12 +96,9 @@ export interface PhysicalImportOptions {
 }
 
 /**
- * Creates a member's data directory from a physical copy of an external server. The copy has all databases and roles as
- * of the end of the backup or, when following, as of the cutover. The source's configuration is discarded, because it
- * was written for another machine. The role `postgres` is created or given this cluster's password. Nothing is left
- * behind on error.
+ * Creates a member's data directory from a physical copy of an external server. The copy has all databases and roles as of the end of the backup or, if `followOptions` is set, as of the cutover. The source's configuration is discarded, because it was written for another machine. The role `postgres` is created if necessary, and gets this cluster's password. Nothing is left behind on error.
  *
- * @returns The number of client sessions still open on the source, or null if it was not followed.
+ * @returns The number of client sessions still open on the source at the cutover, or null if `followOptions` is null.
  * @throws The errors of cloneServer, and `initdb-failed`.
  */
 export async function importPhysically(
@@ -130,12 +113,11 @@ export async function importPhysically(
   const populate = async (staging: string): Promise<number | null> => {
     await makePrivateDirectory(account, staging);
     await receiveBaseBackup(spec, source, { ...options, systemId: null, slotName: null }, staging);
-    // The file is present if the source is a replica.
+    // standby.signal is present if the source is a replica.
     await rm(join(staging, 'standby.signal'), { force: true });
     for (const name of ['postgresql.conf', 'pg_ident.conf'])
       await writeFileAtomically(account, join(staging, name), '');
-    // Carry over the source's max_prepared_transactions, unless the operator has set a value. It goes into
-    // postgresql.auto.conf, as with ALTER SYSTEM, so that it overrides every other file.
+    // Carry over the source's max_prepared_transactions, unless the operator has set a value. The setting goes into postgresql.auto.conf, as with ALTER SYSTEM, so that it overrides every other configuration file.
     const needsPreparedSetting =
       maxPreparedTransactions > 0 && settings.operatorSettings['max_prepared_transactions'] === undefined;
     const autoConfText = needsPreparedSetting ? `max_prepared_transactions = ${maxPreparedTransactions}\n` : '';
@@ -171,10 +153,7 @@ export async function importPhysically(
   }
 }
 
-/**
- * Makes the source retain WAL until the connection is closed or lost. The slot is temporary, so it cannot be left
- * behind.
- */
+/** Makes the source retain WAL, through a replication slot, until the returned connection is closed or lost. The slot is temporary, so it cannot be left behind. */
 async function retainWal(source: Endpoint): Promise<{ close(): void }> {
   const connection = await openConnection(source, { timeoutMs: QUERY_TIMEOUT_MS });
   try {
@@ -195,7 +174,7 @@ function superuserStatement(verifier: string): string {
     ELSE CREATE ROLE ${DEFAULT_SUPERUSER} ${attributes}; END IF; END $$`;
 }
 
-/** Stops a copy that is still following its source although the process that started it was killed. */
+/** Stops a postmaster that an earlier, killed import left streaming from the source. */
 async function stopLeftoverPostmaster(directory: string): Promise<void> {
   const postmaster = await findPostmaster(directory);
   if (postmaster === null) return;

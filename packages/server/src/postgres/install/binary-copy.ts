@@ -44,10 +44,7 @@ export async function copyBinaries(packageDirectory: string, copyDirectory: stri
   return join(destination, 'native');
 }
 
-/**
- * Renames `staging` to `destination`. If `destination` exists, because it is damaged or another process has just
- * created it, it is moved away first.
- */
+/** Renames `staging` to `destination`. An existing `destination` is moved away first: it is either a damaged copy, or a copy that another process has just created. */
 async function replaceDirectory(staging: string, destination: string): Promise<void> {
   try {
     await rename(staging, destination);
@@ -60,10 +57,7 @@ async function replaceDirectory(staging: string, destination: string): Promise<v
   }
 }
 
-/**
- * Hashes the names and sizes of all regular files that a copy must contain. Links are left out, because they are
- * recreated from the package's list.
- */
+/** Hashes the names and sizes of all regular files that a copy must contain. Symlinks are left out, because they are recreated from the package's pg-symlinks.json. */
 async function fingerprintTree(root: string): Promise<string> {
   const hash = createHash('sha256');
   const entries = await readdir(root, { recursive: true, withFileTypes: true });

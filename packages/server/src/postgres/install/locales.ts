@@ -5,7 +5,7 @@ import { runCommand } from '../os/command.ts';
 
 const TIMEOUT_MS = 5000;
 
-/** Normalizes a locale name as glibc does (_nl_normalize_codeset), so that `en_US.UTF-8` equals `en_US.utf8`. Pure. */
+/** Normalizes a locale name as glibc does (_nl_normalize_codeset), so that `en_US.UTF-8` equals `en_US.utf8`. */
 export function normalizeLocale(name: string): string {
   const [, language = name, codeset = '', modifier = ''] = /^([^.@]*)(?:[.]([^@]*))?(@.*)?$/.exec(name) ?? [];
   const normalizedCodeset = codeset.toLowerCase().replace(/[^a-z0-9]/g, '');

@@ -13,7 +13,7 @@ import { createMissingSymlinks, findMissingSymlinks } from './symlinks.ts';
 
 export interface PostgresVersion {
   readonly major: number;
-  /** As the program prints it, e.g. `18.4` or `15.18 (Debian 15.18-0+deb12u1)`. */
+  /** The version as `postgres --version` prints it, e.g. `18.4` or `15.18 (Debian 15.18-0+deb12u1)`. */
   readonly text: string;
 }
 
@@ -40,10 +40,7 @@ export function toServerVersionNum({ major, text }: PostgresVersion): number {
   return major * 10_000 + Number(/^\d+\.(\d+)/.exec(text)?.[1] ?? 0);
 }
 
-/**
- * Runs `postgres --version` as the account, which also checks that the account can access and run the binaries. Throws
- * `binaries-unusable` or `version-unsupported`.
- */
+/** Runs `postgres --version` as the OS user `account`, which also checks that this user can access and run the binaries. Throws `binaries-unusable` or `version-unsupported`. */
 export async function detectPostgresVersion(postgres: string, account: Account | null): Promise<PostgresVersion> {
   const result = await runCommand(account, postgres, ['--version'], { timeoutMs: 10_000 }).catch((error: unknown) => {
     throw new PostgresError('binaries-unusable', `${postgres} does not start${account ? ` as ${account.name}` : ''}`, {
@@ -76,19 +73,11 @@ export interface EmbeddedProviderOptions {
    * be run in place.
    */
   readonly copyDirectory: string;
-  /**
-   * The major version. Defaults to that of the package installed with Understudy. Any other version is downloaded, and
-   * its provider has the kind `system`. Other processes then locate those binaries by `binDirectory`, instead of using
-   * the installed package.
-   */
+  /** The major version. Defaults to that of the package installed with Understudy. Any other version is downloaded and gets a provider of kind `system`, so that other processes locate it by `binDirectory` instead of using the installed package. */
   readonly major?: number | undefined;
 }
 
-/**
- * Returns the provider for this platform's npm package, which contains initdb, pg_ctl and postgres. The package is used
- * in place if possible. A verified copy is made if the account cannot access it, or if its symbolic links are missing
- * and cannot be created. Throws `binaries-not-found` or `binaries-unusable`.
- */
+/** Returns the provider for this platform's npm package, which contains initdb, pg_ctl and postgres. The package is used in place if possible. A verified copy is made if the account cannot access the package, or if the package's symbolic links are missing and cannot be created. Throws `binaries-not-found` or `binaries-unusable`. */
 export async function embeddedProvider(options: EmbeddedProviderOptions): Promise<PostgresProvider> {
   const bundledPackage = embeddedPackageDirectory();
   const isBundledVersion = options.major === undefined || options.major === readPackageMajor(bundledPackage);
@@ -111,10 +100,7 @@ async function tryCreateSymlinks(packageDirectory: string): Promise<boolean> {
   );
 }
 
-/**
- * Returns the path of the embedded package's package.json, which changes when other binaries are installed. Throws
- * `binaries-not-found`.
- */
+/** Returns the path of the embedded package's package.json. That file changes whenever a different version of the binaries is installed. Throws `binaries-not-found`. */
 export function embeddedPackageJsonPath(): string {
   return join(embeddedPackageDirectory(), 'package.json');
 }

@@ -6,9 +6,9 @@ import { errnoOf } from '../os/errors.ts';
 
 /** One entry of native/pg-symlinks.json, which lists the links because npm packages cannot contain any. */
 interface SymlinkEntry {
-  /** The file that exists, relative to the package. */
+  /** The existing file that the link points to, relative to the package. */
   readonly source: string;
-  /** The link to make, relative to the package. */
+  /** The path of the link itself, relative to the package. */
   readonly target: string;
 }
 

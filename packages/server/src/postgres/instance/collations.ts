@@ -2,12 +2,7 @@
 
 import type { Connection } from '../client/connection.ts';
 
-/**
- * Returns a message naming the databases whose default collation has a different version on this machine than when
- * their indexes were built, or null if there are none. Another operating system release may sort text differently, and
- * an index then misses rows without any error. PostgreSQL records the version per database since 15
- * (pg_database_collation_actual_version).
- */
+/** Finds the databases whose indexes were built with a different version of the default collation than this machine has. Returns a message that names them, or null if there are none. Another operating system release may sort text differently, and an index then misses rows without any error. PostgreSQL 15 and later record the version per database (see pg_database_collation_actual_version). */
 export async function findCollationMismatch(connection: Connection, major: number): Promise<string | null> {
   if (major < 15) return null;
   const [rows] = await connection.query(

@@ -12,7 +12,7 @@ import { readLog } from './log-file.ts';
 export interface DataCorruption {
   /** The path relative to the data directory, without the segment number. */
   readonly path: string;
-  /** Null if the file is missing. */
+  /** The number of the corrupt block, or null if the whole file is missing. */
   readonly block: number | null;
 }
 
@@ -146,17 +146,13 @@ export interface ChecksumScanOptions {
   readonly endpoint: () => Endpoint;
 }
 
-/**
- * Scans a server's files for corruption. It first checks the files that PostgreSQL has logged errors about, and then
- * works through all files incrementally. Once found, corruption is rechecked at every step until it disappears, for
- * example after a new clone.
- */
+/** Scans a server's files for corruption. Each step first checks the files that PostgreSQL has logged errors about, and then continues a pass over all files. Once found, corruption is rechecked at every step until it disappears, for example after a new clone. */
 export class ChecksumScan {
   readonly #options: ChecksumScanOptions;
   #logOffset: number | null = null;
   #remainingFiles: string[] = [];
   #nextPage = 0;
-  /** Null until the server could be queried. */
+  /** True if data checksums are on and the block size is `PAGE_BYTES`. Null until a query for these settings has succeeded. */
   #hasChecksums: boolean | null = null;
   #knownCorruption: { readonly corruption: DataCorruption; readonly message: string } | null = null;
 

@@ -1,5 +1,4 @@
-// Collects the facts about a running server that decide whether it can be adopted. Core's adoption checks evaluate the
-// result.
+// Inspects an existing, running PostgreSQL server before Understudy adopts it (takes it over in place). The adoption checks in the core package use the collected facts to decide whether adoption is possible.
 
 import { readFile, stat } from 'node:fs/promises';
 import { connect } from 'node:net';
@@ -47,8 +46,10 @@ const MD5_ROLES_SQL =
   "SELECT rolname AS name FROM pg_catalog.pg_authid WHERE rolcanlogin AND rolpassword LIKE 'md5%' ORDER BY 1 LIMIT 100";
 const WAL_SENDERS_SQL = `SELECT application_name, client_addr, state FROM pg_catalog.pg_stat_replication WHERE state IN ('streaming', 'catchup') ORDER BY 1, 2 LIMIT 100`;
 /**
- * Two kinds of reported error are harmless and are filtered out. A setting that only awaits a restart also shows as
- * "could not be applied". An HBA rule that cannot match, such as a TLS rule while TLS is off, is still loaded.
+ * Lists configuration errors, except for two harmless kinds:
+ *
+ * 1. A setting that only awaits a restart, which pg_file_settings reports as "could not be applied".
+ * 2. An HBA rule that can never match, such as a TLS rule while TLS is off. PostgreSQL still loads the file.
  */
 const CONFIG_ERRORS_SQL = `SELECT f.sourcefile || ' line ' || f.sourceline || ': ' || coalesce(f.name || ': ', '') || f.error AS fault
     FROM pg_catalog.pg_file_settings f LEFT JOIN pg_catalog.pg_settings s ON s.name = pg_catalog.lower(f.name)
@@ -68,10 +69,7 @@ export interface AdoptionInspectionOptions {
   readonly port: number;
 }
 
-/**
- * Reads everything about a running server that its adoption depends on, without changing anything. Needs a superuser
- * connection, and throws its errors.
- */
+/** Reads all facts about a running server that the adoption checks need, without changing anything. `connection` must be a superuser's. Throws connection and query errors. */
 export async function inspectServerForAdoption(
   connection: Connection,
   { dataDirectory, credentials, host, port }: AdoptionInspectionOptions,
@@ -154,7 +152,7 @@ async function accountName(uid: number): Promise<string> {
   return line?.split(':')[0] ?? String(uid);
 }
 
-/** Returns the path of Debian's start.conf if it starts the server at boot, or else null. */
+/** Returns the path of Debian's start.conf if that file is set to start the server at boot. Otherwise returns null. */
 async function findDebianAutostartFile(configFile: string, dataDirectory: string): Promise<string | null> {
   if (dirname(configFile) === dataDirectory) return null;
   const path = join(dirname(configFile), 'start.conf');

@@ -3,14 +3,10 @@
 import { copyFile, type FileHandle, lstat, open, rm, stat, symlink, truncate } from 'node:fs/promises';
 import { type Account, chownToAccount } from '../os/account.ts';
 
-/** The log is kept in two files of about this size at most. */
+/** The size at which the log is rotated. One rotated file is kept. */
 const LOG_LIMIT_BYTES: number = 16 * 1024 * 1024;
 
-/**
- * Opens the log for a postmaster. It is a file rather than a pipe, because PostgreSQL must keep running when its agent
- * is dead, and must not block in write(2) when its agent is stopped. Append mode lets rotateLog truncate it while the
- * server runs.
- */
+/** Opens the log for a postmaster. The log is a file rather than a pipe to the agent, because PostgreSQL must keep running when the agent is dead, and must not block in write(2) when the agent is suspended. Append mode lets rotateLog truncate the file while the server runs. */
 export async function openLog(account: Account | null, path: string): Promise<FileHandle> {
   if ((await lstat(path).catch(() => null))?.isSymbolicLink()) await rm(path);
   const file = await open(path, 'a', 0o600);
@@ -18,11 +14,7 @@ export async function openLog(account: Account | null, path: string): Promise<Fi
   return file;
 }
 
-/**
- * If the log was deleted or renamed, the server keeps writing to the old file. On Linux, this makes `path` a symbolic
- * link to the postmaster's stderr (/proc/PID/fd/2). The old file is then still read and rotated, and cannot fill the
- * disk unnoticed.
- */
+/** If the log was deleted or renamed, the server keeps writing to the old file. On Linux, this function then makes `path` a symbolic link to the postmaster's stderr (/proc/PID/fd/2). Through the link, the old file is still read and rotated, and cannot fill the disk unnoticed. */
 export async function relinkDeletedLog(path: string, postmasterPid: number): Promise<void> {
   if ((await lstat(path).catch(() => null)) !== null) return;
   const output = `/proc/${postmasterPid}/fd/2`;

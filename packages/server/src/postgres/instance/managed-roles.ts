@@ -1,5 +1,4 @@
-// Creates and repairs the roles, database and functions that Understudy needs inside PostgreSQL. The primary's agent
-// reconciles them periodically, so that changes by an administrator cannot lock agents, replicas or routers out.
+// Creates and repairs the roles, database and functions that Understudy needs inside PostgreSQL. The primary's agent reconciles these objects periodically, so that an administrator's changes cannot lock out agents, replicas or routers.
 
 import { randomBytes } from 'node:crypto';
 import { formatVerifier, makeVerifier, parseVerifier } from '@understudy/wire';
@@ -13,11 +12,7 @@ const SECRET_QUERY =
 /** The catalogs that the router reads for each client login. */
 const LOGIN_CATALOGS = ['pg_roles', 'pg_database', 'pg_db_role_setting'].map(name => `pg_catalog.${name}`);
 
-/**
- * Idempotent statements that set up the router's role in the database that it connects to.
- * `understudy.user_secret(name)` returns a user's SCRAM verifier. Only superusers can read pg_authid, so the function
- * is SECURITY DEFINER with a fixed search_path, and only the router may call it.
- */
+/** Idempotent statements that grant the router's role its privileges and create `understudy.user_secret(name)`, which returns a user's SCRAM verifier. Only superusers can read pg_authid, so the function is SECURITY DEFINER with a fixed search_path, and only the router may call it. */
 const ROUTER_SETUP_STATEMENTS: readonly string[] = [
   `GRANT pg_monitor TO ${ROUTER_ROLE}`,
   'CREATE SCHEMA IF NOT EXISTS understudy',
@@ -28,16 +23,16 @@ const ROUTER_SETUP_STATEMENTS: readonly string[] = [
   'REVOKE ALL ON FUNCTION understudy.user_secret(pg_catalog.name) FROM PUBLIC',
   `GRANT USAGE ON SCHEMA understudy TO ${ROUTER_ROLE}`,
   `GRANT EXECUTE ON FUNCTION understudy.user_secret(pg_catalog.name) TO ${ROUTER_ROLE}`,
-  // PUBLIC can read these by default, but a hardening script may revoke that.
+  // PUBLIC can read these catalogs by default, but a hardening script may revoke that privilege.
   `GRANT USAGE ON SCHEMA pg_catalog TO ${ROUTER_ROLE}`,
   `GRANT SELECT ON ${LOGIN_CATALOGS.join(', ')} TO ${ROUTER_ROLE}`,
 ];
 
 /**
- * Returns the statements that set up the agent database: the router's objects, owned by the agent role, and
- * `understudy.restore_agent()`, which makes that role a superuser again. The function runs as the bootstrap superuser
- * (OID 10), whose privileges PostgreSQL does not allow to be removed. Only the agent role and the replication role may
- * call it.
+ * Returns the statements that create the `understudy` schema in the agent database, with two functions:
+ *
+ * 1. `user_secret(name)`, which the router calls. The agent role owns it.
+ * 2. `restore_agent()`, which makes the agent role a superuser again. It runs as the bootstrap superuser (OID 10), because PostgreSQL does not allow that role to lose its privileges. Only the agent role and the replication role may call it.
  */
 export function managedObjectStatements(agentVerifier: string): readonly string[] {
   return [
@@ -55,10 +50,7 @@ export function managedObjectStatements(agentVerifier: string): readonly string[
   ];
 }
 
-/**
- * Sets the owner and privileges of the agent database. It is marked as a template, because PostgreSQL refuses to drop
- * templates. That also protects the agent role, which cannot be dropped while it owns a database.
- */
+/** Sets the owner and privileges of the agent database. The database is marked as a template, because PostgreSQL refuses to drop templates. That also protects the agent role, because a role that owns a database cannot be dropped. */
 export const AGENT_DATABASE_STATEMENTS: readonly string[] = [
   `ALTER DATABASE ${AGENT_DATABASE} OWNER TO ${AGENT_ROLE}`,
   `ALTER DATABASE ${AGENT_DATABASE} ALLOW_CONNECTIONS true CONNECTION LIMIT -1 IS_TEMPLATE true`,
@@ -96,10 +88,7 @@ function managedRoles(credentials: Credentials): readonly ManagedRole[] {
 
 const IS_SUPERUSER_SQL = 'SELECT rolsuper AS yes FROM pg_catalog.pg_roles WHERE rolname = current_user';
 
-/**
- * Repairs must not wait for a synchronous standby: the standby may be locked out by the very change that is being
- * repaired, and can only reconnect afterwards. Lock waits are kept short.
- */
+/** Repairs must not wait for a synchronous standby, because the change being repaired may have locked that standby out. Lock waits are kept short. */
 const REPAIR_SESSION_SQL = "SET synchronous_commit = local; SET lock_timeout = '500ms'";
 
 const rolesCheckSql = (roles: readonly ManagedRole[]): string => `SELECT r.rolname AS name, r.rolpassword AS secret,
@@ -137,10 +126,7 @@ export class ManagedObjectReconciler {
     this.#credentials = credentials;
   }
 
-  /**
-   * Repairs the objects, on a primary. Returns descriptions of what was restored. `needsReconnect` is true if the
-   * remaining checks need a new connection to the agent database. Throws connection errors.
-   */
+  /** Repairs the objects. Call this only on a primary. Returns descriptions of what was restored. `needsReconnect` is true if the remaining checks need a new connection to the agent database. Throws connection errors. */
   async reconcile(
     connection: Connection,
   ): Promise<{ readonly restored: readonly string[]; readonly needsReconnect: boolean }> {
@@ -167,8 +153,7 @@ export class ManagedObjectReconciler {
     }
     if (database?.['here'] !== 't') return { restored, needsReconnect: true };
     const functions = await queryOne(connection, FUNCTIONS_CHECK_SQL);
-    // restore_agent() has the agent role's verifier in its body. Recreate the function if that verifier is outdated, or
-    // it would reset the role to a password from before a rotation.
+    // restore_agent() has the agent role's verifier in its body. Recreate the function if that verifier is outdated. Otherwise a call would reset the role to a password from before a rotation.
     if (
       !functions ||
       !this.#isCorrect(functions, { name: 'restore_agent()', password: agentLogin(this.#credentials).password })
@@ -197,12 +182,9 @@ export class ManagedObjectReconciler {
 }
 
 /**
- * Sets the superuser's new password after a rotation. People may change that password themselves, so it is set once
- * rather than reconciled.
+ * Sets the superuser's new password after a password rotation. Administrators may change that password themselves, so it is set only once instead of being reconciled.
  *
- * The password still has to be set if the agent role has a password from before the rotation. The caller updates the
- * agent role right afterwards, so this test also works across a crash or failover. A superuser role that was dropped or
- * has no password is left alone.
+ * The change is still pending as long as the agent role has a password from before the rotation. The caller updates the agent role only after this function, so an interrupted rotation is resumed after a crash or failover. A superuser role that was dropped or has no password is left alone.
  */
 async function applySuperuserPasswordRotation(
   connection: Connection,
@@ -239,10 +221,7 @@ async function restoreRole(
 const SALT_BYTES = 16;
 const ITERATIONS = 4096;
 
-/**
- * Returns a SCRAM verifier with a random salt. Statements contain verifiers, so that no password can reach the server
- * log.
- */
+/** Returns a SCRAM verifier with a random salt. Putting a verifier in a statement, instead of the password, keeps the password out of the server log. */
 export function createScramVerifier(password: string): string {
   return formatVerifier(makeVerifier(password, randomBytes(SALT_BYTES), ITERATIONS));
 }

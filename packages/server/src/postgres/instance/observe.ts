@@ -23,14 +23,11 @@ import { parseSlotRows, type ReplicationSlot, slotsQuery } from './slots.ts';
 interface CommonObservation {
   /** The system identifier, in decimal. */
   readonly systemId: string;
-  /**
-   * The postmaster's start time, in milliseconds on the server's wall clock. It distinguishes one run of the server
-   * from the next.
-   */
+  /** The postmaster's start time, in milliseconds on the server's wall clock. A changed value shows that the server has restarted. */
   readonly startedAtMs: number;
   /** server_version_num, e.g. 180004. */
   readonly serverVersion: number;
-  /** synchronous_standby_names as the postmaster has read it. */
+  /** The value of synchronous_standby_names that the postmaster has loaded. */
   readonly synchronousNames: string;
   readonly slots: readonly ReplicationSlot[];
 }
@@ -43,10 +40,7 @@ interface WalReceiverDetails {
   readonly receivedAt: string | null;
 }
 
-/**
- * The state of a running primary or replica at one moment. On a replica, `source` has details of the walreceiver, or is
- * null if none is running.
- */
+/** The state of a running primary or replica at one moment. On a replica, `source` has details of the walreceiver, or is null if no walreceiver is running. */
 export type ServerObservation = CommonObservation &
   (PrimaryServerReport | (ReplicaServerReport & { readonly source: WalReceiverDetails | null }));
 
@@ -132,10 +126,7 @@ async function tryObserve(
 /** The number of observations made on each connection. */
 const observationCounts = new WeakMap<Connection, number>();
 
-/**
- * Runs the statements, which must be the same on every call. A reused connection prepares them, because planning costs
- * the server more than executing them.
- */
+/** Runs the statements, which must be the same on every call. From the second call on a connection, they run as prepared statements, because planning them costs the server more than executing them. */
 async function runCachedStatements(
   connection: Connection,
   statements: readonly string[],
@@ -156,11 +147,7 @@ function readCommonFields(row: QueryRow): Omit<CommonObservation, 'slots'> {
   };
 }
 
-/**
- * Returns the timeline that a standby is replaying, and whether it is still a standby. Only IDENTIFY_SYSTEM reports the
- * exact timeline; pg_control_checkpoint() lags by a restartpoint. This runs after the WAL positions were read. A
- * standby only moves forward, so those positions are on this timeline or one of its ancestors.
- */
+/** Returns the timeline that a standby is replaying, and whether the server is still a standby. Only IDENTIFY_SYSTEM reports the exact timeline; pg_control_checkpoint() lags by a restartpoint. Call this after reading the WAL positions. A standby only moves forward, so those positions are then on the returned timeline or one of its ancestors. */
 async function readReplayTimeline(connection: Connection): Promise<readonly [timeline: number, inRecovery: boolean]> {
   const [system] = await connection.query('IDENTIFY_SYSTEM');
   const [recovery] = await connection.query('SELECT pg_catalog.pg_is_in_recovery() AS in_recovery');
@@ -197,13 +184,10 @@ interface ReplicaRows {
 }
 
 /**
- * Builds a replica's report. Its WAL end is correct only because the replay position is read after both the startup
- * process's wait event and the received position:
+ * Builds a replica's report. The reported WAL end is correct only because the replay position is read last, after the startup process's wait event and the received position:
  *
- * - If the startup process was waiting for WAL, it had already replayed everything, so the later replay position is the
- *   end.
- * - A timeline switch resets the received position to the start of a segment. The later replay position then covers
- *   what had been received before the switch.
+ * - If the startup process was waiting for WAL, it had already replayed everything. The replay position read afterwards is therefore the end of the WAL.
+ * - A timeline switch resets the received position to the start of a segment. The replay position read afterwards still covers the WAL received before the switch.
  */
 async function readReplica(
   dataDirectory: string,
@@ -218,8 +202,7 @@ async function readReplica(
     replayTimeline: rows.replayTimeline,
     receivedTimeline: source?.receivedTimeline ?? null,
     startupWaitsForWal: rows.startupWait?.['waits'] === 't',
-    // If a walreceiver reports the timeline, skip listing the history files. The listing gets slower with every
-    // failover, which adds a file.
+    // If a walreceiver reports the timeline, skip listing the history files. Every failover adds a file, so the listing gets slower over time.
     newestTimeline:
       source?.receivedTimeline ?? (await listHistoryFiles(dataDirectory, rows.replayTimeline)).newestTimeline,
   });

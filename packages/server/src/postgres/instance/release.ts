@@ -1,5 +1,4 @@
-// Implements `understudy release` for one server: turns its configuration into that of a plain PostgreSQL server
-// without a restart, and then removes Understudy's files.
+// Implements `understudy release`, the command that hands a server back to its operator, for one server. Converts the server's configuration into that of a plain PostgreSQL server without a restart, and then removes Understudy's files.
 
 import { readFile, rm } from 'node:fs/promises';
 import { join } from 'node:path';
@@ -33,19 +32,11 @@ const POLL_MS = 50;
 const RESTART_ONLY_SETTINGS_SQL = `SELECT name, pg_catalog.current_setting(name) AS value FROM pg_catalog.pg_settings
   WHERE sourcefile LIKE '%/understudy.conf' AND context = 'postmaster'`;
 
-/**
- * The synchronous_standby_names set in the user's own files. It has to be overridden, because the replicas no longer
- * use those names, and commits would wait forever.
- */
+/** Reads the synchronous_standby_names set in the user's own files. That value must be overridden, because the replicas no longer use those names, and commits would wait forever. */
 const USER_SYNC_NAMES_SQL = `SELECT setting FROM pg_catalog.pg_file_settings WHERE name = 'synchronous_standby_names' AND sourcefile NOT LIKE '%/understudy.conf'
   ORDER BY seqno DESC LIMIT 1`;
 
-/**
- * Turns a running server's configuration into that of a plain server, and reloads it. The server is not restarted: the
- * settings that it was started with are written to postgresql.auto.conf, as ALTER SYSTEM would do. A replica keeps
- * streaming, with the password in its primary_conninfo, and commits no longer wait for any standby. Idempotent. Throws
- * `release-failed`.
- */
+/** Converts a running server's configuration into that of a plain PostgreSQL server, and reloads the configuration. The server is not restarted. The settings that it was started with are written to postgresql.auto.conf, as ALTER SYSTEM would do. A replica keeps streaming, with the password in its primary_conninfo, and commits no longer wait for any standby. Idempotent. Throws `release-failed`. */
 export async function convertToUnmanagedServer(
   spec: ServerSpec,
   running: RunningServer,
@@ -115,10 +106,7 @@ async function computeStandaloneSettings(
   return standaloneSettings;
 }
 
-/**
- * Builds primary_conninfo as pg_basebackup -R would. The member's ID becomes the application_name, as used by
- * pg_stat_replication and synchronous_standby_names.
- */
+/** Builds primary_conninfo as pg_basebackup -R would. The application_name is the member's ID, which then identifies the replica in pg_stat_replication and synchronous_standby_names. */
 function standaloneConninfo(
   { credentials }: Pick<ServerSpec, 'credentials'>,
   { host, port, applicationName }: Upstream,
@@ -140,7 +128,7 @@ async function rewriteConfigFilesForRelease(
 ): Promise<void> {
   if (record !== null) {
     await editFile(record.configFile, withoutManagedBlock);
-    // The agent must still be able to log in until the release is complete.
+    // The agent must still be able to log in until `understudy release` has finished.
     const roles = [REPLICATION_ROLE, AGENT_ROLE, credentials.superuserRole, ROUTER_ROLE];
     await editFile(record.hbaFile, text =>
       withManagedBlock(text, 'front', RELEASED_BLOCK_COMMENT, managedHbaLines({ replicationAuth: 'password', roles })),
@@ -150,15 +138,12 @@ async function rewriteConfigFilesForRelease(
   const defaults = join(paths.dataDirectory, DEFAULTS_FILE);
   const defaultsText = (await exists(defaults)) ? (await readFile(defaults, 'utf8')).replace(/^#.*\n/, '') : '';
   await editFile(join(paths.dataDirectory, 'postgresql.conf'), text => removeManagedIncludes(text, defaultsText));
-  // Without the cluster's certificates no client can present one, so fall back to passwords.
+  // Certificate authentication depends on the cluster's certificates, which an unmanaged server's clients no longer have. Fall back to passwords.
   if (settings.tlsDirectory !== null)
     await writeFileAtomically(account, join(paths.dataDirectory, 'pg_hba.conf'), renderHba('password'));
 }
 
-/**
- * Removes the include lines from the postgresql.conf of a server that Understudy created, and inlines `defaults` where
- * they were included. Pure.
- */
+/** Removes the include lines from the postgresql.conf of a server that Understudy created. The include of the defaults file is replaced by that file's text, `defaults`. */
 export function removeManagedIncludes(config: string, defaults: string): string {
   return config
     .replace(/^# Added by Understudy.*\n/m, '')

@@ -1,7 +1,6 @@
-// Changes a server's replication settings: its upstream and its synchronous_standby_names. Failover safety depends on
-// these changes, so most functions here wait until the change is verifiably in effect.
+// Changes a server's replication settings: its upstream and its synchronous_standby_names. Failover safety depends on these changes, so most functions here wait until the change is verifiably in effect.
 //
-// "Blocked" synchronous names list only a standby that never exists, so that no commit can be acknowledged.
+// synchronous_standby_names is called "blocked" when it lists only a standby that never exists, so that no commit can be acknowledged.
 
 import type { QueryRow } from '../client/connection.ts';
 import { STAT_ACTIVITY_SQL, STAT_REPLICATION_SQL } from '../client/stat-functions.ts';
@@ -78,10 +77,7 @@ function upstreamPassfile({ paths }: ServerSpec, upstream: Upstream | null): str
   return passfilePath(paths.passfileDirectory, upstream?.applicationName ?? 'none');
 }
 
-/**
- * Makes a running replica stream from this upstream, and blocks its synchronous names. Resolves when the postmaster has
- * loaded the settings; the walreceiver then connects and retries by itself. Throws `settings-not-in-force`.
- */
+/** Makes a running replica stream from this upstream, and sets its synchronous_standby_names to blocked. Resolves when the postmaster has loaded the settings; the walreceiver then connects and retries by itself. Throws `settings-not-in-force`. */
 export async function followUpstream(
   spec: ServerSpec,
   running: RunningServer,
@@ -99,9 +95,7 @@ export async function followUpstream(
   );
 }
 
-/**
- * Like followUpstream, but does not wait for the change to take effect. Used for a server that accepts no connections.
- */
+/** Like `setUpstream`, but does not wait for the change to take effect. Used for a server that accepts no connections. */
 export async function setUpstreamNoWait(
   spec: ServerSpec,
   running: Pick<RunningServer, 'reload'>,
@@ -119,12 +113,9 @@ const WAL_RECEIVERS_SQL = `SELECT pg_catalog.current_setting('primary_conninfo')
 /**
  * Guarantees that a running server receives no more WAL.
  *
- * The streaming password is deleted first, so that no new walreceiver can connect. The function then waits until no
- * earlier walreceiver is left. It checks pg_stat_activity, which unlike pg_stat_wal_receiver also shows a walreceiver
- * that is still connecting.
+ * The streaming password is deleted first, so that no new walreceiver can connect. The function then waits until every existing walreceiver has exited. It checks pg_stat_activity, which unlike pg_stat_wal_receiver also shows a walreceiver that is still connecting.
  *
- * Normally the startup process stops the walreceiver. On a delayed replica it does not do so while it waits out the
- * delay, so the walreceiver is terminated here, as ShutdownWalRcv would do.
+ * Normally the startup process stops the walreceiver. A startup process that is waiting for recovery_min_apply_delay does not, so in that case this function terminates the walreceiver, as ShutdownWalRcv would.
  *
  * @throws `isolate-timeout`, in which case nothing is guaranteed and the caller must fence the server.
  */
@@ -158,12 +149,9 @@ const SYNC_STATE_SQL = `SELECT pg_catalog.current_setting('synchronous_standby_n
   SELECT application_name, w.state, sync_priority FROM ${STAT_REPLICATION_SQL} LIMIT 200`;
 
 /**
- * Sets the standbys whose acknowledgement commits wait for. Resolves only when the postmaster and every walsender have
- * loaded the value. On a replica only the postmaster matters, because its walsenders release no commits.
+ * Sets synchronous_standby_names. Resolves only when the postmaster and every walsender have loaded the value. On a replica only the postmaster matters, because no commits wait on a replica's walsenders.
  *
- * After synchronous_standby_names was empty, PostgreSQL can show a new value for a while before it enforces it. In that
- * case this first sets blocked names and checks that a test commit waits. Whenever the server shows real standby names,
- * they are therefore enforced. Throws `settings-not-in-force`.
+ * When the setting changes from empty, PostgreSQL can show the new value for a while before enforcing it. In that case this function first sets the blocked value, and checks that a test commit waits. As a result, real standby names are already enforced by the time the server shows them. Throws `settings-not-in-force`.
  */
 export async function setSynchronousNames(
   spec: ServerSpec,
@@ -172,8 +160,7 @@ export async function setSynchronousNames(
   timeoutMs: number,
 ): Promise<void> {
   const { synchronousNames: previousNames } = await loadReplicationSettings(spec.paths.dataDirectory);
-  // Also run the check if the names are already blocked. An earlier call may have blocked them and then timed out
-  // before its test commit waited.
+  // Also run the check when going from blocked to real names. An earlier call may have set the blocked value and then timed out before it saw its test commit wait.
   if (
     previousNames.kind === 'none' ? names.kind !== 'none' : previousNames.kind === 'blocked' && names.kind === 'quorum'
   ) {
@@ -205,11 +192,7 @@ async function applySynchronousNames(
   );
 }
 
-/**
- * Sets synchronous_standby_names without waiting for it to take effect. Use it only on a server whose commits are
- * blocked until then. The file is synced before the reload, so that after a machine crash it still has the names under
- * which the last commits were acknowledged.
- */
+/** Sets synchronous_standby_names without waiting for the value to take effect. Use this only on a server whose commits stay blocked until the new value is loaded. The configuration file is fsynced before the reload, so that after a machine crash the file still names the standbys that acknowledged the last commits. */
 export async function setSynchronousNamesNoWait(
   spec: ServerSpec,
   running: RunningServer,
@@ -229,11 +212,7 @@ function parseSenderPriority(row: QueryRow): { applicationName: string; state: s
   };
 }
 
-/**
- * Polls a query until `isDone` accepts its result. If a backend shows a new setting, the postmaster has loaded it too:
- * a new backend inherits the postmaster's settings, and an existing one reloads only after the postmaster has done so
- * and signalled it (process_pm_reload_request in postmaster.c).
- */
+/** Polls a query until `isDone` accepts its result. If a backend shows a new setting, the postmaster has loaded that setting too. A new backend inherits the postmaster's settings, and the postmaster signals existing backends only after its own reload (process_pm_reload_request in postmaster.c). */
 async function pollServerUntil(
   running: RunningServer,
   timeoutMs: number,

@@ -1,5 +1,4 @@
-// The small interface through which the code for replication settings, promotion and `understudy release` operates on a
-// running server, so that it need not depend on PostgresServer.
+// A minimal interface to a running server. The code for replication settings, promotion and `understudy release` uses this interface instead of depending on PostgresServer.
 
 import type { Connection } from '../client/connection.ts';
 

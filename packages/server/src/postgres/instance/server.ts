@@ -58,21 +58,15 @@ export interface StopResult {
 }
 
 const READY_POLL_MS = 10;
-/** The timeout of the first attempt to connect to a starting server. It doubles up to the maximum. */
+/** The timeout of the first attempt to connect to a starting server. The timeout doubles after each failed attempt, up to the maximum. */
 const MIN_CONNECT_TIMEOUT_MS = 1000;
 const MAX_CONNECT_TIMEOUT_MS = 8000;
 
-/**
- * Returns the next transaction ID as of the latest checkpoint, but only if that is an end-of-recovery or shutdown
- * checkpoint. Only for those does the redo position equal the checkpoint's position (CreateCheckPoint in xlog.c).
- */
+/** Returns the next transaction ID as of the latest checkpoint, but only if that is an end-of-recovery or shutdown checkpoint. The query recognizes these two kinds by a redo position that equals the checkpoint's own position (CreateCheckPoint in xlog.c). */
 const NEXT_XID_AT_START_SQL = `SELECT (split_part(next_xid, ':', 1)::numeric * 4294967296 + split_part(next_xid, ':', 2)::numeric)::text AS xid
   FROM pg_catalog.pg_control_checkpoint() WHERE redo_lsn = checkpoint_lsn`;
 
-/**
- * One PostgreSQL server, run as a child process. It executes commands and makes no decisions. Methods that change
- * something must not be called concurrently, except `fence`, which may be called at any time.
- */
+/** Controls one PostgreSQL server, which runs as a child process. This class executes commands and makes no decisions. Methods that change something must not be called concurrently, except `fence`, which may be called at any time. */
 export class PostgresServer {
   #spec: ServerSpec;
   readonly #disk: DiskProbe;
@@ -83,7 +77,7 @@ export class PostgresServer {
   #objectReconciler: ManagedObjectReconciler;
   #postmaster: Postmaster | null = null;
   #logOffset = 0;
-  /** Observes the server through its files while it accepts no connections. */
+  /** Observes a replica through its files while the replica accepts no connections. */
   #unqueryableReplica: UnqueryableReplica;
   /** True if the postmaster accepts connections, but logins hang. */
   #isLoginBlocked = false;
@@ -106,12 +100,12 @@ export class PostgresServer {
     return this.#spec;
   }
 
-  /** Uses these binaries, which must be of the same major version, from the next start on. */
+  /** Switches to these binaries at the next start. They must be of the same major version. */
   setProvider(provider: PostgresProvider): void {
     this.#spec = { ...this.#spec, provider };
   }
 
-  /** Replaces the credentials. The next reconcileManagedObjects and reconcileConfigFiles apply them. */
+  /** Replaces the credentials. They are applied by the next calls to reconcileManagedObjects and reconcileConfigFiles. */
   setCredentials(credentials: Credentials): void {
     this.#spec = { ...this.#spec, credentials };
     this.#objectReconciler = new ManagedObjectReconciler(credentials);
@@ -225,11 +219,7 @@ export class PostgresServer {
       });
   }
 
-  /**
-   * True if postmaster.pid reports that the server accepts connections, or has no information on this postmaster.
-   * Always false while logins hang (see probeLogin). Reading the file avoids connection attempts, for each of which a
-   * starting server would have to fork a process.
-   */
+  /** True if postmaster.pid reports that the server accepts connections. Also true if that file is missing or has another PID. Always false while logins hang (see probeLogin). The file is read instead of trying to connect, because a starting server forks a process for every connection attempt. */
   async acceptsConnections(): Promise<boolean> {
     if (this.#isLoginBlocked) return false;
     const file = await readPostmasterPidFile(this.spec.paths.dataDirectory);
@@ -237,12 +227,9 @@ export class PostgresServer {
   }
 
   /**
-   * Checks whether logins hang, and updates `isLoginBlocked`. Call it when the agent cannot log in to a server that it
-   * has not queried yet, and repeat until it can.
+   * Checks whether logins hang, and updates `isLoginBlocked`. Call this when the agent has not yet managed to query the server and cannot log in. Repeat the call until a login succeeds.
    *
-   * A replica replays its primary's exclusive locks. A lock on a catalog that logins read, as taken by VACUUM FULL,
-   * blocks all logins until that transaction ends or, if the primary is lost meanwhile, until the replica is promoted.
-   * isUnqueryableReplica returns true during that time.
+   * A replica replays its primary's exclusive locks. If VACUUM FULL, for example, locks a catalog that logins read, all logins on the replica block until the locking transaction ends. If the primary is lost meanwhile, they block until the replica is promoted. isUnqueryableReplica returns true during that time.
    */
   async probeLogin(timeoutMs: number): Promise<void> {
     const didRespond = await withConnection(this.endpoint, { timeoutMs }, connection =>
@@ -261,10 +248,7 @@ export class PostgresServer {
     return this.#isLoginBlocked;
   }
 
-  /**
-   * True if the server is a consistent replica that accepts no connections; see UnqueryableReplica. This is also
-   * briefly true during a normal start, just before a replica accepts connections.
-   */
+  /** True if the server is a replica that has reached a consistent recovery state but accepts no connections; see UnqueryableReplica. This is also briefly true during a normal start, just before a replica accepts connections. */
   async isUnqueryableReplica(): Promise<boolean> {
     if (await this.acceptsConnections()) return false;
     this.#requirePostmaster();
@@ -306,10 +290,7 @@ export class PostgresServer {
     return await pingServer({ host: this.#address, port: this.spec.settings.port }, timeoutMs);
   }
 
-  /**
-   * Restores the HBA rules and settings that login and failover depend on, and reloads the server if needed. Returns
-   * descriptions of what had been changed.
-   */
+  /** Restores the HBA rules and settings that login and failover depend on, and reloads the server if needed. Returns descriptions of what was restored. */
   async reconcileConfigFiles(): Promise<readonly string[]> {
     const { account, paths, provider } = this.#spec;
     const removedOverrides = await removeAutoConfOverrides(account, paths.dataDirectory, provider.version.major);
@@ -365,10 +346,7 @@ export class PostgresServer {
     return (await readControlFile(this.spec.paths.dataDirectory)).systemId;
   }
 
-  /**
-   * Promotes a replica that has stopped receiving WAL onto `timeline`, or onto PostgreSQL's choice if null, and
-   * resolves when it accepts writes. This also works for a replica that accepts no connections yet.
-   */
+  /** Promotes a replica that has stopped receiving WAL, and resolves when the server accepts writes. `timeline` is the number of the new timeline, or null to let PostgreSQL choose. This also works for a replica that accepts no connections yet. */
   async promote(timeline: number | null, timeoutMs: number): Promise<PromotionResult> {
     if (await this.isUnqueryableReplica()) return await this.#promoteUnqueryable(timeline, timeoutMs);
     return await promoteServer(this.spec, this.#asRunningServer(), timeline, timeoutMs);
@@ -419,10 +397,7 @@ export class PostgresServer {
     await stopReceivingWal(this.spec, this.#asRunningServer(), timeoutMs);
   }
 
-  /**
-   * Resumes replay if a user has paused it. A pause by PostgreSQL itself, for insufficient settings, is left alone,
-   * because resuming would shut the server down.
-   */
+  /** Resumes replay if a user has paused it. PostgreSQL also pauses replay by itself when a setting such as max_connections is lower than on the primary. Such a pause is left alone, because resuming would shut the server down. */
   async resumeReplay(timeoutMs: number): Promise<void> {
     const { dataDirectory } = this.spec.paths;
     await this.#withConnection(timeoutMs, async connection => {
@@ -463,10 +438,7 @@ export class PostgresServer {
     await convertToUnmanagedServer(this.#spec, this.#asRunningServer(), timeoutMs);
   }
 
-  /**
-   * The last step of `understudy release`: removes Understudy's files and closes its connections. The server keeps
-   * running, unmanaged.
-   */
+  /** The last step of `understudy release`: removes Understudy's files and closes the agent's connections. The server keeps running, unmanaged. */
   async finishRelease(): Promise<void> {
     await removeManagedFiles(this.#spec);
     if (this.#postmaster) this.reload();
@@ -484,10 +456,7 @@ export class PostgresServer {
     await this.#withConnection(timeoutMs, connection => connection.query('CHECKPOINT'));
   }
 
-  /**
-   * Returns the first transaction ID that this primary assigned after it was started, or null if there has been another
-   * checkpoint since.
-   */
+  /** Returns the first transaction ID that this primary assigned after it was started. Returns null once a later checkpoint has replaced the one from the start. */
   async readStartXidBoundary(timeoutMs: number): Promise<string | null> {
     return await this.#withConnection(
       timeoutMs,
@@ -495,10 +464,7 @@ export class PostgresServer {
     );
   }
 
-  /**
-   * Returns the settings that await a restart, and the running and configured values of the limits that must be at
-   * least as high on a standby as on its primary.
-   */
+  /** Returns the settings that await a restart. Also returns the running and the configured value of each limit that must be at least as high on a standby as on its primary, such as max_connections. */
   async readPendingRestartSettings(timeoutMs: number): Promise<PendingRestartSettings> {
     return await this.#withConnection(timeoutMs, readPendingRestartSettings);
   }
@@ -524,8 +490,7 @@ export class PostgresServer {
     const { restored, needsReconnect } = await this.#maintenanceConnections
       .use(withFallback, 'cached', timeoutMs, reconcile)
       .catch((error: unknown) => {
-        // No login works if all passwords were changed before this server became the primary. A monitoring connection
-        // that was opened earlier is still authenticated, so use that for the repair.
+        // If all passwords were changed before this server became the primary, every login fails. A monitoring connection that was opened earlier is still authenticated, so use that connection for the repair.
         if (
           !(
             error instanceof PostgresError &&
@@ -571,7 +536,7 @@ export class PostgresServer {
     return await this.#disk.probe(timeoutMs);
   }
 
-  /** Deletes the reserve file, to free a little space on a full disk for a write that must not fail. */
+  /** Deletes the file that reserves disk space. On a full disk, this makes room for a write that must not fail. */
   releaseDiskReserve(): void {
     this.#disk.freeReservedSpace();
   }

@@ -1,5 +1,4 @@
-// Runs SQL and recovery on a data directory in PostgreSQL's single-user mode, so that it can be prepared before any
-// client can connect.
+// Runs SQL and recovery in PostgreSQL's single-user mode, so that a data directory can be prepared before any client can connect.
 
 import { AGENT_DATABASE } from '../client/credentials.ts';
 import type { PostgresProvider } from '../install/provider.ts';
@@ -9,7 +8,7 @@ import { PostgresError } from '../os/errors.ts';
 
 const DEFAULT_DATABASES = [AGENT_DATABASE, 'postgres', 'template1'];
 
-/** This includes recovery, which runs before the first statement and can be long for a large backup. */
+/** The timeout includes recovery, which runs before the first statement and can be long for a large backup. */
 const TIMEOUT_MS = 3_600_000;
 
 /** Overrides role and database defaults, which may make the session read-only or write passwords to the log. */
@@ -65,8 +64,7 @@ export async function runSingleUser(options: SingleUserOptions): Promise<SingleU
       ['--single', '-j', ...settings.flatMap(setting => ['-c', setting]), '-D', directory, database],
       { input, timeoutMs: TIMEOUT_MS, ...(signal ? { signal } : {}) },
     );
-    // Keep the log of every attempt. Recovery runs before the database is opened, so its messages may be in an attempt
-    // that failed because the database does not exist.
+    // Keep the log of every attempt. Recovery runs before the database is opened, so the recovery messages may come from an attempt that then failed because the database does not exist.
     log += stderr;
     if (exitCode === 0)
       return { log, values: [...stdout.matchAll(/^\s+\d+: \w+ = "(.*)"\s+\(typeid/gm)].map(match => match[1]!) };

@@ -1,5 +1,4 @@
-// Operations of a standby cluster on its source, the external cluster that it replicates from: observing its servers,
-// maintaining a slot there, and detecting its clean shutdown.
+// A standby cluster replicates from an external cluster, its "source". This file observes the source's servers, maintains a replication slot on them, and detects a clean shutdown of the source.
 
 import {
   HOT_STANDBY_SETTINGS,
@@ -19,7 +18,7 @@ import { parseTimelineHistory } from '../formats/timeline-files.ts';
 import { PostgresError } from '../os/errors.ts';
 import { advanceSlot, ensureSlot } from './slots.ts';
 
-/** Returns the endpoint for a source server, using the role that streams from it. */
+/** Returns the endpoint of a source server, with the login that this cluster uses for streaming. */
 export function sourceEndpoint(
   { credentials, settings }: ServerSpec,
   source: SourceConnectionSpec,
@@ -34,7 +33,7 @@ export function sourceEndpoint(
   };
 }
 
-/** The conditions that a source server must meet to be followed. */
+/** The conditions that a source server must meet for this cluster to stream from it. */
 export interface SourceRequirements {
   /** The system identifier in decimal, or null to accept any. */
   readonly systemId: string | null;
@@ -57,10 +56,7 @@ const observeSql = (slot: string): string => `SELECT pg_catalog.pg_is_in_recover
   SELECT name, setting FROM pg_catalog.pg_settings WHERE name IN (${HOT_STANDBY_SETTINGS.map(name => `'${name}'`).join(', ')});
   SELECT restart_lsn FROM pg_catalog.pg_replication_slots WHERE slot_name = '${slot}' AND wal_status IS DISTINCT FROM 'lost'`;
 
-/**
- * Returns the role, timeline and WAL position of one source server. Throws {@link IncompatibleSourceError} if it cannot
- * be followed, and connection errors.
- */
+/** Returns the role, timeline and WAL position of one source server. Throws {@link IncompatibleSourceError} if the server does not meet `requirements`. Also throws connection errors. */
 export async function observeSource(
   connection: Connection,
   address: SourceServerAddress,
@@ -119,7 +115,7 @@ async function fetchHistory(
   return history;
 }
 
-/** The source responds, but cannot be followed. Retrying does not help. */
+/** A source server responds, but this cluster cannot stream from it. Retrying does not help. */
 export class IncompatibleSourceError extends Error {
   override readonly name = 'UnfitSource';
   readonly code: SourceFaultCode;
@@ -138,30 +134,21 @@ export function classifySourceError({ host, port }: SourceServerAddress, error: 
   return { host, port, code: isLoginFailure ? 'login' : 'unreachable', why };
 }
 
-/**
- * Creates the standby cluster's slot on the source if it is missing. While the slot is inactive, advances it to
- * `flushedLsn`, the position up to which this cluster has flushed WAL.
- */
+/** Creates the standby cluster's slot on a source server if the slot is missing. If the slot is inactive, advances it to `flushedLsn`, the position up to which this cluster has flushed WAL. */
 export async function maintainSourceSlot(connection: Connection, slot: string, flushedLsn: Lsn | null): Promise<void> {
   await ensureSlot(connection, slot);
   if (flushedLsn !== null) await advanceSlot(connection, slot, flushedLsn);
 }
 
-/**
- * A shutdown checkpoint record is 120 bytes long, or 128 from PostgreSQL 19 on. Together with any following record, it
- * would exceed this size.
- */
+/** A shutdown checkpoint record is 120 bytes long, or 128 from PostgreSQL 19 on. This limit leaves room for that record, but not for another one after it. */
 const MAX_SHUTDOWN_RECORD_BYTES = 136n;
 const WAL_PAGE_BYTES = 8192n;
 const LONGEST_PAGE_HEADER_BYTES = 40n;
 
 /**
- * True if a replica's WAL ends with the checkpoint of a clean shutdown. Returns null while it has not replayed
- * everything.
+ * True if a replica's WAL ends with the checkpoint of a clean shutdown. Returns null while the replica has not replayed everything.
  *
- * CHECKPOINT forces a restartpoint, which makes pg_control point to the last replayed checkpoint. That is a shutdown
- * checkpoint if its redo position equals its own position. An online checkpoint always has other records in between
- * (given a wal_level above minimal).
+ * CHECKPOINT forces a restartpoint, which makes pg_control point to the last replayed checkpoint. That checkpoint is a shutdown checkpoint if its redo position equals its own position. An online checkpoint always has other records between the two positions (given a wal_level above minimal).
  */
 export async function walEndsWithShutdownCheckpoint(connection: Connection): Promise<boolean | null> {
   await connection.query('CHECKPOINT');
@@ -180,10 +167,7 @@ export async function walEndsWithShutdownCheckpoint(connection: Connection): Pro
   return redo === checkpoint && isShutdownCheckpointLastRecord(checkpoint, replayed);
 }
 
-/**
- * True if the WAL from `checkpoint` to `end` only has space for the shutdown checkpoint itself, plus a page header if
- * it crosses a page. Pure.
- */
+/** True if the WAL from `checkpoint` to `end` has room only for the shutdown checkpoint record, plus a page header if the record crosses a page boundary. */
 export function isShutdownCheckpointLastRecord(checkpoint: Lsn, end: Lsn): boolean {
   if (end <= checkpoint) return false;
   const crossesPage = checkpoint / WAL_PAGE_BYTES !== (end - 1n) / WAL_PAGE_BYTES;

@@ -15,10 +15,7 @@ import { exists, writeFileAtomically } from '../os/files.ts';
 import { fenceServer } from './fence.ts';
 import { writeReplicationSettings } from './replication.ts';
 
-/**
- * The role that a server starts in. A replica always starts with a synchronous_standby_names that no standby matches,
- * so that it cannot acknowledge commits by accident after a promotion.
- */
+/** The role that a server starts in. A replica always starts with a synchronous_standby_names that no standby matches, so that the server cannot acknowledge commits by accident after a promotion. */
 export type StartRole =
   | { readonly role: 'primary'; readonly synchronousNames: SynchronousStandbyNames }
   | { readonly role: 'replica'; readonly upstream: Upstream | null };
@@ -26,10 +23,7 @@ export type StartRole =
 /** Long enough for SIGKILL to take effect on an overloaded machine, as long as its disk responds. */
 export const FENCE_TIMEOUT_MS = 10_000;
 
-/**
- * Prepares a data directory for a postmaster in this role. Returns the command-line arguments that the start needs.
- * Throws `standby-data-directory`.
- */
+/** Prepares a data directory for starting a postmaster in this role. Returns additional command-line arguments for the postmaster. Throws `standby-data-directory`. */
 export async function prepareStart(spec: ServerSpec, startRole: StartRole): Promise<readonly string[]> {
   const { account, paths } = spec;
   const { dataDirectory } = paths;
@@ -51,11 +45,7 @@ export async function prepareStart(spec: ServerSpec, startRole: StartRole): Prom
   ];
 }
 
-/**
- * Throws if the directory belongs to a standby or is a base backup. Started as a primary, it would finish recovery
- * without a timeline switch, and write WAL on the same timeline as the real primary. Only a promotion may make it a
- * primary.
- */
+/** Throws if the directory belongs to a standby or is a base backup. Such a server may become a primary only by promotion. If started as a primary, it would finish recovery without a timeline switch, and write WAL on the same timeline as the real primary. */
 async function assertNotStandby(dataDirectory: string): Promise<void> {
   const { state } = await readControlFile(dataDirectory);
   const isStandby = state === 'shut-down-in-recovery' || state === 'in-archive-recovery';
@@ -67,9 +57,10 @@ async function assertNotStandby(dataDirectory: string): Promise<void> {
 }
 
 /**
- * Kills the children of a dead postmaster, which hold its shared memory and would block the start. Also removes a
- * postmaster.pid whose PID now belongs to an unrelated process or a zombie, which would block it too. PostgreSQL clears
- * all other leftovers itself.
+ * Clears two kinds of leftovers that would block the start. PostgreSQL clears all others itself.
+ *
+ * 1. Children of a dead postmaster, which still hold its shared memory.
+ * 2. A postmaster.pid whose PID now belongs to an unrelated process or a zombie.
  */
 async function clearLeftovers(dataDirectory: string): Promise<void> {
   await fenceServer(dataDirectory, FENCE_TIMEOUT_MS);

@@ -1,4 +1,4 @@
-// Reads the operational statistics of a server that status and metrics report.
+// Reads a server's operational statistics, for status output and metrics.
 
 import { type Connection, type Endpoint, type QueryRow, withConnection } from '../client/connection.ts';
 
@@ -21,8 +21,9 @@ export interface ServerStatistics {
   readonly sessionsLimit: number;
   /** The number of sessions that are waiting for a lock. */
   readonly blockedSessions: number;
-  /** The number of sessions that have been blocked for over a minute. `blockerPids` has the PIDs that block them. */
+  /** The number of sessions that have been blocked for over a minute. */
   readonly longBlockedSessions: number;
+  /** The PIDs of the backends that block the sessions counted in `longBlockedSessions`. */
   readonly blockerPids: readonly number[];
   /** The age of the oldest open client transaction, or 0 if there is none. */
   readonly longestTransactionMs: number;

@@ -19,11 +19,7 @@ const UNLOGGED_RELATIONS_SQL = `SELECT pg_catalog.format('%I.%I', n.nspname, c.r
   WHERE c.relpersistence = 'u' AND pg_catalog.pg_relation_size(c.oid) > 0 AND (c.relkind = 'r' OR c.relkind = 'S' AND NOT EXISTS (
     SELECT FROM pg_catalog.pg_depend d WHERE d.classid = 'pg_catalog.pg_class'::pg_catalog.regclass AND d.objid = c.oid AND d.deptype IN ('a', 'i')))
   ORDER BY 3, 1 LIMIT 1000`;
-/**
- * Session settings for ALTER … SET LOGGED or UNLOGGED. The lock timeout keeps clients from queueing behind a blocked
- * ALTER. Event triggers are disabled, because the change is only temporary. These commits need not wait for replicas,
- * because any later synchronous commit covers them, and the primary sends all its WAL before it exits.
- */
+/** Session settings for ALTER … SET LOGGED or UNLOGGED. The lock timeout keeps clients from queueing behind a blocked ALTER. Event triggers are disabled, because the change is only temporary. The commits need not wait for replicas: any later synchronous commit also replicates the WAL before it, and the primary sends all its WAL before it exits. */
 const ALTER_SESSION_SQL =
   "SET lock_timeout = '1s'; SET session_replication_role = replica; SET synchronous_commit = local";
 
@@ -48,10 +44,7 @@ export function formatRelationNames(relations: readonly UnloggedRelation[]): str
   return formatNameList(relations.map(({ database, name }) => `${name} (database ${database})`));
 }
 
-/**
- * Lists a server's unlogged relations, split into those that a planned change of primary preserves, smallest first, and
- * those that it loses. Throws connection errors.
- */
+/** Lists a server's unlogged relations in two groups: those that a planned change of primary preserves, and those that it empties. The smallest relations are preserved, up to MAX_PRESERVED_BYTES in total. Throws connection errors. */
 export async function listUnloggedRelations(
   endpoint: Endpoint,
 ): Promise<{ readonly preserved: readonly UnloggedRelation[]; readonly lost: readonly UnloggedRelation[] }> {
@@ -77,10 +70,7 @@ export async function listUnloggedRelations(
   return { preserved: select(true), lost: select(false) };
 }
 
-/**
- * Sets relations to LOGGED or UNLOGGED. Foreign keys may require a certain order, so failed ones are retried as long as
- * any succeeds. Returns the relations that were changed. The others, usually locked ones, stay as they are.
- */
+/** Sets relations to LOGGED or UNLOGGED, and returns the relations that were changed. Foreign keys may require a certain order, so failed relations are retried until a round makes no progress. Relations that still fail, usually because they are locked, stay as they are. */
 export async function setRelationPersistence(
   endpoint: Endpoint,
   relations: readonly UnloggedRelation[],

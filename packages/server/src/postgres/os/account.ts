@@ -24,10 +24,7 @@ export function findAccount(passwd: string, name: string): Account | null {
   return null;
 }
 
-/**
- * Returns the account to run PostgreSQL as: null (the current user) unless this process is root, in which case
- * `postgres`, or else `nobody`. Throws `no-unprivileged-account`.
- */
+/** Returns the account to run PostgreSQL as. Returns null (the current user) if this process is not root. For root, returns the account `postgres`, or `nobody` if `postgres` does not exist. Throws `no-unprivileged-account` if neither exists. */
 export async function chooseAccount(): Promise<Account | null> {
   if (process.getuid?.() !== 0) return null;
   const passwd = await readFile('/etc/passwd', 'utf8');

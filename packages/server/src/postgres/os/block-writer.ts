@@ -20,10 +20,7 @@ export class BlockWriter {
   #pendingWrite: Promise<void> = Promise.resolve();
 
   #unsyncedBytes = 0;
-  /**
-   * The fdatasync in progress, or null. A failed one stays here so that end() reports it, because the kernel reports a
-   * lost write only once and a later sync would succeed.
-   */
+  /** The fdatasync in progress, or null. A failed sync is kept in this field so that end() reports it. The kernel reports a lost write only once, so a later sync would succeed and hide the failure. */
   #pendingSync: Promise<void> | null = null;
 
   /** Directs further writes to this file. Call waitForPendingIo for the previous file first. */
@@ -68,13 +65,12 @@ export class BlockWriter {
     this.#filledBytes = 0;
   }
 
-  /** Waits for the previous write, and resolves as soon as this one has started. */
+  /** Waits for the previous write to finish, then starts writing `block`. Does not wait for the new write. */
   async #startWrite(block: Buffer): Promise<void> {
     await this.#pendingWrite;
     this.#releaser.releaseConsumed();
     this.#pendingWrite = this.#file === null ? Promise.resolve() : writeAll(this.#file, block);
-    // The next call that awaits the write gets its error. This empty handler keeps Node.js from treating it as an
-    // unhandled rejection before then.
+    // A write error is thrown by the next call that awaits the write. Until then, this empty handler keeps Node.js from reporting an unhandled rejection.
     this.#pendingWrite.catch(() => undefined);
     this.#unsyncedBytes += block.length;
     if (this.#file === null || this.#pendingSync !== null || this.#unsyncedBytes < WRITEBACK_BYTES) return;
@@ -84,7 +80,7 @@ export class BlockWriter {
   }
 }
 
-/** Writes the block in one call unless the write is short. `writeFile` would split it into many calls. */
+/** Writes the whole block, in one system call unless the kernel accepts only part of it. `writeFile` would split the block into many calls. */
 async function writeAll(file: FileHandle, block: Buffer): Promise<void> {
   for (let writtenBytes = 0; writtenBytes < block.length; )
     writtenBytes += (await file.write(block, writtenBytes)).bytesWritten;

@@ -1,6 +1,4 @@
-// Frees large buffers as soon as they have been consumed, instead of waiting for the garbage collector. Otherwise V8
-// runs a full collection for every 64 MB of buffers allocated, and each new buffer needs fresh pages from the kernel,
-// which take longer to map than to fill. When streaming gigabytes, these two costs took a third of the time.
+// Frees large buffers as soon as they have been consumed, instead of waiting for the garbage collector. Waiting has two costs: V8 runs a full collection for every 64 MB of buffers allocated, and each new buffer needs fresh pages from the kernel, which take longer to map than to fill. When streaming gigabytes, these costs took a third of the time.
 
 import { MessageChannel } from 'node:worker_threads';
 
@@ -21,18 +19,13 @@ export function freeBuffer(memory: ArrayBufferLike): void {
   if (memory instanceof ArrayBuffer && memory.byteLength > Buffer.poolSize * 2) closedPort.postMessage(null, [memory]);
 }
 
-/**
- * Marks the memory behind this chunk as used only by the stream's single reader, so that a BufferReleaser may free it.
- */
+/** Allows a ConsumedBufferTracker to free the memory behind this chunk. Call it only if the stream's single reader is the only user of that memory. */
 export function markBufferFreeable(chunk: Buffer): Buffer {
   freeableBuffers.add(chunk.buffer);
   return chunk;
 }
 
-/**
- * Frees the buffers of a stream behind its reader. When the reader advances to the next buffer marked with
- * markBufferFreeable, the previous one counts as consumed.
- */
+/** Tracks which buffers of a stream the reader has finished with, so that they can be freed. Only buffers marked with markBufferFreeable are tracked. A buffer counts as consumed when the reader advances to the next one. */
 export class BufferReleaser {
   #current: ArrayBufferLike | null = null;
   readonly #consumed: ArrayBufferLike[] = [];

@@ -10,7 +10,7 @@ export interface CommandResult {
   readonly timedOut: boolean;
 }
 
-/** Only this much of the end of a program's output is kept, since that is where errors appear. */
+/** Only this many characters are kept from the end of a program's output, where errors appear. */
 const OUTPUT_LIMIT_CHARS = 64 * 1024;
 
 /**

@@ -37,9 +37,9 @@ export async function writeFileAtomically(
 }
 
 /**
- * Replaces a file atomically, with synchronous calls and without fsync, so a machine crash may bring the old content
- * back. Use it for files that change during a failover, where an fsync or a thread pool round trip would add to the
- * downtime, and that are written again at every server start. The file has mode 0600 and is owned by the account.
+ * Replaces a file atomically, with synchronous calls and without fsync, so a machine crash may bring the old content back. The file has mode 0600 and is owned by the account.
+ *
+ * Meant for files that change during a failover, when an fsync or a thread pool round trip would add to the downtime. Use it only for files that are rewritten at every server start.
  */
 export function replaceFileWithoutFsync(account: Account | null, path: string, content: string): void {
   const tempPath = `${path}.${randomBytes(4).toString('hex')}.tmp`;
@@ -70,10 +70,7 @@ export async function syncDirectory(path: string): Promise<void> {
   }
 }
 
-/**
- * Creates a directory that only the account may enter; its missing parents get 0711, so that the account can pass
- * through them.
- */
+/** Creates a directory that only the account may enter. Missing parent directories are created with mode 0711, so that the account can pass through them. */
 export async function makePrivateDirectory(account: Account | null, path: string): Promise<void> {
   await mkdir(dirname(path), { recursive: true, mode: 0o711 });
   await mkdir(path, { recursive: true, mode: 0o700 });

@@ -7,7 +7,7 @@ import { readdirSync, readFileSync } from 'node:fs';
 export interface ServerProcessStats {
   /** True if the postmaster was stopped by a signal, such as SIGSTOP or a debugger. It will not continue by itself. */
   readonly stopped: boolean;
-  /** True if one of its processes is in uninterruptible sleep, usually for disk I/O. */
+  /** True if one of the server's processes is in uninterruptible sleep, usually for disk I/O. */
   readonly waitsForDisk: boolean;
   /**
    * The cumulative time spent waiting for a CPU, in milliseconds, for each server process and each thread of the
@@ -36,10 +36,7 @@ export function readServerProcessStats(postmasterPid: number): ServerProcessStat
   return { stopped: isStoppedState(stat), waitsForDisk, cpuWaitMsByTask };
 }
 
-/**
- * Returns the WAL file that a starting server is replaying, from the title of its startup process. Returns null if it
- * is replaying none, or /proc is unavailable.
- */
+/** Returns the WAL file that a starting server is replaying, read from the title of the startup process. Returns null if no file is being replayed, or if /proc is unavailable. */
 export function findWalFileBeingReplayed(postmasterPid: number): string | null {
   const children = tryRead(`/proc/${postmasterPid}/task/${postmasterPid}/children`) ?? '';
   for (const pid of children.split(' ').filter(Boolean).slice(0, MAX_CHILDREN)) {
@@ -49,18 +46,12 @@ export function findWalFileBeingReplayed(postmasterPid: number): string | null {
   return null;
 }
 
-/**
- * Extracts the WAL file from a title such as `postgres: main: startup recovering 000000010000000000000007`, which
- * PostgreSQL pads with zero bytes.
- */
+/** Extracts the WAL file name from a process title such as `postgres: main: startup recovering 000000010000000000000007`. PostgreSQL pads the title with zero bytes. */
 export function parseRecoveryTitle(title: string): string | null {
   return /\bstartup recovering ([0-9A-F]{24})/.exec(title)?.[1] ?? null;
 }
 
-/**
- * True if a process was stopped by a signal, and false if unknown. It reads one small file, so the agent can call it in
- * every iteration of its loop.
- */
+/** True if the process was stopped by a signal. False if it was not, or if its state cannot be read. The check reads only one small file, so the agent can afford it in every iteration of its loop. */
 export function isProcessStopped(pid: number): boolean {
   return isStoppedState(tryRead(`/proc/${pid}/stat`) ?? '');
 }
@@ -70,7 +61,7 @@ function isStoppedState(stat: string): boolean {
   return state === 'T' || state === 't';
 }
 
-/** Returns the state letter. It follows the program name, which may contain any character. */
+/** Returns the state letter from /proc/PID/stat. The letter comes after the program name, which may contain any character. */
 function parseProcessState(stat: string): string {
   return stat.slice(stat.lastIndexOf(')') + 2, stat.lastIndexOf(')') + 3);
 }
@@ -89,10 +80,7 @@ export function cpuWaitBetweenMs(earlier: ServerProcessStats, later: ServerProce
   return sumMs;
 }
 
-/**
- * Returns the run queue wait time from /proc/PID/schedstat in milliseconds. The file's second number has it in
- * nanoseconds (Documentation/scheduler/sched-stats.rst).
- */
+/** Returns the run queue wait time from /proc/PID/schedstat, in milliseconds. The second number in the file is that time in nanoseconds (Documentation/scheduler/sched-stats.rst). */
 export function parseSchedstat(text: string): number {
   const waitedNs = Number(text.split(' ')[1]);
   return Number.isFinite(waitedNs) ? waitedNs / 1e6 : 0;

@@ -21,11 +21,7 @@ export interface ProcessInfo {
   readonly startedAt: string;
 }
 
-/**
- * Returns all live processes of the server in this data directory: the PostgreSQL processes whose working directory it
- * is, and their descendants, such as archive commands. The working directory also identifies the children of a
- * postmaster that has died.
- */
+/** Returns all live processes of a server: the PostgreSQL processes that have `dataDirectory` as their working directory, and their descendants, such as archive commands. Matching on the working directory also finds the children of a postmaster that has died. */
 export async function listServerProcesses(dataDirectory: string): Promise<readonly ProcessInfo[]> {
   const directory = await realpath(dataDirectory).catch(() => dataDirectory);
   const allProcesses = await listProcesses();
@@ -136,10 +132,7 @@ async function findPidsByCwdWithLsof(directory: string): Promise<ReadonlySet<num
   return new Set(output.split('\n').filter(Boolean).map(Number));
 }
 
-/**
- * True if a process of the server in this data directory has a file under `directory` open. Always true outside Linux,
- * where this cannot be checked.
- */
+/** True if the server that runs in `dataDirectory` has an open file under `directory`. Always true outside Linux, where this cannot be checked. */
 export async function hasOpenFilesUnder(dataDirectory: string, directory: string): Promise<boolean> {
   if (process.platform !== 'linux') return true;
   const prefix = `${await realpath(directory).catch(() => directory)}/`;

@@ -28,7 +28,7 @@ export type RelationKey = string;
 /** The changes that WAL records made to the main forks of relations. */
 export interface RelationChanges {
   readonly blocks: ReadonlyMap<RelationKey, ReadonlySet<number>>;
-  /** For each relation that was created or truncated, the first block from which no old content is valid. */
+  /** For each relation that was created or truncated, the number of the first block whose old content is invalid. All later blocks are invalid too. */
   readonly firstInvalidBlock: ReadonlyMap<RelationKey, number>;
   /** The OIDs of databases that were created, moved or dropped. */
   readonly databases: ReadonlySet<number>;
@@ -44,13 +44,9 @@ export function isCheckpointRecord({ resourceManager, info }: WalRecord): boolea
 }
 
 /**
- * Throws `rewind-impossible` if the record commits a transaction that began before the checkpoint whose nextXid is
- * `checkpointXid`. Call it for the records after the fork point, which only one of the two servers has.
+ * Throws `rewind-impossible` if the record commits a transaction that began before the last common checkpoint. `checkpointXid` is the nextXid of that checkpoint. Call this for each record that either server wrote after the two servers diverged.
  *
- * The two servers may disagree on whether such a transaction committed, and its rows may carry hint bits with the wrong
- * outcome. A standby sets hint bits without writing WAL, so the rewind cannot tell which pages have them. Replay from
- * the checkpoint rewrites the rows written after it, but not those written before
- * (findings/rewind-keeps-a-lost-commit.sh).
+ * The two servers may disagree on whether such a transaction committed, so its rows may carry hint bits with the wrong outcome. A standby sets hint bits without writing WAL, so the rewind cannot tell which pages are affected. Replay rewrites the rows written after the checkpoint, but not the older rows (findings/rewind-keeps-a-lost-commit.sh).
  */
 export function assertNotCommitOfPreCheckpointXid(
   { resourceManager, info, xid }: WalRecord,
@@ -62,11 +58,7 @@ export function assertNotCommitOfPreCheckpointXid(
     throw rewindImpossibleError(`transaction ${xid} committed on one side only, and is older than the last checkpoint`);
 }
 
-/**
- * Throws `rewind-impossible` for a record that cannot be replayed after a rewind. Such records copy or remove whole
- * directories as they are at replay time (dbase_redo, tblspc_redo), and after a rewind the directories no longer have
- * the content that they had when the record was written.
- */
+/** Throws `rewind-impossible` for a record that cannot be replayed after a rewind. Replaying such a record copies or removes a whole directory (dbase_redo, tblspc_redo). After a rewind, that directory no longer has the content it had when the record was written. */
 export function assertReplayableAfterRewind({ resourceManager, info }: WalRecord): void {
   if (resourceManager === RMGR.database && (info & 0xf0) === DATABASE_FILE_COPY)
     throw rewindImpossibleError('a database was copied or moved file by file');
@@ -82,7 +74,7 @@ export class ChangeCollector implements RelationChanges {
   readonly #checkpointXid: number;
   #blockCount = 0;
 
-  /** `checkpointXid` is the nextXid of the last checkpoint before those records. */
+  /** `checkpointXid` is the nextXid of the last checkpoint before the records that are to be undone. */
   constructor(major: number, checkpointXid: number) {
     this.#major = major;
     this.#checkpointXid = checkpointXid;

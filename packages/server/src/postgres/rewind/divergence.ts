@@ -1,6 +1,4 @@
-// The analysis phase of a rewind. It finds the fork point (where the stopped server's WAL diverges from that of the
-// source, the current primary) and the last checkpoint before it, reads the diverged WAL, and checks the preconditions
-// for rewinding safely.
+// The analysis phase of a rewind. The "source" is the current primary, and the "fork" is the position at which the stopped server's WAL diverges from the source's WAL. This phase finds the fork and the last checkpoint before it, reads the diverged WAL, and checks that rewinding is safe.
 
 import { join } from 'node:path';
 import { findLastCommonLsn, formatLsn, type Lsn } from '@understudy/core/cluster';
@@ -19,7 +17,7 @@ import {
 } from './changes.ts';
 import type { RewindSource } from './source.ts';
 
-/** Where a stopped server diverged from the source, and what it changed afterwards. */
+/** Where a stopped server diverged from the source, and what the stopped server changed afterwards. */
 export interface Divergence {
   readonly forkLsn: Lsn;
   /** The last checkpoint before the fork. Replay restarts from its redo position. */
@@ -84,10 +82,7 @@ export async function analyzeDivergence(directory: string, major: number, source
   };
 }
 
-/**
- * Checks the source's WAL from the fork on, after it was fetched into `walDirectory`. Returns the end of its last
- * complete record. Throws `rewind-impossible`.
- */
+/** Checks the WAL that the source wrote after the fork. That WAL must already have been fetched into `walDirectory`. Returns the end position of the last complete record. Throws `rewind-impossible`. */
 export async function verifySourceWal(
   walDirectory: string,
   source: RewindSource,
@@ -104,11 +99,7 @@ export async function verifySourceWal(
   return endLsn;
 }
 
-/**
- * Searches backwards for a checkpoint before the fork whose changes are all in the data files. The search starts at the
- * fork or at the checkpoint in pg_control, whichever is earlier. A standby's WAL may contain later checkpoints than its
- * last restartpoint, but their changes may not have been flushed.
- */
+/** Searches backwards for a checkpoint that precedes the fork and is known to have been flushed to the data files. The search starts at the fork or at the checkpoint in pg_control, whichever is earlier. A standby's WAL may contain checkpoints after its last restartpoint, but the standby may not have flushed the changes that those checkpoints cover. */
 async function findCheckpointBefore(
   pages: WalPageReader,
   { checkpointLsn }: ControlFile,

@@ -25,7 +25,7 @@ export interface RewindPlan {
   readonly fetch: readonly FileRange[];
 }
 
-/** BLCKSZ, and RELSEG_SIZE in bytes. */
+/** The server's block size (BLCKSZ) and relation segment size (RELSEG_SIZE), both in bytes. */
 export interface StorageGeometry {
   readonly blockBytes: number;
   readonly relationSegmentBytes: number;
@@ -45,7 +45,7 @@ export const REWIND_DATA_FOLDERS: readonly string[] = [
   'pg_xact',
 ];
 
-/** Folders with a server's transient state, which are empty in a base backup (excludeDirContents in basebackup.c). */
+/** Folders that hold a server's transient state. A base backup leaves them empty (excludeDirContents in basebackup.c), and so does a rewind. */
 export const REWIND_EMPTIED_FOLDERS: readonly string[] = [
   'pg_dynshmem',
   'pg_notify',
@@ -107,8 +107,7 @@ export function planRewind(
     if (size === null) continue;
     const file = parseRelationFile(path);
     const localSize = local.get(path) ?? null;
-    // Fetch the whole file unless the WAL shows all its changed blocks. It does not for a locally unlogged table, whose
-    // file number the source may have given to a different table (findings/rewind-keeps-unlogged-rows.sh).
+    // Fetch the whole file unless the local WAL records every block that changed in it. The WAL has no such records for a table that is unlogged on the target, and the source may have reused that table's file number for a different table (findings/rewind-keeps-unlogged-rows.sh).
     if (
       file?.fork !== 'main' ||
       localSize === null ||
@@ -116,8 +115,7 @@ export function planRewind(
       isUnlogged(path, local)
     ) {
       truncateTo.set(path, 0);
-      // Request an extra block of a non-relation file, because the source may replace it with a longer one before it is
-      // read.
+      // For a non-relation file, request one block more than the listed size, because the source may replace the file with a longer one before the file is read.
       fetch.push({ path, offset: 0, length: file === null ? size + blockBytes : size });
       continue;
     }
@@ -143,7 +141,7 @@ export function planRewind(
   };
 }
 
-/** True for the forks of an unlogged relation other than its init fork, which is the only one that a standby has. */
+/** True if `path` is a fork of an unlogged relation other than the init fork. A standby has only the init fork of such a relation. */
 function isUnlogged(path: string, listing: FileListing): boolean {
   const file = parseRelationFile(path);
   return file !== null && file.fork !== 'init' && listing.has(`${file.stem}_init`);
@@ -172,7 +170,7 @@ export function walFileNameForLsn({ timeline, history, walSegmentBytes }: WalLay
   return walSegmentName(ancestor?.timeline ?? timeline, lsn, walSegmentBytes);
 }
 
-/** Returns the WAL from the start of the segment of `fromLsn` up to `toLsn`, as one range per file. */
+/** Returns one byte range per WAL file, covering the WAL from the start of the segment that contains `fromLsn` up to `toLsn`. */
 export function walFileRanges(layout: WalLayout, fromLsn: Lsn, toLsn: Lsn): readonly FileRange[] {
   const { walSegmentBytes } = layout;
   const ranges: FileRange[] = [];

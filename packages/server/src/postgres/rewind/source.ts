@@ -1,4 +1,4 @@
-// Lists and reads the primary's files over an SQL connection during a rewind.
+// Lists and reads the files of a rewind's source (the current primary) over an SQL connection.
 
 import { type Lsn, parseLsn, type TimelineHistory } from '@understudy/core/cluster';
 import pg from 'pg';
@@ -17,7 +17,7 @@ export interface RewindSource extends StorageGeometry {
   readonly history: TimelineHistory;
   readonly walSegmentBytes: number;
   readonly hasChecksums: boolean;
-  /** The OIDs of its tablespaces, sorted. */
+  /** The OIDs of the source's tablespaces, sorted. */
   readonly tablespaces: readonly string[];
   /**
    * The name of the subdirectory, `PG_<major>_<catalog version>`, that this cluster uses in each tablespace. Other
@@ -65,7 +65,7 @@ export async function listSourceFiles(query: SourceQuery, folders: readonly stri
   return new Map(rows.map(({ path, size }) => [path!, size === null ? null : Number(size)]));
 }
 
-/** Returns the content of each range. It is shorter if the file has shrunk, and null if the file was removed. */
+/** Returns the content of each range. An entry is shorter than requested if the file has shrunk, and null if the file was removed. */
 export async function readSourceRanges(
   query: SourceQuery,
   ranges: readonly FileRange[],
@@ -76,10 +76,7 @@ export async function readSourceRanges(
   return rows.map(({ content }) => (typeof content === 'string' ? Buffer.from(content, 'hex') : null));
 }
 
-/**
- * Returns the source's flush and checkpoint positions. Its data files contain no change beyond `flushLsn`, which may be
- * in the middle of a record.
- */
+/** Returns the source's flush and checkpoint positions. The source's data files contain no change beyond `flushLsn`. That position may be in the middle of a WAL record. */
 export async function readSourceWalPositions(
   query: SourceQuery,
 ): Promise<{ readonly flushLsn: Lsn; readonly lastCheckpointLsn: Lsn }> {

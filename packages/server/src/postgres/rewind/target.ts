@@ -7,7 +7,7 @@ import type { Account } from '../os/account.ts';
 import { exists, makePrivateDirectory } from '../os/files.ts';
 import { batchFileRanges, type FileListing, type FileRange, type RewindPlan } from './plan.ts';
 
-/** The amount that is fetched at once, and therefore held in memory. */
+/** The maximum size of one batch of fetched ranges. A whole batch is held in memory. */
 export const FETCH_BATCH_BYTES: number = 2 * 1024 * 1024;
 const FILE_CONCURRENCY = 64;
 
@@ -17,7 +17,7 @@ export interface RewindTarget {
   readonly account: Account | null;
 }
 
-/** Returns the content of each range. It is shorter if the file is, and null if the file does not exist. */
+/** Returns the content of each range. An entry is shorter than requested if the file ends early, and null if the file does not exist. */
 export type RangeReader = (ranges: readonly FileRange[]) => Promise<readonly (Buffer | null)[]>;
 
 /** Recursively lists these folders of a local directory, like listSourceFiles. Missing folders are skipped. */
@@ -61,10 +61,7 @@ interface FileChunk {
   readonly content: Buffer | null;
 }
 
-/**
- * Writes the chunks, or deletes the file if the source has removed it. Replay repeats any truncation or removal that
- * happened on the source meanwhile.
- */
+/** Writes the chunks, or deletes the file if the source (the primary) has removed it. If the source truncated or removed the file during the rewind, WAL replay does the same on the target later. */
 async function writeChunks(target: RewindTarget, path: string, chunks: readonly FileChunk[]): Promise<void> {
   if (chunks.some(({ content }) => content === null)) return await rm(join(target.directory, path), { force: true });
   await withFile(target, path, file =>
@@ -96,7 +93,7 @@ async function withFile(
   }
 }
 
-/** Runs `work` in concurrent batches. No work is still in progress when this rejects. */
+/** Runs `work` on the items in concurrent batches. On a failure, waits for the rest of the batch before rejecting. */
 async function forEachConcurrently<T>(items: readonly T[], work: (item: T) => Promise<void>): Promise<void> {
   for (let i = 0; i < items.length; i += FILE_CONCURRENCY) {
     for (const outcome of await Promise.allSettled(items.slice(i, i + FILE_CONCURRENCY).map(work)))

@@ -13,7 +13,7 @@ export interface ClientTableRow {
   readonly tls: boolean;
   readonly connectedMs: number;
   readonly state: ClientActivity | 'replication';
-  /** The server that ran the last statement, and the routing reason. '' before the first statement. */
+  /** The server that ran the last statement, and the reason it was chosen. Empty before the first statement. */
   readonly lastRoute: string;
   /** The worker that serves the client, numbered from 1. */
   readonly worker: number;

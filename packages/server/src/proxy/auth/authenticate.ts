@@ -1,5 +1,4 @@
-// Authenticates a client with SCRAM-SHA-256. The exchange yields the client's key, with which the proxy logs in to the
-// servers.
+// Authenticates a client with SCRAM-SHA-256. The exchange reveals the client's SCRAM ClientKey, which the proxy then uses to log in to the PostgreSQL servers as that client.
 
 import { randomBytes } from 'node:crypto';
 import type { Socket } from 'node:net';

@@ -40,17 +40,14 @@ export interface AuthenticatedClient {
   readonly unreadBytes: Buffer;
 }
 
-/** The outcome for a new connection. With `closed`, the client has been sent any error and disconnected. */
+/** The outcome for a new connection. `closed` means that the connection has already been closed, after an error response if there was one to send. */
 export type AcceptResult =
   | ({ readonly kind: 'session' } & AuthenticatedClient)
   | ({ readonly kind: 'replication' } & AuthenticatedClient)
   | { readonly kind: 'cancel'; readonly socket: Socket; readonly key: BackendCancelKey }
   | { readonly kind: 'closed' };
 
-/**
- * Up to this many clients beyond `maxClients` may still authenticate. Whether a role may use a reserved connection is
- * known only after its login.
- */
+/** Up to this many clients beyond `maxClients` may still authenticate, because the proxy learns only during the login whether the role may use a reserved connection. */
 const MAX_RESERVED_SLOTS = 10;
 
 const CLOSED: AcceptResult = { kind: 'closed' };
@@ -101,7 +98,7 @@ export class ClientAcceptor {
     }
   }
 
-  /** Stalled logins must not lock other clients out, so at the limit the oldest one is dropped. */
+  /** Drops the oldest pending login once `maxClients` logins are pending, so that stalled logins cannot lock other clients out. */
   #evictOldestIfFull(): void {
     if (this.#pendingLogins.size < this.#options.maxClients) return;
     const [oldest] = this.#pendingLogins;

@@ -16,10 +16,9 @@ const SALT_BYTES = 16;
 const INVALID_AUTHORIZATION = '28';
 
 /**
- * Derives a verifier for `password`, using the salt that the PostgreSQL servers store for the role. The SCRAM keys from
- * a client's login depend on the salt, and the proxy uses those keys to log in to the servers. The salt is obtained by
- * logging in to the first server that responds. Returns null if that server rejects the password, and throws if no
- * server responds.
+ * Derives a verifier for `password`, using the salt that the PostgreSQL servers store for the role. The salts must match, because the proxy logs in to the servers with the SCRAM keys from the client's login, and those keys depend on the salt.
+ *
+ * The salt is obtained by logging in to the first server that responds. Returns null if that server rejects the password, and throws if no server responds.
  */
 export async function deriveVerifierWithServerSalt(
   servers: readonly ServerAddress[],

@@ -58,8 +58,7 @@ export async function performHandshake(plainSocket: Socket, tls: ClientTls | nul
     } catch (error) {
       if (!(error instanceof ProtocolError)) throw error;
       if (error instanceof InvalidStartupPacket) {
-        // Close without an error message. Such bytes are sent by node-postgres, for example, when a client is ended
-        // before it has connected.
+        // The bytes are not a startup packet, so close without an error message. node-postgres, for example, sends such bytes when a client is ended before it has connected.
         socket.end();
         return { kind: 'disconnected' };
       }

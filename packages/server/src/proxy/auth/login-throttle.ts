@@ -2,17 +2,14 @@
 
 /** Parameters of the login throttle. Times are in milliseconds. */
 export interface LoginThrottleOptions {
-  /**
-   * Delay of the response to the first failure. It doubles with each further failure, up to `maxDelayMs`. 0 disables
-   * delays.
-   */
+  /** How long the response to the first failed login is delayed. The delay doubles with each further failure, up to `maxDelayMs`. 0 disables delays. */
   readonly delayMs: number;
   readonly maxDelayMs: number;
   /** Number of recorded failures at which further attempts are rejected without checking the password. */
   readonly maxFailures: number;
-  /** One recorded failure expires per this interval. */
+  /** The count of recorded failures drops by one every `decayMs`. */
   readonly decayMs: number;
-  /** Maximum number of tracked address and role pairs. The oldest is evicted first. */
+  /** Maximum number of tracked (address, role) pairs. The oldest pair is evicted first. */
   readonly maxEntries: number;
 }
 
@@ -28,10 +25,7 @@ interface FailureBucket {
   atMs: number;
 }
 
-/**
- * Tracks failed logins in one leaky bucket per address and role. The role is part of the key so that one misconfigured
- * service does not lock out others behind the same address. Only failures are delayed, never a correct password.
- */
+/** Tracks failed logins in one leaky bucket per (address, role) pair. The role is part of the key so that one misconfigured service does not lock out other services behind the same address. A login with the correct password is never delayed. */
 export class LoginThrottle {
   readonly #options: LoginThrottleOptions;
   readonly #buckets = new Map<string, FailureBucket>();
@@ -69,9 +63,9 @@ export class LoginThrottle {
 }
 
 /**
- * Returns the key of the bucket for an address and a role. An IPv6 address is cut to its first four colon-separated
- * fields, which approximates its /64 prefix (a single customer usually has the whole prefix). `::` is not expanded, so
- * if it stands for part of the prefix, as in `2001:db8::1`, addresses in the same /64 can get different keys.
+ * Returns the key of the bucket for an address and a role. An IPv6 address is cut to its first four colon-separated fields, which approximates the /64 prefix (a single customer usually has the whole prefix).
+ *
+ * `::` is not expanded. If `::` falls within the prefix, as in `2001:db8::1`, addresses in the same /64 can get different keys.
  */
 function bucketKey(address: string, user: string): string {
   const unmappedAddress = address.startsWith('::ffff:') ? address.slice(7) : address;

@@ -6,10 +6,9 @@ import { BackendLogin, type BackendTlsCredentials, startBackendTls } from '@unde
 import { FrameScanner, type ScramCredential, startupMessage } from '@understudy/wire';
 
 /**
- * Logs in to the primary and then pipes bytes unchanged in both directions. Replication commands and bidirectional COPY
- * cannot be routed, so the client's connection does not survive a failover: it closes when the connection to the
- * primary does. Resolves with the server socket once the two are connected. Rejects with LoginRefused or the socket's
- * error.
+ * Logs in to the primary and then pipes bytes unchanged in both directions. Resolves with the socket to the primary once the pipe is set up. Rejects with LoginRefused or the socket's error.
+ *
+ * Replication commands and bidirectional COPY cannot be routed, so the client's connection does not survive a failover. It closes together with the connection to the primary.
  */
 export async function pipeReplicationClientToPrimary(request: {
   readonly client: Socket;

@@ -14,10 +14,7 @@ import { parseVerifier, type ScramSecret, type ScramVerifier } from '@understudy
 import type { ProxyOptions } from '../options.ts';
 import { deriveVerifierWithServerSalt } from './derive-verifier.ts';
 
-/**
- * The verifier comes either from a SECURITY DEFINER function with a fixed search_path, which is created with the
- * cluster, or directly from pg_authid.
- */
+/** The two FROM items that can supply a role's verifier. `function` calls a SECURITY DEFINER function that is created with the cluster and has a fixed search_path. `catalog` reads pg_authid directly. */
 const VERIFIER_SOURCES: Readonly<Record<'function' | 'catalog', (user: string) => string>> = {
   function: user => `understudy.user_secret(${user})`,
   catalog: user =>
@@ -56,7 +53,7 @@ interface RoleRecord {
 
 interface CacheEntry {
   readonly role: RoleRecord | null;
-  /** The password from the users file from which the verifier was derived. */
+  /** The password in the users file that the verifier was derived from. */
   readonly password?: string;
   readonly atMs: number;
 }
@@ -79,7 +76,7 @@ export class ScramVerifierStore {
     string,
     { readonly result: Promise<RoleRecord | null>; next: Promise<RoleRecord | null> | null }
   >();
-  /** Seeds the mock salt of nonexistent roles, so that it is the same on every attempt, like a real one. */
+  /** Seeds the mock salt of nonexistent roles. Like a real salt, a mock salt must be the same on every login attempt. */
   readonly #mockSecret: Buffer = randomBytes(32);
   #connection: BackendConnection | null = null;
   readonly #pendingConnects = new Set<AbortController>();
@@ -90,11 +87,7 @@ export class ScramVerifierStore {
     this.#servers = servers;
   }
 
-  /**
-   * Returns the secret to authenticate `user` against, or a mock secret if there is no such role. It is fetched on
-   * every login, so that new roles and passwords work immediately. If no server is reachable, a recently cached value
-   * is used; without one, the promise rejects.
-   */
+  /** Returns the secret to authenticate `user` against, or a mock secret if there is no such role. The secret is fetched on every login, so that new roles and passwords work immediately. If no server is reachable, a recently cached secret is used, and the promise rejects if none is cached. */
   async lookup(user: string, database: string): Promise<RoleAuthInfo> {
     const role = await this.#lookupCoalesced(user, database).catch((error: unknown) =>
       this.#getCachedOrThrow(user, database, error as Error),
@@ -107,10 +100,7 @@ export class ScramVerifierStore {
     return { secret: { kind: 'mock', salt }, connectionLimit: -1, login: UNKNOWN_LOGIN_PROFILE };
   }
 
-  /**
-   * Drops the connections when a new term begins (a new primary was elected), so that a query stuck on a hung server is
-   * retried on another.
-   */
+  /** Drops the connections when a new term begins (a new primary was elected), so that a query stuck on a hung server is retried on another server. */
   onTermChange(term: number): void {
     if (term === this.#term) return;
     this.#term = term;
@@ -130,11 +120,7 @@ export class ScramVerifierStore {
     return cached.role;
   }
 
-  /**
-   * Coalesces concurrent lookups of the same role and database. A caller that arrives during a lookup does not join it,
-   * because that lookup may have started before the password was changed. All such callers share one follow-up lookup
-   * instead.
-   */
+  /** Coalesces concurrent lookups of the same role and database. A caller that arrives during a lookup does not share its result, because the password may have changed since that lookup started. All such callers share one further lookup instead. */
   #lookupCoalesced(user: string, database: string): Promise<RoleRecord | null> {
     const lookupKey = cacheKey(user, database);
     const pending = this.#pendingLookups.get(lookupKey);
@@ -198,7 +184,7 @@ export class ScramVerifierStore {
 
   async #query(sql: string): Promise<(string | null)[][]> {
     const [preferredServer] = this.#servers();
-    // Reconnect to the preferred server: a replica that was used while there was no primary may be behind.
+    // Drop a connection that is not to the preferred server. It may be to a replica that was used while there was no primary, and a replica's copy of the roles may be out of date.
     if (
       this.#connection !== null &&
       preferredServer !== undefined &&

@@ -6,16 +6,13 @@ import { BackendConnection, tryEachPassword } from '@understudy/router';
 import type { ProxyOptions } from '../options.ts';
 
 /**
- * Commits a WAL message that the synchronous standbys must acknowledge, and returns their names.
+ * Commits a WAL message, which the synchronous standbys must acknowledge, and returns synchronous_standby_names.
  *
- * Each standby name contains the term (election number) in which that standby follows the primary. A newer primary can
- * be elected only after so many standbys have stopped following the old one that it can no longer commit. If the names
- * are those of the expected term and the commit succeeds, the server was therefore still the primary when the commit
- * was sent.
+ * Each standby's name contains the term (election number) of the primary that it streams from. Before a new primary can be elected, so many standbys must stop streaming from the old primary that the old primary can no longer commit. Therefore, if the names contain the expected term and the commit succeeds, the server was still the primary when the commit was sent.
  */
 const LEADERSHIP_CHECK_SQL = `SELECT pg_catalog.pg_logical_emit_message(true, 'understudy', ''), pg_catalog.current_setting('synchronous_standby_names')`;
 
-/** Runs the check on a dedicated connection, one at a time. */
+/** Runs the leadership check on a dedicated connection. Only one check runs at a time. */
 export class PrimaryLeadershipCheck {
   readonly #options: () => ProxyOptions;
   #connection: { readonly key: string; readonly open: Promise<BackendConnection> } | null = null;
@@ -87,10 +84,7 @@ export class PrimaryLeadershipCheck {
   }
 }
 
-/**
- * True if synchronous_standby_names, such as `ANY 1 (n2_t7, n3_t7)`, requires acknowledgement from standbys of this
- * term only.
- */
+/** True if synchronous_standby_names requires acknowledgements, and every standby name in it ends in the given term (election number). For example, `ANY 1 (n2_t7, n3_t7)` matches term 7. */
 export function standbyNamesMatchTerm(synchronousNames: string, term: number): boolean {
   const names = /^ANY [1-9]\d* \((.+)\)$/.exec(synchronousNames)?.[1]?.split(', ') ?? [];
   return names.length > 0 && names.every(name => name.endsWith(`_t${term}`));

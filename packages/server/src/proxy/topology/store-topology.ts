@@ -1,5 +1,4 @@
-// The topology source of a proxy in an Understudy cluster. It derives the topology from the store's cluster state and
-// member reports, and marks it stale if neither the store nor the primary confirms it in time.
+// Provides the topology to a proxy in an Understudy cluster. The topology is derived from the cluster state and the member reports in the store. The proxy's copy of that data is called its view. If neither the store nor the primary confirms in time that the view is current, the topology is marked stale.
 
 import type { FailoverConfig, MemberId, MemberReport, Store, VersionedState } from '@understudy/core/cluster';
 import {
@@ -23,10 +22,7 @@ const INITIAL_TOPOLOGY: Topology = {
 export interface TopologyConfirmationOptions {
   /** A view that has not been confirmed for this long is stale. */
   readonly ttlMs: number;
-  /**
-   * Checks with the server itself that it is still the primary of the term (election number). Called only while the
-   * store is unresponsive.
-   */
+  /** Asks the server directly whether it is still the primary of the term (election number). Called only while the store is unresponsive. */
   readonly isStillPrimary: (server: RoutableServer, term: number, timeoutMs: number) => Promise<boolean>;
 }
 
@@ -38,10 +34,7 @@ export interface StoreTopologyOptions {
   readonly confirmation: TopologyConfirmationOptions | null;
 }
 
-/**
- * The primary is checked directly once the view is older than the TTL divided by this number. The view's age is checked
- * `CHECKS_PER_TTL` times per TTL.
- */
+/** The primary is asked directly once the view has gone unconfirmed for `ttlMs / LEADERSHIP_CHECK_TTL_DIVISOR`. The view's age is checked every `ttlMs / CHECKS_PER_TTL`. */
 const LEADERSHIP_CHECK_TTL_DIVISOR = 3;
 const CHECKS_PER_TTL = 10;
 
@@ -94,10 +87,7 @@ export class StoreTopologySource implements ProxyTopologySource {
     return this.#topology;
   }
 
-  /**
-   * ID of the switchover request (the `intent` in the cluster state) for which the router is draining transactions from
-   * the primary, or null.
-   */
+  /** ID of the switchover request for which the router is draining transactions from the primary, or null if it is not draining. The cluster state holds that request in its `intent` field. */
   get drainingSwitchoverId(): string | null {
     return this.#topology.primary.kind === 'draining' ? (this.#drainDeadline?.intentId ?? null) : null;
   }
@@ -111,6 +101,7 @@ export class StoreTopologySource implements ProxyTopologySource {
     this.#onSourcePosition = listener;
   }
 
+  /** In a standby cluster, passes on the newest WAL position of the source cluster, as reported by the member that replicates from the source. */
   #emitSourcePosition({ id, source }: MemberReport): void {
     const state = this.#versionedState?.state;
     if (!state?.standby || state.rule?.primary !== id || !source?.newest) return;
@@ -174,10 +165,7 @@ export class StoreTopologySource implements ProxyTopologySource {
   }
 }
 
-/**
- * Marks the topology as stale and its primary as unconfirmed, so that the router makes new requests for the primary
- * wait. The server may no longer be the primary, or may be unable to get commits acknowledged.
- */
+/** Marks the topology as stale and its primary as unconfirmed. The router then holds back new requests that need the primary, because that server may no longer be the primary, or may be unable to get commits acknowledged. */
 function markStale(topology: Topology): Topology {
   const { primary } = topology;
   const unconfirmedPrimary =

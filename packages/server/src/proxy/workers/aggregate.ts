@@ -25,7 +25,7 @@ export class WorkerStatsAggregator {
     this.#exitedWorkerStats.splice(0, this.#exitedWorkerStats.length, this.#exitedWorkerStats.reduce(addStats, exited));
   }
 
-  /** Null until a worker has reported. */
+  /** The sum over all workers, or null until a worker has reported. */
   get total(): ProxyStats | null {
     const [first, ...others] = [...this.#statsByWorker.values(), ...this.#exitedWorkerStats];
     return first === undefined ? null : others.reduce(addStats, first);
@@ -43,15 +43,12 @@ function addStats(a: ProxyStats, b: ProxyStats): ProxyStats {
   };
 }
 
-/**
- * Filters the workers' events, so that an event that every worker emits is reported only once. `router-held` (requests
- * are waiting for a primary) is reported for the first worker, and `router-released` for the last.
- */
+/** Filters the workers' events, so that an event emitted by every worker is reported only once. `router-held` (requests are waiting for a primary) is reported when the first worker starts to wait, and `router-released` when the last worker stops waiting. */
 export class WorkerEventDeduplicator {
   readonly #workersAwaitingPrimary = new Set<number>();
   #lastReportedSwitchTerm = 0;
 
-  /** Returns the event if it should be reported, or null if another worker has reported it or will. */
+  /** Returns the event if it should be reported. Returns null if the same event is reported for another worker. */
   filter(workerIndex: number, event: UnsavedEvent): UnsavedEvent | null {
     switch (event.kind) {
       case 'router-switched': {
@@ -78,10 +75,7 @@ export class WorkerEventDeduplicator {
   }
 }
 
-/**
- * Tracks which workers have drained for a switchover, meaning that they have no transaction open on the primary.
- * `intentId` identifies the switchover request.
- */
+/** Tracks which workers have drained for a switchover. A worker has drained when none of its clients has a transaction open on the primary. */
 export class WorkerDrainTracker {
   readonly #getRunningWorkers: () => readonly number[];
   #intentId: string | null = null;
@@ -93,7 +87,7 @@ export class WorkerDrainTracker {
     this.#getRunningWorkers = getRunningWorkers;
   }
 
-  /** Returns true if this was the last worker to drain. */
+  /** Records that a worker has drained. Returns true if it was the last worker to do so. */
   record(workerIndex: number, intentId: string): boolean {
     if (intentId !== this.#intentId) {
       this.#intentId = intentId;
@@ -104,10 +98,7 @@ export class WorkerDrainTracker {
     return this.#shouldReport();
   }
 
-  /**
-   * Handles the exit of a worker. Returns the switchover's ID if all remaining workers have drained and that has not
-   * been reported yet. Otherwise returns null.
-   */
+  /** Handles the exit of a worker. Returns the switchover's ID if the exit completes the drain, because all remaining workers have already drained. Otherwise returns null. */
   onWorkerExit(workerIndex: number): string | null {
     this.#drainedWorkers.delete(workerIndex);
     return this.#intentId !== null && this.#drainedWorkers.size > 0 && this.#shouldReport() ? this.#intentId : null;

@@ -1,5 +1,4 @@
-// Low-level access to bound TCP sockets through a Node.js internal. It is needed to share a port among threads and to
-// use a socket passed by systemd.
+// Low-level access to bound TCP sockets, through an internal function of Node.js. This access is needed to share a port among threads and to use a socket passed by systemd.
 
 import net from 'node:net';
 import { getSystemErrorName } from 'node:util';
@@ -34,10 +33,7 @@ export function bindSocketHandle(address: string, port: number, family: 4 | 6): 
   throw new Error(`the router cannot listen on port ${port} of ${address}: ${getSystemErrorName(errno)}`);
 }
 
-/**
- * Wraps an inherited descriptor and returns it with its address. Throws, with the reason, if it is not a socket that
- * clients can connect to.
- */
+/** Wraps an inherited file descriptor, and returns the handle and its bound address. Throws if the descriptor is not a TCP socket that clients can connect to. */
 export function openInheritedSocketHandle(fd: number): {
   readonly handle: BoundSocketHandle;
   readonly address: BoundAddress;

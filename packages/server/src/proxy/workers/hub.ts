@@ -44,11 +44,7 @@ export interface WorkerHubOptions {
   readonly exit: (code: number) => void;
 }
 
-/**
- * Each worker is a thread that talks to the hub in the same way that a proxy process talks to its supervisor. The hub
- * starts the workers, restarts any that die, aggregates their statistics and events, and relays messages between them.
- * Client and server traffic never passes through it.
- */
+/** The main thread of a proxy with several workers. The hub starts the worker threads, restarts any that die, aggregates their statistics and events, and relays messages between them. A worker sends the hub the same messages that a proxy process sends its supervisor. Client and server traffic never passes through the hub. */
 export class WorkerHub {
   readonly #startMessage: ProxyStartMessage;
   readonly #threadModuleUrl: URL;

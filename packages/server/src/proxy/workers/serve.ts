@@ -1,5 +1,4 @@
-// Runs one proxy worker, as a process or as a thread. It connects a `ProxyServer` to its topology source and to the
-// control channel of its parent: the supervisor, or the hub (the main thread of a proxy with several workers).
+// Runs one proxy worker, as a process or as a thread. The worker connects a `ProxyServer` to the cluster's topology and to the parent's control channel. The parent is either the supervisor or, in a proxy with several workers, the hub (the main thread).
 
 import type { UnsavedEvent } from '@understudy/core/cluster';
 import type { ProxyTopologySource, RouterEvent, StatementSampler } from '@understudy/router';
@@ -14,7 +13,7 @@ import { StoreTopologySource } from '../topology/store-topology.ts';
 import type { WorkerContext } from './worker-context.ts';
 
 const STATS_INTERVAL_MS = 500;
-/** How often sampled statements are sent. This is frequent enough for a display of them to appear live. */
+/** How often sampled statements are sent. The interval is short enough for a live display. */
 const STATEMENTS_INTERVAL_MS = 250;
 const DRAIN_POLL_MS = 5;
 
@@ -66,10 +65,7 @@ export function runProxyWorker(
   });
 }
 
-/**
- * Returns the milliseconds since `atNs`. That timestamp comes from another process, so it is on the `hrtime` clock, the
- * only monotonic clock that all threads and processes of a machine share.
- */
+/** Returns the milliseconds since `atNs`, a timestamp taken by another process with `hrtime`. `hrtime` is the only monotonic clock that all threads and processes of a machine share. */
 function ageMs(atNs: bigint): number {
   return Number(process.hrtime.bigint() - atNs) / 1e6;
 }
@@ -94,10 +90,7 @@ function createTopologySource(
   }
 }
 
-/**
- * Creates the topology source that reads the store. `viewTtlMs` is set if the store can become unreachable while this
- * process runs. The topology then counts as stale unless it is confirmed within that time.
- */
+/** Creates the topology source that reads the cluster state from the store. `viewTtlMs` is set if the store can become unreachable while this process runs. In that case the topology counts as stale once the store has not confirmed it for `viewTtlMs`. */
 function createStoreTopology(
   { failover, viewTtlMs, membersDirectory }: Extract<ProxyStartMessage, { kind: 'begin' }>,
   store: RemoteStore,
@@ -158,7 +151,7 @@ async function startProxy(
   };
 }
 
-/** Sends samples of routed statements while sampling is active. Returns a function that stops it. */
+/** Sends samples of routed statements while sampling is active. Returns a function that stops the reports. */
 function startStatementReports(
   statements: StatementSampler,
   sampling: SamplingControl,

@@ -10,7 +10,7 @@ import { PerWorkerCounter } from './shared-counts.ts';
 /** A request from one worker to others. */
 export type WorkerPeerRequest =
   | { readonly kind: 'table'; readonly table: RouterShowTable }
-  /** Asks for the number of clients of this role. */
+  /** Asks how many clients are logged in as this PostgreSQL role. */
   | { readonly kind: 'role'; readonly user: string }
   /**
    * Cancels the statement of the client with this key. The response is sent once the server has processed the cancel.
@@ -33,7 +33,7 @@ export interface PeerMessageHandler {
   handleNotification(notification: WorkerPeerNotification): void;
 }
 
-/** A worker's link to the other workers of its proxy. They share the port, the client count and the commit counter. */
+/** A worker's link to the other workers of its proxy. All workers share the port, the client count and the commit counter. */
 export interface WorkerContext {
   /** This worker's index, from 0 to `workerCount` - 1. */
   readonly workerIndex: number;

@@ -24,8 +24,9 @@ export interface EtcdOptions {
 }
 
 /**
- * A failed etcd request. `unreachable` means that no node gave a result, so the request may have taken effect or may
- * still do so. `refused` means that etcd rejected it and it had no effect.
+ * A failed etcd request, of one of two kinds:
+ * - `unreachable`: no node returned a result. The request may have taken effect, or may still take effect later.
+ * - `refused`: etcd rejected the request, which therefore had no effect.
  */
 export class EtcdError extends Error {
   readonly kind: 'unreachable' | 'refused';
@@ -40,7 +41,7 @@ export class EtcdError extends Error {
   }
 }
 
-/** gRPC codes (google.golang.org/grpc/codes) that are not retried, because another node would return the same. */
+/** gRPC status codes (google.golang.org/grpc/codes). Those in `NON_RETRYABLE_CODES` are not retried, because any other node would return the same error. */
 const GRPC_INVALID_ARGUMENT = 3;
 export const GRPC_NOT_FOUND = 5;
 const GRPC_UNAUTHENTICATED = 16;
@@ -88,11 +89,9 @@ export class EtcdGateway {
   }
 
   /**
-   * Switches to new certificates once a node has accepted them. Running requests and open streams are unaffected,
-   * because etcd checks certificates only when a connection is established.
+   * Switches to new certificates once a node has accepted them. Running requests and open streams are unaffected, because etcd checks certificates only when a connection is established.
    *
-   * @throws `EtcdError` if no node accepts them, or the error from Node.js if they are malformed. Nothing changes in
-   *   either case.
+   * @throws `EtcdError` if no node accepts the certificates, or the error from Node.js if they are malformed. In both cases the old certificates stay in use.
    */
   async useTls(tls: EtcdTls): Promise<void> {
     createSecureContext(tlsOptions(tls));
@@ -115,10 +114,7 @@ export class EtcdGateway {
     return secure ? new HttpsAgent({ ...limits, ...tlsOptions(this.#tls) }) : new HttpAgent(limits);
   }
 
-  /**
-   * Tests whether a node accepts the certificates. Any HTTP response counts as success, because a node that rejects
-   * them closes the connection without responding.
-   */
+  /** Tests whether a node accepts the certificates. Any HTTP response counts as success, because a node that rejects a certificate closes the connection without responding. */
   #tryTls(endpoint: string, tls: EtcdTls): Promise<void> {
     return new Promise((resolve, reject) => {
       const options = { ...tlsOptions(tls), agent: false as const, timeout: this.#options.attemptTimeoutMs };
@@ -150,10 +146,7 @@ export class EtcdGateway {
     throw lastError;
   }
 
-  /**
-   * Adds the nodes in etcd's member list after the configured endpoints. A replacement machine is not listed in
-   * configuration files that were written before it joined. Throws `EtcdError`.
-   */
+  /** Fetches etcd's member list and appends any new nodes to the list of endpoints. This finds replacement machines, which are missing from configuration files written before they joined. Throws `EtcdError`. */
   async discoverEndpoints(): Promise<void> {
     const { members } = await this.call<{ members?: readonly { readonly clientURLs?: readonly string[] }[] }>(
       'cluster/member/list',
@@ -199,10 +192,7 @@ export class EtcdGateway {
     return stream;
   }
 
-  /**
-   * Moves an unresponsive node to the end of the list and closes the streams to it. They would otherwise stay open for
-   * a long time without delivering data.
-   */
+  /** Moves an unresponsive node to the end of the list and closes the streams to that node. The streams would otherwise stay open for a long time without delivering data. */
   deprioritize(endpoint: string): void {
     this.#endpoints = [...this.#endpoints.filter(each => each !== endpoint), endpoint];
     for (const stream of this.#streams)
@@ -286,7 +276,7 @@ export class EtcdGateway {
   }
 }
 
-/** Hosts that a node advertises by default. From another machine, they would refer to the wrong node. */
+/** Matches loopback and wildcard hosts, which an etcd node advertises by default. On another machine, such an address would reach the wrong node. */
 const LOOPBACK = /^(localhost|127\..*|\[::1\]|0\.0\.0\.0|\[::\])$/;
 
 function isUsableEndpoint(url: string, configuredUrl: string): boolean {
@@ -337,7 +327,7 @@ async function readAll(response: IncomingMessage): Promise<string> {
 
 /** Parses newline-delimited JSON. */
 function readLines(response: IncomingMessage, onLine: (line: unknown) => void, onEnd: (error: Error) => void): void {
-  // Fragments of the current, unfinished line. A long line can arrive in a hundred of them.
+  // Fragments of the current, unfinished line. A long line can arrive in a hundred fragments.
   let fragments: string[] = [];
   let length = 0;
   response.setEncoding('utf8');

@@ -1,4 +1,4 @@
-// The local cache of the cluster's keys in etcd, kept up to date by the watch.
+// The local cache of the cluster's keys in etcd, kept up to date by an etcd watch.
 
 import { type ClusterState, type MemberReport, UnderstudyError, type VersionedState } from '@understudy/core/cluster';
 import { parseClusterState } from '@understudy/core/schemas';
@@ -7,10 +7,7 @@ import { notifyListeners } from '../listeners.ts';
 import { decodeEtcdValue, type EtcdKeyValue, fromBase64, type StampedValue, type WriteStamp } from './values.ts';
 import type { EtcdKeyEvent } from './watch.ts';
 
-/**
- * A message that a router or a machine publishes through the store, other than a member report. `from` identifies the
- * publisher. `content` is null once the publishing process has exited.
- */
+/** A message that a process publishes to the cluster's other processes through etcd, under a topic. `from` identifies the publisher. `content` is null once the publishing process has exited. */
 export interface StoreNotice {
   readonly topic: string;
   readonly from: string;
@@ -26,8 +23,11 @@ export interface StoredState {
 }
 
 /**
- * Caches the cluster's keys and notifies listeners of changes. The keys below the prefix are `state`, `members/ID`
- * (reports), `notices/TOPIC/FROM`, and `news/FROM` (broadcasts, which are delivered once and not cached).
+ * Caches the cluster's keys and notifies listeners of changes. The keys below the prefix are:
+ * - `state`: the cluster state.
+ * - `members/ID`: a member's report.
+ * - `notices/TOPIC/FROM`: a publisher's latest message on a topic.
+ * - `news/FROM`: a publisher's broadcasts, which are delivered once and not cached.
  */
 export class EtcdKeyCache {
   readonly cache: StoreCache = new StoreCache(null);
@@ -43,7 +43,7 @@ export class EtcdKeyCache {
     this.#prefix = prefix;
   }
 
-  /** Calls the listener with every current notice and then with each new one. Returns a function that unsubscribes. */
+  /** Calls the listener with every cached topic message and then with each new one. Returns a function that unsubscribes. */
   watchNotices(listener: NoticeListener): () => void {
     this.#listeners.add(listener);
     for (const notice of this.#notices.values()) listener(notice);
@@ -74,11 +74,7 @@ export class EtcdKeyCache {
     }
   }
 
-  /**
-   * Applies one watch event. A value that cannot be decoded is logged and ignored, so a running process continues with
-   * the last state that it could read. The exception is a state with a newer schema when no state is cached yet, which
-   * throws `state-newer`.
-   */
+  /** Applies one watch event. A value that cannot be decoded is logged and ignored, so a running process continues with the last readable state. Throws `state-newer` only if the state has a newer schema and no state is cached yet. */
   applyEvent({ keyValue, deleted }: EtcdKeyEvent): void {
     const relativeKey = this.#relativeKey(keyValue);
     try {

@@ -1,11 +1,8 @@
-// Manages the etcd lease to which a process's reports and notices are attached.
+// Manages the etcd lease to which a process's member reports and topic messages are attached.
 
 import { EtcdError, type EtcdGateway, GRPC_NOT_FOUND } from './gateway.ts';
 
-/**
- * A lease that removes a process's keys after the process has exited. It is not used for failure detection, since
- * members age reports by their own clocks. It only keeps stale keys from being seen by processes that start later.
- */
+/** A lease that makes etcd delete a process's keys after the process has exited, so that processes that start later do not see stale keys. The lease is not used for failure detection: each member measures the age of reports with its own clock. */
 export class EtcdLease {
   readonly #gateway: EtcdGateway;
   readonly #ttlSeconds: number;
@@ -20,10 +17,7 @@ export class EtcdLease {
     this.#now = now;
   }
 
-  /**
-   * Runs a write with the lease, granting or renewing the lease as needed. If it has expired, the write is retried once
-   * with a new one.
-   */
+  /** Runs a write with the lease, granting or renewing the lease as needed. If the lease has expired, the write is retried once with a new lease. */
   async withLease<Result>(write: (leaseId: string) => Promise<Result>): Promise<Result> {
     const id = await this.#ensureLease();
     try {

@@ -1,11 +1,11 @@
 // Lets a writer wait until the etcd watch has delivered its write.
 
-/** Tracks the revision up to which the watch has delivered all changes, and wakes the callers that wait for one. */
+/** Tracks the revision up to which the watch has delivered all changes, and wakes callers that are waiting for a given revision. */
 export class WatchRevisionTracker {
   readonly #waiters = new Set<{ readonly revision: number; readonly resolve: () => void }>();
   #revision = 0;
 
-  /** All changes up to this revision have been delivered. It is 0 before the first read. */
+  /** All changes up to this revision have been delivered. The revision is 0 before the first read. */
   get revision(): number {
     return this.#revision;
   }

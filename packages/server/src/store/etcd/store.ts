@@ -1,11 +1,8 @@
 // The store of a multi-machine cluster, backed by etcd.
 //
-// One key holds the cluster state, and changes are compare-and-swap transactions on its `mod_revision`. Each member
-// writes its report to a separate key, under a lease. A single watch on the prefix feeds all listeners.
+// One key holds the cluster state, and changes are compare-and-swap transactions on that key's `mod_revision`. Each member writes its report to a separate key, under a lease. A single watch on the prefix feeds all listeners.
 //
-// A report counts as stored only once it has come back through that watch. By then the process has also received
-// everything that other members wrote earlier. Agents measure the absence of other members' reports only up to their
-// own last stored report, so a delayed watch cannot make another member appear unresponsive.
+// A report counts as stored only once the watch has delivered it back to the process that wrote it. By then the process has also received everything that other members wrote earlier. When an agent measures how long another member has been silent, it counts only up to the time of its own last stored report. A delayed watch therefore cannot make another member appear unresponsive.
 
 import { randomUUID } from 'node:crypto';
 import { setTimeout as pause } from 'node:timers/promises';
@@ -34,10 +31,7 @@ import { type EtcdKeyEvent, watchPrefix } from './watch.ts';
 
 /** A process's leased keys are deleted this many seconds after it has exited. */
 const LEASE_TTL_S = 5;
-/**
- * A watch that has not delivered this process's write within this multiple of `attemptTimeoutMs` is considered stuck,
- * for example on a partitioned node, and is replaced.
- */
+/** The watch must deliver this process's own write within `attemptTimeoutMs` times this factor. Otherwise the watch is considered stuck (for example on a partitioned node) and is replaced. */
 const WATCH_LAG_TIMEOUT_FACTOR = 2;
 /** How often etcd's member list is refreshed. */
 const ENDPOINTS_INTERVAL_MS = 30_000;
@@ -53,7 +47,7 @@ const MAX_QUEUED_BROADCASTS = 1000;
 const monotonicMs = (): number => performance.now();
 
 export interface EtcdStoreOptions extends EtcdOptions {
-  /** Prefix of all the cluster's keys. It ends with a slash. */
+  /** Prefix of all the cluster's keys, ending with a slash. */
   readonly prefix: string;
 }
 
@@ -70,7 +64,7 @@ interface TxnResponse {
   readonly responses?: readonly { readonly response_range?: { readonly kvs?: readonly EtcdKeyValue[] } }[];
 }
 
-/** Implements `Store` on etcd, and adds notices and broadcasts between processes. */
+/** Implements `Store` on etcd. Also lets the cluster's processes exchange topic messages and broadcasts. */
 export class EtcdStore implements Store {
   readonly #options: EtcdStoreOptions;
   readonly #gateway: EtcdGateway;
@@ -95,8 +89,7 @@ export class EtcdStore implements Store {
   }
 
   /**
-   * Opens the store. If it has no state yet, writes the one from `createInitialState`; of several concurrent callers,
-   * one wins. Returns null if there is no state and `createInitialState` is null.
+   * Opens the store. If the store has no state yet, writes the state returned by `createInitialState`. If several processes do so concurrently, only one write succeeds. Returns null if there is no state and `createInitialState` is null.
    *
    * @throws `EtcdError`, `state-newer`
    */
@@ -133,10 +126,7 @@ export class EtcdStore implements Store {
     return this.#keyCache.cache.state!;
   }
 
-  /**
-   * The send time (monotonic clock) of the latest write that came back through the watch. Everything written before it
-   * has been received.
-   */
+  /** When this process sent its latest write that the watch has delivered back (monotonic clock). Everything that any process stored before that time has been received. */
   get syncedAtMs(): number {
     return this.#syncedAtMs;
   }
@@ -170,7 +160,7 @@ export class EtcdStore implements Store {
     await this.#put(`members/${report.id}`, report);
   }
 
-  /** Publishes a notice, which stays until this process replaces it or exits. */
+  /** Publishes a message under a topic. The message stays in etcd until this process replaces it or exits. */
   async publishNotice(topic: string, from: string, content: unknown): Promise<void> {
     await this.#put(`notices/${topic}/${from}`, content);
   }
@@ -189,7 +179,7 @@ export class EtcdStore implements Store {
     return this.#keyCache.cache.watch(listener);
   }
 
-  /** See `EtcdKeyCache.watchNotices`. */
+  /** See `EtcdKeyCache.watchTopicMessages`. */
   watchNotices(listener: NoticeListener): () => void {
     return this.#keyCache.watchNotices(listener);
   }
@@ -207,11 +197,7 @@ export class EtcdStore implements Store {
     return `${this.#options.prefix}state`;
   }
 
-  /**
-   * Replaces the state if its revision matches. An attempt whose response was lost may have taken effect, or may still
-   * do so. The retry on the next node would then fail the comparison. Each change therefore carries a unique ID: if the
-   * stored state has this change's ID, the change has succeeded.
-   */
+  /** Replaces the state if its revision matches. An attempt whose response was lost may still have taken effect, and the retry on the next node would then fail the comparison. To tell that case from a real conflict, each change carries a unique ID. If the stored state has this change's ID, the change has succeeded. */
   async #compareAndSwap(expectedRevision: number, state: ClusterState): Promise<CompareAndSwapResult> {
     const key = toBase64(this.#stateKey);
     const content: StoredState = { change: randomUUID(), state };
@@ -287,12 +273,7 @@ export class EtcdStore implements Store {
     return { by: this.#instanceId, n: this.#writeCount };
   }
 
-  /**
-   * Keeps a watch open until the store is closed. A new watch normally resumes after the last delivered revision. All
-   * keys are read again first if that revision was compacted, or if the previous watch lagged or delivered nothing.
-   * Resuming a lagging watch could fail forever: etcd sends it up to a thousand revisions in one message, which can
-   * exceed the size limit on every retry.
-   */
+  /** Keeps a watch open until the store is closed. A new watch normally resumes after the last delivered revision. It starts from a fresh read of all keys instead if that revision was compacted, or if the previous watch lagged or delivered nothing. Resuming a lagging watch could fail forever, because etcd sends up to a thousand missed revisions in one message, which can exceed the size limit on every retry. */
   async #watchLoop(): Promise<void> {
     let retryMs = MIN_BACKOFF_MS;
     while (!this.#closed) {

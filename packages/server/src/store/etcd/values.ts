@@ -9,10 +9,7 @@ export interface EtcdKeyValue {
   readonly mod_revision?: string;
 }
 
-/**
- * Identifies a write by process instance (`by`) and sequence number (`n`). A put that timed out can still be applied
- * after a later one, and readers use the stamp to ignore it.
- */
+/** Identifies a write by process instance (`by`) and sequence number (`n`). etcd can still apply a timed-out put after a later put. Readers use the stamp to ignore the older value. */
 export interface WriteStamp {
   readonly by: string;
   readonly n: number;

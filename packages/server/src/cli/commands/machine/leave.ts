@@ -28,11 +28,7 @@ export async function run(context: CommandContext, options: MachineCommandOption
   return await runSteps(context, options, steps);
 }
 
-/**
- * Returns a function that removes this machine's member, or null if the machine has no member or it was already
- * removed. The request goes to another running member's API if there is one, because the local member's service exits
- * during the removal.
- */
+/** Returns a function that removes this machine's member from the cluster. Returns null if the machine has no member, or if the member was already removed. The function prefers the API of another running member, because the local member's service exits during the removal. */
 async function planMemberRemoval(
   { env }: CommandContext,
   { directory, components, tls }: MachineConfig,
@@ -46,8 +42,7 @@ async function planMemberRemoval(
       token,
       tls.ca,
     );
-  // Removal deletes the member's directory, so a missing directory means that it was already removed and its API is
-  // down.
+  // Removing a member deletes its directory. If the directory is missing, the member was already removed, and its API can no longer be queried.
   if (!existsSync(memberDirectory(clusterPaths(settings.data), name))) return null;
   const { members } = await apiAt(settings.host).status();
   if (!members.some(({ id }) => id === name)) return null;

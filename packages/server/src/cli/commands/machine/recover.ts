@@ -1,4 +1,4 @@
-// `understudy machine recover`: refills an etcd that lost its data from this member's copy of the cluster state.
+// `understudy machine recover`: restores the cluster state after etcd has lost its data. The state is taken from the copy that this machine's member keeps on disk.
 
 import { join } from 'node:path';
 import { type ExitCode, UnderstudyError } from '@understudy/core/cluster';
@@ -33,10 +33,7 @@ export async function run(context: CommandContext, options: MachineCommandOption
   return await runSteps(context, options, [step], savedState.standby ? [] : [nextStepsNote]);
 }
 
-/**
- * Returns whether etcd has a cluster state, after writing `initial` (if given) into an empty one. Throws
- * `store-unreachable`.
- */
+/** Returns true if etcd holds a cluster state. If etcd is empty and `createInitialState` is given, first writes the state which that function returns. Throws `store-unreachable`. */
 async function checkOrInitializeState(
   etcd: ServiceSettings['etcd'],
   initial: Parameters<typeof EtcdStore.open>[1],

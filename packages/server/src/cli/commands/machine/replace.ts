@@ -1,5 +1,4 @@
-// `understudy machine replace`: adds this machine to its cluster in place of a permanently lost machine with the same
-// names.
+// `understudy machine replace`: adds this machine to its cluster in place of a permanently lost machine. This machine takes over the lost machine's member name and etcd node name.
 
 import type { ExitCode } from '@understudy/core/cluster';
 import { planMachineJoin } from '../../../machine/join.ts';

@@ -12,7 +12,7 @@ export interface MachineCommandOptions extends CommonCliOptions {
   readonly yes?: boolean;
 }
 
-/** Reads this machine's description from the --files directory. Throws `no-machine-files` or `bad-config`. */
+/** Reads this machine's configuration from the --files directory. Throws `no-machine-files` or `bad-config`. */
 export function loadMachine(context: CommandContext, { files }: MachineCommandOptions): MachineConfig {
   return readMachineConfig(resolve(context.cwd, files));
 }

@@ -6,10 +6,7 @@ import { AGENT_DATABASE } from '../../client/credentials.ts';
 
 const QUERY_TIMEOUT_MS = 60_000;
 
-/**
- * Runs statements one at a time in an ordinary session, and returns the rows of the last. If a signal is given, there
- * is no timeout. Throws the same errors as withConnection.
- */
+/** Runs statements one at a time in an ordinary session, and returns the rows of the last statement. If a signal is given, there is no timeout. Throws the same errors as withConnection. */
 export async function runStatements(
   endpoint: Endpoint,
   statements: readonly string[],
@@ -49,12 +46,7 @@ export const USER_DATABASES_SQL: string = `SELECT datname FROM pg_database WHERE
 const USER_TABLES_FROM = `pg_class c WHERE c.oid >= 16384 AND relkind = 'r' AND relpersistence <> 't'
   AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e')`;
 
-/**
- * Lists user tables with `name`, `bytes`, `hidden` (the role cannot see all rows) and `followed` (the table can be
- * published). A table without a replica identity must not be published, because the application's UPDATEs on it would
- * then fail. From PostgreSQL 18 on, the same is true if the identity contains a generated column
- * (CheckCmdReplicaIdentity in execReplication.c).
- */
+/** Lists user tables with `name`, `bytes`, `hidden` (true if the current role cannot see all rows) and `followed` (true if the table can be published for logical replication). A table without a replica identity must not be published, because the application's UPDATEs on it would then fail. From PostgreSQL 18 on, the same is true if the identity contains a generated column (CheckCmdReplicaIdentity in execReplication.c). */
 export const USER_TABLES_SQL: string = `SELECT c.oid::regclass::text AS name, pg_table_size(c.oid) AS bytes,
   row_security_active(c.oid) OR NOT has_table_privilege(c.oid, 'SELECT') AS hidden, relpersistence = 'p' AND EXISTS (
     SELECT FROM pg_index WHERE indrelid = c.oid AND indimmediate AND indisvalid
@@ -62,10 +54,7 @@ export const USER_TABLES_SQL: string = `SELECT c.oid::regclass::text AS name, pg
       AND NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attgenerated <> '' AND (relreplident = 'f' OR attnum = ANY (indkey)))
   ) AS followed FROM ${USER_TABLES_FROM} ORDER BY 2 DESC, 1`;
 
-/**
- * A hash of all user columns. It also changes with DDL that alters rows but leaves the same schema, such as dropping
- * and recreating a table, or ALTER COLUMN … TYPE … USING.
- */
+/** Computes a hash of the catalog rows of all user columns. The hash also detects DDL that changes the data but leaves the schema the same, such as dropping and recreating a table, or ALTER COLUMN … TYPE … USING. */
 export const COLUMNS_DIGEST_SQL: string = `SELECT sha256(convert_to(string_agg(concat_ws(' ', attrelid, attnum, xmin), ',' ORDER BY attrelid, attnum), 'UTF8'))
   FROM pg_attribute WHERE attnum > 0 AND attrelid IN (SELECT c.oid FROM ${USER_TABLES_FROM})`;
 
@@ -73,10 +62,10 @@ export const POPULATED_MATVIEWS_SQL =
   "SELECT oid::regclass::text FROM pg_class WHERE relkind = 'm' AND relispopulated ORDER BY oid";
 
 /**
- * Returns a query for the statements that `drop` and later `add` the constraints that would block the import. These are
- * NOT VALID constraints, which old rows may violate, and the foreign keys of `deferredTables` (the tables that are only
- * copied at the cutover). Those tables are empty until then, and their foreign keys would make a replicated TRUNCATE of
- * the referenced table fail.
+ * Returns a query that lists the constraints that would block the import. Each row has a `drop` statement, and an `add` statement to restore the constraint later. There are two kinds:
+ *
+ * 1. NOT VALID constraints, which existing rows may violate.
+ * 2. Foreign keys of `deferredTables`, the tables that stay empty until they are copied at the cutover. These keys would make a replicated TRUNCATE of the referenced table fail.
  */
 export function blockingConstraintsSql(deferredTables: readonly string[]): string {
   return `SELECT format('ALTER %s %s DROP CONSTRAINT %I', kind, name, conname) AS drop,

@@ -16,10 +16,7 @@ import { PostgresError } from '../../os/errors.ts';
 
 const OUTPUT_TAIL_CHARS = 4000;
 
-/**
- * Returns a directory with a pg_dump that is new enough to read the source, but not newer than the cluster's
- * PostgreSQL. Throws `binaries-not-found`.
- */
+/** Returns a directory with a pg_dump that is new enough to read the source server, but not newer than this cluster's PostgreSQL. Throws `binaries-not-found`. */
 export async function findPgDumpDirectory(
   sourceMajor: number,
   { binDirectory, version }: PostgresProvider,
@@ -59,15 +56,12 @@ export function buildImportConninfo(
   };
 }
 
-/** Triggers must not fire, because the restored rows have already been through them on the source. */
+/** Triggers must not fire during a restore, because they already fired for these rows on the source server. */
 const RESTORE_SETTINGS = ['session_replication_role=replica', 'default_transaction_read_only=off'];
 
 const PSQL_ARGS = ['-X', '-q', '-v', 'ON_ERROR_STOP=1'];
 
-/**
- * Runs pg_dump, pg_dumpall and psql. All methods throw `clone-failed` with the program's error output, or the signal's
- * reason.
- */
+/** Runs pg_dump, pg_dumpall and psql. If a program fails, the methods throw `clone-failed` with its error output. If the signal is aborted, they throw the signal's reason. */
 export class DumpPrograms {
   readonly #directory: string;
   readonly #signal: AbortSignal | undefined;

@@ -1,4 +1,4 @@
-// Monitors the subscriptions of a logical import, through the initial table sync and until the cutover.
+// Monitors the subscriptions of a logical import, through the initial table sync and until the cutover. The "source" is the external server being imported, and the "target" is the local server that subscribes to it.
 
 import { type Lsn, parseLsn } from '@understudy/core/cluster';
 import type { Endpoint } from '../../client/connection.ts';
@@ -12,10 +12,10 @@ import type { DatabaseSubscription } from './subscription.ts';
 const POLL_MS = 200;
 const CHECK_INTERVAL_MS = 1000;
 const SCHEMA_CHECK_INTERVAL_MS = 10_000;
-/** A subscription retries forever, so the import gives up when it keeps failing without progress for this long. */
+/** PostgreSQL retries a failing subscription forever. The import gives up after the subscription has failed without progress for this long. */
 const STALL_TIMEOUT_MS = 60_000;
 
-/** Distinguishes a failing subscription from a busy one by the errors in the target's log. */
+/** Detects a stalled subscription. Errors in the target's log distinguish a failing subscription from one that is merely busy. */
 class StallDetector {
   readonly #logFile: string;
   #lastProgress: { readonly progress: unknown; readonly atMs: number; readonly logOffset: number } | null = null;
@@ -24,9 +24,7 @@ class StallDetector {
     this.#logFile = logFile;
   }
 
-  /**
-   * `progress` is any value that changes whenever the subscription advances. Throws `clone-failed` if it has stalled.
-   */
+  /** `progress` is any value that changes whenever the subscription advances. Throws `clone-failed` if the subscription has stalled. */
   async recordProgress(progress: unknown): Promise<void> {
     if (this.#lastProgress !== null && progress === this.#lastProgress.progress) {
       if (monotonicMs() - this.#lastProgress.atMs < STALL_TIMEOUT_MS) return;
@@ -38,7 +36,7 @@ class StallDetector {
   }
 }
 
-/** Waits until the initial sync of all tables is complete. Throws `clone-failed`, and the signal's reason. */
+/** Waits until the initial sync of all tables is complete. Throws `clone-failed`, or the signal's reason if aborted. */
 export async function waitForInitialSync(
   subscription: DatabaseSubscription,
   logFile: string,
@@ -53,10 +51,7 @@ export async function waitForInitialSync(
   await pollUntil(checkProgress, { intervalMs: CHECK_INTERVAL_MS, timeoutMs: Number.POSITIVE_INFINITY, signal });
 }
 
-/**
- * Waits until the cutover is requested and everything committed by then has arrived. Returns the number of client
- * sessions still open on the source. Throws `clone-failed`, `clone-unverified`, and the signal's reason.
- */
+/** Waits until the cutover is requested and the target has received everything that the source had committed by then. Returns the number of client sessions still open on the source. Throws `clone-failed`, `clone-unverified`, or the signal's reason if aborted. */
 export async function followUntilCutover(
   source: Endpoint,
   subscriptions: readonly DatabaseSubscription[],
@@ -97,7 +92,7 @@ export async function followUntilCutover(
     return await checkProgress(isCutoverRequested).catch(async (error: unknown) => {
       if (!(error instanceof PostgresError) || error.code.startsWith('clone-')) throw error;
       onLag(null);
-      // Subscription errors while the source is unreachable do not count as a stall.
+      // Pass a new value to reset the stall timer. Subscription errors while the source is unreachable do not count as a stall.
       await stallDetector.recordProgress(checkedAtMs);
       return isCutoverRequested
         ? refuseCutover(
@@ -130,8 +125,7 @@ async function readSlotStatus(
   source: Endpoint,
   slots: readonly string[],
 ): Promise<{ lsn: Lsn; confirmedLsn: Lsn; sessions: number; prepared: number }> {
-  // An unprivileged role sees little more than the database and the role of other roles' sessions. backend_type is then
-  // null, so such a session is counted as a client.
+  // For sessions of other roles, pg_stat_activity shows an unprivileged role little more than the database and the user. backend_type is null for such a session, so the session is counted as a client.
   const [row] = await runStatements(source, [
     `SELECT pg_current_wal_lsn() AS lsn, coalesce(min(confirmed_flush_lsn), pg_current_wal_lsn()) AS held, count(*) AS slots,
         (SELECT count(*) FROM pg_prepared_xacts) AS prepared,

@@ -1,6 +1,4 @@
-// Logical import: fills a new cluster from an external server by dump and restore, and can keep it up to date by
-// logical replication until the cutover. It is used across major versions, and for hosted servers that allow no base
-// backup.
+// Logical import: fills a new cluster from an external server (the "source") by dump and restore, and can keep the cluster up to date by logical replication until the cutover. Logical import is used across major versions, and for hosted servers that allow no base backup.
 
 import { createHash } from 'node:crypto';
 import { hostname } from 'node:os';
@@ -30,9 +28,7 @@ const MAX_LISTED_TABLES = 10;
 interface LogicalImportOptions {
   /** The directory that contains pg_dump, as returned by findPgDumpDirectory. */
   readonly pgDumpDirectory: string;
-  /**
-   * How to follow the source until the cutover. If null, each database reflects the moment at which its dump starts.
-   */
+  /** Options for replicating from the source until the cutover. If null, there is no replication, and each database is copied as of the start of its dump. */
   readonly followOptions: FollowSourceOptions | null;
   /** Reports the current size of the copy. */
   readonly onCopySize: (bytes: number) => void;
@@ -49,7 +45,7 @@ interface ImportContext extends LogicalImportOptions {
   readonly programs: DumpPrograms;
 }
 
-/** Checks that the role can connect to every database to be imported. Throws the errors of withConnection. */
+/** Checks that the source's login role can connect to every database to be imported. Throws the errors of withConnection. */
 export async function assertDatabasesReadable(source: Endpoint): Promise<void> {
   for (const database of await queryColumn(source, USER_DATABASES_SQL))
     await runStatements({ ...source, database }, []);
@@ -73,11 +69,10 @@ export async function assertCanPublish(source: Endpoint): Promise<void> {
 }
 
 /**
- * Creates a member's data directory by dump and restore and, if the source is to be followed, by logical replication.
- * Nothing is left behind on error.
+ * Creates a member's data directory by dump and restore and, if `followOptions` is set, by logical replication until the cutover. Nothing is left behind on error.
  *
- * @returns The number of client sessions still open on the source, or null if it was not followed.
- * @throws PostgresError, and the signal's reason.
+ * @returns The number of client sessions still open on the source at the cutover, or null if `followOptions` is null.
+ * @throws PostgresError, or the signal's reason if aborted.
  */
 export async function importLogically(
   spec: ServerSpec,
@@ -230,7 +225,7 @@ async function followDatabases(context: ImportContext, followOptions: FollowSour
   writePassfile(account, paths.passfileDirectory, 'source', source.password);
   try {
     for (const database of context.databases) {
-      // The name is deterministic, so that the next attempt can clean up if this one is killed.
+      // The name is deterministic, so that if this import is killed, the next attempt can find and drop its slot and publication.
       const name = `understudy_copy_${createHash('sha256').update([hostname(), paths.dataDirectory, database].join()).digest('hex').slice(0, 12)}`;
       const subscription = new DatabaseSubscription({
         source: { ...source, database },
@@ -251,7 +246,7 @@ async function followDatabases(context: ImportContext, followOptions: FollowSour
         await waitForInitialSync(subscription, paths.logFile, signal);
       });
     }
-    // Checkpoint now, so that little is left to sync while the application waits for the cutover.
+    // Checkpoint now, so that little is left to write to disk during the cutover, while the application is waiting.
     await runStatements(target, ['CHECKPOINT'], signal);
     followOptions.onBegin();
     const sessions = await followUntilCutover(source, [...subscriptions.values()], paths.logFile, {

@@ -1,4 +1,4 @@
-// Dumps the source's roles for a logical import, and compares dumps to detect changes during the import.
+// Dumps the roles of the external server (the "source") for a logical import, and compares dumps to detect changes during the import.
 
 import type { Endpoint } from '../../client/connection.ts';
 import { AGENT_ROLE, DEFAULT_SUPERUSER, ROUTER_ROLE } from '../../client/credentials.ts';
@@ -13,11 +13,7 @@ export async function canReadPasswords(source: Endpoint): Promise<boolean> {
   return (await queryColumn(source, "SELECT has_table_privilege('pg_authid', 'SELECT')"))[0] === 't';
 }
 
-/**
- * Returns a script that creates the source's roles in a new cluster. Roles that already exist there keep their
- * passwords and attributes. Memberships are granted by the superuser, because from PostgreSQL 16 on any other grantor
- * needs the ADMIN option, which earlier versions did not record.
- */
+/** Returns a script that creates the source's roles in a new cluster. The superuser and Understudy's roles already exist in that cluster, and keep their passwords and attributes. GRANTED BY is removed, so that the superuser grants all memberships. From PostgreSQL 16 on, any other grantor must hold the ADMIN option, and a grantor recorded by an earlier version may lack it. */
 export async function dumpRoles(programs: DumpPrograms, source: Endpoint): Promise<string> {
   const passwordArgs = (await canReadPasswords(source)) ? [] : ['--no-role-passwords'];
   const script = await programs.dump('pg_dumpall', source, [

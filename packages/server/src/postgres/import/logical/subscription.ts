@@ -1,5 +1,4 @@
-// The publication and subscription that replicate one database during a logical import, and the final copy of
-// everything that logical replication does not cover.
+// Manages the publication and subscription that replicate one database during a logical import, from the external server (the "source") to the new cluster (the "target"). At the cutover, copies everything that logical replication does not cover.
 
 import pg from 'pg';
 import type { Endpoint } from '../../client/connection.ts';
@@ -71,10 +70,7 @@ export class DatabaseSubscription {
     return this.#publishedTables.length > 0 ? this.#options.name : null;
   }
 
-  /**
-   * Records the source's schema and tables. Call it before copying the schema. Returns the tables that cannot be
-   * published, largest first.
-   */
+  /** Records the source's schema and tables. Call this before copying the schema. Returns the tables that cannot be published, largest first. */
   async inspectSource(): Promise<readonly { readonly name: string; readonly bytes: number }[]> {
     const { source } = this.#options;
     [this.#columnsDigest] = await queryColumn(source, COLUMNS_DIGEST_SQL);
@@ -93,10 +89,7 @@ export class DatabaseSubscription {
       .map(({ name, bytes }) => ({ name: `${source.database}.${name}`, bytes: Number(bytes) }));
   }
 
-  /**
-   * Creates the publication and the subscription, which waits for transactions that are open on the source. `passfile`
-   * holds the source's password.
-   */
+  /** Creates the publication and the subscription. Creating the subscription blocks until the transactions that are open on the source have ended. `passfile` is the path of a file with the source's password. */
   async subscribe(passfile: string): Promise<void> {
     const { source, target, name, major, onNote, signal } = this.#options;
     const constraints = await runStatements(target, [blockingConstraintsSql(this.#unpublishedTables)]);
@@ -142,7 +135,7 @@ export class DatabaseSubscription {
     );
   }
 
-  /** A schema check that is cheap enough to run periodically. Throws `clone-unverified`. */
+  /** A schema check that is cheap enough to run periodically. Throws `clone-unverified` if any column has changed on the source. */
   async assertColumnsUnchanged(): Promise<void> {
     if ((await queryColumn(this.#options.source, COLUMNS_DIGEST_SQL))[0] !== this.#columnsDigest)
       throw this.#schemaChangedError();
@@ -154,8 +147,7 @@ export class DatabaseSubscription {
    */
   async finish(): Promise<void> {
     const { source, target, name, programs, signal } = this.#options;
-    // Stop replication before the sequences are copied. Otherwise a row could arrive later with a value that its copied
-    // sequence has not reached.
+    // Stop replication before the sequences are copied. Otherwise a row could arrive later with an ID beyond the copied sequence's value, and the sequence would hand out that ID again.
     await runStatements(target, [DISABLE_TRIGGERS_SQL, `DROP SUBSCRIPTION IF EXISTS ${name}`]);
     await this.assertColumnsUnchanged();
     if (!isSameDump(await this.#dumpSchema(), this.#schemaDump)) throw this.#schemaChangedError();
@@ -180,7 +172,7 @@ export class DatabaseSubscription {
   /** Removes the subscription, slot and publication of this import, or of an earlier one that was killed. */
   async cleanUp(): Promise<void> {
     const { source, target, name } = this.#options;
-    // This also drops the slots of tables that are still syncing. The database may not exist yet.
+    // DROP SUBSCRIPTION also drops the slots of tables that are still syncing. Errors are ignored, because the target database may not exist yet.
     await runStatements(target, [`DROP SUBSCRIPTION IF EXISTS ${name}`]).catch(() => undefined);
     const slotFromSql = `FROM pg_replication_slots WHERE slot_name = '${name}'`;
     await runStatements(source, [
@@ -192,9 +184,9 @@ export class DatabaseSubscription {
   }
 
   /**
-   * Refreshes materialized views in repeated passes, because a view that reads another, perhaps through a function,
-   * fails until that one is populated. A view whose functions rely on a search_path fails here. Guessing the path could
-   * resolve names to the wrong tables, so such a view is left to the operator.
+   * Refreshes materialized views in repeated passes. One view may read another, perhaps through a function, and then fails until the other view is populated.
+   *
+   * A view fails in every pass if its functions rely on a particular search_path. Guessing the path could resolve names to the wrong tables, so the operator is asked to refresh such a view.
    */
   async #refreshViews(views: readonly string[]): Promise<void> {
     const { target, onNote, signal } = this.#options;
