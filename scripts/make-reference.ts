@@ -15,7 +15,7 @@ import {
 } from '../packages/server/src/api/metrics/catalogue.ts';
 import type { CommandContext } from '../packages/server/src/cli/context/command-context.ts';
 import { createProgram } from '../packages/server/src/cli/program/program.ts';
-import { toEnvironmentVariable } from '../packages/server/src/settings/environment.ts';
+import { toEnvironmentVariableName } from '../packages/server/src/settings/environment.ts';
 import { MAY_DIFFER } from '../test/twin/may-differ.ts';
 
 const GENERATED_NOTICE = '<!-- Made from the code by `npm run docs -- reference`; edit the code, not this file. -->';
@@ -110,7 +110,7 @@ function configurationPage(): string {
   ].join('\n');
   const rows = describeSettings().map(({ key, description, default: value, values }) => [
     `\`${key}\``,
-    `\`${toEnvironmentVariable(key)}\``,
+    `\`${toEnvironmentVariableName(key)}\``,
     value === null ? '' : `\`${value}\``,
     values === ''
       ? ''

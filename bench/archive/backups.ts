@@ -7,7 +7,7 @@ import { promisify } from 'node:util';
 import type { ArchivedPosition } from '@understudy/core/archive';
 import { Archive } from '../../packages/server/src/archive/archive.ts';
 import { takeBaseBackup } from '../../packages/server/src/archive/base-backup.ts';
-import { restoreToTarget } from '../../packages/server/src/archive/point-in-time-recovery.ts';
+import { restoreToPointInTime } from '../../packages/server/src/archive/point-in-time-recovery.ts';
 import { DirectoryStorage } from '../../packages/server/src/archive/storage/directory.ts';
 import { archiveWal, queryWalInfo } from '../../packages/server/src/archive/wal-session.ts';
 import type { Endpoint } from '../../packages/server/src/postgres/client/connection.ts';
@@ -144,7 +144,7 @@ class UnderstudyArchive {
     const copy = await this.#bench.member(`own${Math.round(performance.now())}`);
     this.#restored = copy;
     const { plan } = result;
-    await restoreToTarget(copy.spec, this.#archive, {
+    await restoreToPointInTime(copy.spec, this.#archive, {
       plan,
       recoveryTarget: { kind: 'newest' },
       minTimeline: null,

@@ -2,10 +2,10 @@
 
 import {
   buildRouterView,
+  createReplicaState,
+  createRouterConsistencyState,
+  createSessionConsistencyState,
   DEFAULT_READ_POLICY,
-  newReplicaState,
-  newRouterConsistencyState,
-  newSessionConsistencyState,
   type ReplicaState,
   type RoutableServer,
   type RouterView,
@@ -153,8 +153,8 @@ export class Fleet {
       replicas: servers,
       history: [],
     } as const;
-    const states = servers.map(server => newReplicaState(server, 0, 'warm'));
-    const consistencyState = newRouterConsistencyState();
+    const states = servers.map(server => createReplicaState(server, 0, 'warm'));
+    const consistencyState = createRouterConsistencyState();
     this.#view = buildRouterView({
       topology,
       replicas: states,
@@ -223,7 +223,7 @@ export class Fleet {
   }
 
   #session(client: number): Session {
-    return this.#idle.get(client)?.pop() ?? { causality: newSessionConsistencyState(), seen: 0n };
+    return this.#idle.get(client)?.pop() ?? { causality: createSessionConsistencyState(), seen: 0n };
   }
 
   #release({ client, session }: Read): void {

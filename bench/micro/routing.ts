@@ -7,10 +7,10 @@ import { createRequire } from 'node:module';
 import {
   buildRouterView,
   chooseServer,
+  createReplicaState,
+  createRouterConsistencyState,
+  createSessionConsistencyState,
   DEFAULT_READ_POLICY,
-  newReplicaState,
-  newRouterConsistencyState,
-  newSessionConsistencyState,
   type RoutableServer,
   type RouterView,
   recordPrimaryPosition,
@@ -100,7 +100,7 @@ const server = (i: number): RoutableServer => ({
 function createView(count: number, freshShare: number): RouterView {
   const servers = Array.from({ length: count }, (_, i) => server(i + 2));
   const topology = { term: 1, primary: { kind: 'open', server: server(1) }, replicas: servers, history: [] } as const;
-  const consistencyState = newRouterConsistencyState();
+  const consistencyState = createRouterConsistencyState();
   recordPrimaryPosition(
     consistencyState,
     recordProbeSent(consistencyState.probes),
@@ -108,7 +108,7 @@ function createView(count: number, freshShare: number): RouterView {
     topology,
   );
   const replicas = servers.map((one, i) => {
-    const replica = newReplicaState(one, 0, 'warm');
+    const replica = createReplicaState(one, 0, 'warm');
     const lsn = i < count * freshShare ? 1000n : 999n;
     const seen = {
       position: { timeline: 1, lsn },
@@ -126,7 +126,7 @@ function createView(count: number, freshShare: number): RouterView {
 
 function benchChoose(): void {
   const request = { destination: 'replica', preference: 'auto', level: STRONG_CONSISTENCY, waitedMs: 0 } as const;
-  const session = newSessionConsistencyState();
+  const session = createSessionConsistencyState();
   for (const [count, freshShare] of [
     [2, 1],
     [100, 1],

@@ -2,7 +2,7 @@
 
 import { connect, type Socket } from 'node:net';
 import { BackendLogin } from '@understudy/router';
-import { FrameScanner, startupMessage } from '@understudy/wire';
+import { encodeStartupMessage, FrameScanner } from '@understudy/wire';
 import { memoryBytes } from '../lib/process-times.ts';
 import type { BenchEnvironment, Measurement, Scenario } from '../lib/scenario.ts';
 import type { Endpoint, Peer } from '../peers/peer.ts';
@@ -84,7 +84,7 @@ function login({ host, port, user, password, database }: Endpoint): Promise<Sock
     socket.on('error', reject);
     socket.on('close', () => reject(new Error('the connection was closed during its login')));
     socket.write(
-      startupMessage(
+      encodeStartupMessage(
         new Map([
           ['user', user],
           ['database', database],

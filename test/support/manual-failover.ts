@@ -62,7 +62,7 @@ export async function failOverTo(
   const { timeline, switchLsn, xidBoundary } = await promoted;
   const slot = `slot_${other.id}`;
   await next.server.ensureSlot(slot, 60_000);
-  await other.server.follow(
+  await other.server.streamFrom(
     { host: '127.0.0.1', port: next.spec.settings.port, applicationName: `${other.id}_t2`, slotName: slot },
     60_000,
   );

@@ -12,8 +12,9 @@ import {
   type Account,
   type Credentials,
   chooseAccount,
+  createEmbeddedProvider,
+  createSystemProvider,
   DEFAULT_SETTINGS,
-  embeddedProvider,
   initializeDataDirectory,
   memberPaths,
   type PostgresProvider,
@@ -21,7 +22,6 @@ import {
   type PostmasterExit,
   type ServerSettings,
   type ServerSpec,
-  systemProvider,
 } from '../../packages/server/src/postgres/index.ts';
 import { freePort } from './free-port.ts';
 import { DEBIAN_BIN, has } from './requirements.ts';
@@ -54,7 +54,7 @@ export const CREDENTIALS: Credentials = {
 };
 
 async function embedded(account: Account | null): Promise<PostgresProvider> {
-  return await embeddedProvider({ account, copyDirectory: '/var/lib/understudy/bin' });
+  return await createEmbeddedProvider({ account, copyDirectory: '/var/lib/understudy/bin' });
 }
 
 /** Returns the embedded provider, and the system's if Debian's PostgreSQL is installed. */
@@ -64,7 +64,7 @@ export function availableProviders(): readonly PostgresProvider['kind'][] {
 
 export async function createSandbox(kind: 'embedded' | 'system'): Promise<Sandbox> {
   const account = await chooseAccount();
-  const provider = kind === 'embedded' ? await embedded(account) : await systemProvider(DEBIAN_BIN, account);
+  const provider = kind === 'embedded' ? await embedded(account) : await createSystemProvider(DEBIAN_BIN, account);
   const directory = await mkdtemp(join(tmpdir(), 'understudy-test-'));
   await chmod(directory, 0o711);
   const members: TestMember[] = [];

@@ -2,7 +2,7 @@
 
 import { afterAll, beforeAll, vi } from 'vitest';
 import type { FailoverConfig } from '../../packages/core/src/cluster/failover-config.ts';
-import { toEnvironmentVariable } from '../../packages/server/src/settings/environment.ts';
+import { toEnvironmentVariableName } from '../../packages/server/src/settings/environment.ts';
 
 const RELAXED_TIMEOUTS: Partial<FailoverConfig> = {
   leaseMs: 4000,
@@ -22,7 +22,7 @@ const RELAXED_TIMEOUTS: Partial<FailoverConfig> = {
 export function useRelaxedTimeouts(overrides: Partial<FailoverConfig> = {}): void {
   beforeAll(() => {
     for (const [key, value] of Object.entries({ ...RELAXED_TIMEOUTS, ...overrides }))
-      vi.stubEnv(toEnvironmentVariable(`failover.${key}`), String(value));
+      vi.stubEnv(toEnvironmentVariableName(`failover.${key}`), String(value));
   });
   afterAll(() => {
     vi.unstubAllEnvs();

@@ -6,14 +6,14 @@ import {
   type BackendCancelKey,
   BackendMessageType,
   backend,
-  cancelRequest,
+  encodeCancelRequest,
+  encodeStartupMessage,
   type FrameHandler,
   FrameScanner,
   frontend,
   readErrorFields,
   SCRAM_SHA_256,
   ScramClient,
-  startupMessage,
 } from '@understudy/wire';
 
 /** A message from the server: its type letter and its raw bytes, including the header. */
@@ -61,7 +61,9 @@ export class WireClient implements FrameHandler {
     minor = 0,
   ): Promise<WireClient> {
     const client = await WireClient.raw(port);
-    client.send(startupMessage(new Map(Object.entries({ user, database: 'postgres', ...extraParameters })), minor));
+    client.send(
+      encodeStartupMessage(new Map(Object.entries({ user, database: 'postgres', ...extraParameters })), minor),
+    );
     await client.authenticate(password);
     return client;
   }
@@ -79,8 +81,9 @@ export class WireClient implements FrameHandler {
       if (type === 'Z') return;
       if (type !== 'R') continue;
       const request = backend.readAuthentication(frame);
-      if (request.kind === 'sasl') this.send(frontend.saslInitialResponse(SCRAM_SHA_256, scram.clientFirstMessage()));
-      if (request.kind === 'saslContinue') this.send(frontend.saslResponse(scram.respond(request.data)));
+      if (request.kind === 'sasl')
+        this.send(frontend.encodeSaslInitialResponse(SCRAM_SHA_256, scram.clientFirstMessage()));
+      if (request.kind === 'saslContinue') this.send(frontend.encodeSaslResponse(scram.respond(request.data)));
       if (request.kind === 'saslFinal') scram.finish(request.data);
     }
   }
@@ -147,7 +150,7 @@ export class WireClient implements FrameHandler {
   async cancel(key: BackendCancelKey | null = this.key): Promise<void> {
     if (key === null) throw new Error('no key');
     const { socket } = await WireClient.raw(this.socket.remotePort!);
-    socket.write(cancelRequest(key));
+    socket.write(encodeCancelRequest(key));
     await once(socket, 'close');
   }
 

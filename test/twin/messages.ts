@@ -8,9 +8,9 @@ export function encodeMessage(message: Message, names: Placeholders): Buffer {
   const text = (template: string): string => fillPlaceholders(template, names);
   switch (message.type) {
     case 'Q':
-      return frontend.query(text(message.sql));
+      return frontend.encodeQuery(text(message.sql));
     case 'P':
-      return frontend.parse(message.name, text(message.sql), message.types);
+      return frontend.encodeParse(message.name, text(message.sql), message.types);
     case 'B':
       return bind(
         message.portal,
@@ -19,15 +19,15 @@ export function encodeMessage(message: Message, names: Placeholders): Buffer {
         message.binary,
       );
     case 'D':
-      return frontend.describe({ kind: message.of === 'S' ? 'statement' : 'portal', name: message.name });
+      return frontend.encodeDescribe({ kind: message.of === 'S' ? 'statement' : 'portal', name: message.name });
     case 'C':
-      return frontend.close({ kind: message.of === 'S' ? 'statement' : 'portal', name: message.name });
+      return frontend.encodeClose({ kind: message.of === 'S' ? 'statement' : 'portal', name: message.name });
     case 'E':
-      return frontend.execute(message.portal, message.maxRows);
+      return frontend.encodeExecute(message.portal, message.maxRows);
     case 'd':
       return new MessageWriter().raw(Buffer.from(text(message.text))).frame(FrontendMessageType.copyData);
     case 'f':
-      return frontend.copyFail(message.text);
+      return frontend.encodeCopyFail(message.text);
     case 'c':
       return new MessageWriter().frame(FrontendMessageType.copyDone);
     case 'H':

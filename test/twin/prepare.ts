@@ -24,9 +24,9 @@ export async function prepareRuns(
   const refusals: (string | null)[] = [];
   for (const { scenario, names } of runs) {
     const text = ['begin', ...scenario.setup, 'commit'].map(sql => fillPlaceholders(sql, names)).join(';\n');
-    const responses = await Promise.all(sides.map(side => side.send([frontend.query(text)], 1)));
+    const responses = await Promise.all(sides.map(side => side.send([frontend.encodeQuery(text)], 1)));
     const refusal = responses.flatMap(formatMessages).find(line => line.startsWith('E ')) ?? null;
-    if (refusal !== null) await Promise.all(sides.map(side => side.send([frontend.query('rollback')], 1)));
+    if (refusal !== null) await Promise.all(sides.map(side => side.send([frontend.encodeQuery('rollback')], 1)));
     refusals.push(refusal);
   }
   const usesReplicas = await waitForCatalogRefresh(other, sides[1]!);
@@ -43,11 +43,14 @@ export async function prepareRuns(
 async function waitForCatalogRefresh(endpoint: TwinEndpoint, creator: WireClient): Promise<boolean> {
   const name = `twin_known_${process.pid}_${Math.trunc(performance.now())}`;
   // The function is never dropped, because that would be another catalog change to wait for.
-  await creator.send([frontend.query(`create function ${name}() returns int stable language sql as 'select 1'`)], 1);
+  await creator.send(
+    [frontend.encodeQuery(`create function ${name}() returns int stable language sql as 'select 1'`)],
+    1,
+  );
   // Use a new session, because one that ran DDL may be kept on the primary.
   const { peer: reader } = await WireClient.login(endpoint, 'postgres', {});
   const query = async (sql: string): Promise<string> =>
-    formatMessages(await reader.send([frontend.query(sql)], 1)).join(' ');
+    formatMessages(await reader.send([frontend.encodeQuery(sql)], 1)).join(' ');
   try {
     for (const end = performance.now() + CATALOG_TIMEOUT_MS; performance.now() < end; await pause(50)) {
       await query(`select ${name}()`);

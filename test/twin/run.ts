@@ -194,7 +194,7 @@ export class TwinRun {
       const [plain, primary] = await this.#login(this.#servers.primary, 'postgres', {});
       this.#job = { plain: plain.peer, router: primary.peer };
     }
-    const text = frontend.query(fillPlaceholders(sql, this.#names));
+    const text = frontend.encodeQuery(fillPlaceholders(sql, this.#names));
     await Promise.all([this.#job.plain.send([text], 1), this.#job.router.send([text], 1)]);
     await this.#waitForNotifications();
   }
@@ -231,7 +231,7 @@ export class TwinRun {
   async #queryLastRoute(session: string): Promise<string> {
     const router = this.#sessions.get(session)?.router;
     if (router === undefined || router.closed) return '';
-    return firstValue(await router.send([frontend.query('show understudy.last_route')], 1)) ?? '';
+    return firstValue(await router.send([frontend.encodeQuery('show understudy.last_route')], 1)) ?? '';
   }
 
   async #waitForNotifications(): Promise<void> {

@@ -7,8 +7,8 @@ import { stringify } from 'yaml';
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
 import {
   chooseAccount,
+  createEmbeddedProvider,
   DEFAULT_SETTINGS,
-  embeddedProvider,
   initializeDataDirectory,
   memberPaths,
   PostgresServer,
@@ -171,7 +171,7 @@ export class TwinServers {
 
   async #startPlain(): Promise<void> {
     const account = await chooseAccount();
-    const provider = await embeddedProvider({ account, copyDirectory: '/var/lib/understudy/bin' });
+    const provider = await createEmbeddedProvider({ account, copyDirectory: '/var/lib/understudy/bin' });
     const operatorSettings = Object.fromEntries(Object.entries(POSTGRES).map(([name, value]) => [name, String(value)]));
     const spec: ServerSpec = {
       provider,

@@ -31,13 +31,13 @@ describe('the generator', () => {
 
 describe('the comparison', () => {
   const column = (table: number): Buffer => {
-    const frame = Buffer.from(backend.rowDescription(['id']));
+    const frame = Buffer.from(backend.encodeRowDescription(['id']));
     frame.writeInt32BE(table, frame.indexOf(0, 7) + 1);
     return frame;
   };
 
   it('accepts rows in any order, but not different or additional rows', () => {
-    const [one, two] = [backend.dataRow(['1']), backend.dataRow(['2'])];
+    const [one, two] = [backend.encodeDataRow(['1']), backend.encodeDataRow(['2'])];
     const same = (plain: Buffer[], router: Buffer[]): boolean => new ResponseComparator().same(plain, router);
     expect([same([one, two], [two, one]), same([one, two], [two, two]), same([one], [one, one])]).toEqual([
       true,

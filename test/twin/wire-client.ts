@@ -5,12 +5,12 @@ import { connect, type Socket } from 'node:net';
 import {
   BackendMessageType,
   backend,
+  encodeStartupMessage,
   type FrameHandler,
   FrameScanner,
   frontend,
   SCRAM_SHA_256,
   ScramClient,
-  startupMessage,
 } from '@understudy/wire';
 
 /** The address and credentials of one side of the test. */
@@ -64,7 +64,7 @@ export class WireClient implements FrameHandler {
       { kind: 'password', password: endpoint.passwordOf(user) },
       'nonce-of-the-twin-client',
     );
-    socket.write(startupMessage(new Map(Object.entries({ user, database: endpoint.database, ...settings }))));
+    socket.write(encodeStartupMessage(new Map(Object.entries({ user, database: endpoint.database, ...settings }))));
     const received: Buffer[] = [];
     for (;;) {
       const frames = await peer.#until('login');
@@ -75,8 +75,8 @@ export class WireClient implements FrameHandler {
         }
         const request = backend.readAuthentication(frame);
         if (request.kind === 'sasl')
-          socket.write(frontend.saslInitialResponse(SCRAM_SHA_256, scram.clientFirstMessage()));
-        if (request.kind === 'saslContinue') socket.write(frontend.saslResponse(scram.respond(request.data)));
+          socket.write(frontend.encodeSaslInitialResponse(SCRAM_SHA_256, scram.clientFirstMessage()));
+        if (request.kind === 'saslContinue') socket.write(frontend.encodeSaslResponse(scram.respond(request.data)));
       }
       if (peer.closed || frames.at(-1)?.[0] === BackendMessageType.readyForQuery) return { peer, frames: received };
     }

@@ -29,7 +29,7 @@ export type TopologySourceConfig =
 export interface ResolvedClientConfig {
   readonly source: TopologySourceConfig;
   /** pg's connection options, without host and port. */
-  readonly base: pg.ClientConfig;
+  readonly pgOptions: pg.ClientConfig;
   readonly consistency: ConsistencyLevelName;
   readonly strongSees: 'everybody' | 'this-router';
   readonly maxLagMs: number;
@@ -57,7 +57,10 @@ const ROUTING_KEYS: ReadonlySet<string> = new Set<keyof RoutingConfig>([
   'maxHeld',
   'functions',
 ]);
-/** Options that apply only to a pool. They are left out of the router's configuration, so two pools can share a router even if these options differ. */
+/**
+ * Options that apply only to a pool. They are left out of the router's configuration, so two pools can share a router
+ * even if these options differ.
+ */
 const POOL_KEYS: ReadonlySet<string> = new Set([
   'max',
   'min',
@@ -84,9 +87,9 @@ export function resolveClientConfig(config: PoolConfig): ResolvedClientConfig {
     scheme === 'postgres' && addresses.length === 1 && firstAddress && !config.servers
       ? findClusterDefinition(formatAddress(firstAddress))
       : null;
-  const option = <K extends keyof RoutingConfig>(key: K): RoutingConfig[K] | undefined =>
+  const getOption = <K extends keyof RoutingConfig>(key: K): RoutingConfig[K] | undefined =>
     config[key] ?? definition?.[key];
-  const extraServers = (option('servers') ?? []).map(text => parseAddress(text));
+  const extraServers = (getOption('servers') ?? []).map(text => parseAddress(text));
   return {
     source: definition?.api
       ? toTopologySource(
@@ -95,19 +98,19 @@ export function resolveClientConfig(config: PoolConfig): ResolvedClientConfig {
           pgOptions,
         )
       : toTopologySource(scheme, [...addresses, ...extraServers], pgOptions),
-    base: pgOptions,
-    consistency: option('consistency') ?? 'strong',
-    strongSees: option('strongSees') ?? 'everybody',
-    maxLagMs: option('maxLagMs') ?? 1_000,
-    freshWaitMs: option('freshWaitMs') ?? 20,
-    onStale: option('onStale') ?? 'wait',
-    readsOnPrimary: option('readsOnPrimary') ?? 'fallback',
-    holdTimeoutMs: option('holdTimeoutMs') ?? 30_000,
-    maxHeld: option('maxHeld') ?? 10_000,
+    pgOptions: pgOptions,
+    consistency: getOption('consistency') ?? 'strong',
+    strongSees: getOption('strongSees') ?? 'everybody',
+    maxLagMs: getOption('maxLagMs') ?? 1_000,
+    freshWaitMs: getOption('freshWaitMs') ?? 20,
+    onStale: getOption('onStale') ?? 'wait',
+    readsOnPrimary: getOption('readsOnPrimary') ?? 'fallback',
+    holdTimeoutMs: getOption('holdTimeoutMs') ?? 30_000,
+    maxHeld: getOption('maxHeld') ?? 10_000,
     idleTimeoutMs: config.idleTimeoutMillis ?? 10_000,
-    lanes: option('lanes') ?? true,
-    allow: option('functions')?.allow ?? [],
-    deny: option('functions')?.deny ?? [],
+    lanes: getOption('lanes') ?? true,
+    allow: getOption('functions')?.allow ?? [],
+    deny: getOption('functions')?.deny ?? [],
   };
 }
 
@@ -142,7 +145,10 @@ function toTopologySource(
   }
 }
 
-/** Returns the CA certificates from pg's TLS options, or null. They are valid for the HTTP API too, because a cluster uses the same CA for its PostgreSQL servers and its API. */
+/**
+ * Returns the CA certificates from pg's TLS options, or null. They are valid for the HTTP API too, because a cluster
+ * uses the same CA for its PostgreSQL servers and its API.
+ */
 function extractCaCertificates({ ssl }: pg.ClientConfig): string | null {
   const ca = typeof ssl === 'object' ? ssl.ca : undefined;
   return ca === undefined ? null : [ca].flat().map(String).join('\n');

@@ -1,4 +1,6 @@
-// Integrations for web frameworks and job queues. Each integration runs a request or job in a `Session`, and forwards the session's token (an encoded WAL position) to the next request or job. This gives read-your-writes consistency across processes.
+// Integrations for web frameworks and job queues. Each integration runs a request or job in a `Session`, and forwards
+// the session's token (an encoded WAL position) to the next request or job. This gives read-your-writes consistency
+// across processes.
 
 import type { Session } from './session.ts';
 
@@ -94,7 +96,10 @@ export function expressSessions(
   };
 }
 
-/** Adds the token to the response just before its headers are written. This requires wrapping `writeHead`, because the request handler decides when the headers are sent. */
+/**
+ * Adds the token to the response just before its headers are written. This requires wrapping `writeHead`, because the
+ * request handler decides when the headers are sent.
+ */
 function setTokenOnWriteHead(response: NodeResponse, session: Session, transport: TokenTransport): void {
   const writeHead = response.writeHead;
   response.writeHead = (...args: unknown[]): unknown => {

@@ -16,7 +16,10 @@ export interface RoutingConfig {
   readonly servers?: readonly string[];
   /** Consistency level of reads, unless a session or statement overrides it. Default `strong`. */
   readonly consistency?: 'strong' | 'session' | 'bounded' | 'eventual';
-  /** Which commits a `strong` read must see. With `everybody`, it sees all commits. With `this-router`, it is only guaranteed to see commits made through this router, which saves a query to the primary. Default `everybody`. */
+  /**
+   * Which commits a `strong` read must see. With `everybody`, it sees all commits. With `this-router`, it is only
+   * guaranteed to see commits made through this router, which saves a query to the primary. Default `everybody`.
+   */
   readonly strongSees?: 'everybody' | 'this-router';
   /** Maximum replica lag for `bounded` reads. Default 1000. */
   readonly maxLagMs?: number;
@@ -34,7 +37,10 @@ export interface RoutingConfig {
   readonly readsOnPrimary?: 'never' | 'fallback';
   /** How long a statement waits for a server during a failover before it fails with 57P03. Default 30000. */
   readonly holdTimeoutMs?: number;
-  /** Whether to multiplex fast reads from many callers on shared connections, called lanes. Each server gets at most two lanes, which do not count towards the pool's `max`. Default true. */
+  /**
+   * Whether to multiplex fast reads from many callers on shared connections, called lanes. Each server gets at most two
+   * lanes, which do not count towards the pool's `max`. Default true.
+   */
   readonly lanes?: boolean;
   /**
    * Maximum number of statements that may wait for a server at the same time, for example during a failover. Default

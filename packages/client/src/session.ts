@@ -5,8 +5,8 @@
 import { AsyncLocalStorage } from 'node:async_hooks';
 import {
   applyConsistencyToken,
+  createSessionConsistencyState,
   formatConsistencyToken,
-  newSessionConsistencyState,
   parseConsistencyToken,
   type SessionConsistencyState,
 } from '@understudy/core/routing';
@@ -40,7 +40,7 @@ interface SessionPool {
 export class Session {
   readonly #router: SharedRouter;
   readonly #pool: SessionPool;
-  readonly #causality: SessionConsistencyState = newSessionConsistencyState();
+  readonly #consistencyState: SessionConsistencyState = createSessionConsistencyState();
   #initialToken: string | null;
   #tokenRejectionReason: string | null = null;
 
@@ -70,13 +70,17 @@ export class Session {
     return sessionStorage.run(this, callback);
   }
 
-  /** The minimum WAL position that a later read must see, encoded as text. The position covers every acknowledged write of this session, and every read for which the server has already reported a position. Null if the session has not read or written anything yet. */
+  /**
+   * The minimum WAL position that a later read must see, encoded as text. The position covers every acknowledged write
+   * of this session, and every read for which the server has already reported a position. Null if the session has not
+   * read or written anything yet.
+   */
   get token(): string | null {
     this.#applyInitialToken();
     const { freshness } = this.#router.startedRouter?.context ?? {};
     // Updates the session's floor with the positions that the servers have reported.
-    freshness?.sessionFloor(this.#causality);
-    const { floor } = this.#causality;
+    freshness?.sessionFloor(this.#consistencyState);
+    const { floor } = this.#consistencyState;
     if (!freshness?.systemIdentifier || floor.lsn === 0n) return this.#initialToken;
     return formatConsistencyToken({ systemIdentifier: freshness.systemIdentifier, floor });
   }
@@ -89,7 +93,10 @@ export class Session {
     return this.token;
   }
 
-  /** The reason why the token passed to `pool.session()` was ignored, or null if it was not ignored. An invalid token does not throw, because tokens are untrusted input. */
+  /**
+   * The reason why the token passed to `pool.session()` was ignored, or null if it was not ignored. An invalid token
+   * does not throw, because tokens are untrusted input.
+   */
   get rejected(): string | null {
     this.#applyInitialToken();
     return this.#tokenRejectionReason;
@@ -98,20 +105,26 @@ export class Session {
   /** @internal Waits until the WAL positions of all the session's reads and writes are known, or until a timeout. */
   async waitForPositions(): Promise<void> {
     this.#applyInitialToken();
-    await this.#router.startedRouter?.context.freshness.resolveSessionFloor(this.#causality, POSITION_WAIT_TIMEOUT_MS);
+    await this.#router.startedRouter?.context.freshness.resolveSessionFloor(
+      this.#consistencyState,
+      POSITION_WAIT_TIMEOUT_MS,
+    );
   }
 
-  /** @internal Returns the record of what the session has read and written. The initial token is applied first, provided that the cluster's system identifier is known. */
+  /**
+   * @internal Returns the record of what the session has read and written. The initial token is applied first, provided
+   *   that the cluster's system identifier is known.
+   */
   getCausality(): SessionConsistencyState {
     this.#applyInitialToken();
-    return this.#causality;
+    return this.#consistencyState;
   }
 
   #applyInitialToken(): void {
     const { freshness, topologyTracker } = this.#router.startedRouter?.context ?? {};
     if (this.#initialToken === null || !topologyTracker || !freshness?.systemIdentifier) return;
     const parsed = parseConsistencyToken(this.#initialToken, freshness.systemIdentifier);
-    if (parsed.ok) applyConsistencyToken(this.#causality, parsed.floor, topologyTracker.topology);
+    if (parsed.ok) applyConsistencyToken(this.#consistencyState, parsed.floor, topologyTracker.topology);
     else this.#tokenRejectionReason = parsed.message;
     this.#initialToken = null;
   }

@@ -1,7 +1,7 @@
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { HttpsApiFixture } from '../../../test/support/https-api.ts';
 import { resolveClientConfig, type TopologySourceConfig } from '../src/config.ts';
-import { ApiTopologySource } from '../src/topology/feed.ts';
+import { ApiTopologySource } from '../src/topology/api-source.ts';
 import { getJson } from '../src/topology/http.ts';
 
 let api: HttpsApiFixture;

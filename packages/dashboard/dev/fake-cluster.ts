@@ -267,7 +267,7 @@ function fakeTour(): TourController {
     throw new UnderstudyError('intent-refused', { why: 'This cluster is a picture only.' });
   };
   return {
-    document: () => ({ state: 'off', workload: null, chapters: [] }),
+    status: () => ({ state: 'off', workload: null, chapters: [] }),
     start: refuse,
     play: refuse,
     stop: refuse,

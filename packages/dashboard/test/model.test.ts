@@ -4,7 +4,7 @@ import type { MemberStatus } from '../../server/src/api/types.ts';
 import { toApiRequest, toDryRunPath } from '../src/api/operation.ts';
 import { SseParser } from '../src/api/sse.ts';
 import { summarizeArchive } from '../src/model/archive.ts';
-import { appendEvents, EVENTS_MAX, filterEvents } from '../src/model/events.ts';
+import { appendEvents, filterEvents, MAX_EVENTS } from '../src/model/events.ts';
 import { formatBytes, formatDuration, formatList, formatPercent, formatRate } from '../src/model/format.ts';
 import { computeStageLags, findSlowestStage, isLagging, parseOptionalLsn } from '../src/model/lag.ts';
 import { buildHealthNotices } from '../src/model/notices.ts';
@@ -246,8 +246,8 @@ describe('events', () => {
   });
 
   it('are limited in number, dropping the oldest', () => {
-    const many = makeEvents(Array.from({ length: EVENTS_MAX + 5 }, (_, i) => [i, 'decision', null, null] as const));
-    expect(appendEvents([], many)).toHaveLength(EVENTS_MAX);
+    const many = makeEvents(Array.from({ length: MAX_EVENTS + 5 }, (_, i) => [i, 'decision', null, null] as const));
+    expect(appendEvents([], many)).toHaveLength(MAX_EVENTS);
     expect(appendEvents([], many)[0]?.id).toBe(6);
   });
 

@@ -2,9 +2,9 @@ import { describe, expect, it } from 'vitest';
 import {
   appendSample,
   type ChartSample,
+  MAX_SAMPLES,
   prependPastSamples,
   SAMPLE_WINDOW_MS,
-  SAMPLES_MAX,
   toChartColumns,
 } from '../src/model/samples.ts';
 import { makeMember, makeStatus } from './fixtures.ts';
@@ -78,8 +78,8 @@ describe('samples', () => {
   it('are dropped after the window and limited in number', () => {
     const old = taken([0, makeStatus()], [SAMPLE_WINDOW_MS + 1, makeStatus()]);
     expect(old.map(sample => sample.atMs)).toEqual([SAMPLE_WINDOW_MS + 1]);
-    const many = taken(...Array.from({ length: SAMPLES_MAX + 50 }, (_, i) => [i, makeStatus()] as const));
-    expect(many).toHaveLength(SAMPLES_MAX);
+    const many = taken(...Array.from({ length: MAX_SAMPLES + 50 }, (_, i) => [i, makeStatus()] as const));
+    expect(many).toHaveLength(MAX_SAMPLES);
   });
 
   it('stay in order when the clock is set back', () => {

@@ -1,6 +1,7 @@
-// The errors that the router itself reports to clients. Each uses the SQLSTATE that PostgreSQL uses for the same situation, so that drivers react as if they were connected directly to PostgreSQL.
+// The errors that the router itself reports to clients. Each uses the SQLSTATE that PostgreSQL uses for the same
+// situation, so that drivers react as if they were connected directly to PostgreSQL.
 
-import { type ErrorFields, errorResponse } from '@understudy/wire';
+import { type ErrorFields, encodeErrorResponse } from '@understudy/wire';
 
 /** An error that the router sends to a client as an ErrorResponse. */
 export class RouterFailure extends Error {
@@ -13,7 +14,7 @@ export class RouterFailure extends Error {
   }
 
   toErrorResponse(): Buffer {
-    return errorResponse(this.fields);
+    return encodeErrorResponse(this.fields);
   }
 }
 
@@ -74,19 +75,25 @@ export const diskFullError = (member: string): RouterFailure =>
     'Reads go on. So do DELETE, TRUNCATE, DROP and VACUUM.',
     'Free some space. Writes then continue automatically.',
   );
-/** Rejects a write in a standby cluster, which is a read-only cluster that replicates from the cluster at `primaryClusterAddress`. The write fails at once, because there is no primary to wait for. */
-export const standbyClusterWriteError = (source: string): RouterFailure =>
+/**
+ * Rejects a write in a standby cluster, which is a read-only cluster that replicates from the cluster at
+ * `primaryClusterAddress`. The write fails at once, because there is no primary to wait for.
+ */
+export const standbyClusterWriteError = (primaryClusterAddress: string): RouterFailure =>
   error(
     '25006',
-    `this is a standby cluster and takes no writes: its primary cluster is at ${source}`,
+    `this is a standby cluster and takes no writes: its primary cluster is at ${primaryClusterAddress}`,
     'Only plain reads and READ ONLY transactions can run here.',
-    `Connect to ${source}. If that cluster is lost, promote this one with \`understudy promote\`.`,
+    `Connect to ${primaryClusterAddress}. If that cluster is lost, promote this one with \`understudy promote\`.`,
   );
-/** Rejects a read at consistency level `strong` or `session` in a standby cluster, which cannot know the newest commits of the cluster that it replicates from. */
-export const standbyClusterConsistencyError = (source: string): RouterFailure =>
+/**
+ * Rejects a read at consistency level `strong` or `session` in a standby cluster, which cannot know the newest commits
+ * of the cluster that it replicates from.
+ */
+export const standbyClusterReadLevelError = (primaryClusterAddress: string): RouterFailure =>
   error(
     '55000',
-    `this standby cluster follows ${source} and cannot know its newest commits, so it has no reads at level strong or session`,
+    `this standby cluster follows ${primaryClusterAddress} and cannot know its newest commits, so it has no reads at level strong or session`,
     undefined,
     "SET understudy.consistency = 'eventual' or 'bounded', or read from the primary cluster.",
   );
@@ -106,8 +113,11 @@ export const poolQueueTimeoutError = (waitedMs: number, connections: number): Ro
   );
 export const queryCanceledError = (): RouterFailure => error('57014', 'canceling statement due to user request');
 
-/** The primary was lost, and the transaction that was open on it certainly did not commit. `reason` explains why the router did not rerun the transaction on the new primary. */
-export const rolledBackError = (reason: string): RouterFailure =>
+/**
+ * The primary was lost, and the transaction that was open on it certainly did not commit. `reason` explains why the
+ * router did not rerun the transaction on the new primary.
+ */
+export const primaryLostRollbackError = (reason: string): RouterFailure =>
   error(
     '57P01',
     'the primary was lost: the open transaction is rolled back',
@@ -130,7 +140,10 @@ export const commitNotReplicatedError = (): RouterFailure =>
     'It is committed on the primary, but a failover may lose it.',
     'Check the data before you run it again.',
   );
-/** The transaction could not continue on another server. Uses SQLSTATE 40001, which makes drivers and frameworks retry the whole transaction. */
+/**
+ * The transaction could not continue on another server. Uses SQLSTATE 40001, which makes drivers and frameworks retry
+ * the whole transaction.
+ */
 export const transactionReplayFailedError = (reason: string): RouterFailure =>
   error(
     '40001',

@@ -39,7 +39,7 @@ export {
 } from './pool/login-profile.ts';
 export { type PoolStatsRow } from './pool/pool-manager.ts';
 export { type ClientIdentity, type PoolUser, PoolUserRegistry } from './pool/pool-users.ts';
-export { addStatementText, type ClientRequest, createRequest } from './requests/client-request.ts';
+export { addSqlTextToRequest, type ClientRequest, createRequest } from './requests/client-request.ts';
 export { type LocalStatementResult } from './requests/local-response.ts';
 export { Router } from './router.ts';
 export { decideRoute, describeDestinationReason } from './session/route.ts';
@@ -52,7 +52,7 @@ export {
 } from './state/router-settings.ts';
 export { SessionSettings } from './state/session-settings.ts';
 export { SessionState } from './state/session-state.ts';
-export { moveLoginSensitiveSettings, parseStartupSettings } from './state/startup-settings.ts';
+export { markLoginSensitiveSettingsStartupOnly, parseStartupSettings } from './state/startup-settings.ts';
 export { RouterCounters } from './stats/counters.ts';
 export { formatFailoverOutcomeCounts } from './stats/interrupted-work.ts';
 export { StatementSampler } from './stats/statement-sampler.ts';

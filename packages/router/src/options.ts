@@ -19,10 +19,17 @@ export interface RouterOptions {
   };
   /** TLS for backend connections. Null means unencrypted. */
   readonly serverTls: BackendTlsCredentials | null;
-  /** A custom way to open and authenticate backend connections. If null, the router logs in with SCRAM-SHA-256: as its internal role with the configured password, or as a client's role with the SCRAM key obtained from that client's login. */
+  /**
+   * A custom way to open and authenticate backend connections. If null, the router logs in with SCRAM-SHA-256: as its
+   * internal role with the configured password, or as a client's role with the SCRAM key obtained from that client's
+   * login.
+   */
   readonly connect: BackendConnector | null;
   readonly consistency: ConsistencyLevelName;
-  /** Controls how the router recovers a transaction whose server is lost. This is the default for sessions that do not set `understudy.continuity`. */
+  /**
+   * Controls how the router recovers a transaction whose server is lost. This is the default for sessions that do not
+   * set `understudy.continuity`.
+   */
   readonly continuity: TransactionRecoveryMode;
   /** Maximum replica lag for reads at the `bounded` consistency level. */
   readonly maxLagMs: number;
@@ -30,7 +37,11 @@ export interface RouterOptions {
   readonly freshWaitMs: number;
   /** Behaviour of a read when no replica is fresh enough; see `ReadPolicy`. */
   readonly onStale: ReadPolicy['onStale'];
-  /** Which commits a read at the `strong` consistency level must see: all commits (`everybody`), or only those made through this router (`this-router`). The latter saves queries to the primary, but is correct only if all writes go through this router. */
+  /**
+   * Which commits a read at the `strong` consistency level must see: all commits (`everybody`), or only those made
+   * through this router (`this-router`). The latter saves queries to the primary, but is correct only if all writes go
+   * through this router.
+   */
   readonly strongSees: 'everybody' | 'this-router';
   readonly readsOnPrimary: ReadPolicy['readsOnPrimary'];
   /** A replica that lags by more than this serves no reads at any consistency level. Null means no limit. */
@@ -47,7 +58,8 @@ export interface RouterOptions {
   readonly maxClients: number;
   /**
    * When a session returns its backend connection to the pool:
-   * - `auto`: after each transaction, unless the session is pinned to the connection by state that cannot be moved, such as a temporary table
+   * - `auto`: after each transaction, unless the session is pinned to the connection by state that cannot be moved,
+   *   such as a temporary table
    * - `transaction`: after each transaction, even if session state is lost
    * - `session`: when the client disconnects
    */

@@ -1,6 +1,9 @@
-// The router's top-level object, used by both the proxy and the in-process client. It creates the components that sessions share, and forwards topology changes to them. The shared components are the connection pools, the lanes (connections on which reads of many clients are multiplexed), the tracker of replica freshness, and the catalog caches.
+// The router's top-level object, used by both the proxy and the in-process client. It creates the components that
+// sessions share, and forwards topology changes to them. The shared components are the connection pools, the lanes
+// (connections on which reads of many clients are multiplexed), the tracker of replica freshness, and the catalog
+// caches.
 
-import { newSessionConsistencyState } from '@understudy/core/routing';
+import { createSessionConsistencyState } from '@understudy/core/routing';
 import type { SqlParser } from '@understudy/core/sql';
 import type { ServerAddress } from './backend/socket.ts';
 import { DatabaseRegistry } from './catalog/database-registry.ts';
@@ -86,8 +89,9 @@ export class Router {
     );
     const pools = new PoolManager(options, (member, barrier) => freshness.waitUntilReplayed(member, barrier));
     this.poolUsers = new PoolUserRegistry(() => {
-      // A login that was not seen before may depend on a recent change to the role on the primary, such as CREATE ROLE. Treat the login as a commit, so that a replica serves it only after replaying any such change.
-      freshness.recordCommit(newSessionConsistencyState());
+      // A login that was not seen before may depend on a recent change to the role on the primary, such as CREATE ROLE.
+      // Treat the login as a commit, so that a replica serves it only after replaying any such change.
+      freshness.recordCommit(createSessionConsistencyState());
       return freshness.createBarrier();
     });
     this.context = {

@@ -1,4 +1,5 @@
-// Backend (server to client) messages: decoders for the messages that the proxy reads, and encoders for the messages that the proxy generates.
+// Backend (server to client) messages: decoders for the messages that the proxy reads, and encoders for the messages
+// that the proxy generates.
 
 import { MessageReader, MessageWriter } from './bytes.ts';
 import { FRAME_HEADER_BYTES, ProtocolError } from './frames.ts';
@@ -33,40 +34,40 @@ export type AuthenticationRequest =
   | { readonly kind: 'unsupported'; readonly code: number };
 
 export function readAuthentication(frame: Buffer, start = 0, end: number = frame.length): AuthenticationRequest {
-  const r = new MessageReader(frame, start + FRAME_HEADER_BYTES, end);
-  const code = r.int32();
+  const reader = new MessageReader(frame, start + FRAME_HEADER_BYTES, end);
+  const code = reader.int32();
   switch (code) {
     case 0:
       return { kind: 'ok' };
     case 3:
       return { kind: 'cleartext' };
     case 5:
-      return { kind: 'md5', salt: r.bytes(4) };
+      return { kind: 'md5', salt: reader.bytes(4) };
     case 10: {
       const mechanisms: string[] = [];
-      for (let name = r.cstring(); name !== ''; name = r.cstring()) mechanisms.push(name);
+      for (let name = reader.cstring(); name !== ''; name = reader.cstring()) mechanisms.push(name);
       return { kind: 'sasl', mechanisms };
     }
     case 11:
-      return { kind: 'saslContinue', data: r.rest() };
+      return { kind: 'saslContinue', data: reader.rest() };
     case 12:
-      return { kind: 'saslFinal', data: r.rest() };
+      return { kind: 'saslFinal', data: reader.rest() };
     default:
       return { kind: 'unsupported', code };
   }
 }
 
-export function authenticationSasl(mechanisms: readonly string[]): Buffer {
-  const w = new MessageWriter().int32(10);
-  for (const name of mechanisms) w.cstring(name);
-  return w.byte(0).frame(BackendMessageType.authentication);
+export function encodeAuthenticationSasl(mechanisms: readonly string[]): Buffer {
+  const writer = new MessageWriter().int32(10);
+  for (const name of mechanisms) writer.cstring(name);
+  return writer.byte(0).frame(BackendMessageType.authentication);
 }
 
-export function authenticationSaslContinue(data: Buffer): Buffer {
+export function encodeAuthenticationSaslContinue(data: Buffer): Buffer {
   return new MessageWriter().int32(11).raw(data).frame(BackendMessageType.authentication);
 }
 
-export function authenticationSaslFinal(data: Buffer): Buffer {
+export function encodeAuthenticationSaslFinal(data: Buffer): Buffer {
   return new MessageWriter().int32(12).raw(data).frame(BackendMessageType.authentication);
 }
 
@@ -77,14 +78,14 @@ export interface BackendCancelKey {
 }
 
 export function readBackendKeyData(frame: Buffer, start = 0, end: number = frame.length): BackendCancelKey {
-  const r = new MessageReader(frame, start + FRAME_HEADER_BYTES, end);
-  const processId = r.int32();
-  const secret = Buffer.from(r.rest());
+  const reader = new MessageReader(frame, start + FRAME_HEADER_BYTES, end);
+  const processId = reader.int32();
+  const secret = Buffer.from(reader.rest());
   if (secret.length < 4 || secret.length > 256) throw new ProtocolError(`cancel key of ${secret.length} bytes`);
   return { processId, secret };
 }
 
-export function backendKeyData(key: BackendCancelKey): Buffer {
+export function encodeBackendKeyData(key: BackendCancelKey): Buffer {
   return new MessageWriter().int32(key.processId).raw(key.secret).frame(BackendMessageType.backendKeyData);
 }
 
@@ -97,11 +98,11 @@ export function readParameterStatus(
   start = 0,
   end: number = frame.length,
 ): { name: string; value: string } {
-  const r = new MessageReader(frame, start + FRAME_HEADER_BYTES, end);
-  return { name: r.cstring(), value: r.cstring('latin1') };
+  const reader = new MessageReader(frame, start + FRAME_HEADER_BYTES, end);
+  return { name: reader.cstring(), value: reader.cstring('latin1') };
 }
 
-export function parameterStatus(name: string, value: string): Buffer {
+export function encodeParameterStatus(name: string, value: string): Buffer {
   return new MessageWriter()
     .cstring(name)
     .cstring(Buffer.from(value, 'latin1'))
@@ -122,24 +123,24 @@ export function readCommandTag(frame: Buffer, start = 0, end: number = frame.len
   return new MessageReader(frame, start + FRAME_HEADER_BYTES, end).cstring('latin1');
 }
 
-export function commandComplete(tag: string): Buffer {
+export function encodeCommandComplete(tag: string): Buffer {
   return new MessageWriter().cstring(tag).frame(BackendMessageType.commandComplete);
 }
 
 /** Encodes a RowDescription in which every column has type text. */
-export function rowDescription(columns: readonly string[]): Buffer {
-  const w = new MessageWriter().int16(columns.length);
-  for (const name of columns) w.cstring(name).int32(0).int16(0).int32(TEXT_OID).int16(-1).int32(-1).int16(0);
-  return w.frame(BackendMessageType.rowDescription);
+export function encodeRowDescription(columns: readonly string[]): Buffer {
+  const writer = new MessageWriter().int16(columns.length);
+  for (const name of columns) writer.cstring(name).int32(0).int16(0).int32(TEXT_OID).int16(-1).int32(-1).int16(0);
+  return writer.frame(BackendMessageType.rowDescription);
 }
 
-export function parameterDescription(types: readonly number[]): Buffer {
-  const w = new MessageWriter().int16(types.length);
-  for (const oid of types) w.int32(oid);
-  return w.frame(BackendMessageType.parameterDescription);
+export function encodeParameterDescription(types: readonly number[]): Buffer {
+  const writer = new MessageWriter().int16(types.length);
+  for (const oid of types) writer.int32(oid);
+  return writer.frame(BackendMessageType.parameterDescription);
 }
 
-export function dataRow(values: readonly (string | null)[]): Buffer {
+export function encodeDataRow(values: readonly (string | null)[]): Buffer {
   return new MessageWriter().textValues(values).frame(BackendMessageType.dataRow);
 }
 
@@ -150,24 +151,24 @@ export function dataRow(values: readonly (string | null)[]): Buffer {
 export function readDataRow(frame: Buffer, start = 0, end: number = frame.length): (string | null)[] {
   // This does not call `readDataRowAsBuffers`, because the function runs for every internal query and must be fast.
   const values: (string | null)[] = [];
-  let at = start + FRAME_HEADER_BYTES + 2;
-  if (at > end) throw new ProtocolError('a DataRow is cut off');
-  for (let remaining = frame.readInt16BE(at - 2); remaining > 0; remaining--) {
-    const length = at + 4 > end ? Number.POSITIVE_INFINITY : frame.readInt32BE(at);
-    at += 4;
-    if (at + length > end) throw new ProtocolError('a DataRow is cut off');
-    values.push(length < 0 ? null : frame.toString('utf8', at, at + length));
-    at += Math.max(0, length);
+  let offset = start + FRAME_HEADER_BYTES + 2;
+  if (offset > end) throw new ProtocolError('a DataRow is cut off');
+  for (let remaining = frame.readInt16BE(offset - 2); remaining > 0; remaining--) {
+    const length = offset + 4 > end ? Number.POSITIVE_INFINITY : frame.readInt32BE(offset);
+    offset += 4;
+    if (offset + length > end) throw new ProtocolError('a DataRow is cut off');
+    values.push(length < 0 ? null : frame.toString('utf8', offset, offset + length));
+    offset += Math.max(0, length);
   }
   return values;
 }
 
 /** Returns the columns of a DataRow as raw bytes, with null for SQL NULL. */
 export function readDataRowAsBuffers(frame: Buffer, start = 0, end: number = frame.length): (Buffer | null)[] {
-  const r = new MessageReader(frame, start + FRAME_HEADER_BYTES, end);
-  return Array.from({ length: r.int16() }, () => {
-    const length = r.int32();
-    return length < 0 ? null : r.bytes(length);
+  const reader = new MessageReader(frame, start + FRAME_HEADER_BYTES, end);
+  return Array.from({ length: reader.int16() }, () => {
+    const length = reader.int32();
+    return length < 0 ? null : reader.bytes(length);
   });
 }
 
@@ -175,8 +176,8 @@ export function readDataRowAsBuffers(frame: Buffer, start = 0, end: number = fra
  * Encodes the response to a client that requested a newer minor version or unknown protocol options (`_pq_.…`).
  * `newestMinor` is the newest supported minor version of protocol 3.
  */
-export function negotiateProtocolVersion(newestMinor: number, unknownOptions: readonly string[]): Buffer {
-  const w = new MessageWriter().int32((3 << 16) | newestMinor).int32(unknownOptions.length);
-  for (const option of unknownOptions) w.cstring(option);
-  return w.frame(BackendMessageType.negotiateProtocolVersion);
+export function encodeNegotiateProtocolVersion(newestMinor: number, unknownOptions: readonly string[]): Buffer {
+  const writer = new MessageWriter().int32((3 << 16) | newestMinor).int32(unknownOptions.length);
+  for (const option of unknownOptions) writer.cstring(option);
+  return writer.frame(BackendMessageType.negotiateProtocolVersion);
 }

@@ -23,7 +23,10 @@ export class MessageWriter {
     return this.raw(Buffer.of(value));
   }
 
-  /** Appends a zero-terminated string. Throws ProtocolError if the text contains a zero byte, which would end the string early and corrupt the following fields. */
+  /**
+   * Appends a zero-terminated string. Throws ProtocolError if the text contains a zero byte, which would end the string
+   * early and corrupt the following fields.
+   */
   cstring(text: string | Buffer): this {
     const part = typeof text === 'string' ? Buffer.from(text, 'utf8') : text;
     if (part.includes(0)) throw new ProtocolError('a string of the protocol cannot contain a zero byte');

@@ -32,9 +32,9 @@ const NAMED_FIELDS: readonly number[] = [SEVERITY, LOCALIZED_SEVERITY, CODE, MES
 
 /** Reads an ErrorResponse or NoticeResponse. Throws ProtocolError on a truncated message. */
 export function readErrorFields(frame: Buffer, start = 0, end: number = frame.length): ErrorFields {
-  const r = new MessageReader(frame, start + FRAME_HEADER_BYTES, end);
+  const reader = new MessageReader(frame, start + FRAME_HEADER_BYTES, end);
   const fieldsByType = new Map<number, string>();
-  for (let field = r.byte(); field !== 0; field = r.byte()) fieldsByType.set(field, r.cstring());
+  for (let field = reader.byte(); field !== 0; field = reader.byte()) fieldsByType.set(field, reader.cstring());
   // Servers before 9.6 do not send the non-localized severity (field V), so fall back to the localized one.
   const severity = (fieldsByType.get(SEVERITY) ??
     fieldsByType.get(LOCALIZED_SEVERITY) ??
@@ -55,11 +55,11 @@ export function readErrorFields(frame: Buffer, start = 0, end: number = frame.le
   };
 }
 
-export function errorResponse(fields: ErrorFields): Buffer {
+export function encodeErrorResponse(fields: ErrorFields): Buffer {
   return writeFields(BackendMessageType.errorResponse, fields);
 }
 
-export function noticeResponse(fields: ErrorFields): Buffer {
+export function encodeNoticeResponse(fields: ErrorFields): Buffer {
   return writeFields(BackendMessageType.noticeResponse, fields);
 }
 
@@ -67,11 +67,11 @@ export function noticeResponse(fields: ErrorFields): Buffer {
 const replaceZeroBytes = (text: string): string => text.replaceAll('\0', '\uFFFD');
 
 function writeFields(type: number, fields: ErrorFields): Buffer {
-  const w = new MessageWriter();
-  w.byte(LOCALIZED_SEVERITY).cstring(fields.severity).byte(SEVERITY).cstring(fields.severity);
-  w.byte(CODE).cstring(fields.code).byte(MESSAGE).cstring(replaceZeroBytes(fields.message));
-  if (fields.detail !== undefined) w.byte(DETAIL).cstring(replaceZeroBytes(fields.detail));
-  if (fields.hint !== undefined) w.byte(HINT).cstring(replaceZeroBytes(fields.hint));
-  for (const [field, value] of fields.others ?? []) w.byte(field).cstring(replaceZeroBytes(value));
-  return w.byte(0).frame(type);
+  const writer = new MessageWriter();
+  writer.byte(LOCALIZED_SEVERITY).cstring(fields.severity).byte(SEVERITY).cstring(fields.severity);
+  writer.byte(CODE).cstring(fields.code).byte(MESSAGE).cstring(replaceZeroBytes(fields.message));
+  if (fields.detail !== undefined) writer.byte(DETAIL).cstring(replaceZeroBytes(fields.detail));
+  if (fields.hint !== undefined) writer.byte(HINT).cstring(replaceZeroBytes(fields.hint));
+  for (const [field, value] of fields.others ?? []) writer.byte(field).cstring(replaceZeroBytes(value));
+  return writer.byte(0).frame(type);
 }

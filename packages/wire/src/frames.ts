@@ -1,4 +1,6 @@
-// Splits a byte stream into protocol version 3 messages (frames). A frame consists of a type byte, a big-endian length (which counts its own four bytes), and the body. The scanner reads only the five header bytes, and passes each frame to its handler as a range within a chunk from the socket.
+// Splits a byte stream into protocol version 3 messages (frames). A frame consists of a type byte, a big-endian length
+// (which counts its own four bytes), and the body. The scanner reads only the five header bytes, and passes each frame
+// to its handler as a range within a chunk from the socket.
 //
 // Source: https://www.postgresql.org/docs/current/protocol-overview.html#PROTOCOL-MESSAGE-CONCEPTS
 
@@ -26,13 +28,20 @@ export interface FrameHandler {
 export interface FrameScannerLimits {
   /** Message types that are delivered in parts if they are large: rows and COPY data. */
   readonly streamedTypes: ReadonlySet<number>;
-  /** Minimum size of a frame that is delivered in parts. Smaller frames are reassembled first, because forwarding parts has a risk: if the sender disconnects midway, the receiver is left with an incomplete frame and cannot be sent any other message, not even an error. */
+  /**
+   * Minimum size of a frame that is delivered in parts. Smaller frames are reassembled first, because forwarding parts
+   * has a risk: if the sender disconnects midway, the receiver is left with an incomplete frame and cannot be sent any
+   * other message, not even an error.
+   */
   readonly minStreamedBytes: number;
   /** Maximum size of a frame that is reassembled from several chunks. Must be between 5 and MAX_FRAME_BYTES. */
   readonly maxAssembledBytes: number;
 }
 
-/** Splits a byte stream into frames. `push` calls the handler synchronously and in order, and throws ProtocolError if a frame's length is invalid or over the limit. */
+/**
+ * Splits a byte stream into frames. `push` calls the handler synchronously and in order, and throws ProtocolError if a
+ * frame's length is invalid or over the limit.
+ */
 export class FrameScanner {
   readonly #handler: FrameHandler;
   readonly #limits: FrameScannerLimits;
@@ -80,7 +89,10 @@ export class FrameScanner {
     return end;
   }
 
-  /** Handles a frame whose header has arrived but whose body is incomplete. The frame is either streamed or buffered for reassembly. */
+  /**
+   * Handles a frame whose header has arrived but whose body is incomplete. The frame is either streamed or buffered for
+   * reassembly.
+   */
   #beginIncompleteFrame(type: number, chunk: Buffer, at: number, end: number): number {
     const bytes = end - at;
     if (this.#isStreamed(type, bytes)) {

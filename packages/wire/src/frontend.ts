@@ -1,4 +1,6 @@
-// Frontend (client to server) messages: decoders for the messages that the proxy reads, and encoders for the messages that the proxy generates. Statement and portal names are decoded as latin1 (one character per byte), which preserves their bytes in any encoding.
+// Frontend (client to server) messages: decoders for the messages that the proxy reads, and encoders for the messages
+// that the proxy generates. Statement and portal names are decoded as latin1 (one character per byte), which preserves
+// their bytes in any encoding.
 
 import { MessageReader, MessageWriter } from './bytes.ts';
 import { FRAME_HEADER_BYTES, ProtocolError } from './frames.ts';
@@ -11,7 +13,7 @@ export interface ParseMessage {
   readonly parameterTypes: readonly number[];
 }
 
-export interface BindNames {
+export interface BindMessageNames {
   readonly portal: string;
   readonly statement: string;
 }
@@ -36,32 +38,32 @@ export function readQuery(frame: Buffer, start = 0, end: number = frame.length):
 }
 
 export function readParse(frame: Buffer, start = 0, end: number = frame.length): ParseMessage {
-  const r = bodyReader(frame, start, end);
-  const name = r.cstring('latin1');
-  const text = r.cstring();
-  const count = r.int16();
+  const reader = bodyReader(frame, start, end);
+  const name = reader.cstring('latin1');
+  const text = reader.cstring();
+  const count = reader.int16();
   const parameterTypes: number[] = [];
-  for (let i = 0; i < count; i++) parameterTypes.push(r.int32());
+  for (let i = 0; i < count; i++) parameterTypes.push(reader.int32());
   return { name, text, parameterTypes };
 }
 
-export function readBindNames(frame: Buffer, start = 0, end: number = frame.length): BindNames {
-  const r = bodyReader(frame, start, end);
-  return { portal: r.cstring('latin1'), statement: r.cstring('latin1') };
+export function readBindNames(frame: Buffer, start = 0, end: number = frame.length): BindMessageNames {
+  const reader = bodyReader(frame, start, end);
+  return { portal: reader.cstring('latin1'), statement: reader.cstring('latin1') };
 }
 
 /** Returns the target of a Describe or Close message. */
 export function readDescribeOrCloseTarget(frame: Buffer, start = 0, end: number = frame.length): DescribeOrCloseTarget {
-  const r = bodyReader(frame, start, end);
-  const kind = r.byte();
+  const reader = bodyReader(frame, start, end);
+  const kind = reader.byte();
   if (kind !== 0x53 && kind !== 0x50)
     throw new ProtocolError(`a message names neither a statement nor a portal: ${kind}`);
-  return { kind: kind === 0x53 ? 'statement' : 'portal', name: r.cstring('latin1') };
+  return { kind: kind === 0x53 ? 'statement' : 'portal', name: reader.cstring('latin1') };
 }
 
 export function readExecute(frame: Buffer, start = 0, end: number = frame.length): ExecuteMessage {
-  const r = bodyReader(frame, start, end);
-  return { portal: r.cstring('latin1'), maxRows: r.int32() };
+  const reader = bodyReader(frame, start, end);
+  return { portal: reader.cstring('latin1'), maxRows: reader.int32() };
 }
 
 export function readSaslInitialResponse(
@@ -69,10 +71,10 @@ export function readSaslInitialResponse(
   start = 0,
   end: number = frame.length,
 ): { mechanism: string; data: Buffer } {
-  const r = bodyReader(frame, start, end);
-  const mechanism = r.cstring();
-  const length = r.int32();
-  return { mechanism, data: length < 0 ? Buffer.alloc(0) : r.bytes(length) };
+  const reader = bodyReader(frame, start, end);
+  const mechanism = reader.cstring();
+  const length = reader.int32();
+  return { mechanism, data: length < 0 ? Buffer.alloc(0) : reader.bytes(length) };
 }
 
 /** Returns the body of a SASLResponse message. */
@@ -82,22 +84,28 @@ export function readSaslResponse(frame: Buffer, start = 0, end: number = frame.l
 
 const latin1 = (name: string): Buffer => Buffer.from(name, 'latin1');
 
-export function query(text: string): Buffer {
+export function encodeQuery(text: string): Buffer {
   return new MessageWriter().cstring(text).frame(FrontendMessageType.query);
 }
 
-export function parse(name: string, text: string, parameterTypes: readonly number[] = []): Buffer {
-  const w = new MessageWriter().cstring(latin1(name)).cstring(text).int16(parameterTypes.length);
-  for (const oid of parameterTypes) w.int32(oid);
-  return w.frame(FrontendMessageType.parse);
+export function encodeParse(name: string, text: string, parameterTypes: readonly number[] = []): Buffer {
+  const writer = new MessageWriter().cstring(latin1(name)).cstring(text).int16(parameterTypes.length);
+  for (const oid of parameterTypes) writer.int32(oid);
+  return writer.frame(FrontendMessageType.parse);
 }
 
-/** Encodes a Parse with a new statement name. `textAndParameterTypes` holds the bytes that follow the name in the original Parse message. */
+/**
+ * Encodes a Parse with a new statement name. `textAndParameterTypes` holds the bytes that follow the name in the
+ * original Parse message.
+ */
 export function encodeParseWithName(name: string, textAndParameterTypes: Buffer): Buffer {
   return new MessageWriter().cstring(latin1(name)).raw(textAndParameterTypes).frame(FrontendMessageType.parse);
 }
 
-/** Encodes the start of an unnamed Parse. The caller must append the SQL text (`textBytes` bytes, including the terminating zero), and then two zero bytes for an empty list of parameter types. */
+/**
+ * Encodes the start of an unnamed Parse. The caller must append the SQL text (`textBytes` bytes, including the
+ * terminating zero), and then two zero bytes for an empty list of parameter types.
+ */
 export function encodeUnnamedParsePrefix(textBytes: number): Buffer {
   const prefix = Buffer.allocUnsafe(FRAME_HEADER_BYTES + 1);
   prefix[0] = FrontendMessageType.parse;
@@ -120,7 +128,10 @@ function skipName(chunk: Buffer, from: number, end: number): number {
   throw new ProtocolError('a string of the message has no end');
 }
 
-/** Re-encodes the start of the Bind message in `chunk` with a different statement name. The caller appends the original bytes from {@link findBindParametersOffset} onwards, so that the parameters are not copied. */
+/**
+ * Re-encodes the start of the Bind message in `chunk` with a different statement name. The caller appends the original
+ * bytes from {@link findBindParametersOffset} onwards, so that the parameters are not copied.
+ */
 export function encodeRenamedBindPrefix(chunk: Buffer, start: number, end: number, statement: string): Buffer {
   const parametersOffset = findBindParametersOffset(chunk, start, end);
   const portalBytes = skipName(chunk, start + FRAME_HEADER_BYTES, end) - start - FRAME_HEADER_BYTES;
@@ -135,7 +146,7 @@ export function encodeRenamedBindPrefix(chunk: Buffer, start: number, end: numbe
 }
 
 /** Encodes a Bind with text parameters and text results. Null is SQL NULL. */
-export function bind(portal: string, statement: string, values: readonly (string | null)[] = []): Buffer {
+export function encodeBind(portal: string, statement: string, values: readonly (string | null)[] = []): Buffer {
   return new MessageWriter()
     .cstring(latin1(portal))
     .cstring(latin1(statement))
@@ -145,11 +156,11 @@ export function bind(portal: string, statement: string, values: readonly (string
     .frame(FrontendMessageType.bind);
 }
 
-export function describe(target: DescribeOrCloseTarget): Buffer {
+export function encodeDescribe(target: DescribeOrCloseTarget): Buffer {
   return encodeDescribeOrClose(FrontendMessageType.describe, target);
 }
 
-export function close(target: DescribeOrCloseTarget): Buffer {
+export function encodeClose(target: DescribeOrCloseTarget): Buffer {
   return encodeDescribeOrClose(FrontendMessageType.close, target);
 }
 
@@ -160,19 +171,19 @@ function encodeDescribeOrClose(type: number, target: DescribeOrCloseTarget): Buf
     .frame(type);
 }
 
-export function execute(portal = '', maxRows = 0): Buffer {
+export function encodeExecute(portal = '', maxRows = 0): Buffer {
   return new MessageWriter().cstring(latin1(portal)).int32(maxRows).frame(FrontendMessageType.execute);
 }
 
-export function saslInitialResponse(mechanism: string, data: Buffer): Buffer {
+export function encodeSaslInitialResponse(mechanism: string, data: Buffer): Buffer {
   return new MessageWriter().cstring(mechanism).int32(data.length).raw(data).frame(FrontendMessageType.password);
 }
 
-export function saslResponse(data: Buffer): Buffer {
+export function encodeSaslResponse(data: Buffer): Buffer {
   return new MessageWriter().raw(data).frame(FrontendMessageType.password);
 }
 
-export function copyFail(reason: string): Buffer {
+export function encodeCopyFail(reason: string): Buffer {
   return new MessageWriter().cstring(reason).frame(FrontendMessageType.copyFail);
 }
 

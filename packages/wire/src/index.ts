@@ -6,7 +6,7 @@ export * as backend from './backend.ts';
 export * from './bytes.ts';
 export * from './fields.ts';
 export * from './frames.ts';
-export type { BindNames, DescribeOrCloseTarget, ExecuteMessage, ParseMessage } from './frontend.ts';
+export type { BindMessageNames, DescribeOrCloseTarget, ExecuteMessage, ParseMessage } from './frontend.ts';
 export * as frontend from './frontend.ts';
 export * from './scram-client.ts';
 export * from './scram-keys.ts';

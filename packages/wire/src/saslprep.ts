@@ -4,7 +4,10 @@ import { createRequire } from 'node:module';
 
 const ASCII = /^[\0-\x7f]*$/;
 
-/** Normalizes a password (RFC 4013). As in PostgreSQL (src/common/saslprep.c), a password is returned unchanged if it is pure ASCII or contains characters that SASLprep prohibits. */
+/**
+ * Normalizes a password (RFC 4013). As in PostgreSQL (src/common/saslprep.c), a password is returned unchanged if it is
+ * pure ASCII or contains characters that SASLprep prohibits.
+ */
 export function saslprep(password: string): string {
   if (ASCII.test(password)) return password;
   // The library's tables are large, so load it only when a password needs it.

@@ -2,9 +2,12 @@
 
 import { timingSafeEqual } from 'node:crypto';
 import { ProtocolError } from './frames.ts';
-import { deriveKeys, hmac, type ScramClientKeys, sha256, xor } from './scram-keys.ts';
+import { deriveScramKeys, hmac, type ScramClientKeys, sha256, xor } from './scram-keys.ts';
 
-/** The credential for a login: either a password, or the keys recovered from a client's own SCRAM login. The keys are used in pass-through authentication, where the router never sees the password. */
+/**
+ * The credential for a login: either a password, or the keys recovered from a client's own SCRAM login. The keys are
+ * used in pass-through authentication, where the router never sees the password.
+ */
 export type ScramCredential =
   | { readonly kind: 'password'; readonly password: string }
   | { readonly kind: 'keys'; readonly keys: ScramClientKeys };
@@ -16,7 +19,7 @@ export const SCRAM_SHA_256_PLUS = 'SCRAM-SHA-256-PLUS';
 const MAX_ITERATIONS = 1_000_000;
 
 /** The salt and iteration count of a stored verifier. The server sends them to any client that starts a login. */
-export interface ScramSalt {
+export interface ScramSaltAndIterations {
   readonly salt: Buffer;
   readonly iterations: number;
 }
@@ -32,7 +35,7 @@ export class ScramClient {
   #expectedSignature: Buffer | null = null;
   #awaiting: 'challenge' | 'signature' | 'nothing' = 'nothing';
   /** The salt from the server's challenge, or null before it has arrived. */
-  salt: ScramSalt | null = null;
+  salt: ScramSaltAndIterations | null = null;
 
   /** @param nonce printable ASCII without comma, at least 18 random bytes in base64. */
   constructor(credential: ScramCredential, nonce: string) {
@@ -83,12 +86,12 @@ export class ScramClient {
       throw new ProtocolError('the server does not know the secret');
   }
 
-  #getKeys({ salt, iterations }: ScramSalt): ScramClientKeys {
+  #getKeys({ salt, iterations }: ScramSaltAndIterations): ScramClientKeys {
     switch (this.#credential.kind) {
       case 'keys':
         return this.#credential.keys;
       case 'password':
-        return deriveKeys(this.#credential.password, salt, iterations);
+        return deriveScramKeys(this.#credential.password, salt, iterations);
     }
   }
 }

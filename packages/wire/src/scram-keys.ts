@@ -19,7 +19,7 @@ export const SCRAM_KEY_BYTES = 32;
 const VERIFIER_PATTERN = /^SCRAM-SHA-256\$(\d{1,9}):([A-Za-z0-9+/=]+)\$([A-Za-z0-9+/=]+):([A-Za-z0-9+/=]+)$/;
 
 /** Parses a stored secret. Returns null if it is not a SCRAM-SHA-256 verifier, for example an md5 hash. */
-export function parseVerifier(secret: string): ScramVerifier | null {
+export function parseScramVerifier(secret: string): ScramVerifier | null {
   const match = VERIFIER_PATTERN.exec(secret);
   if (!match) return null;
   const [, iterations, salt, storedKey, serverKey] = match as unknown as [string, string, string, string, string];
@@ -36,9 +36,9 @@ export function parseVerifier(secret: string): ScramVerifier | null {
   return isValid ? verifier : null;
 }
 
-export function formatVerifier(v: ScramVerifier): string {
+export function formatScramVerifier(verifier: ScramVerifier): string {
   const b64 = (b: Buffer): string => b.toString('base64');
-  return `SCRAM-SHA-256$${v.iterations}:${b64(v.salt)}$${b64(v.storedKey)}:${b64(v.serverKey)}`;
+  return `SCRAM-SHA-256$${verifier.iterations}:${b64(verifier.salt)}$${b64(verifier.storedKey)}:${b64(verifier.serverKey)}`;
 }
 
 /** The keys derived from a password. `clientKey` is enough to log in as the role. */
@@ -49,7 +49,7 @@ export interface ScramClientKeys {
 }
 
 /** Derives the keys of a password. Slow by design (PBKDF2). */
-export function deriveKeys(
+export function deriveScramKeys(
   password: string,
   salt: Buffer,
   iterations: number,
@@ -58,8 +58,8 @@ export function deriveKeys(
   return { clientKey: hmac(salted, 'Client Key'), serverKey: hmac(salted, 'Server Key') };
 }
 
-export function makeVerifier(password: string, salt: Buffer, iterations: number): ScramVerifier {
-  const { clientKey, serverKey } = deriveKeys(password, salt, iterations);
+export function deriveScramVerifier(password: string, salt: Buffer, iterations: number): ScramVerifier {
+  const { clientKey, serverKey } = deriveScramKeys(password, salt, iterations);
   return { iterations, salt, storedKey: sha256(clientKey), serverKey };
 }
 

@@ -5,7 +5,10 @@ import { ProtocolError } from './frames.ts';
 import { SCRAM_SHA_256, SCRAM_SHA_256_PLUS } from './scram-client.ts';
 import { hmac, SCRAM_KEY_BYTES, type ScramClientKeys, type ScramVerifier, sha256, xor } from './scram-keys.ts';
 
-/** The secret that a client is checked against. A `mock` secret is used for a role that does not exist or cannot log in. The exchange then runs in full and always fails, so that the responses do not reveal which roles exist. */
+/**
+ * The secret that a client is checked against. A `mock` secret is used for a role that does not exist or cannot log in.
+ * The exchange then runs in full and always fails, so that the responses do not reveal which roles exist.
+ */
 export type ScramSecret =
   | { readonly kind: 'verifier'; readonly verifier: ScramVerifier }
   | { readonly kind: 'mock'; readonly salt: Buffer };
@@ -21,7 +24,10 @@ export type ScramOutcome =
 /** PostgreSQL's SCRAM_SHA_256_DEFAULT_ITERATIONS. */
 const MOCK_ITERATIONS = 4096;
 
-/** The server side of one SCRAM-SHA-256 exchange. A successful exchange yields the client's key, with which the proxy logs in to the servers. The order of checks follows RFC 5802 §5 and src/backend/libpq/auth-scram.c. */
+/**
+ * The server side of one SCRAM-SHA-256 exchange. A successful exchange yields the client's key, with which the proxy
+ * logs in to the servers. The order of checks follows RFC 5802 §5 and src/backend/libpq/auth-scram.c.
+ */
 export class ScramServer {
   readonly #verifier: ScramVerifier;
   readonly #isMock: boolean;
@@ -90,7 +96,8 @@ export class ScramServer {
     } else if (bindingType !== undefined) {
       throw new ProtocolError('SCRAM channel binding without the PLUS mechanism');
     } else if (header.startsWith('y') && this.#channelBinding !== null) {
-      // The `y` flag means that the client supports channel binding but saw no offer of it. This server did offer it, so an attacker must have removed the offer.
+      // The `y` flag means that the client supports channel binding but saw no offer of it. This server did offer it,
+      // so an attacker must have removed the offer.
       throw new ProtocolError('SCRAM channel binding negotiation error');
     }
   }

@@ -1,4 +1,5 @@
-// The packets that start a connection: SSLRequest, GSSENCRequest, CancelRequest and StartupMessage. Unlike other messages, they have no type byte.
+// The packets that start a connection: SSLRequest, GSSENCRequest, CancelRequest and StartupMessage. Unlike other
+// messages, they have no type byte.
 //
 // Source: https://www.postgresql.org/docs/current/protocol-flow.html#PROTOCOL-FLOW-START-UP
 
@@ -16,7 +17,9 @@ const SSL_REQUEST_CODE = 80877103;
 const GSSENC_REQUEST_CODE = 80877104;
 const CANCEL_REQUEST_CODE = 80877102;
 
-/** The first byte of a TLS ClientHello. A connection that starts with this byte uses direct TLS, without an SSLRequest. */
+/**
+ * The first byte of a TLS ClientHello. A connection that starts with this byte uses direct TLS, without an SSLRequest.
+ */
 export const TLS_HANDSHAKE_BYTE = 0x16;
 
 export type StartupPacket =
@@ -29,11 +32,14 @@ export type StartupReadResult =
   /** More bytes are needed. */
   { readonly kind: 'partial' } | { readonly kind: 'packet'; readonly packet: StartupPacket; readonly bytes: number };
 
-/** Thrown for bytes that are not a startup packet at all. PostgreSQL closes such a connection without sending an error, because the peer would not understand one. */
-export class InvalidStartupPacket extends ProtocolError {}
+/**
+ * Thrown for bytes that are not a startup packet at all. PostgreSQL closes such a connection without sending an error,
+ * because the peer would not understand one.
+ */
+export class InvalidStartupPacketError extends ProtocolError {}
 
 /** Thrown for an unsupported protocol version. PostgreSQL reports this with SQLSTATE 0A000. */
-export class UnsupportedProtocol extends ProtocolError {
+export class UnsupportedProtocolError extends ProtocolError {
   constructor(code: number) {
     super(
       `unsupported frontend protocol ${code >>> 16}.${code & 0xffff}: server supports 3.0 to 3.${LATEST_PROTOCOL_MINOR}`,
@@ -48,10 +54,10 @@ export class UnsupportedProtocol extends ProtocolError {
 export function readStartupPacket(data: Buffer): StartupReadResult {
   if (data.length < 4) return { kind: 'partial' };
   const bytes = data.readInt32BE(0);
-  if (bytes < 8 || bytes > MAX_STARTUP_BYTES) throw new InvalidStartupPacket('invalid length of startup packet');
+  if (bytes < 8 || bytes > MAX_STARTUP_BYTES) throw new InvalidStartupPacketError('invalid length of startup packet');
   if (data.length < 8) return { kind: 'partial' };
   const code = data.readInt32BE(4);
-  if (!isSupportedCode(code)) throw new UnsupportedProtocol(code);
+  if (!isSupportedCode(code)) throw new UnsupportedProtocolError(code);
   if (data.length < bytes) return { kind: 'partial' };
   return { kind: 'packet', packet: readPacket(code, new MessageReader(data, 8, bytes)), bytes };
 }
@@ -60,19 +66,19 @@ function isSupportedCode(code: number): boolean {
   return code >>> 16 === 3 || code === SSL_REQUEST_CODE || code === GSSENC_REQUEST_CODE || code === CANCEL_REQUEST_CODE;
 }
 
-function readPacket(code: number, r: MessageReader): StartupPacket {
+function readPacket(code: number, reader: MessageReader): StartupPacket {
   if (code === SSL_REQUEST_CODE) return { kind: 'ssl' };
   if (code === GSSENC_REQUEST_CODE) return { kind: 'gssenc' };
   if (code === CANCEL_REQUEST_CODE) {
-    const processId = r.int32();
-    const secret = Buffer.from(r.rest());
+    const processId = reader.int32();
+    const secret = Buffer.from(reader.rest());
     if (secret.length < 4 || secret.length > 256)
-      throw new InvalidStartupPacket('invalid length of cancel request packet');
+      throw new InvalidStartupPacketError('invalid length of cancel request packet');
     return { kind: 'cancel', key: { processId, secret } };
   }
   const parameters = new Map<string, string>();
-  for (let name = r.cstring(); name !== ''; name = r.cstring()) parameters.set(name, r.cstring());
-  if (r.remaining > 0) throw new ProtocolError('invalid startup packet layout: expected terminator as last byte');
+  for (let name = reader.cstring(); name !== ''; name = reader.cstring()) parameters.set(name, reader.cstring());
+  if (reader.remaining > 0) throw new ProtocolError('invalid startup packet layout: expected terminator as last byte');
   return { kind: 'startup', minor: code & 0xffff, parameters };
 }
 
@@ -97,13 +103,13 @@ export function negotiateProtocol(minor: number, parameters: ReadonlyMap<string,
   };
 }
 
-export function startupMessage(parameters: ReadonlyMap<string, string>, minor = 0): Buffer {
-  const w = new MessageWriter().int32((3 << 16) | minor);
-  for (const [name, value] of parameters) w.cstring(name).cstring(value);
-  return w.byte(0).startupPacket();
+export function encodeStartupMessage(parameters: ReadonlyMap<string, string>, minor = 0): Buffer {
+  const writer = new MessageWriter().int32((3 << 16) | minor);
+  for (const [name, value] of parameters) writer.cstring(name).cstring(value);
+  return writer.byte(0).startupPacket();
 }
 
-export function cancelRequest(key: BackendCancelKey): Buffer {
+export function encodeCancelRequest(key: BackendCancelKey): Buffer {
   return new MessageWriter().int32(CANCEL_REQUEST_CODE).int32(key.processId).raw(key.secret).startupPacket();
 }
 

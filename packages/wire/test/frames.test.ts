@@ -76,9 +76,9 @@ describe('FrameScanner', () => {
 
   it('finds the same frames byte by byte', () => {
     const frames = [
-      frontend.query('select 1'),
+      frontend.encodeQuery('select 1'),
       frontend.SYNC,
-      backend.dataRow(['a', null, 'bc']),
+      backend.encodeDataRow(['a', null, 'bc']),
       backend.READY_FOR_QUERY.I,
     ];
     const stream = Buffer.concat(frames);
@@ -86,7 +86,7 @@ describe('FrameScanner', () => {
   });
 
   it('streams rows from the given size on, and delivers smaller ones complete', () => {
-    const rows = [backend.dataRow(['x'.repeat(80)]), backend.dataRow(['y'.repeat(200)])] as const;
+    const rows = [backend.encodeDataRow(['x'.repeat(80)]), backend.encodeDataRow(['y'.repeat(200)])] as const;
     const handler = {
       seen: [] as string[],
       onFrame: () => handler.seen.push('whole'),
@@ -104,7 +104,7 @@ describe('FrameScanner', () => {
   });
 
   it('does not copy a frame that is contained in one chunk', () => {
-    const chunk = Buffer.concat([backend.READY_FOR_QUERY.I, backend.dataRow(['x'])]);
+    const chunk = Buffer.concat([backend.READY_FOR_QUERY.I, backend.encodeDataRow(['x'])]);
     const seen: Buffer[] = [];
     const handler: FrameHandler = {
       onFrame: (_type, from) => seen.push(from),

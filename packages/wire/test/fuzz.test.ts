@@ -1,18 +1,18 @@
 import { describe, expect, it } from 'vitest';
 import {
   backend,
-  errorResponse,
+  deriveScramVerifier,
+  encodeErrorResponse,
+  encodeStartupMessage,
   type FrameHandler,
   FrameScanner,
   frontend,
-  makeVerifier,
   ProtocolError,
   readErrorFields,
   readStartupPacket,
   SCRAM_SHA_256,
   ScramClient,
   ScramServer,
-  startupMessage,
 } from '../src/index.ts';
 
 /** mulberry32: a small seeded generator, so that a failing run can be repeated. */
@@ -27,21 +27,21 @@ function generator(seed: number): () => number {
 }
 
 const SEEDS: readonly Buffer[] = [
-  frontend.query('select 1'),
-  frontend.parse('s1', 'select $1::int', [23]),
-  frontend.bind('p', 's1', ['1', null]),
-  frontend.describe({ kind: 'portal', name: 'p' }),
-  frontend.execute('p', 5),
-  frontend.saslInitialResponse('SCRAM-SHA-256', Buffer.from('n,,n=,r=abc')),
-  backend.authenticationSasl(['SCRAM-SHA-256']),
-  backend.backendKeyData({ processId: 1, secret: Buffer.alloc(4) }),
-  backend.parameterStatus('a', 'b'),
-  backend.rowDescription(['a', 'b']),
-  backend.dataRow(['x', null]),
-  backend.commandComplete('SELECT 1'),
+  frontend.encodeQuery('select 1'),
+  frontend.encodeParse('s1', 'select $1::int', [23]),
+  frontend.encodeBind('p', 's1', ['1', null]),
+  frontend.encodeDescribe({ kind: 'portal', name: 'p' }),
+  frontend.encodeExecute('p', 5),
+  frontend.encodeSaslInitialResponse('SCRAM-SHA-256', Buffer.from('n,,n=,r=abc')),
+  backend.encodeAuthenticationSasl(['SCRAM-SHA-256']),
+  backend.encodeBackendKeyData({ processId: 1, secret: Buffer.alloc(4) }),
+  backend.encodeParameterStatus('a', 'b'),
+  backend.encodeRowDescription(['a', 'b']),
+  backend.encodeDataRow(['x', null]),
+  backend.encodeCommandComplete('SELECT 1'),
   backend.READY_FOR_QUERY.I,
-  errorResponse({ severity: 'ERROR', code: '42601', message: 'syntax error' }),
-  startupMessage(new Map([['user', 'ann']])),
+  encodeErrorResponse({ severity: 'ERROR', code: '42601', message: 'syntax error' }),
+  encodeStartupMessage(new Map([['user', 'ann']])),
 ];
 
 const READERS: readonly ((frame: Buffer) => unknown)[] = [
@@ -119,7 +119,7 @@ describe('mutated frames', () => {
 
   it('of a login are accepted only unchanged', () => {
     const random = generator(7);
-    const verifier = makeVerifier('pencil', Buffer.alloc(16, 1), 1);
+    const verifier = deriveScramVerifier('pencil', Buffer.alloc(16, 1), 1);
     let accepted = 0;
     for (let run = 0; run < 2_000; run++) {
       const client = new ScramClient({ kind: 'password', password: 'pencil' }, 'abcdefghijkl');

@@ -1,6 +1,13 @@
 import fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
-import { backend, errorResponse, frontend, noticeResponse, ProtocolError, readErrorFields } from '../src/index.ts';
+import {
+  backend,
+  encodeErrorResponse,
+  encodeNoticeResponse,
+  frontend,
+  ProtocolError,
+  readErrorFields,
+} from '../src/index.ts';
 
 const text = fc.string({ unit: 'binary' }).map(s => s.replaceAll('\0', ''));
 /** Names are latin1: one character per byte. */
@@ -10,24 +17,27 @@ describe('frontend messages', () => {
   it('reads what it writes', () => {
     fc.assert(
       fc.property(text, name, name, fc.array(fc.nat()), fc.nat(), (sql, statement, portal, types, maxRows) => {
-        expect(frontend.readQuery(frontend.query(sql))).toBe(sql);
-        expect(frontend.readParse(frontend.parse(statement, sql, types))).toEqual({
+        expect(frontend.readQuery(frontend.encodeQuery(sql))).toBe(sql);
+        expect(frontend.readParse(frontend.encodeParse(statement, sql, types))).toEqual({
           name: statement,
           text: sql,
           parameterTypes: types,
         });
-        expect(frontend.readBindNames(frontend.bind(portal, statement, ['1', null]))).toEqual({ portal, statement });
+        expect(frontend.readBindNames(frontend.encodeBind(portal, statement, ['1', null]))).toEqual({
+          portal,
+          statement,
+        });
         for (const kind of ['statement', 'portal'] as const) {
-          expect(frontend.readDescribeOrCloseTarget(frontend.describe({ kind, name: statement }))).toEqual({
+          expect(frontend.readDescribeOrCloseTarget(frontend.encodeDescribe({ kind, name: statement }))).toEqual({
             kind,
             name: statement,
           });
-          expect(frontend.readDescribeOrCloseTarget(frontend.close({ kind, name: portal }))).toEqual({
+          expect(frontend.readDescribeOrCloseTarget(frontend.encodeClose({ kind, name: portal }))).toEqual({
             kind,
             name: portal,
           });
         }
-        expect(frontend.readExecute(frontend.execute(portal, maxRows))).toEqual({ portal, maxRows });
+        expect(frontend.readExecute(frontend.encodeExecute(portal, maxRows))).toEqual({ portal, maxRows });
       }),
       { seed: 2 },
     );
@@ -36,61 +46,61 @@ describe('frontend messages', () => {
   it('renames statements and leaves the rest of the message unchanged', () => {
     fc.assert(
       fc.property(name, name, name, text, (portal, before, after, value) => {
-        const parse = frontend.parse(before, value, [23]);
+        const parse = frontend.encodeParse(before, value, [23]);
         expect(frontend.encodeParseWithName(after, parse.subarray(parse.indexOf(0, 5) + 1))).toEqual(
-          frontend.parse(after, value, [23]),
+          frontend.encodeParse(after, value, [23]),
         );
-        const chunk = Buffer.concat([frontend.SYNC, frontend.bind(portal, before, [value, null])]);
+        const chunk = Buffer.concat([frontend.SYNC, frontend.encodeBind(portal, before, [value, null])]);
         const [start, end] = [frontend.SYNC.length, chunk.length];
         const head = frontend.encodeRenamedBindPrefix(chunk, start, end, after);
         const renamed = Buffer.concat([
           head,
           chunk.subarray(frontend.findBindParametersOffset(chunk, start, end), end),
         ]);
-        expect(renamed).toEqual(frontend.bind(portal, after, [value, null]));
+        expect(renamed).toEqual(frontend.encodeBind(portal, after, [value, null]));
       }),
       { seed: 3 },
     );
   });
 
   it('rejects strings that contain a zero byte', () => {
-    expect(() => frontend.query('select 1\0; drop table t')).toThrow(ProtocolError);
-    expect(() => frontend.parse('a\0b', 'select 1')).toThrow(ProtocolError);
+    expect(() => frontend.encodeQuery('select 1\0; drop table t')).toThrow(ProtocolError);
+    expect(() => frontend.encodeParse('a\0b', 'select 1')).toThrow(ProtocolError);
   });
 });
 
 describe('backend messages', () => {
   it('reads what it writes', () => {
     expect(backend.readReadyForQuery(backend.READY_FOR_QUERY.T)).toBe('T');
-    expect(backend.readCommandTag(backend.commandComplete('INSERT 0 1'))).toBe('INSERT 0 1');
-    expect(backend.readParameterStatus(backend.parameterStatus('TimeZone', 'UTC'))).toEqual({
+    expect(backend.readCommandTag(backend.encodeCommandComplete('INSERT 0 1'))).toBe('INSERT 0 1');
+    expect(backend.readParameterStatus(backend.encodeParameterStatus('TimeZone', 'UTC'))).toEqual({
       name: 'TimeZone',
       value: 'UTC',
     });
-    expect(backend.readDataRow(backend.dataRow(['a', null, 'ü']))).toEqual(['a', null, 'ü']);
-    expect(backend.readAuthentication(backend.authenticationSasl(['A', 'B']))).toEqual({
+    expect(backend.readDataRow(backend.encodeDataRow(['a', null, 'ü']))).toEqual(['a', null, 'ü']);
+    expect(backend.readAuthentication(backend.encodeAuthenticationSasl(['A', 'B']))).toEqual({
       kind: 'sasl',
       mechanisms: ['A', 'B'],
     });
     expect(backend.readAuthentication(backend.AUTHENTICATION_OK)).toEqual({ kind: 'ok' });
     const key = { processId: 7, secret: Buffer.alloc(32, 9) };
-    expect(backend.readBackendKeyData(backend.backendKeyData(key))).toEqual(key);
+    expect(backend.readBackendKeyData(backend.encodeBackendKeyData(key))).toEqual(key);
   });
 
   it('rejects truncated or invalid messages', () => {
-    expect(() => backend.readDataRow(backend.dataRow(['abc']).subarray(0, 12))).toThrow(ProtocolError);
-    expect(() => backend.readBackendKeyData(backend.backendKeyData({ processId: 1, secret: Buffer.alloc(3) }))).toThrow(
-      ProtocolError,
-    );
+    expect(() => backend.readDataRow(backend.encodeDataRow(['abc']).subarray(0, 12))).toThrow(ProtocolError);
+    expect(() =>
+      backend.readBackendKeyData(backend.encodeBackendKeyData({ processId: 1, secret: Buffer.alloc(3) })),
+    ).toThrow(ProtocolError);
     expect(() => backend.readReadyForQuery(Buffer.from('Z\0\0\0\x05X', 'latin1'))).toThrow(ProtocolError);
   });
 
   it('writes and reads error fields', () => {
     const fields = { severity: 'ERROR', code: '08007', message: 'outcome unknown', detail: 'd', hint: 'h' } as const;
-    expect(readErrorFields(errorResponse(fields))).toEqual(fields);
-    expect(readErrorFields(noticeResponse({ severity: 'WARNING', code: '01000', message: 'a\0b' })).message).toBe(
+    expect(readErrorFields(encodeErrorResponse(fields))).toEqual(fields);
+    expect(readErrorFields(encodeNoticeResponse({ severity: 'WARNING', code: '01000', message: 'a\0b' })).message).toBe(
       'a\uFFFDb',
     );
-    expect(() => readErrorFields(errorResponse(fields).subarray(0, 20))).toThrow(ProtocolError);
+    expect(() => readErrorFields(encodeErrorResponse(fields).subarray(0, 20))).toThrow(ProtocolError);
   });
 });

@@ -1,11 +1,11 @@
 import { randomBytes } from 'node:crypto';
 import { describe, expect, it } from 'vitest';
 import {
-  deriveKeys,
-  formatVerifier,
-  makeVerifier,
+  deriveScramKeys,
+  deriveScramVerifier,
+  formatScramVerifier,
   ProtocolError,
-  parseVerifier,
+  parseScramVerifier,
   SCRAM_SHA_256,
   SCRAM_SHA_256_PLUS,
   ScramClient,
@@ -16,7 +16,7 @@ import {
 } from '../src/index.ts';
 
 const SALT = Buffer.from('W22ZaJ0SNY7soEsUEjb6gQ==', 'base64');
-const verifier = makeVerifier('pencil', SALT, 4096);
+const verifier = deriveScramVerifier('pencil', SALT, 4096);
 const real: ScramSecret = { kind: 'verifier', verifier };
 
 function exchange(credential: ScramCredential, secret: ScramSecret): { outcome: ScramOutcome; client: ScramClient } {
@@ -48,7 +48,7 @@ describe('SCRAM-SHA-256', () => {
     const { outcome, client } = exchange({ kind: 'password', password: 'pencil' }, real);
     if (outcome.kind !== 'accepted') throw new Error('refused');
     expect(() => client.finish(outcome.serverFinal)).not.toThrow();
-    expect(outcome.keys.clientKey).toEqual(deriveKeys('pencil', SALT, 4096).clientKey);
+    expect(outcome.keys.clientKey).toEqual(deriveScramKeys('pencil', SALT, 4096).clientKey);
   });
 
   it('logs in with the recovered key alone', () => {
@@ -61,7 +61,7 @@ describe('SCRAM-SHA-256', () => {
   });
 
   it('accepts Unicode-equivalent forms of a password (RFC 4013)', () => {
-    const secret: ScramSecret = { kind: 'verifier', verifier: makeVerifier('\ufb01le\u00a0x', SALT, 4096) };
+    const secret: ScramSecret = { kind: 'verifier', verifier: deriveScramVerifier('\ufb01le\u00a0x', SALT, 4096) };
     expect(exchange({ kind: 'password', password: 'file x' }, secret).outcome.kind).toBe('accepted');
   });
 
@@ -107,8 +107,8 @@ describe('SCRAM-SHA-256', () => {
   });
 
   it('parses and formats stored verifiers, and rejects other secrets', () => {
-    expect(parseVerifier(formatVerifier(verifier))).toEqual(verifier);
+    expect(parseScramVerifier(formatScramVerifier(verifier))).toEqual(verifier);
     for (const bad of ['', 'md5abc', 'SCRAM-SHA-256$4096:QQ==$QQ==:QQ==', 'SCRAM-SHA-256$0:x$y:z'])
-      expect(parseVerifier(bad)).toBeNull();
+      expect(parseScramVerifier(bad)).toBeNull();
   });
 });

@@ -1,13 +1,13 @@
 import fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
 import {
-  cancelRequest,
+  encodeCancelRequest,
+  encodeStartupMessage,
   GSSENC_REQUEST,
   negotiateProtocol,
   ProtocolError,
   readStartupPacket,
   SSL_REQUEST,
-  startupMessage,
 } from '../src/index.ts';
 
 const packet = (data: Buffer): unknown => {
@@ -23,17 +23,17 @@ describe('the startup phase', () => {
     ]);
     expect(packet(SSL_REQUEST)).toEqual({ kind: 'ssl' });
     expect(packet(GSSENC_REQUEST)).toEqual({ kind: 'gssenc' });
-    expect(packet(startupMessage(parameters, 2))).toEqual({ kind: 'startup', minor: 2, parameters });
+    expect(packet(encodeStartupMessage(parameters, 2))).toEqual({ kind: 'startup', minor: 2, parameters });
     for (const bytes of [4, 32, 256]) {
       const key = { processId: 99, secret: Buffer.alloc(bytes, 5) };
-      expect(packet(cancelRequest(key))).toEqual({ kind: 'cancel', key });
+      expect(packet(encodeCancelRequest(key))).toEqual({ kind: 'cancel', key });
     }
     const read = readStartupPacket(Buffer.concat([SSL_REQUEST, Buffer.from('more')]));
     expect(read).toMatchObject({ kind: 'packet', bytes: 8 });
   });
 
   it('reports a partial packet at every split point', () => {
-    const whole = startupMessage(new Map([['user', 'ann']]));
+    const whole = encodeStartupMessage(new Map([['user', 'ann']]));
     for (let n = 0; n < whole.length; n++) expect(packet(whole.subarray(0, n))).toBe('partial');
   });
 
@@ -41,7 +41,7 @@ describe('the startup phase', () => {
     expect(() => readStartupPacket(Buffer.from('GET / HTTP/1.1\r\n\r\n'))).toThrow(/length of startup packet/);
     expect(() => readStartupPacket(Buffer.from([0, 0, 0, 7, 0, 3, 0, 0]))).toThrow(ProtocolError);
     expect(() => readStartupPacket(Buffer.from([0, 0, 0, 9, 0, 2, 0, 0]))).toThrow(/protocol 2\.0/);
-    const unterminated = startupMessage(new Map([['user', 'ann']]));
+    const unterminated = encodeStartupMessage(new Map([['user', 'ann']]));
     unterminated[unterminated.length - 1] = 1;
     expect(() => readStartupPacket(unterminated)).toThrow(ProtocolError);
   });

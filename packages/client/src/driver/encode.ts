@@ -17,8 +17,8 @@ const MAX_CACHED_TEXT_LENGTH = 16 * 1024;
 const parseCache = new Map<string, Buffer>();
 /** Describe and Execute (all rows) of the unnamed portal, followed by Sync. */
 const DESCRIBE_EXECUTE_SYNC = Buffer.concat([
-  frontend.describe({ kind: 'portal', name: '' }),
-  frontend.execute(),
+  frontend.encodeDescribe({ kind: 'portal', name: '' }),
+  frontend.encodeExecute(),
   frontend.SYNC,
 ]);
 
@@ -30,14 +30,17 @@ export function isParseMessageCached(text: string): boolean {
 function getParseMessage(text: string): Buffer {
   let parse = parseCache.get(text);
   if (parse !== undefined) return parse;
-  parse = frontend.parse('', text);
+  parse = frontend.encodeParse('', text);
   if (text.length > MAX_CACHED_TEXT_LENGTH) return parse;
   if (parseCache.size >= MAX_CACHED_TEXTS) parseCache.clear();
   parseCache.set(text, parse);
   return parse;
 }
 
-/** Encodes all messages of one unnamed query into one buffer. Values of type Buffer are sent in binary format, and all other values in text format. Results are requested in text format. */
+/**
+ * Encodes all messages of one unnamed query into one buffer. Values of type Buffer are sent in binary format, and all
+ * other values in text format. Results are requested in text format.
+ */
 export function encodeQuery(text: string, values: readonly EncodedParameter[]): Buffer {
   const parse = getParseMessage(text);
   let capacity = parse.length + BIND_FIXED_BYTES + values.length * 6 + DESCRIBE_EXECUTE_SYNC.length;

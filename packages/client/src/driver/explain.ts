@@ -2,13 +2,13 @@
 
 import { performance } from 'node:perf_hooks';
 import {
+  createSessionConsistencyState,
   describeRouteReason,
   getStandbyClusterSource,
-  newSessionConsistencyState,
   type RouteDecision,
 } from '@understudy/core/routing';
 import {
-  addStatementText,
+  addSqlTextToRequest,
   createRequest,
   decideRoute,
   describeDestinationReason,
@@ -27,7 +27,7 @@ export async function explainRoute(sharedRouter: SharedRouter, text: string): Pr
   const { consistency, maxLagMs } = sharedRouter.config;
   const { database, identity } = sharedRouter.user;
   const request = createRequest('query', 0);
-  addStatementText(request, databases.get(database, identity).classifier.classifyText(text), true);
+  addSqlTextToRequest(request, databases.get(database, identity).classifier.classifyText(text), true);
   const session = new SessionState(
     { route: 'auto', consistency, continuity: 'on', maxLagMs },
     new SessionSettings(SettingsSet.EMPTY, identity.user),
@@ -46,12 +46,16 @@ export async function explainRoute(sharedRouter: SharedRouter, text: string): Pr
     return { role: 'primary', server: topology.primary.server.id, statement, because: describeRouteReason('write') };
   }
   const level = route.level ?? toConsistencyLevel(request.texts[0]?.parsed.hints.consistency ?? consistency, maxLagMs);
-  const [barrier, causality, beganAtMs] = [freshness.createBarrier(), newSessionConsistencyState(), performance.now()];
+  const [barrier, consistencyState, startedAtMs] = [
+    freshness.createBarrier(),
+    createSessionConsistencyState(),
+    performance.now(),
+  ];
   const chooseServer = (): RouteDecision =>
     freshness.routeRead(
-      { preference: 'auto', level, batchReplicaId: null, waitedMs: performance.now() - beganAtMs },
+      { preference: 'auto', level, batchReplicaId: null, waitedMs: performance.now() - startedAtMs },
       barrier,
-      causality,
+      consistencyState,
     );
   let choice = chooseServer();
   while (choice.kind === 'wait-probe' || choice.kind === 'wait-replay') {

@@ -1,4 +1,5 @@
-// A faster replacement for pg's `Query`, used for single unnamed statements. `FastQuery` relies on pg internals, and returns ordinary pg results.
+// A faster replacement for pg's `Query`, used for single unnamed statements. `FastQuery` relies on pg internals, and
+// returns ordinary pg results.
 
 import { BackendMessageType, backend, type FrameHandler, FrameScanner } from '@understudy/wire';
 import pg from 'pg';
@@ -47,7 +48,10 @@ const SINGLE_DML_PATTERN = /^\s*(?:select|insert|update|delete|with|values)\b[^;
 /** A Bind message stores the number of parameters in two bytes. */
 const MAX_PARAMETERS = 0xffff;
 
-/** Converts parameters with pg's own rules. Returns null if the parameters are invalid; the query then falls back to pg's `Query`, which reports the error. */
+/**
+ * Converts parameters with pg's own rules. Returns null if the parameters are invalid; the query then falls back to
+ * pg's `Query`, which reports the error.
+ */
 function encodeParameters(values: unknown): readonly EncodedParameter[] | null {
   if (values === undefined || values === null) return [];
   if (!Array.isArray(values) || values.length > MAX_PARAMETERS) return null;
@@ -58,7 +62,11 @@ function encodeParameters(values: unknown): readonly EncodedParameter[] | null {
   }
 }
 
-/** A query object that pg's client can submit. Unlike pg's `Query`, it writes all five protocol messages as one buffer, and parses the response without allocating an object per message. Rows, fields and type parsers are the same as with pg. */
+/**
+ * A query object that pg's client can submit. Unlike pg's `Query`, it writes all five protocol messages as one buffer,
+ * and parses the response without allocating an object per message. Rows, fields and type parsers are the same as with
+ * pg.
+ */
 export class FastQuery implements ResponseInterceptor, FrameHandler {
   readonly text: string;
   callback: QueryCallback | undefined;

@@ -22,22 +22,24 @@ const PARAMETERS_SET_BY_PG: ReadonlySet<string> = new Set(['user', 'database', '
  * Router settings (`understudy.*`) that were configured with ALTER ROLE … SET or ALTER DATABASE … SET. A value is
  * undefined until the first login, and null if the setting is not configured.
  */
-export interface RoleRouterSettings {
+export interface RoleLevelRouterSettings {
   continuity: string | null | undefined;
 }
 
 const CONTINUITY_SETTING_SQL = "SELECT pg_catalog.current_setting('understudy.continuity', true) AS continuity";
 
 /**
- * Returns a connector that logs in through pg. The connector therefore supports all of pg's connection features: every password method, password callbacks, TLS, Unix sockets and environment variables.
+ * Returns a connector that logs in through pg. The connector therefore supports all of pg's connection features: every
+ * password method, password callbacks, TLS, Unix sockets and environment variables.
  *
- * @param sockets The set of open sockets. The connector adds each new socket, and removes the socket once it has closed.
+ * @param sockets The set of open sockets. The connector adds each new socket, and removes the socket once it has
+ *   closed.
  * @param roleSettings Output parameter. The connector fills it in at the first login.
  */
 export function createPgConnector(
   pgOptions: pg.ClientConfig,
   sockets: Set<Socket>,
-  roleSettings: RoleRouterSettings,
+  roleSettings: RoleLevelRouterSettings,
 ): BackendConnector {
   return async ({ address: { host, port }, parameters, timeoutMs, signal }) => {
     const applicationName = parameters.get('application_name');
@@ -62,7 +64,7 @@ export function createPgConnector(
       await client.connect();
       if (roleSettings.continuity === undefined)
         roleSettings.continuity =
-          (await client.query<RoleRouterSettings>(CONTINUITY_SETTING_SQL)).rows[0]?.continuity ?? null;
+          (await client.query<RoleLevelRouterSettings>(CONTINUITY_SETTING_SQL)).rows[0]?.continuity ?? null;
       const settings = [...parameters].filter(([parameter]) => !PARAMETERS_SET_BY_PG.has(parameter));
       for (const setting of settings) await client.query('SELECT pg_catalog.set_config($1, $2, false)', setting);
     } catch (error) {

@@ -13,7 +13,10 @@ import type { SharedRouter } from './shared-router.ts';
  */
 const routeChannel: ReturnType<typeof channel> = channel('understudy:route');
 
-/** Counts a statement's routing reason, then builds its `RouteInfo`, publishes that on the diagnostics channel and returns it. If the server that ran the statement is no longer in the topology, publishes nothing and returns null. */
+/**
+ * Counts a statement's routing reason, then builds its `RouteInfo`, publishes that on the diagnostics channel and
+ * returns it. If the server that ran the statement is no longer in the topology, publishes nothing and returns null.
+ */
 export function recordRoute(
   request: ClientRequest,
   { member, reason: reasonText }: LastRoute,

@@ -1,7 +1,7 @@
 // The `pg.Client` subclass that is exported as `Client` and used by `Pool`. It connects pg to a router session through
 // a `VirtualSocket`.
 
-import { newSessionConsistencyState, type SessionConsistencyState } from '@understudy/core/routing';
+import { createSessionConsistencyState, type SessionConsistencyState } from '@understudy/core/routing';
 import type { RouteListener, Session as RouterSession } from '@understudy/router';
 import { encodeStartupError, SettingsSet } from '@understudy/router';
 import { backend, readStartupPacket } from '@understudy/wire';
@@ -36,23 +36,32 @@ interface PgClientInternals {
   _queryable: boolean;
 }
 
-/** A pg client that is connected to a router session in this process instead of a server. The two communicate in the ordinary PostgreSQL protocol. If a server is lost, at most one statement fails, and the client stays connected. */
+/**
+ * A pg client that is connected to a router session in this process instead of a server. The two communicate in the
+ * ordinary PostgreSQL protocol. If a server is lost, at most one statement fails, and the client stays connected.
+ */
 export class RoutedClient extends pg.Client implements CancellableClient {
   readonly #options: ClientConfig;
   #router: SharedRouter;
   #routerSession: RouterSession | null = null;
-  /** Records the WAL positions of the client's reads and writes, so that its later reads never return older data. Used for statements that run outside any application `Session`. */
-  #causality: SessionConsistencyState = newSessionConsistencyState();
+  /**
+   * Records the WAL positions of the client's reads and writes, so that its later reads never return older data. Used
+   * for statements that run outside any application `Session`.
+   */
+  #consistencyState: SessionConsistencyState = createSessionConsistencyState();
   /** Text of the statement most recently submitted to the router. */
   #lastStatementText = '';
-  /** Non-null while an application session is waiting for the WAL position of a commit, in order to add that position to its token. Callbacks of later queries also wait for this promise, so that callbacks run in order. */
+  /**
+   * Non-null while an application session is waiting for the WAL position of a commit, in order to add that position to
+   * its token. Callbacks of later queries also wait for this promise, so that callbacks run in order.
+   */
   #tokenUpdate: Promise<void> | null = null;
 
   constructor(config?: string | ClientConfig) {
     const options: ClientConfig = typeof config === 'string' ? { connectionString: config } : (config ?? {});
     const router = getSharedRouter(options);
     const socket = new VirtualSocket();
-    const { base: pgOptions, source } = router.config;
+    const { pgOptions: pgOptions, source } = router.config;
     const connectionTimeoutMillis = options.connectionTimeoutMillis ?? 0;
     // TLS applies only to the backend connections, not to the virtual socket.
     super({
@@ -96,7 +105,7 @@ export class RoutedClient extends pg.Client implements CancellableClient {
       });
       routerSide.write(backend.AUTHENTICATION_OK);
       await this.#routerSession.begin(
-        backend.backendKeyData({ processId: allocateVirtualPid(this), secret: Buffer.alloc(4) }),
+        backend.encodeBackendKeyData({ processId: allocateVirtualPid(this), secret: Buffer.alloc(4) }),
         Buffer.alloc(0),
       );
     } catch (error) {
@@ -118,12 +127,16 @@ export class RoutedClient extends pg.Client implements CancellableClient {
     await this.#routerSession?.cancel();
   }
 
-  /** Called when the client is returned to the pool. If the client has session state, it is marked unusable. The pool then discards the client, so the state cannot leak to the next user. */
+  /**
+   * Called when the client is returned to the pool. If the client has session state, it is marked unusable. The pool
+   * then discards the client, so the state cannot leak to the next user.
+   */
   onRelease(): void {
     const session = this.#routerSession;
-    // An active session means that the application returned the client to the pool by mistake while a statement was still running. As with pg, the client's next user waits for that statement to finish.
+    // An active session means that the application returned the client to the pool by mistake while a statement was
+    // still running. As with pg, the client's next user waits for that statement to finish.
     if (session === null || session.activity === 'active') return;
-    this.#causality = newSessionConsistencyState();
+    this.#consistencyState = createSessionConsistencyState();
     if (session.hasSessionState) (this as unknown as PgClientInternals)._queryable = false;
   }
 
@@ -134,7 +147,7 @@ export class RoutedClient extends pg.Client implements CancellableClient {
     const appSession = currentSession();
     if (typeof (config as Submittable).submit === 'function') {
       const query = config as Submittable;
-      this.#beforeSubmit(query, query.text ?? query.cursor?.text ?? '', appSession);
+      this.#hookSubmit(query, query.text ?? query.cursor?.text ?? '', appSession);
       return super.query(query as never, values as never, callback as never) as never;
     }
     const queryConfig = copyQueryConfig(
@@ -159,7 +172,7 @@ export class RoutedClient extends pg.Client implements CancellableClient {
     const { text = '' } = queryConfig;
     const translated = translateVirtualPids(text, queryConfig.values);
     if (translated !== null) {
-      const { base: pgOptions, source } = this.#router.config;
+      const { pgOptions: pgOptions, source } = this.#router.config;
       const target = pgConfigForServer(pgOptions, translated.address ?? firstConfiguredAddress(source));
       queryOnNewConnection(target, { ...queryConfig, text: translated.text, values: translated.values }).then(
         result => onResult(null, result),
@@ -170,21 +183,28 @@ export class RoutedClient extends pg.Client implements CancellableClient {
     const query = FastQuery.tryCreate(queryConfig) ?? (new pg.Query(queryConfig as never) as unknown as Submittable);
     query.callback = appSession === null ? onResult : this.#deferUntilTokenKnown(text, appSession, onResult);
     query.query_timeout = queryConfig.query_timeout;
-    this.#beforeSubmit(query, text, appSession);
+    this.#hookSubmit(query, text, appSession);
     super.query(query as never);
   }
 
-  /** Wraps the query's `submit` method, so that the query's reads and writes are attributed to `appSession`. The attribution must wait until `submit` is called, because pg queues queries, and those ahead in the queue may belong to another session. */
-  #beforeSubmit(query: Submittable, text: string, appSession: Session | null): void {
+  /**
+   * Wraps the query's `submit` method, so that the query's reads and writes are attributed to `appSession`. The
+   * attribution must wait until `submit` is called, because pg queues queries, and those ahead in the queue may belong
+   * to another session.
+   */
+  #hookSubmit(query: Submittable, text: string, appSession: Session | null): void {
     const submit = query.submit;
     query.submit = connection => {
       this.#lastStatementText = text;
-      this.#routerSession?.setCausality(appSession?.getCausality() ?? this.#causality);
+      this.#routerSession?.setCausality(appSession?.getCausality() ?? this.#consistencyState);
       return submit.call(query, connection);
     };
   }
 
-  /** Wraps a query callback. If the query may have committed, the callback is delayed until the token of `appSession` (the encoded WAL position that its later reads must see) includes the commit. */
+  /**
+   * Wraps a query callback. If the query may have committed, the callback is delayed until the token of `appSession`
+   * (the encoded WAL position that its later reads must see) includes the commit.
+   */
   #deferUntilTokenKnown(text: string, appSession: Session, onResult: QueryCallback): QueryCallback {
     return (error, result) => {
       if (!error && this.getTransactionStatus() === 'I' && this.#router.mayHaveCommitted(text)) {

@@ -78,7 +78,10 @@ function getOrCreateEntry(options: PoolConfig): RegistryEntry {
   return entry;
 }
 
-/** A JSON.stringify replacer that substitutes a unique ID for each function, such as a password callback. Two configurations then have the same key only if they use the same function objects. */
+/**
+ * A JSON.stringify replacer that substitutes a unique ID for each function, such as a password callback. Two
+ * configurations then have the same key only if they use the same function objects.
+ */
 function replaceFunctionWithId(_key: string, value: unknown): unknown {
   if (typeof value !== 'function') return value;
   let id = functionIds.get(value);

@@ -21,10 +21,13 @@ import {
 } from '@understudy/router';
 import pg from 'pg';
 import { firstConfiguredAddress, type ResolvedClientConfig } from '../config.ts';
-import { ApiTopologySource } from '../topology/feed.ts';
-import { createPgConnector, type RoleRouterSettings } from './pg-connector.ts';
+import { ApiTopologySource } from '../topology/api-source.ts';
+import { createPgConnector, type RoleLevelRouterSettings } from './pg-connector.ts';
 
-/** Used in place of the proxy's connection limits. An in-process router needs none, because the application's own pools limit the number of connections. */
+/**
+ * Used in place of the proxy's connection limits. An in-process router needs none, because the application's own pools
+ * limit the number of connections.
+ */
 const UNBOUNDED = 1_000_000;
 const CONNECT_TIMEOUT_MS = 5_000;
 /** Maximum time that the first statement waits for the catalog to load. */
@@ -44,7 +47,7 @@ export class SharedRouter {
   readonly user: PoolUser;
   readonly #options: RouterOptions;
   readonly #sockets: Set<Socket> = new Set();
-  readonly #roleSettings: RoleRouterSettings = { continuity: undefined };
+  readonly #roleSettings: RoleLevelRouterSettings = { continuity: undefined };
   #startPromise: Promise<Router> | null = null;
   #topologySource: StartableTopologySource | null = null;
   #router: Router | null = null;
@@ -52,7 +55,7 @@ export class SharedRouter {
 
   constructor(config: ResolvedClientConfig) {
     this.config = config;
-    const { user = '', database = '' } = new pg.Client(config.base);
+    const { user = '', database = '' } = new pg.Client(config.pgOptions);
     this.user = new PoolUserRegistry(() => null).resolve(
       { user, keys: NO_SCRAM_KEYS },
       database,
@@ -62,8 +65,8 @@ export class SharedRouter {
     this.#options = {
       ...DEFAULT_ROUTER_OPTIONS,
       router: { user, password: '', database },
-      connect: createPgConnector(config.base, this.#sockets, this.#roleSettings),
-      connectTimeoutMs: config.base.connectionTimeoutMillis || CONNECT_TIMEOUT_MS,
+      connect: createPgConnector(config.pgOptions, this.#sockets, this.#roleSettings),
+      connectTimeoutMs: config.pgOptions.connectionTimeoutMillis || CONNECT_TIMEOUT_MS,
       consistency: config.consistency,
       strongSees: config.strongSees,
       maxLagMs: config.maxLagMs,
@@ -80,7 +83,10 @@ export class SharedRouter {
     };
   }
 
-  /** The `understudy.continuity` setting of the role or database, which controls whether a transaction may be replayed after its server is lost. Returns the default until a server has reported the setting. */
+  /**
+   * The `understudy.continuity` setting of the role or database, which controls whether a transaction may be replayed
+   * after its server is lost. Returns the default until a server has reported the setting.
+   */
   get continuity(): RouterOptions['continuity'] {
     return parseTransactionRecoveryMode(this.#roleSettings.continuity ?? '') ?? 'on';
   }
@@ -90,7 +96,10 @@ export class SharedRouter {
     return this.#router;
   }
 
-  /** Resolves when statements can be routed. Does not reject if no server is available; each statement then waits for a server itself. */
+  /**
+   * Resolves when statements can be routed. Does not reject if no server is available; each statement then waits for a
+   * server itself.
+   */
   start(): Promise<Router> {
     this.#startPromise ??= this.#start();
     return this.#startPromise;
@@ -132,7 +141,10 @@ export class SharedRouter {
     }
   }
 
-  /** If no server has ever been reached, attempts a connection, and rejects if the attempt fails. A misconfigured client thus fails fast instead of waiting for a failover. */
+  /**
+   * If no server has ever been reached, attempts a connection, and rejects if the attempt fails. A misconfigured client
+   * thus fails fast instead of waiting for a failover.
+   */
   async checkReachable(): Promise<void> {
     if (this.#router?.context.topologyTracker.topology.term !== 0) return;
     const address: Address = firstConfiguredAddress(this.config.source);

@@ -25,7 +25,10 @@ const clientsByPid = new Map<number, WeakRef<CancellableClient>>();
 const finalizer = new FinalizationRegistry<number>(id => clientsByPid.delete(id));
 let nextPid = FIRST_VIRTUAL_PID;
 
-/** Allocates a virtual process ID for the client. The client uses this ID instead of a backend PID, because its backend can change with every statement. */
+/**
+ * Allocates a virtual process ID for the client. The client uses this ID instead of a backend PID, because its backend
+ * can change with every statement.
+ */
 export function allocateVirtualPid(client: CancellableClient): number {
   const id = nextPid;
   nextPid = nextPid === LAST_VIRTUAL_PID ? FIRST_VIRTUAL_PID : nextPid + 1;
@@ -40,8 +43,11 @@ export function findClientByVirtualPid(value: unknown): CancellableClient | unde
   return typeof id === 'number' ? clientsByPid.get(id)?.deref() : undefined;
 }
 
-/** A query in which virtual process IDs were replaced by real ones. `address` is the server that must run the query. It is null if the client to be cancelled or terminated has no backend; any server can then run the query. */
-export interface PidTranslatedQuery {
+/**
+ * A query in which virtual process IDs were replaced by real ones. `address` is the server that must run the query. It
+ * is null if the client to be cancelled or terminated has no backend; any server can then run the query.
+ */
+export interface QueryWithRealPids {
   readonly text: string;
   readonly values: unknown;
   readonly address: Address | null;
@@ -51,7 +57,7 @@ export interface PidTranslatedQuery {
  * Replaces virtual process IDs in the text and parameters of a query. Returns null if the query calls neither
  * pg_cancel_backend nor pg_terminate_backend, or contains no virtual ID.
  */
-export function translateVirtualPids(text: string, values: unknown): PidTranslatedQuery | null {
+export function translateVirtualPids(text: string, values: unknown): QueryWithRealPids | null {
   if (!SIGNAL_FUNCTION_PATTERN.test(text)) return null;
   let targetClient: CancellableClient | undefined;
   const toRealPid = (value: unknown): unknown => {

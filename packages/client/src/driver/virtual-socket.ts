@@ -1,4 +1,5 @@
-// An in-memory socket pair that connects a pg client to a router session in the same process. Like a real socket, the pair supports backpressure, and never delivers a reply before the write call that caused the reply has returned.
+// An in-memory socket pair that connects a pg client to a router session in the same process. Like a real socket, the
+// pair supports backpressure, and never delivers a reply before the write call that caused the reply has returned.
 
 import { EventEmitter } from 'node:events';
 import { Duplex } from 'node:stream';

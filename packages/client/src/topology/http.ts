@@ -1,7 +1,7 @@
 // A minimal HTTP and HTTPS client for the cluster's JSON API.
 
-import { get as getPlain } from 'node:http';
-import { get as getEncrypted } from 'node:https';
+import { get as httpGet } from 'node:http';
+import { get as httpsGet } from 'node:https';
 import { type Address, formatAddress } from '@understudy/core/routing';
 
 const MAX_RESPONSE_BYTES = 4 * 1024 * 1024;
@@ -18,7 +18,7 @@ export function getJson(
   signal?: AbortSignal,
 ): Promise<unknown> {
   return new Promise((resolve, reject) => {
-    const get = transport.kind === 'https' ? getEncrypted : getPlain;
+    const get = transport.kind === 'https' ? httpsGet : httpGet;
     const caOption = transport.kind === 'https' && transport.ca !== null ? { ca: transport.ca } : {};
     const request = get(
       { host, port, path, timeout: timeoutMs, ...caOption, ...(signal ? { signal } : {}) },

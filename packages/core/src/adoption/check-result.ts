@@ -24,7 +24,7 @@ export const warningResult = (message: string, action: string | null = null): Ad
   message,
   action,
 });
-export const noteResult = (message: string, action: string | null = null): AdoptionCheckResult => ({
+export const informationalResult = (message: string, action: string | null = null): AdoptionCheckResult => ({
   level: 'note',
   message,
   action,

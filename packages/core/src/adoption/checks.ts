@@ -1,17 +1,19 @@
-// Checks whether a running PostgreSQL server can become a cluster member, and lists what the adoption will change. `understudy adopt` shows the results, and refuses to continue if any result has level `stop`.
+// Checks whether a running PostgreSQL server can become a cluster member, and lists what the adoption will change.
+// `understudy adopt` shows the results, and refuses to continue if any result has level `stop`.
 //
-// The membership checks read `state.rule`, the record that names the primary of the current term (election epoch). `rule.established` is true once enough synchronous standbys have caught up with that primary.
+// The membership checks read `state.rule`, the record that names the primary of the current term (election epoch).
+// `rule.established` is true once enough synchronous standbys have caught up with that primary.
 
 import { type ClusterState, formatLsn, isWalAncestor } from '../cluster/index.ts';
 import {
   type AdoptionCheckResult,
   blockingResult,
-  noteResult,
+  informationalResult,
   passedResult,
   sortBySeverity,
   warningResult,
 } from './check-result.ts';
-import type { AdoptionOptions, IdentifyPrimaryResult, InspectedServer } from './inspected-server.ts';
+import type { AdoptionOptions, InspectedServer, PrimaryProbeResult } from './inspected-server.ts';
 
 export interface AdoptionInputs {
   readonly server: InspectedServer;
@@ -22,7 +24,7 @@ export interface AdoptionInputs {
    * The system identifier and WAL position that the cluster's primary returned, or null if it was not queried. Only
    * used when the server is a replica.
    */
-  readonly clusterPrimary: IdentifyPrimaryResult | null;
+  readonly clusterPrimary: PrimaryProbeResult | null;
 }
 
 /** Runs all adoption checks and returns their results, most severe first. */
@@ -45,15 +47,15 @@ function checkClusterMembership(inputs: AdoptionInputs): readonly AdoptionCheckR
 
 function checkPrimaryMembership({ server, options, state }: AdoptionInputs): readonly AdoptionCheckResult[] {
   const { systemId, replication } = server;
-  const isPrimaryResult = passedResult(
+  const primaryRoleResult = passedResult(
     `It is a primary on timeline ${replication.timeline}, system identifier ${systemId}.`,
   );
-  if (state === null || isReleased(state)) return [isPrimaryResult];
+  if (state === null || isClusterNoLongerManaged(state)) return [primaryRoleResult];
   const { rule } = state;
   if (rule === null) {
     const otherMembers = Object.keys(state.members).filter(id => id !== options.member);
     if (otherMembers.length === 0 && (state.proposal === null || state.proposal.by === options.member))
-      return [isPrimaryResult];
+      return [primaryRoleResult];
     return [
       blockingResult(
         `Members ${Object.keys(state.members).join(', ')} have started to create a new cluster in this store.`,
@@ -61,7 +63,7 @@ function checkPrimaryMembership({ server, options, state }: AdoptionInputs): rea
       ),
     ];
   }
-  if (state.systemId !== systemId) return [systemIdMismatch(server, state)];
+  if (state.systemId !== systemId) return [systemIdMismatchResult(server, state)];
   if (rule.primary !== options.member)
     return [
       blockingResult(
@@ -76,11 +78,11 @@ function checkPrimaryMembership({ server, options, state }: AdoptionInputs): rea
         'Something else has promoted it. Find that tool and disable it.',
       ),
     ];
-  return [isPrimaryResult, passedResult(`The cluster knows it as its primary already (term ${rule.term}).`)];
+  return [primaryRoleResult, passedResult(`The cluster knows it as its primary already (term ${rule.term}).`)];
 }
 
 /** True if `understudy release` has taken the cluster out of Understudy's management. */
-function isReleased(state: ClusterState): boolean {
+function isClusterNoLongerManaged(state: ClusterState): boolean {
   return state.released != null;
 }
 
@@ -90,11 +92,11 @@ function checkReplicaMembership({
   state,
   clusterPrimary,
 }: AdoptionInputs): readonly AdoptionCheckResult[] {
-  const rule = state === null || isReleased(state) ? null : state.rule;
+  const rule = state === null || isClusterNoLongerManaged(state) ? null : state.rule;
   const adoptPrimaryFirst = 'Adopt the primary first, on its machine, and start its service.';
   if (state === null || rule === null)
     return [blockingResult('This server is a replica, and there is no cluster in the store yet.', adoptPrimaryFirst)];
-  if (state.systemId !== server.systemId) return [systemIdMismatch(server, state)];
+  if (state.systemId !== server.systemId) return [systemIdMismatchResult(server, state)];
   if (rule.primary === options.member)
     return [
       blockingResult(
@@ -110,7 +112,8 @@ function checkReplicaMembership({
         'Its directory belongs to another cluster: choose another `data` in its file.',
       ),
     ];
-  // An election is in progress. A member that has voted in it must accept no more WAL from the primary of an earlier term. This server therefore cannot be given an upstream until the new primary is known.
+  // An election is in progress. A member that has voted in it must accept no more WAL from the primary of an earlier
+  // term. This server therefore cannot be given an upstream until the new primary is known.
   if (highestTerm > rule.term || !rule.established)
     return [
       blockingResult(
@@ -134,7 +137,7 @@ function checkReplicaMembership({
 function checkTimelineHistory(
   server: InspectedServer,
   primary: string,
-  clusterPrimary: Extract<IdentifyPrimaryResult, { kind: 'reachable' }>,
+  clusterPrimary: Extract<PrimaryProbeResult, { kind: 'reachable' }>,
 ): readonly AdoptionCheckResult[] {
   const { replication } = server;
   if (replication.kind !== 'replica') return [];
@@ -153,7 +156,8 @@ function checkTimelineHistory(
         'Wait until it has, and run the same command again.',
       ),
     ];
-  // The replica may have streamed more WAL since the primary reported its position. A replica that appears to be ahead on the same timeline has therefore not diverged.
+  // The replica may have streamed more WAL since the primary reported its position. A replica that appears to be ahead
+  // on the same timeline has therefore not diverged.
   const primaryEnd =
     walEnd.timeline === clusterPrimary.walEnd.timeline && walEnd.lsn > clusterPrimary.walEnd.lsn
       ? { ...clusterPrimary.walEnd, lsn: walEnd.lsn }
@@ -174,7 +178,7 @@ function checkTimelineHistory(
   return [passedResult(`All its WAL is part of the history of ${primary}.`), streamingResult];
 }
 
-function systemIdMismatch({ systemId }: InspectedServer, state: ClusterState): AdoptionCheckResult {
+function systemIdMismatchResult({ systemId }: InspectedServer, state: ClusterState): AdoptionCheckResult {
   return blockingResult(
     `The store holds the cluster ${state.name} with the system identifier ${state.systemId}; this server has ${systemId}.`,
     'They are not copies of the same database. Choose another `cluster` name for this one.',
@@ -214,7 +218,7 @@ function checkInstallation({ server, options }: AdoptionInputs): readonly Adopti
     );
   if (server.settings['wal_log_hints'] !== 'on' && server.settings['data_checksums'] !== 'on')
     checks.push(
-      noteResult(
+      informationalResult(
         'wal_log_hints is off, and there are no checksums: until the next restart it cannot be rewound, only copied again.',
         '`understudy restart`, once all members have joined.',
       ),
@@ -241,7 +245,7 @@ function checkOtherManagementTools({ server }: AdoptionInputs): readonly Adoptio
   if (server.settings['promote_trigger_file'])
     checks.push(blockingResult('promote_trigger_file is set: something else may promote it.', 'Clear it, and reload.'));
   if (server.autoStartFile !== null)
-    checks.push(noteResult(`${server.autoStartFile} makes Debian start it at boot. That will be disabled.`));
+    checks.push(informationalResult(`${server.autoStartFile} makes Debian start it at boot. That will be disabled.`));
   return checks;
 }
 
@@ -263,7 +267,9 @@ function checkAccess({ server, options }: AdoptionInputs): readonly AdoptionChec
     );
   const role = options.superuserRole;
   if (server.superuserState === 'another-password')
-    checks.push(noteResult(`The role ${role} has a password of its own, and keeps it: \`understudy url\` shows none.`));
+    checks.push(
+      informationalResult(`The role ${role} has a password of its own, and keeps it: \`understudy url\` shows none.`),
+    );
   if (server.superuserState === 'not-superuser')
     checks.push(
       blockingResult(
@@ -343,7 +349,7 @@ function checkRolesSlotsAndArchiving({ server }: AdoptionInputs): readonly Adopt
     .map(slot => slot.name);
   if (physicalSlots.length > 0)
     checks.push(
-      noteResult(
+      informationalResult(
         `Physical slots of others: ${formatNameList(physicalSlots)}. That of a replica is dropped when it is adopted; the rest stays.`,
       ),
     );
@@ -364,14 +370,14 @@ function checkOverriddenSettings({ server, options }: AdoptionInputs): readonly 
     );
   if (replication.kind === 'primary' && replication.senders.length > 0)
     checks.push(
-      noteResult(
+      informationalResult(
         `Replicas that stream from it: ${formatNameList(replication.senders.map(({ name, address }) => `${name} (${address || 'local'})`))}. They keep streaming, but are not managed until they are adopted.`,
       ),
     );
   if (settings['synchronous_commit'] !== 'on')
     checks.push(warningResult(`synchronous_commit was ${settings['synchronous_commit']}: it is set to on.`));
   if (settings['restore_command'] && replication.kind === 'replica')
-    checks.push(noteResult('restore_command will be cleared: replicas get WAL only by streaming.'));
+    checks.push(informationalResult('restore_command will be cleared: replicas get WAL only by streaming.'));
   if (options.hasTls && settings['ssl'] === 'on')
     checks.push(
       warningResult(
@@ -380,7 +386,7 @@ function checkOverriddenSettings({ server, options }: AdoptionInputs): readonly 
       ),
     );
   if (settings['logging_collector'] === 'on')
-    checks.push(noteResult('After its next restart, it logs to postgres.log in the directory of the member.'));
+    checks.push(informationalResult('After its next restart, it logs to postgres.log in the directory of the member.'));
   return checks;
 }
 

@@ -8,7 +8,10 @@ export interface AdoptedPrimary {
   readonly durability: DurabilitySettings;
   readonly systemId: string;
   readonly timeline: number;
-  /** The highest term (election epoch) in which this member voted, if Understudy has managed the member before. The new cluster's term must be higher. */
+  /**
+   * The highest term (election epoch) in which this member voted, if Understudy has managed the member before. The new
+   * cluster's term must be higher.
+   */
   readonly promisedTerm: number;
   /** Wall-clock time of the adoption. */
   readonly atMs: number;

@@ -1,4 +1,5 @@
-// The inputs of the adoption checks, which the server package collects. They describe the running server, the cluster's primary (if the server is a replica), and the member that the server would become.
+// The inputs of the adoption checks, which the server package collects. They describe the running server, the cluster's
+// primary (if the server is a replica), and the member that the server would become.
 
 import type { TimelineHistory, WalPosition } from '../cluster/index.ts';
 
@@ -53,8 +54,11 @@ interface InspectedReplica {
   readonly isStreaming: boolean;
 }
 
-/** The result of opening a replication connection from this machine to the cluster's primary. Used when a replica is adopted. */
-export type IdentifyPrimaryResult =
+/**
+ * The result of opening a replication connection from this machine to the cluster's primary. Used when a replica is
+ * adopted.
+ */
+export type PrimaryProbeResult =
   | {
       readonly kind: 'reachable';
       readonly systemId: string;
@@ -79,7 +83,10 @@ export interface AdoptionOptions {
     /** Why these binaries cannot read the server's data although their version matches, or null if they can. */
     readonly incompatibilityReason: string | null;
   };
-  /** The member's directory. PostgreSQL reads the replication password from this directory, so `osAccount` must be able to enter it. */
+  /**
+   * The member's directory. PostgreSQL reads the replication password from this directory, so `osAccount` must be able
+   * to enter it.
+   */
   readonly directory: string;
   readonly canEnterDirectory: boolean;
   readonly hasTls: boolean;

@@ -2,17 +2,25 @@
 // those replicas inherit.
 
 import { isManagedSetting, type PostgresSettings } from '../cluster/postgres-settings.ts';
-import { type AdoptionCheckResult, blockingResult, noteResult, sortBySeverity, warningResult } from './check-result.ts';
+import {
+  type AdoptionCheckResult,
+  blockingResult,
+  informationalResult,
+  sortBySeverity,
+  warningResult,
+} from './check-result.ts';
 import { checkAdoption } from './checks.ts';
 import type { AdoptionOptions, InspectedServer } from './inspected-server.ts';
 
 /** The parts of a server's configuration that matter when its data directory is copied on the same machine. */
-export interface LocalConfigLayout {
+export interface ConfigFileLayout {
   /**
    * Settings from the server's configuration files. Excludes ALTER SYSTEM settings, which every copy includes anyway.
    */
   readonly fileSettings: PostgresSettings;
-  /** Whether a copy of the data directory includes postgresql.conf. Debian keeps that file outside the data directory. */
+  /**
+   * Whether a copy of the data directory includes postgresql.conf. Debian keeps that file outside the data directory.
+   */
   readonly isConfigCopied: boolean;
   /** Whether a copy of the data directory includes pg_hba.conf. */
   readonly isHbaCopied: boolean;
@@ -25,12 +33,12 @@ const PER_SERVER_SETTINGS = ['data_directory', 'hba_file', 'external_pid_file'];
 export function checkSingleMachineAdoption(
   server: InspectedServer,
   options: AdoptionOptions,
-  layout: LocalConfigLayout,
+  layout: ConfigFileLayout,
 ): readonly AdoptionCheckResult[] {
   if (server.replication.kind === 'replica')
     return [blockingResult('This server is a replica.', 'Adopt its primary instead.')];
   const checks = [...checkAdoption({ server, options, state: null, clusterPrimary: null })];
-  for (const name of layout.isConfigCopied ? PER_SERVER_SETTINGS.filter(each => each in layout.fileSettings) : [])
+  for (const name of layout.isConfigCopied ? PER_SERVER_SETTINGS.filter(setting => setting in layout.fileSettings) : [])
     checks.push(
       blockingResult(
         `postgresql.conf sets ${name}, so the replicas would use this server's files.`,
@@ -50,15 +58,18 @@ export function checkSingleMachineAdoption(
       `After a failover, this server is a read-only replica, and ${server.dataDirectory} may be rewound or replaced by a copy of the new primary.`,
       'Connect your application to the router (`understudy url`), with a role that has a password.',
     ),
-    noteResult(
+    informationalResult(
       'Understudy will start and stop this server: `understudy down` stops it too.',
       'Make sure that no service manager (systemd, brew services) restarts it.',
     ),
   ]);
 }
 
-/** Returns the settings that replicas inherit from the adopted server, so that a query gives the same result on every server. */
-export function selectInheritedSettings(fileSettings: PostgresSettings): PostgresSettings {
+/**
+ * Returns the settings that replicas inherit from the adopted server, so that a query gives the same result on every
+ * server.
+ */
+export function selectSettingsInheritedByReplicas(fileSettings: PostgresSettings): PostgresSettings {
   const isInherited = (name: string): boolean =>
     !isManagedSetting(name) && !/^(cluster_name|stats_temp_directory|recovery_target)/.test(name);
   return Object.fromEntries(Object.entries(fileSettings).filter(([name]) => isInherited(name)));

@@ -27,17 +27,20 @@ export function isBackupDue(
 const FULL_BACKUP_INTERVAL_MS = 7 * 86_400_000;
 
 /**
- * Returns the ID of the full backup that the next incremental backup should be based on, or null if the next backup should be full.
+ * Returns the ID of the full backup that the next incremental backup should be based on, or null if the next backup
+ * should be full.
  *
- * The base is always the latest full backup, so that a restore reads at most two backups. A new full backup is due in three cases:
+ * The base is always the latest full backup, so that a restore reads at most two backups. A new full backup is due in
+ * three cases:
  *
  * 1. The latest full backup is unusable.
  * 2. One of its incremental backups is more than half as large as the full backup.
- * 3. The latest full backup is older than a week, or than `retentionMs`. Its age is limited because a base cannot be deleted while it is in use, and neither can any later backup or WAL.
+ * 3. The latest full backup is older than a week, or than `retentionMs`. Its age is limited because a base cannot be
+ *    deleted while it is in use, and neither can any later backup or WAL.
  *
  * @param backups All backups, oldest first.
  */
-export function chooseIncrementalBase(
+export function chooseBaseForIncrementalBackup(
   backups: readonly (ArchivedBackup & { readonly bytes: number })[],
   position: ArchivedPosition,
   retentionMs: number,

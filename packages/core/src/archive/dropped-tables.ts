@@ -1,4 +1,5 @@
-// Scans WAL for the commit records of transactions that removed relation files. `understudy restore --before` uses the scan to find the transaction that dropped or truncated a table.
+// Scans WAL for the commit records of transactions that removed relation files. `understudy restore --before` uses the
+// scan to find the transaction that dropped or truncated a table.
 
 import type { Lsn } from '../cluster/index.ts';
 
@@ -31,7 +32,10 @@ export class RelationDropScanner {
   /** A record that continues on the next page. */
   #partialRecord: { readonly lsn: Lsn; readonly bytes: Uint8Array; bytesRead: number } | null = null;
 
-  /** Scans the next segment. The scan may start at any segment; a record that began before the first scanned segment is skipped. */
+  /**
+   * Scans the next segment. The scan may start at any segment; a record that began before the first scanned segment is
+   * skipped.
+   */
   scanSegment(segment: Uint8Array, startLsn: Lsn): readonly RelationDrop[] {
     const drops: RelationDrop[] = [];
     const view = toDataView(segment);

@@ -1,7 +1,7 @@
 // The pure logic of the WAL archive: object names, where to resume archiving, backup scheduling, recovery planning and
 // retention. The server package performs the I/O.
 
-export { chooseIncrementalBase, isBackupDue, isBackupUsable } from './backup-schedule.ts';
+export { chooseBaseForIncrementalBackup, isBackupDue, isBackupUsable } from './backup-schedule.ts';
 export { type RelationDrop, RelationDropScanner } from './dropped-tables.ts';
 export { findContiguousWalRanges, planPartialSegmentUpload } from './partial-segments.ts';
 export { type ArchivedPosition, computeGaplessStartLsn, findArchiveResumePoint } from './position.ts';
@@ -12,7 +12,7 @@ export {
   formatRecoveryTargetTime,
   parseRecoveryTarget,
   type RecoveryTarget,
-  type RecoveryTargetResult,
+  type RecoveryTargetParseResult,
   type UtcOffsetLookup,
 } from './recovery-target.ts';
 export { type ExpiredArchiveObjects, findExpiredObjects } from './retention.ts';

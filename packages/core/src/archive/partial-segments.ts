@@ -11,7 +11,9 @@ interface LsnRange {
 /**
  * Plans the next part of an incomplete segment, so that the archive covers the segment up to `endLsn`.
  *
- * The new part initially holds only the new bytes. It then absorbs the preceding part, repeatedly, for as long as the preceding part is no larger than the new part. A slowly filling segment therefore consists of only a few parts, and each byte is uploaded only a few times.
+ * The new part initially holds only the new bytes. It then absorbs the preceding part, repeatedly, for as long as the
+ * preceding part is no larger than the new part. A slowly filling segment therefore consists of only a few parts, and
+ * each byte is uploaded only a few times.
  *
  * @param parts The segment's existing parts, contiguous and in order.
  * @returns The start of the new part, and the existing parts that the new part replaces.

@@ -1,6 +1,9 @@
 // Tracks how far the archive is complete, and where archiving resumes after a restart or a failover.
 //
-// After a failover, the archive may contain WAL of the old timeline that the new primary never received, so archiving cannot simply continue at the last archived LSN. Instead it resumes at the last LSN that the archive and the new primary share, rounded down to a segment boundary. Object names include the timeline, so the abandoned WAL is never overwritten. Uploading an object a second time is harmless.
+// After a failover, the archive may contain WAL of the old timeline that the new primary never received, so archiving
+// cannot simply continue at the last archived LSN. Instead it resumes at the last LSN that the archive and the new
+// primary share, rounded down to a segment boundary. Object names include the timeline, so the abandoned WAL is never
+// overwritten. Uploading an object a second time is harmless.
 
 import { findLastCommonLsn, type Lsn, type WalPosition } from '../cluster/index.ts';
 import { walSegmentStart } from './wal-names.ts';
@@ -14,7 +17,9 @@ export interface ArchivedPosition extends WalPosition {
 }
 
 /**
- * Returns the LSN from which the archived WAL is contiguous, given that archiving continues at `resumeLsn`. This is normally the recorded `gaplessStartLsn`. A recorded value beyond `resumeLsn` points into WAL that the cluster abandoned when it was restored to an earlier point; in that case `resumeLsn` is returned.
+ * Returns the LSN from which the archived WAL is contiguous, given that archiving continues at `resumeLsn`. This is
+ * normally the recorded `sinceLsn`. A recorded value beyond `resumeLsn` points into WAL that the cluster
+ * abandoned when it was restored to an earlier point; in that case `resumeLsn` is returned.
  *
  * @param recorded The archive's recorded position, or null if the archive is new.
  */
@@ -22,7 +27,11 @@ export function computeGaplessStartLsn(recorded: Pick<ArchivedPosition, 'sinceLs
   return recorded === null || recorded.sinceLsn > resumeLsn ? resumeLsn : recorded.sinceLsn;
 }
 
-/** Returns where the archiver resumes streaming from a primary. Finds the last LSN that the archive and the primary have in common, and returns the start of the segment that contains it, with the timeline to which the common LSN belongs in the primary's history. WAL that was archived beyond the common LSN stays in the archive, but is not extended. */
+/**
+ * Returns where the archiver resumes streaming from a primary. Finds the last LSN that the archive and the primary have
+ * in common, and returns the start of the segment that contains it, with the timeline to which the common LSN belongs
+ * in the primary's history. WAL that was archived beyond the common LSN stays in the archive, but is not extended.
+ */
 export function findArchiveResumePoint(
   archived: WalPosition,
   primary: WalPosition,

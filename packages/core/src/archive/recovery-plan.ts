@@ -1,10 +1,16 @@
-// Plans a point-in-time recovery: which base backup to start from, and which WAL to replay on top of it. The plan is computed from a listing of the archive, without reading any WAL. Planning has three steps:
+// Plans a point-in-time recovery: which base backup to start from, and which WAL to replay on top of it. The plan is
+// computed from a listing of the archive, without reading any WAL. Planning has three steps:
 //
-// 1. Choose the target timeline. This is normally the newest timeline, because a failover carries every acknowledged commit over to the new timeline. An in-place restore, however, abandons acknowledged commits. For a target time before such a restore, only the timelines that preceded the restore are considered.
-// 2. Choose the newest backup that ended at or before the target. Backups that are not in the history of the target timeline, or that have no WAL in the archive, are ignored.
-// 3. Collect segments along the timeline history, from the end of the backup until the WAL runs out. An incomplete segment is assembled from the archive objects that hold its parts.
+// 1. Choose the target timeline. This is normally the newest timeline, because a failover carries every acknowledged
+//    commit over to the new timeline. An in-place restore, however, abandons acknowledged commits. For a target time
+//    before such a restore, only the timelines that preceded the restore are considered.
+// 2. Choose the newest backup that ended at or before the target. Backups that are not in the history of the target
+//    timeline, or that have no WAL in the archive, are ignored.
+// 3. Collect segments along the timeline history, from the end of the backup until the WAL runs out. An incomplete
+//    segment is assembled from the archive objects that hold its parts.
 //
-// The plan includes the segments beyond the target, because PostgreSQL stops at the target by itself. `endsAtGap` lets the caller distinguish the true end of the archive from missing WAL.
+// The plan includes the segments beyond the target, because PostgreSQL stops at the target by itself. `endsAtGap` lets
+// the caller distinguish the true end of the archive from missing WAL.
 
 import type { Lsn, TimelineHistory } from '../cluster/index.ts';
 import { findContiguousWalRanges } from './partial-segments.ts';
@@ -26,7 +32,10 @@ export interface ArchivedBackup {
   readonly basedOn?: string;
 }
 
-/** Records an in-place restore: at `atMs`, the cluster was rolled back to an earlier point. `timeline` is the new timeline on which it continued. */
+/**
+ * Records an in-place restore: at `atMs`, the cluster was rolled back to an earlier point. `timeline` is the new
+ * timeline on which it continued.
+ */
 export interface InPlaceRestore {
   readonly timeline: number;
   readonly atMs: number;
@@ -81,7 +90,11 @@ export type RecoveryPlanResult =
   | { readonly ok: true; readonly plan: RecoveryPlan }
   | { readonly ok: false; readonly error: RecoveryPlanError };
 
-/** Plans the recovery to `target`. The plan consists of the newest base backup that ended at or before the target, and all later WAL along the target timeline. Returns an error if the archive has no usable backup, or if the target is outside the range that the archive covers. */
+/**
+ * Plans the recovery to `target`. The plan consists of the newest base backup that ended at or before the target, and
+ * all later WAL along the target timeline. Returns an error if the archive has no usable backup, or if the target is
+ * outside the range that the archive covers.
+ */
 export function planRecovery(listing: ArchiveListing, target: RecoveryTarget): RecoveryPlanResult {
   const { backups, position, segmentBytes } = listing;
   if (backups.length === 0 || position === null) return { ok: false, error: { kind: 'empty' } };
@@ -103,7 +116,9 @@ export function planRecovery(listing: ArchiveListing, target: RecoveryTarget): R
   const walEndLsn = chosen.segments.at(-1)?.parts.at(-1)?.endLsn ?? walSegmentStart(chosen.backup.endLsn, segmentBytes);
   if (target.kind === 'lsn' && target.lsn > walEndLsn)
     return { ok: false, error: { kind: 'after-last', lastMs: position.atMs, lastLsn: walEndLsn } };
-  const historyFiles = [...listing.histories.keys()].filter(each => each <= timeline).map(timelineHistoryFileName);
+  const historyFiles = [...listing.histories.keys()]
+    .filter(historyTimeline => historyTimeline <= timeline)
+    .map(timelineHistoryFileName);
   return { ok: true, plan: { ...chosen, timeline, newestTimeline: Math.max(...listTimelines(listing)), historyFiles } };
 }
 
@@ -120,7 +135,12 @@ function endsBeforeTarget(backup: ArchivedBackup, target: RecoveryTarget): boole
   }
 }
 
-/** Returns the timeline that leads to the target. This is normally the newest timeline: after a failover, the new timeline has every acknowledged commit, and commits that exist only on the old timeline were never acknowledged. An in-place restore does abandon acknowledged commits. For a target time before such a restore, the result is therefore the newest timeline that preceded the restore. */
+/**
+ * Returns the timeline that leads to the target. This is normally the newest timeline: after a failover, the new
+ * timeline has every acknowledged commit, and commits that exist only on the old timeline were never acknowledged. An
+ * in-place restore does abandon acknowledged commits. For a target time before such a restore, the result is therefore
+ * the newest timeline that preceded the restore.
+ */
 function chooseTargetTimeline(listing: ArchiveListing, target: RecoveryTarget): number {
   const { inPlaceRestores } = listing;
   const laterRestoreTimelines =
@@ -141,7 +161,11 @@ function isBackupOnTimelineHistory({ histories }: ArchiveListing, backup: Archiv
   return (histories.get(timeline) ?? []).some(end => end.timeline === backup.timeline && end.endLsn >= backup.endLsn);
 }
 
-/** Collects the segments from the end of the backup onward. A segment can exist on several timelines, because PostgreSQL starts a new timeline with a copy of the old timeline's last segment. In that case the copy on the newest timeline is used, as in PostgreSQL (XLogFileReadAnyTLI in xlogrecovery.c). */
+/**
+ * Collects the segments from the end of the backup onward. A segment can exist on several timelines, because PostgreSQL
+ * starts a new timeline with a copy of the old timeline's last segment. In that case the copy on the newest timeline is
+ * used, as in PostgreSQL (XLogFileReadAnyTLI in xlogrecovery.c).
+ */
 function collectSegments(
   listing: ArchiveListing,
   backup: ArchivedBackup,
@@ -160,7 +184,7 @@ function collectSegments(
       .filter((_, i) => i === 0 || timelinePath[i - 1]!.endLsn! < startLsn + BigInt(segmentBytes))
       .toReversed();
     const segment = candidateTimelines
-      .map(each => walSegmentName(each.timeline, startLsn, segmentBytes))
+      .map(candidate => walSegmentName(candidate.timeline, startLsn, segmentBytes))
       .map(name => ({ name, startLsn, parts: findContiguousWalRanges(bySegment.get(name) ?? [], startLsn) }))
       .find(({ parts }) => parts.length > 0);
     if (segment) segments.push(segment);

@@ -15,7 +15,7 @@ export type RecoveryTarget =
   /** Replay all WAL before this LSN. */
   | { readonly kind: 'lsn'; readonly lsn: Lsn };
 
-export type RecoveryTargetResult =
+export type RecoveryTargetParseResult =
   | { readonly ok: true; readonly target: RecoveryTarget }
   | { readonly ok: false; readonly reason: string };
 
@@ -35,7 +35,11 @@ const HOUR_MS = 3_600_000;
  * A local time that is ambiguous or does not exist because of a daylight saving change is rejected, since a guess could
  * be off by an hour.
  */
-export function parseRecoveryTarget(text: string, nowMs: number, getUtcOffset: UtcOffsetLookup): RecoveryTargetResult {
+export function parseRecoveryTarget(
+  text: string,
+  nowMs: number,
+  getUtcOffset: UtcOffsetLookup,
+): RecoveryTargetParseResult {
   const trimmed = text.trim();
   if (/^(latest|newest|now)$/i.test(trimmed)) return { ok: true, target: { kind: 'newest' } };
   const relativeMatch = RELATIVE_TIME_PATTERN.exec(trimmed);
@@ -54,7 +58,7 @@ export function parseRecoveryTarget(text: string, nowMs: number, getUtcOffset: U
   return parseTimestamp(match, getUtcOffset);
 }
 
-function parseTimestamp(match: RegExpExecArray, getUtcOffset: UtcOffsetLookup): RecoveryTargetResult {
+function parseTimestamp(match: RegExpExecArray, getUtcOffset: UtcOffsetLookup): RecoveryTargetParseResult {
   const [year, month, day, hour, minute, second] = match.slice(1, 7).map(part => Number(part ?? 0)) as [
     number,
     number,
@@ -93,11 +97,11 @@ function parseZoneOffsetMs(zone: string): number {
   return (match[1] === '-' ? -1 : 1) * (Number(match[2]) * HOUR_MS + Number(match[3] ?? 0) * 60_000);
 }
 
-function timeTarget(atMs: number, microseconds: number): RecoveryTargetResult {
+function timeTarget(atMs: number, microseconds: number): RecoveryTargetParseResult {
   return { ok: true, target: { kind: 'time', atMs, microseconds } };
 }
 
-function parseFailure(reason: string): RecoveryTargetResult {
+function parseFailure(reason: string): RecoveryTargetParseResult {
   return { ok: false, reason };
 }
 

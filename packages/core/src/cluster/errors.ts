@@ -5,7 +5,11 @@ export const EXIT_CODES = { ok: 0, error: 1, usage: 2, degraded: 3, noPrimary: 4
 
 export type ExitCode = (typeof EXIT_CODES)[keyof typeof EXIT_CODES];
 
-/** Every error that a user can encounter. Each entry has a message (with `{name}` placeholders for the error's details), a suggested action and an exit code. Errors that can be sent to a PostgreSQL client also have a SQLSTATE. docs/errors.md is generated from this catalog. */
+/**
+ * Every error that a user can encounter. Each entry has a message (with `{name}` placeholders for the error's details),
+ * a suggested action and an exit code. Errors that can be sent to a PostgreSQL client also have a SQLSTATE.
+ * docs/errors.md is generated from this catalog.
+ */
 export const ERROR_CATALOG = {
   'port-taken': {
     message: 'Port {port} on {host} is already in use.',

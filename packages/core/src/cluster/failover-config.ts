@@ -4,7 +4,10 @@
 export interface FailoverConfig {
   /** Interval between a member's reports. */
   readonly heartbeatMs: number;
-  /** A member that has not reported for this long is suspected to be dead. If the suspected member is the primary, any replica that is still streaming from the primary vetoes the failover. */
+  /**
+   * A member that has not reported for this long is suspected to be dead. If the suspected member is the primary, any
+   * replica that is still streaming from the primary vetoes the failover.
+   */
   readonly leaseMs: number;
   /**
    * A server that has not responded to a new connection for this long counts as hung. For a server stopped by a signal,
@@ -15,11 +18,17 @@ export interface FailoverConfig {
   readonly streamVetoMs: number;
   /** A replica that is absent for longer than this is removed from the set of synchronous standbys. */
   readonly replicaTimeoutMs: number;
-  /** If an election has not finished within this time, any member may start a new election with a higher term (election epoch). */
+  /**
+   * If an election has not finished within this time, any member may start a new election with a higher term (election
+   * epoch).
+   */
   readonly electionTimeoutMs: number;
   /** How long a switchover waits for open transactions to finish. */
   readonly drainTimeoutMs: number;
-  /** Cooldown after an automatic failover. During this time, there is no further automatic failover unless the primary stops responding. */
+  /**
+   * Cooldown after an automatic failover. During this time, there is no further automatic failover unless the primary
+   * stops responding.
+   */
   readonly flapBlockMs: number;
   /** Number of failed repair attempts (rewind, clone) after which an alarm is raised. */
   readonly repairAttempts: number;

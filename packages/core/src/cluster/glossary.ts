@@ -1,4 +1,5 @@
-// Short definitions of technical terms. The guided tour and the dashboard show each definition next to the first use of its term.
+// Short definitions of technical terms. The guided tour and the dashboard show each definition next to the first use of
+// its term.
 
 /** Definitions of the terms used in the status, the tour and the dashboard. docs/glossary.md has more detail. */
 export const GLOSSARY = {

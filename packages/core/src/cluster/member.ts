@@ -23,9 +23,15 @@ export interface MemberSpec {
   readonly nofailover: boolean;
   /** The member is never a synchronous standby. Meant for asynchronous or remote replicas. */
   readonly nosync: boolean;
-  /** How long the member delays replay, in milliseconds; 0 for no delay. A delayed replica is never a synchronous standby and is never promoted. */
+  /**
+   * How long the member delays replay, in milliseconds; 0 for no delay. A delayed replica is never a synchronous
+   * standby and is never promoted.
+   */
   readonly applyDelayMs: number;
-  /** For a cascading replica, the member that it streams from; null to stream from the primary. A cascading replica is never a synchronous standby. */
+  /**
+   * For a cascading replica, the member that it streams from; null to stream from the primary. A cascading replica is
+   * never a synchronous standby.
+   */
   readonly follows: MemberId | null;
   readonly zone: string | null;
   /** Relative share of reads, 0 to 1000. */
@@ -37,7 +43,10 @@ export interface MemberSpec {
 /** The maximum apply delay, one week. A delayed replica keeps all WAL that it has not replayed yet on its disk. */
 export const MAX_APPLY_DELAY_MS: number = 7 * 86_400_000;
 
-/** Returns true if the member's configuration allows promotion. A delayed replica is excluded, because promotion would replay all its pending WAL and so defeat the delay. */
+/**
+ * Returns true if the member's configuration allows promotion. A delayed replica is excluded, because promotion would
+ * replay all its pending WAL and so defeat the delay.
+ */
 export function isElectable({ nofailover, applyDelayMs }: MemberSpec): boolean {
   return !nofailover && applyDelayMs === 0;
 }
@@ -52,7 +61,9 @@ const REPLICA_NAME_PATTERN = /^([a-z][a-z0-9]{0,15})_t(\d{1,15})$/;
 /**
  * Returns the application_name under which a replica streams from the primary, such as `n2_t7`.
  *
- * The name includes the term (the election epoch). PostgreSQL matches synchronous standbys by name only. A replica that has moved on to a newer term therefore no longer matches the old primary's synchronous_standby_names, and cannot acknowledge the old primary's commits.
+ * The name includes the term (the election epoch). PostgreSQL matches synchronous standbys by name only. A replica that
+ * has moved on to a newer term therefore no longer matches the old primary's synchronous_standby_names, and cannot
+ * acknowledge the old primary's commits.
  */
 export function formatReplicaApplicationName(id: MemberId, term: number): string {
   return `${id}_t${term}`;
@@ -66,7 +77,11 @@ export function parseReplicaApplicationName(name: string): { readonly id: Member
 
 const CASCADE_NAME_PATTERN = /^([a-z][a-z0-9]{0,15})_t(\d{1,15})_from_([a-z][a-z0-9]{0,15})$/;
 
-/** Returns the application_name under which a cascading replica streams from another replica. `parseReplicaApplicationName` deliberately rejects this form. As a result, the connection never acknowledges commits and never counts as evidence that the primary is alive, even if the upstream replica is promoted. */
+/**
+ * Returns the application_name under which a cascading replica streams from another replica.
+ * `parseReplicaApplicationName` deliberately rejects this form. As a result, the connection never acknowledges commits
+ * and never counts as evidence that the primary is alive, even if the upstream replica is promoted.
+ */
 export function formatCascadingApplicationName(id: MemberId, term: number, upstream: MemberId): string {
   return `${formatReplicaApplicationName(id, term)}_from_${upstream}`;
 }
@@ -74,9 +89,11 @@ export function formatCascadingApplicationName(id: MemberId, term: number, upstr
 const STANDBY_LEADER_NAME_PATTERN = /^([a-z][a-z0-9]{0,15})_t(\d{1,15})_standby$/;
 
 /**
- * Returns the application_name under which a standby leader streams. The standby leader is the member of a standby cluster that replicates from another cluster, the source cluster.
+ * Returns the application_name under which a standby leader streams. The standby leader is the member of a standby
+ * cluster that replicates from another cluster, the source cluster.
  *
- * `parseReplicaApplicationName` deliberately rejects this form. The source cluster may use the same member names and term numbers, and must never mistake this connection for one of its own synchronous standbys.
+ * `parseReplicaApplicationName` deliberately rejects this form. The source cluster may use the same member names and
+ * term numbers, and must never mistake this connection for one of its own synchronous standbys.
  */
 export function formatStandbyLeaderApplicationName(id: MemberId, term: number): string {
   return `${id}_t${term}_standby`;
@@ -106,6 +123,9 @@ export function parseAnyApplicationName(name: string): ParsedApplicationName | n
 export interface ParsedApplicationName {
   readonly id: MemberId;
   readonly term: number;
-  /** Where the replica streams from: `{ member }` for a cascading replica, `'source'` for a standby leader (which streams from the source cluster), or null for a replica that streams from the primary. */
+  /**
+   * Where the replica streams from: `{ member }` for a cascading replica, `'source'` for a standby leader (which
+   * streams from the source cluster), or null for a replica that streams from the primary.
+   */
   readonly upstream: { readonly member: MemberId } | 'source' | null;
 }

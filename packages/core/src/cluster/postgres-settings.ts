@@ -7,7 +7,7 @@
 export type PostgresSettings = Readonly<Record<string, string>>;
 
 /** The explanations shown to an operator who tries to set a managed setting. */
-const MANAGED_REASONS = {
+const MANAGED_SETTING_REASONS = {
   address: 'the address of each member comes from `host` and `memberPort`',
   files: 'Understudy manages these files in the data directory',
   login: 'members and routers log in with SCRAM and with certificates of the cluster',
@@ -19,10 +19,10 @@ const MANAGED_REASONS = {
   directive: 'it is not a setting: put the content of that file here',
 } as const;
 
-type ManagedReason = keyof typeof MANAGED_REASONS;
+type ManagedSettingReason = keyof typeof MANAGED_SETTING_REASONS;
 
 /** Every setting that understudy.conf sets, plus the settings that would conflict with that file. */
-const MANAGED_SETTINGS: Readonly<Record<string, ManagedReason>> = {
+const MANAGED_SETTINGS: Readonly<Record<string, ManagedSettingReason>> = {
   listen_addresses: 'address',
   port: 'address',
   unix_socket_directories: 'address',
@@ -80,7 +80,7 @@ export function isManagedSetting(name: string): boolean {
 /** Matches a setting's name. The optional part after the dot is for the settings of extensions. */
 const SETTING_NAME_PATTERN = /^[a-z_][a-z0-9_$]{0,62}(\.[a-z_][a-z0-9_$]{0,62})?$/;
 /** The maximum number of entries in the `postgres:` section. */
-export const MAX_POSTGRES_SETTINGS = 200;
+export const MAX_POSTGRES_SETTING_COUNT = 200;
 const MAX_VALUE_LENGTH = 1000;
 
 /**
@@ -90,7 +90,7 @@ const MAX_VALUE_LENGTH = 1000;
 export function validatePostgresSetting(name: string, value: string): string | null {
   if (!SETTING_NAME_PATTERN.test(name)) return 'is not the name of a PostgreSQL setting';
   const managedReason = MANAGED_SETTINGS[name] ?? (name.startsWith('recovery_target') ? 'recovery' : null);
-  if (managedReason !== null) return `is set by Understudy itself: ${MANAGED_REASONS[managedReason]}`;
+  if (managedReason !== null) return `is set by Understudy itself: ${MANAGED_SETTING_REASONS[managedReason]}`;
   if (value.length > MAX_VALUE_LENGTH) return `is longer than ${MAX_VALUE_LENGTH} characters`;
   return /[\n\r\0]/.test(value) ? 'must be one line' : null;
 }

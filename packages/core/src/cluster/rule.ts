@@ -1,6 +1,9 @@
-// Defines the quorum rule, the record in the cluster state that names the primary of a term (an election epoch) and the primary's synchronous standbys, called the cohort. Also defines which members must vote before that primary can be replaced.
+// Defines the quorum rule, the record in the cluster state that names the primary of a term (an election epoch) and the
+// primary's synchronous standbys, called the cohort. Also defines which members must vote before that primary can be
+// replaced.
 //
-// Failover is safe because any set of members that can elect a new primary overlaps with any set that can acknowledge a commit.
+// Failover is safe because any set of members that can elect a new primary overlaps with any set that can acknowledge a
+// commit.
 
 import type { MemberId } from './member.ts';
 
@@ -25,16 +28,24 @@ export interface QuorumRule extends CommitQuorum {
    * same number, and their histories would be indistinguishable.
    */
   readonly timeline: number;
-  /** True once `acks` members of the cohort have flushed the WAL up to the point where the primary was promoted. Until then, the new cohort may lack commits of earlier terms, so an election must also satisfy the quorums in `before`. */
+  /**
+   * True once `acks` members of the cohort have flushed the WAL up to the point where the primary was promoted. Until
+   * then, the new cohort may lack commits of earlier terms, so an election must also satisfy the quorums in `before`.
+   */
   readonly established: boolean;
-  /** The commit quorums of earlier terms that an election must still satisfy, oldest first. The list starts with the last term whose rule had `established` set. Empty once `established` is true for this rule. */
+  /**
+   * The commit quorums of earlier terms that an election must still satisfy, oldest first. The list starts with the
+   * last term whose rule had `established` set. Empty once `established` is true for this rule.
+   */
   readonly before: readonly CommitQuorum[];
 }
 
 /**
- * Returns true if the voters include the rule's primary, or include so many cohort members that the other cohort members cannot supply `acks` acknowledgements.
+ * Returns true if the voters include the rule's primary, or include so many cohort members that the other cohort
+ * members cannot supply `acks` acknowledgements.
  *
- * A voter accepts no more WAL from the rule's primary. Such a set of voters therefore prevents the primary from acknowledging further commits, and at least one voter has every commit that was acknowledged.
+ * A voter accepts no more WAL from the rule's primary. Such a set of voters therefore prevents the primary from
+ * acknowledging further commits, and at least one voter has every commit that was acknowledged.
  */
 export function intersectsCommitQuorum(rule: CommitQuorum, voters: ReadonlySet<MemberId>): boolean {
   if (voters.has(rule.primary)) return true;
@@ -43,7 +54,12 @@ export function intersectsCommitQuorum(rule: CommitQuorum, voters: ReadonlySet<M
   return cohortVoterCount >= rule.cohort.length - rule.acks + 1;
 }
 
-/** Returns true if these voters may elect a new primary. The voters must intersect the commit quorum of the current rule. If `rule.established` is false, they must also intersect the quorums in `rule.before`, which are checked newest first. The check stops at the first quorum whose primary is a voter, because that primary had all earlier acknowledged commits when it was elected. */
+/**
+ * Returns true if these voters may elect a new primary. The voters must intersect the commit quorum of the current
+ * rule. If `rule.established` is false, they must also intersect the quorums in `rule.before`, which are checked newest
+ * first. The check stops at the first quorum whose primary is a voter, because that primary had all earlier
+ * acknowledged commits when it was elected.
+ */
 export function hasElectionQuorum(rule: QuorumRule, voters: ReadonlySet<MemberId>): boolean {
   const rules: readonly CommitQuorum[] = rule.established ? [rule] : [rule, ...rule.before.toReversed()];
   for (const current of rules) {

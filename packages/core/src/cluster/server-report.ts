@@ -38,7 +38,10 @@ export interface PrimaryServerReport {
   readonly synchronousNames: string;
   /** True if every walsender has loaded `synchronousNames` (its sync_priority matches). */
   readonly synchronousNamesInForce: boolean;
-  /** Names of the logical failover slots, which are synchronized to the replicas (PostgreSQL 17+). Absent in reports from older Understudy versions. */
+  /**
+   * Names of the logical failover slots, which are synchronized to the replicas (PostgreSQL 17+). Absent in reports
+   * from older Understudy versions.
+   */
   readonly failoverSlots?: readonly string[];
 }
 
@@ -49,7 +52,10 @@ export interface ReplicaServerReport {
   readonly history: TimelineHistory;
   readonly receiveLsn: Lsn | null;
   readonly replayLsn: Lsn | null;
-  /** The end of the replica's durable WAL. Null while the replica is still replaying local WAL after a restart: the position would then be too low, which could make an election lose acknowledged commits. */
+  /**
+   * The end of the replica's durable WAL. Null while the replica is still replaying local WAL after a restart: the
+   * position would then be too low, which could make an election lose acknowledged commits.
+   */
   readonly walEnd: WalPosition | null;
   readonly receiver: WalReceiver | null;
   readonly replayPaused: boolean;
@@ -90,7 +96,9 @@ export type ServerReport =
   /**
    * The postmaster is running but has not accepted a query yet.
    *
-   * `closed` is set if a replica has reached a consistent recovery state but still refuses connections. This happens while the replica waits for a transaction with many subtransactions to end on the primary. `closed.followsAs` is the application_name in the replica's primary_conninfo.
+   * `closed` is set if a replica has reached a consistent recovery state but still refuses connections. This happens
+   * while the replica waits for a transaction with many subtransactions to end on the primary. `closed.followsAs` is
+   * the application_name in the replica's primary_conninfo.
    *
    * `replaying` is the WAL file that recovery has reached, if that can be read from the operating system.
    */

@@ -17,7 +17,10 @@ export interface RoutingSettings {
   /** How long a read waits for a replica to catch up. */
   readonly freshWaitMs: number;
   readonly onStale: 'wait' | 'primary' | 'error';
-  /** Whether open transactions continue on the new primary after a failover. With `commits`, they do not continue, but the router still determines the outcome of each interrupted COMMIT. */
+  /**
+   * Whether open transactions continue on the new primary after a failover. With `commits`, they do not continue, but
+   * the router still determines the outcome of each interrupted COMMIT.
+   */
   readonly continuity: 'on' | 'commits' | 'off';
   /** Whether a `strong` read sees all commits, or only those made through the same router. */
   readonly strongSees: 'everybody' | 'this-router';
@@ -46,7 +49,10 @@ export interface TlsSettings {
 export interface StandbyClusterSettings {
   /** Connection string of the source cluster, or null for an ordinary cluster. */
   readonly of: string | null;
-  /** Path of the source cluster's secrets file. The standby cluster is a physical copy, so it has the same roles and passwords. */
+  /**
+   * Path of the source cluster's secrets file. The standby cluster is a physical copy, so it has the same roles and
+   * passwords.
+   */
   readonly secrets: string | null;
   readonly passwordFile: string | null;
 }
@@ -67,7 +73,7 @@ export interface BackupSettings {
  * Shell commands that read the repository of another backup tool. If both are set, new replicas are created from that
  * repository.
  */
-export interface BackupRepositorySettings {
+export interface ExternalBackupRepositorySettings {
   readonly fetchBackup: string | null;
   readonly fetchWal: string | null;
 }
@@ -121,7 +127,7 @@ export interface Settings {
   readonly tls: TlsSettings;
   readonly standby: StandbyClusterSettings;
   readonly backups: BackupSettings;
-  readonly repository: BackupRepositorySettings;
+  readonly repository: ExternalBackupRepositorySettings;
   readonly proxy: ProxySettings;
   readonly failover: FailoverConfig;
   readonly logLevel: LogLevel;

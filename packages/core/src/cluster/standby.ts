@@ -1,4 +1,5 @@
-// Types for a standby cluster, and the parser for its connection string. A standby cluster replicates another cluster, which is called the source throughout this file.
+// Types for a standby cluster, and the parser for its connection string. A standby cluster replicates another cluster,
+// which is called the source throughout this file.
 
 import type { Lsn } from './lsn.ts';
 
@@ -21,7 +22,10 @@ export interface SourceTlsSettings {
 
 /** How to connect to the source cluster. The password is deliberately not included. */
 export interface SourceConnectionSpec {
-  /** Every server that may be the source cluster's primary. The order matters only when several servers are equally suitable to stream from. */
+  /**
+   * Every server that may be the source cluster's primary. The order matters only when several servers are equally
+   * suitable to stream from.
+   */
   readonly hosts: readonly SourceServerAddress[];
   /** The role to connect as, or null for the replication role that the source's members use. */
   readonly user: string | null;
@@ -39,7 +43,7 @@ export interface StandbyClusterSpec {
 /** The maximum number of hosts in a source's connection string. */
 export const MAX_SOURCE_HOSTS = 16;
 
-export type SourceConninfoResult =
+export type SourceConninfoParseResult =
   | { readonly ok: true; readonly source: SourceConnectionSpec }
   | { readonly ok: false; readonly reason: string };
 
@@ -56,8 +60,8 @@ const ALLOWED_KEYS: readonly string[] = ['host', 'port', 'user', 'sslmode', 'ssl
  * sslrootcert=/etc/ca.crt`. Only the address, user and TLS options are supported. Any other option is rejected rather
  * than silently ignored.
  */
-export function parseSourceConninfo(text: string): SourceConninfoResult {
-  const failure = (reason: string): SourceConninfoResult => ({ ok: false, reason });
+export function parseSourceConninfo(text: string): SourceConninfoParseResult {
+  const failure = (reason: string): SourceConninfoParseResult => ({ ok: false, reason });
   const options = parseConninfoOptions(text);
   if (options === null) return failure('must be a connection string such as "host=10.1.0.1,10.1.0.2 port=5433"');
   if (options.has('password')) return failure('must not hold a password: name a file with standby.passwordFile');
@@ -117,13 +121,17 @@ export function formatSourceHosts({ hosts }: Pick<SourceConnectionSpec, 'hosts'>
   return hosts.map(formatSourceAddress).join(', ');
 }
 
-/** Returns the name of the physical slot that a standby cluster has on each server of the source cluster. The name must not start with the prefix of member slots, because the source cluster drops member slots that belong to none of its members. */
+/**
+ * Returns the name of the physical slot that a standby cluster has on each server of the source cluster. The name must
+ * not start with the prefix of member slots, because the source cluster drops member slots that belong to none of its
+ * members.
+ */
 export function standbyClusterSlotName(cluster: string): string {
   return `standby_${cluster.replaceAll('-', '_')}`;
 }
 
 /** The reason why the standby cluster currently cannot stream from a server of the source cluster. */
-export type SourceFaultCode =
+export type SourceServerFaultCode =
   | 'unreachable'
   | 'login'
   | 'other-cluster'
@@ -131,9 +139,12 @@ export type SourceFaultCode =
   | 'settings'
   | 'in-this-cluster';
 
-/** A server of the source cluster that the standby cluster currently cannot stream from. `why` is the explanation for the operator. */
+/**
+ * A server of the source cluster that the standby cluster currently cannot stream from. `why` is the explanation for
+ * the operator.
+ */
 export interface SourceServerFault extends SourceServerAddress {
-  readonly code: SourceFaultCode;
+  readonly code: SourceServerFaultCode;
   readonly why: string;
 }
 
@@ -158,6 +169,10 @@ export interface SourceClusterReport {
   readonly newest: { readonly timeline: number; readonly lsn: Lsn; readonly ageMs: number } | null;
   /** Milliseconds since this agent last saw a primary on the source, or null if it never has. */
   readonly primarySeenMs: number | null;
-  /** True if this member's WAL ends with a shutdown checkpoint, which shows that the source's primary wrote no further WAL. Null if the current end of WAL has not been checked. The check is skipped while the source's primary still responds or has only just stopped. */
+  /**
+   * True if this member's WAL ends with a shutdown checkpoint, which shows that the source's primary wrote no further
+   * WAL. Null if the current end of WAL has not been checked. The check is skipped while the source's primary still
+   * responds or has only just stopped.
+   */
   readonly endsWithShutdown: boolean | null;
 }

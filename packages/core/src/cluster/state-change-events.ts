@@ -1,7 +1,9 @@
-// Derives cluster events from a change of the cluster state. Events come from comparing the old and the new state, so every change is logged, whichever code made it.
+// Derives cluster events from a change of the cluster state. Events come from comparing the old and the new state, so
+// every change is logged, whichever code made it.
 //
 // The fields of the state that are compared here:
-// - `rule` names the primary of the current term (election epoch) and its synchronous standbys (`cohort`). `rule.established` is true once enough of these standbys have caught up with a new primary.
+// - `rule` names the primary of the current term (election epoch) and its synchronous standbys (`cohort`).
+//   `rule.established` is true once enough of these standbys have caught up with a new primary.
 // - `intent` is the pending operator request.
 // - `released` is set once `understudy release` has begun to take the cluster out of Understudy's management.
 
@@ -52,7 +54,7 @@ export function deriveStateChangeEvents(
     emit('cluster-demoted', newState.rule?.primary ?? null, newState.rule?.term ?? null);
   if (newState.standby) emitStandbyLeaderEvent(oldState.rule, newState.rule, emit);
   else if (newState.rule && !oldState.standby) emitRuleEvents(oldState.rule, newState.rule, emit);
-  emitIntentEvents(oldState, newState, cause, emit);
+  emitOperatorRequestEvents(oldState, newState, cause, emit);
   if (!oldState.paused && newState.paused) emit('paused', null, newState.rule?.term ?? null);
   if ((oldState.paused && !newState.paused) || (oldState.released && !newState.released))
     emit('resumed', null, newState.rule?.term ?? null);
@@ -108,13 +110,13 @@ function emitStandbyLeaderEvent(oldRule: QuorumRule | null, newRule: QuorumRule 
     emit('standby-leader-changed', newRule.primary, newRule.term, { timeline: newRule.timeline });
 }
 
-const INTENT_EVENT_KINDS = {
+const OPERATOR_REQUEST_EVENT_KINDS = {
   switchover: 'switchover-requested',
   failover: 'failover-requested',
   restart: 'restart-requested',
 } as const;
 
-function emitIntentEvents(
+function emitOperatorRequestEvents(
   oldState: ClusterState,
   newState: ClusterState,
   cause: StateChangeCause,
@@ -123,12 +125,13 @@ function emitIntentEvents(
   const term = newState.rule?.term ?? null;
   if (newState.intent && newState.intent.id !== oldState.intent?.id) {
     const { intent } = newState;
-    emit(INTENT_EVENT_KINDS[intent.kind], intent.kind === 'restart' ? intent.member : intent.to, term, {
+    emit(OPERATOR_REQUEST_EVENT_KINDS[intent.kind], intent.kind === 'restart' ? intent.member : intent.to, term, {
       intent: intent.id,
     });
   }
   if (oldState.intent && newState.intent?.id !== oldState.intent.id) {
-    // A switchover or failover has succeeded if the term has increased. A restart starts no new term, so the member that clears a restart request reports the outcome in `cause.inputs.restarted`.
+    // A switchover or failover has succeeded if the term has increased. A restart starts no new term, so the member
+    // that clears a restart request reports the outcome in `cause.inputs.restarted`.
     const succeeded =
       oldState.intent.kind === 'restart'
         ? cause.inputs['restarted'] === true

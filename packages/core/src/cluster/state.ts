@@ -1,6 +1,10 @@
-// The two kinds of data in the store: the cluster state, which changes only by compare-and-swap, and the report that each member publishes about itself. Different Understudy versions read each other's data, so field names must stay stable.
+// The two kinds of data in the store: the cluster state, which changes only by compare-and-swap, and the report that
+// each member publishes about itself. Different Understudy versions read each other's data, so field names must stay
+// stable.
 //
-// As in Raft, time is divided into numbered terms, each of which has at most one primary. A member votes in an election by "promising" the new term: the member records on disk that it will accept no more WAL from the primaries of lower terms.
+// As in Raft, time is divided into numbered terms, each of which has at most one primary. A member votes in an election
+// by "promising" the new term: the member records on disk that it will accept no more WAL from the primaries of lower
+// terms.
 
 import type { Lsn } from './lsn.ts';
 import type { MemberId, MemberSpec } from './member.ts';
@@ -60,7 +64,10 @@ export type PendingOperatorRequest =
       readonly fromTerm: number;
       readonly atMs: number;
     }
-  /** A request to restart the postmaster that started at `startedAtMs` (pg_postmaster_start_time). The request is complete when a new postmaster is running in the same role. */
+  /**
+   * A request to restart the postmaster that started at `startedAtMs` (pg_postmaster_start_time). The request is
+   * complete when a new postmaster is running in the same role.
+   */
   | {
       readonly kind: 'restart';
       readonly id: string;
@@ -94,7 +101,7 @@ export interface TermRecord {
 }
 
 /** The maximum number of term records that are kept. */
-export const MAX_TERM_HISTORY = 100;
+export const MAX_TERM_RECORDS = 100;
 
 /**
  * The cluster's shared state. The store keeps it as a single document with one revision, and replaces it only by
@@ -121,13 +128,16 @@ export interface ClusterState {
   readonly restarting?: Readonly<Record<MemberId, number>> | undefined;
   readonly paused: { readonly atMs: number } | null;
   /** Present once an operator has run `understudy release`, which takes the cluster out of Understudy's management. */
-  readonly released?: ClusterReleaseProgress | undefined;
+  readonly released?: ReleaseCommandProgress | undefined;
   readonly durability: DurabilitySettings;
   /** Absent if the cluster has never had an archive. */
   readonly archive?: ArchiveSpec | undefined;
   /** Distinguishes a multi-machine cluster from another one that was created from the same data. */
   readonly id?: string | undefined;
-  /** Present if the store was lost and then recovered from a member's copy of the state. The value is the term recorded in that copy. See `failover/store-recovery.ts`. */
+  /**
+   * Present if the store was lost and then recovered from a member's copy of the state. The value is the term recorded
+   * in that copy. See `failover/store-recovery.ts`.
+   */
   readonly recoveredFromTerm?: number | undefined;
   /** The generation of the machines' secrets.json that is in use. Absent means 0. */
   readonly secretsGeneration?: number | undefined;
@@ -135,7 +145,9 @@ export interface ClusterState {
 }
 
 export interface ArchiveSpec {
-  /** Distinguishes this cluster's archive from the archive of a cloned cluster, which has the same system identifier. */
+  /**
+   * Distinguishes this cluster's archive from the archive of a cloned cluster, which has the same system identifier.
+   */
   readonly id: string;
   /** A directory or `s3://bucket/prefix`, or null if archiving is turned off. */
   readonly to: string | null;
@@ -147,7 +159,7 @@ export interface ArchiveSpec {
  * The progress of `understudy release`, in which each member turns its server into an unmanaged PostgreSQL server.
  * `done` lists the members that have finished.
  */
-export interface ClusterReleaseProgress {
+export interface ReleaseCommandProgress {
   readonly atMs: number;
   readonly done: readonly MemberId[];
 }
@@ -158,7 +170,10 @@ export interface DurabilitySettings {
   readonly acks: number;
   /** In `quorum` mode with no replica left: continue without synchronous replication, or block writes. */
   readonly whenAlone: 'continue' | 'block';
-  /** Which replicas may acknowledge commits. With `other-zones`, only replicas outside the primary's zone qualify; if there are no such replicas, any replica qualifies. */
+  /**
+   * Which replicas may acknowledge commits. With `other-zones`, only replicas outside the primary's zone qualify; if
+   * there are no such replicas, any replica qualifies.
+   */
   readonly acksFrom: 'any-zone' | 'other-zones';
   /** In `async` mode, a replica that lags by more than this is not promoted automatically. */
   readonly maxLossBytes: number;
@@ -172,7 +187,10 @@ export interface MemberReport {
   readonly id: MemberId;
   /** Increases with each report of one agent process. */
   readonly sequence: number;
-  /** The highest term that the member has promised (voted in). The member accepts no WAL from the primary of a lower term. */
+  /**
+   * The highest term that the member has promised (voted in). The member accepts no WAL from the primary of a lower
+   * term.
+   */
   readonly promisedTerm: number;
   /** System identifier of the member's data directory, in decimal. */
   readonly systemId: string | null;
@@ -189,16 +207,29 @@ export interface MemberReport {
   readonly installedVersion?: number | null;
   /** Settings whose new values take effect only after a restart. */
   readonly pendingRestart?: readonly string[];
-  readonly limits?: HotStandbyLimits | null;
+  readonly limits?: HotStandbySettingValues | null;
   /** Set on a primary that accepts writes: an LSN that lies after all WAL records that the primary wrote at startup. */
   readonly openLsn?: Lsn | null;
-  /** On a promoted primary: a transaction ID (xid8, in decimal) above that of every commit received before the promotion. Transactions of the previous primary with this or a higher ID certainly did not commit. For lower IDs, pg_xact_status() on this server gives the outcome. Null or absent if unknown. */
+  /**
+   * On a promoted primary: a transaction ID (xid8, in decimal) above that of every commit received before the
+   * promotion. Transactions of the previous primary with this or a higher ID certainly did not commit. For lower IDs,
+   * pg_xact_status() on this server gives the outcome. Null or absent if unknown.
+   */
   readonly xidBoundary?: string | null;
-  /** Set if this server exited while it was the primary, and was then restarted as the primary. Null or absent otherwise, or if unknown. */
+  /**
+   * Set if this server exited while it was the primary, and was then restarted as the primary. Null or absent
+   * otherwise, or if unknown.
+   */
   readonly restart?: PrimaryRestart | null;
-  /** The term in which this primary may accept writes, or null if it may not accept any yet. After each start of the postmaster, the agent sets this field only once `rule.acks` synchronous standbys have flushed all of the primary's earlier WAL. The primary's earlier commits can then no longer be lost. */
+  /**
+   * The term in which this primary may accept writes, or null if it may not accept any yet. After each start of the
+   * postmaster, the agent sets this field only once `rule.acks` synchronous standbys have flushed all of the primary's
+   * earlier WAL. The primary's earlier commits can then no longer be lost.
+   */
   readonly openTerm: number | null;
-  /** In a standby cluster: the member's latest observation of the source cluster (the cluster that is being replicated). */
+  /**
+   * In a standby cluster: the member's latest observation of the source cluster (the cluster that is being replicated).
+   */
   readonly source?: SourceClusterReport | null;
   /** Codes of the alarms that this member has raised and that need an operator. */
   readonly alarms: readonly string[];
@@ -206,24 +237,39 @@ export interface MemberReport {
    * Problems that the agent found on its server, as alarm codes with PostgreSQL's message. Absent if there are none.
    */
   readonly findings?: readonly ServerProblem[];
-  /** Set if the member's data is known to be corrupt. The member receives no reads, and its data is replaced by a new copy. */
+  /**
+   * Set if the member's data is known to be corrupt. The member receives no reads, and its data is replaced by a new
+   * copy.
+   */
   readonly isDamaged?: true;
-  /** Set if the cluster was paused in the last cluster state that this agent received. While paused, the agent does not fence (kill) its primary when the lease expires. */
+  /**
+   * Set if the cluster was paused in the last cluster state that this agent received. While paused, the agent does not
+   * fence (kill) its primary when the lease expires.
+   */
   readonly isPaused?: true;
   /**
    * How long the member's disk has been full; absent if it has free space. The server keeps running, and only
    * operations that need space fail.
    */
   readonly diskFullForMs?: number;
-  /** Which other members this replica can connect to. Replicas probe each other only while one of them has lost contact with the primary; at other times this field is null or absent. */
+  /**
+   * Which other members this replica can connect to. Replicas probe each other only while one of them has lost contact
+   * with the primary; at other times this field is null or absent.
+   */
   readonly sight?: PeerReachability | null;
   /** Time since the member last received a response from the store, measured when this report was sent. */
   readonly unansweredMs?: number;
-  /** Set while the member is idle and reports less often: the extra delay, on top of the heartbeat interval, until the next report. The member reports earlier if something happens. */
+  /**
+   * Set while the member is idle and reports less often: the extra delay, on top of the heartbeat interval, until the
+   * next report. The member reports earlier if something happens.
+   */
   readonly restMs?: number;
 }
 
-/** Describes a server that exited while it was the primary, and was then restarted as the primary. Its unflushed WAL is lost, so the transaction IDs in that WAL will be reused. */
+/**
+ * Describes a server that exited while it was the primary, and was then restarted as the primary. Its unflushed WAL is
+ * lost, so the transaction IDs in that WAL will be reused.
+ */
 export interface PrimaryRestart {
   /** Identifies the previous run of the server: the `startedAtMs` of the postmaster that exited. */
   readonly before: number;
@@ -257,7 +303,7 @@ export interface PeerReachability {
 /**
  * A server's values of `HOT_STANDBY_SETTINGS`, by name. They must be at least as high on a replica as on its primary.
  */
-export interface HotStandbyLimits {
+export interface HotStandbySettingValues {
   readonly running: Readonly<Record<string, number>>;
   /** The values in the configuration files, which the next start will use. */
   readonly configured: Readonly<Record<string, number>>;

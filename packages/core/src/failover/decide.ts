@@ -1,7 +1,9 @@
-// The entry point of the failover logic, comparable to Patroni's HA loop. `decideNextActions` keeps no state between calls, so it finds the next step from any situation, including one left by a crash. See docs/internals/failover.md.
+// The entry point of the failover logic, comparable to Patroni's HA loop. `decideNextActions` keeps no state between
+// calls, so it finds the next step from any situation, including one left by a crash. See docs/internals/failover.md.
 //
 // These fields of the cluster state are used here:
-// - `rule` names the primary of the current term (election epoch) and its cohort (the synchronous standbys). The term is `established` once enough of the cohort has caught up with the newly promoted primary.
+// - `rule` names the primary of the current term (election epoch) and its cohort (the synchronous standbys). The term
+//   is `established` once enough of the cohort has caught up with the newly promoted primary.
 // - `intent` is a pending operator request.
 // - `released` is set once an operator has asked Understudy to stop managing the cluster.
 // - `standby` is set if the whole cluster replicates another cluster.
@@ -9,7 +11,7 @@
 import type { QuorumRule } from '../cluster/index.ts';
 import { bootstrapCluster } from './election/bootstrap.ts';
 import { participateInElection } from './election/election.ts';
-import { decideTermPromiseAndFencing } from './election/fencing.ts';
+import { decideSplitBrainSafeguards } from './election/fencing.ts';
 import { monitorPrimary } from './election/triggers.ts';
 import type { AgentDecision } from './model/action.ts';
 import { createAlarmDecision } from './model/alarms.ts';
@@ -22,13 +24,13 @@ import {
   isElectionInProgress,
   isMemberLive,
 } from './model/view-queries.ts';
-import { handleFailoverRequest, rejectOperatorRequest } from './operations/intents.ts';
-import { decideClusterReleaseStep } from './operations/release.ts';
-import { handleRestartOnReplica } from './operations/restart-intent.ts';
+import { handleFailoverRequest, rejectOperatorRequest } from './operations/operator-requests.ts';
+import { decideReleaseFromManagement } from './operations/release.ts';
+import { handleRestartOnReplica } from './operations/restart-request.ts';
 import { becomePrimary, handlePrimaryDiskFull } from './primary/become-primary.ts';
 import { runAsPrimary } from './primary/running-primary.ts';
 import { followPrimary } from './replication/follow.ts';
-import { restartForHotStandbyLimits } from './replication/hot-standby-limits.ts';
+import { restartIfHotStandbySettingsTooLow } from './replication/hot-standby-limits.ts';
 import { reconcileSlots } from './replication/slots.ts';
 import { bootstrapStandbyCluster } from './standby/bootstrap.ts';
 import { decideStandbyClusterActions } from './standby/decide.ts';
@@ -36,23 +38,25 @@ import { decideStandbyClusterActions } from './standby/decide.ts';
 /**
  * Returns what this member should do next, as a pure function of the view and the monotonic clock.
  *
- * The agent executes the first decision that is not already in progress, observes the result, and calls this function again. Alarms are not executed; an alarm stays active for as long as this function returns it. Every agent decides independently, and compare-and-swap in the store resolves races between agents.
+ * The agent executes the first decision that is not already in progress, observes the result, and calls this function
+ * again. Alarms are not executed; an alarm stays active for as long as this function returns it. Every agent decides
+ * independently, and compare-and-swap in the store resolves races between agents.
  */
 export function decideNextActions(view: AgentView, nowMs: number): readonly AgentDecision[] {
   const report = getLocalMemberReport(view);
   if (report === null) return [];
   if (hasForeignSystemId(view.state, report))
     return [createAlarmDecision('foreign-data', { systemId: report.systemId, expected: view.state.systemId })];
-  if (view.state.released !== undefined) return decideClusterReleaseStep(view, view.state.released);
+  if (view.state.released !== undefined) return decideReleaseFromManagement(view, view.state.released);
   if (view.state.paused !== null) return decideWhilePaused(view);
   if (view.state.members[view.self] === undefined) return leaveCluster(view, 'It is not a member of this cluster.');
   const rule = view.state.rule;
   const isStandby = view.state.standby != null;
   if (rule === null)
     return view.local.busy ? [] : isStandby ? bootstrapStandbyCluster(view, nowMs) : bootstrapCluster(view, nowMs);
-  const restartDecisions = restartForHotStandbyLimits(view, nowMs);
+  const restartDecisions = restartIfHotStandbySettingsTooLow(view, nowMs);
   if (isStandby) return restartDecisions.length > 0 ? restartDecisions : decideStandbyClusterActions(view, rule, nowMs);
-  const safetyDecisions = decideTermPromiseAndFencing(view, nowMs);
+  const safetyDecisions = decideSplitBrainSafeguards(view, nowMs);
   if (view.local.busy) return safetyDecisions;
   if (restartDecisions.length > 0) return [...safetyDecisions, ...restartDecisions];
   if (isElectionInProgress(view.state)) return [...safetyDecisions, ...participateInElection(view, rule, nowMs)];
@@ -61,9 +65,13 @@ export function decideNextActions(view: AgentView, nowMs: number): readonly Agen
 }
 
 /**
- * While the cluster is paused, almost nothing happens automatically, and even a running election stops. An election can safely stop at any step: members that have voted accept no WAL from the old primary, so every commit that is still acknowledged will be found by a later election. Operator requests are refused, so that they do not take effect unexpectedly on resume.
+ * While the cluster is paused, almost nothing happens automatically, and even a running election stops. An election can
+ * safely stop at any step: members that have voted accept no WAL from the old primary, so every commit that is still
+ * acknowledged will be found by a later election. Operator requests are refused, so that they do not take effect
+ * unexpectedly on resume.
  *
- * The only automatic action is to fence (kill) a former primary that still runs without synchronous standbys. Such a server could acknowledge commits on its own, which would be split brain.
+ * The only automatic action is to fence (kill) a former primary that still runs without synchronous standbys. Such a
+ * server could acknowledge commits on its own, which would be split brain.
  */
 function decideWhilePaused(view: AgentView): readonly AgentDecision[] {
   const { rule, intent } = view.state;

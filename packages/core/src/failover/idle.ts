@@ -1,22 +1,30 @@
 // Detects that the whole cluster is idle, so that agents can poll and report less often.
 //
-// In the cluster state, `rule` names the primary and the number of acknowledgements that a commit needs (`acks`), and is `established` once the last failover has completed. `intent` is a pending operator request.
+// In the cluster state, `rule` names the primary and the number of acknowledgements that a commit needs (`acks`), and
+// is `established` once the last failover has completed. `intent` is a pending operator request.
 
 import type { Lsn, MemberReport, QuorumRule } from '../cluster/index.ts';
 import { getPrimaryReportDeadlineMs } from './election/reachability.ts';
 import type { AgentView } from './model/view.ts';
 import { getActivePrimary, getMemberReport, isElectionInProgress, isMemberLive } from './model/view-queries.ts';
 
-/** Returns the primary's flush LSN if the cluster is idle, and otherwise null. The cluster is idle if every member is healthy and has replayed all WAL, and no operation is pending. An agent that sees the same LSN for a while may enter idle mode. */
+/**
+ * Returns the primary's flush LSN if the cluster is idle, and otherwise null. The cluster is idle if every member is
+ * healthy and has replayed all WAL, and no operation is pending. An agent that sees the same LSN for a while may enter
+ * idle mode.
+ */
 export function getLsnIfClusterIdle(view: AgentView, nowMs: number): Lsn | null {
   const { state, self, local } = view;
   const { rule } = state;
   if (!rule?.established || isElectionInProgress(state) || state.intent !== null || state.standby || local.busy)
     return null;
   const members = Object.keys(state.members);
-  // A primary without synchronous standbys must keep reporting at the full rate: only reports renew its lease, and it is fenced (killed) when the lease expires. This applies even to a single-member cluster, where the primary needs a valid lease as soon as a replica is added.
+  // A primary without synchronous standbys must keep reporting at the full rate: only reports renew its lease, and it
+  // is fenced (killed) when the lease expires. This applies even to a single-member cluster, where the primary needs a
+  // valid lease as soon as a replica is added.
   if (rule.primary === self && rule.acks === 0) return null;
-  // Do not idle while the primary's report is overdue. If `acks` is 0, replicas do not probe the primary. An expired lease is then the only sign that the primary has failed, and must be noticed promptly.
+  // Do not idle while the primary's report is overdue. If `acks` is 0, replicas do not probe the primary. An expired
+  // lease is then the only sign that the primary has failed, and must be noticed promptly.
   if (nowMs >= getPrimaryReportDeadlineMs(view)) return null;
   const lsn = getActivePrimary(getMemberReport(view, rule.primary), rule)?.flushLsn;
   if (lsn === undefined) return null;

@@ -9,19 +9,19 @@ export * from './election/reachability.ts';
 export { getVoteFromReport } from './election/votes.ts';
 export { getLsnIfClusterIdle } from './idle.ts';
 export type * from './model/action.ts';
-export { ALARMS, type AlarmCode, type AlarmText, type ServerProblemCode } from './model/alarms.ts';
-export * from './model/record-report.ts';
+export { ALARMS, type AlarmCode, type AlarmText, type ServerProblemAlarmCode } from './model/alarms.ts';
+export * from './model/observed-member.ts';
 export type * from './model/view.ts';
 export { getActivePrimary, isDelayingReplay, isElectionInProgress } from './model/view-queries.ts';
 export * from './operations/move.ts';
-export { findClusterReleaseBlocker } from './operations/release.ts';
+export { findReleaseCommandBlocker } from './operations/release.ts';
 export * from './operations/restart-view.ts';
 export * from './operations/rolling-restart.ts';
 export {
+  doElectionAndCommitQuorumsOverlap,
+  isElectionQuorumAtLeastAsStrict,
   isSameSyncQuorum,
-  isStoredQuorumSafeFor,
   nextSyncQuorumChangeStep,
-  requiresAtLeastSameVoters,
   type SyncQuorumChangeStep,
 } from './replication/cohort-plan.ts';
 export { ARCHIVE_SLOT, memberSlotName } from './replication/slots.ts';

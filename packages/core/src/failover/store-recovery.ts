@@ -1,15 +1,24 @@
 // Rebuilds the cluster state after etcd has lost its data, from the copy that each member keeps on disk.
 //
-// The state's `rule` names the primary of the current term (election epoch) and its cohort (the synchronous standbys), and determines whose votes an election needs. The copy may be of any age, so its rule cannot be trusted. The recovered state gets a new rule that requires a vote from every member.
+// The state's `rule` names the primary of the current term (election epoch) and its cohort (the synchronous standbys),
+// and determines whose votes an election needs. The copy may be of any age, so its rule cannot be trusted. The
+// recovered state gets a new rule that requires a vote from every member.
 
 import type { ClusterState, MemberId } from '../cluster/index.ts';
 import { getHighestTerm } from './model/view-queries.ts';
 import { withStandbyLeader } from './standby/succession.ts';
 
-/** The placeholder for the primary in the recovered rule. No member has this ID, so the primary's vote never arrives. With all members in the cohort and `acks` (the acknowledgements per commit) set to 1, an election then needs the vote of every member. */
+/**
+ * The placeholder for the primary in the recovered rule. No member has this ID, so the primary's vote never arrives.
+ * With all members in the cohort and `acks` (the acknowledgements per commit) set to 1, an election then needs the vote
+ * of every member.
+ */
 const UNKNOWN_PRIMARY: MemberId = 'nobodyisknown';
 
-/** How many term and timeline numbers the recovery skips beyond those in the copy. Absent members may already have used the skipped numbers, and two histories with the same timeline number would be indistinguishable. */
+/**
+ * How many term and timeline numbers the recovery skips beyond those in the copy. Absent members may already have used
+ * the skipped numbers, and two histories with the same timeline number would be indistinguishable.
+ */
 const [TERM_GAP, TIMELINE_GAP] = [1000, 20];
 
 /**
@@ -25,7 +34,9 @@ export interface PersistedMemberState {
 /**
  * Returns the state to write to the empty store, given a copy of any age.
  *
- * The last primary and cohort are unknown, so the state starts an election that needs every member's vote. The voter with the most advanced WAL is then certain to have every acknowledged commit. A standby cluster has no writes to lose, so `recoveringMember` simply becomes its leader.
+ * The last primary and cohort are unknown, so the state starts an election that needs every member's vote. The voter
+ * with the most advanced WAL is then certain to have every acknowledged commit. A standby cluster has no writes to
+ * lose, so `recoveringMember` simply becomes its leader.
  */
 export function createRecoveredState(
   savedState: ClusterState,
@@ -58,7 +69,11 @@ export function createRecoveredState(
   };
 }
 
-/** Merges this member's records into a recovered state. The member may know of members, terms and timelines that were missing from the copy used for the recovery. Each member merges before it votes. Returns `state` itself if there is nothing to add, or if `state` did not come from a recovery. */
+/**
+ * Merges this member's records into a recovered state. The member may know of members, terms and timelines that were
+ * missing from the copy used for the recovery. Each member merges before it votes. Returns `state` itself if there is
+ * nothing to add, or if `state` did not come from a recovery.
+ */
 export function mergeIntoRecoveredState(state: ClusterState, persisted: PersistedMemberState): ClusterState {
   const { rule, proposal } = state;
   const { savedState, promisedTerm } = persisted;
@@ -82,7 +97,10 @@ export function mergeIntoRecoveredState(state: ClusterState, persisted: Persiste
   return JSON.stringify(mergedState) === JSON.stringify(state) ? state : mergedState;
 }
 
-/** Returns an upper bound for the timeline numbers in use. Each term after the saved rule's term may have allocated one new timeline. Terms that an earlier recovery skipped (`TERM_GAP`) are not counted. */
+/**
+ * Returns an upper bound for the timeline numbers in use. Each term after the saved rule's term may have allocated one
+ * new timeline. Terms that an earlier recovery skipped (`TERM_GAP`) are not counted.
+ */
 function estimateHighestTimeline({ savedState, promisedTerm }: PersistedMemberState): number {
   if (!savedState?.rule) return 1;
   return (
@@ -90,13 +108,17 @@ function estimateHighestTimeline({ savedState, promisedTerm }: PersistedMemberSt
   );
 }
 
-/** Returns a message that explains why the member must not trust `state`, or null if there is no conflict. A state that contradicts the member's own records may name a primary that lacks acknowledged commits. */
+/**
+ * Returns a message that explains why the member must not trust `state`, or null if there is no conflict. A state that
+ * contradicts the member's own records may name a primary that lacks acknowledged commits.
+ */
 export function findConflictWithPersistedState(
   state: ClusterState,
   { savedState, promisedTerm }: PersistedMemberState,
 ): string | null {
   if (getHighestTerm(state) < promisedTerm) return `it has been in term ${promisedTerm}, which etcd does not know`;
-  // There is nothing to conflict with if the member no longer has the saved cluster's data (`promisedTerm` is 0), if that cluster never had a primary, or if it was released from Understudy's management.
+  // There is nothing to conflict with if the member no longer has the saved cluster's data (`promisedTerm` is 0), if
+  // that cluster never had a primary, or if it was released from Understudy's management.
   if (promisedTerm === 0 || !savedState?.rule || savedState.released) return null;
   if (savedState.systemId !== state.systemId || savedState.id !== state.id)
     return 'etcd holds another cluster of the same name';

@@ -1,4 +1,5 @@
-// Derives the router's topology from the cluster state and the members' reports: whether the primary accepts work, and which replicas may serve reads.
+// Derives the router's topology from the cluster state and the members' reports: whether the primary accepts work, and
+// which replicas may serve reads.
 //
 // Vocabulary of the cluster state:
 // - A term is the period between two elections.
@@ -18,14 +19,18 @@ import {
 } from '../cluster/index.ts';
 import type { PrimaryState, RoutableServer, Topology } from './topology.ts';
 
-/** The time by which the router must finish draining the primary for the operation `intentId`, such as a switchover. `untilMs` is on the router's monotonic clock and is set when the router first sees the operation. */
+/**
+ * The time by which the router must finish draining the primary for the operation `intentId`, such as a switchover.
+ * `untilMs` is on the router's monotonic clock and is set when the router first sees the operation.
+ */
 export interface DrainDeadline {
   readonly intentId: string;
   readonly untilMs: number;
 }
 
 /**
- * Builds the topology from the cluster state and the members' reports. The primary accepts work (`open`) only if all of these hold:
+ * Builds the topology from the cluster state and the members' reports. The primary accepts work (`open`) only if all of
+ * these hold:
  * 1. The rule of the current term is established.
  * 2. No election for a newer term is in progress.
  * 3. The primary has confirmed that its earlier commits cannot be lost.
@@ -36,21 +41,21 @@ export function buildTopology(
   drainDeadline: DrainDeadline | null,
 ): Topology {
   const { rule } = state;
-  if (state.standby) return buildStandbyTopology(state, state.standby, reports);
+  if (state.standby) return buildStandbyClusterTopology(state, state.standby, reports);
   if (!rule)
     return { term: 0, primary: { kind: 'absent', reason: 'the cluster is being created' }, replicas: [], history: [] };
   const report = reports.get(rule.primary);
   const primaryServer = report?.server;
   return {
     term: rule.term,
-    ...(isFull(report) ? { isFull: true } : {}),
+    ...(isPrimaryDiskFull(report) ? { isFull: true } : {}),
     ...(state.history.at(-1)?.trigger === 'primary-lost' ? { isFormerLost: true } : {}),
     ...(report?.xidBoundary ? { xidBoundary: report.xidBoundary } : {}),
     ...(report?.restart ? { restart: report.restart } : {}),
     ...(primaryServer?.kind === 'primary' && typeof report?.startedAtMs === 'number'
       ? { startedAtMs: report.startedAtMs }
       : {}),
-    ...(primaryServer?.kind === 'starting' && rule.established && !isElecting(state, rule)
+    ...(primaryServer?.kind === 'starting' && rule.established && !isElectionInProgress(state, rule)
       ? { restartsOn: rule.timeline }
       : {}),
     primary: computePrimaryState(state, rule, reports, drainDeadline),
@@ -59,8 +64,11 @@ export function buildTopology(
   };
 }
 
-/** Builds the topology of a standby cluster. No member accepts writes, because all members replicate from another cluster (the source cluster). */
-function buildStandbyTopology(
+/**
+ * Builds the topology of a standby cluster. No member accepts writes, because all members replicate from another
+ * cluster (the source cluster).
+ */
+function buildStandbyClusterTopology(
   state: ClusterState,
   { source }: StandbyClusterSpec,
   reports: ReadonlyMap<MemberId, MemberReport>,
@@ -70,31 +78,46 @@ function buildStandbyTopology(
   return {
     term: state.rule?.term ?? 0,
     primary: { kind: 'absent', reason, elsewhere },
-    replicas: Object.keys(state.members).flatMap(id => toStandbyReplica(state, id, reports.get(id)) ?? []),
+    replicas: Object.keys(state.members).flatMap(id => toStandbyClusterReplica(state, id, reports.get(id)) ?? []),
     history: [],
   };
 }
 
-/** Returns a member of a standby cluster as a routable replica, or null if the member must not serve reads. A member that is cut off from the source cluster keeps serving reads. Reads with a lag limit still avoid such a member, because its lag is reported. */
-function toStandbyReplica(state: ClusterState, id: MemberId, report: MemberReport | undefined): RoutableServer | null {
+/**
+ * Returns a member of a standby cluster as a routable replica, or null if the member must not serve reads. A member
+ * that is cut off from the source cluster keeps serving reads. Reads with a lag limit still avoid such a member,
+ * because its lag is reported.
+ */
+function toStandbyClusterReplica(
+  state: ClusterState,
+  id: MemberId,
+  report: MemberReport | undefined,
+): RoutableServer | null {
   const server = report?.server;
   if (server?.kind !== 'replica' || server.replayPaused || report?.isDamaged) return null;
   if (state.members[id]?.lifecycle !== 'member' || report?.systemId !== state.systemId) return null;
   return toRoutableServer(state, id, server.timeline);
 }
 
-/** Returns the operation that the operator has requested if that operation requires draining the primary (a switchover, or a restart of the primary). Otherwise returns null. */
+/**
+ * Returns the operation that the operator has requested if that operation requires draining the primary (a switchover,
+ * or a restart of the primary). Otherwise returns null.
+ */
 export function findOperationRequiringDrain({ intent, rule }: ClusterState): PendingOperatorRequest | null {
   if (intent?.kind === 'switchover') return intent;
   return intent?.kind === 'restart' && intent.member === rule?.primary ? intent : null;
 }
 
-/** Returns true if the primary's agent has raised the `primary-disk-full` alarm. The agent does not raise the alarm while a member with free disk space is about to take over. Until that takeover, writes continue in the remaining space. */
-function isFull(primaryReport: MemberReport | undefined): boolean {
+/**
+ * Returns true if the primary's agent has raised the `primary-disk-full` alarm. The agent does not raise the alarm
+ * while a member with free disk space is about to take over. Until that takeover, writes continue in the remaining
+ * space.
+ */
+function isPrimaryDiskFull(primaryReport: MemberReport | undefined): boolean {
   return primaryReport?.diskFullForMs !== undefined && primaryReport.alarms.includes('primary-disk-full');
 }
 
-const isElecting = ({ proposal }: ClusterState, rule: QuorumRule): boolean =>
+const isElectionInProgress = ({ proposal }: ClusterState, rule: QuorumRule): boolean =>
   proposal !== null && proposal.term > rule.term;
 
 function computePrimaryState(
@@ -133,8 +156,10 @@ function computePrimaryState(
  * Returns the member as a routable replica, or null if the member must not serve reads.
  *
  * 1. In normal operation, a replica must stream from the current primary, directly or by cascading.
- * 2. During an election, the synchronous standbys of the old primary keep serving reads although they have stopped streaming. The old primary does not serve reads, because it may hold unacknowledged writes.
- * 3. After the election, no replica serves reads until the new rule is established. Until then, a write that is visible on a replica could still be lost.
+ * 2. During an election, the synchronous standbys of the old primary keep serving reads although they have stopped
+ *    streaming. The old primary does not serve reads, because it may hold unacknowledged writes.
+ * 3. After the election, no replica serves reads until the new rule is established. Until then, a write that is visible
+ *    on a replica could still be lost.
  */
 function toReadableReplica(
   state: ClusterState,
@@ -152,12 +177,12 @@ function toReadableReplica(
     report?.isDamaged
   )
     return null;
-  if (compareCollation(report) === 'changed' && compareCollation(reports.get(rule.primary)) === 'unchanged')
+  if (getCollationStatus(report) === 'changed' && getCollationStatus(reports.get(rule.primary)) === 'unchanged')
     return null;
   // The replica is about to be shut down. Reads in flight may finish, but new ones go elsewhere.
   if (state.intent?.kind === 'restart' && state.intent.member === id) return null;
   if (state.members[id]?.lifecycle !== 'member' || report?.systemId !== state.systemId) return null;
-  const isElectionRunning = isElecting(state, rule);
+  const isElectionRunning = isElectionInProgress(state, rule);
   const upstreamStream = server.followsAs === null ? null : parseAnyApplicationName(server.followsAs);
   const isInCurrentTerm = upstreamStream
     ? upstreamStream.term === rule.term
@@ -165,8 +190,11 @@ function toReadableReplica(
   return isInCurrentTerm ? toRoutableServer(state, id, server.timeline) : null;
 }
 
-/** Returns `changed` if the member's machine may sort text differently from the machine that built the indexes. In that case, index scans on the member can miss rows. */
-function compareCollation(report: MemberReport | undefined): 'unchanged' | 'changed' {
+/**
+ * Returns `changed` if the member's machine may sort text differently from the machine that built the indexes. In that
+ * case, index scans on the member can miss rows.
+ */
+function getCollationStatus(report: MemberReport | undefined): 'unchanged' | 'changed' {
   return report?.findings?.some(({ code }) => code === 'collation-changed') ? 'changed' : 'unchanged';
 }
 

@@ -1,17 +1,19 @@
-// The routing decision for one statement: send it to the primary, send it to a replica, wait, or fail. The decision is a function of plain data. The router acts on the decision, and calls {@link chooseServer} again after each wait.
+// The routing decision for one statement: send it to the primary, send it to a replica, wait, or fail. The decision is
+// a function of plain data. The router acts on the decision, and calls {@link chooseServer} again after each wait.
 //
 // A read is routed in these steps:
 // 1. Compute the read's floor, which is the minimum LSN that the read must see.
 // 2. If the floor depends on a pending probe (a query for the primary's WAL position), wait for the probe.
 // 3. Let the load balancer pick among the replicas that have replayed up to the floor.
-// 4. If there is no such replica, the read policy decides whether the read waits for replay, falls back to the primary or fails.
+// 4. If there is no such replica, the read policy decides whether the read waits for replay, falls back to the primary
+//    or fails.
 
 import type { MemberId } from '../cluster/member.ts';
 import type { ConsistencyLevel } from './consistency-levels.ts';
 import type { SessionConsistencyState } from './consistency-state.ts';
 import type { LsnFloor } from './floors.ts';
 import { computeFreshnessRequirement } from './freshness-requirement.ts';
-import { findEjectedFallbackReplica, findUsableReplica, pickReplica } from './load-balancer.ts';
+import { findUsableReplica, pickEjectedReplicaAsLastResort, pickReplica } from './load-balancer.ts';
 import type { ReplicaState } from './replica-state.ts';
 import type { RouteReason } from './route-reasons.ts';
 import type { RouterView } from './router-view.ts';
@@ -29,7 +31,10 @@ export interface RouteRequest {
   readonly level: ConsistencyLevel;
   /** How long the statement has already waited for a fresh replica; 0 on the first call. */
   readonly waitedMs: number;
-  /** The replica to which a batch of other reads is about to be sent. If this replica is fresh enough, the read joins the batch and skips load balancing. The replica's backend then wakes up only once for all the reads. */
+  /**
+   * The replica to which a batch of other reads is about to be sent. If this replica is fresh enough, the read joins
+   * the batch and skips load balancing. The replica's backend then wakes up only once for all the reads.
+   */
   readonly batchReplicaId?: MemberId | null;
 }
 
@@ -42,7 +47,10 @@ export type RouteDecision =
    * flight.
    */
   | { readonly kind: 'wait-probe'; readonly probeId: number; readonly timeoutMs: number; readonly reason: RouteReason }
-  /** Wait until any replica reports a position at or past `floor`, then choose again with `waitedMs` updated. Only reports that arrive during the wait count. */
+  /**
+   * Wait until any replica reports a position at or past `floor`, then choose again with `waitedMs` updated. Only
+   * reports that arrive during the wait count.
+   */
   | { readonly kind: 'wait-replay'; readonly floor: LsnFloor; readonly timeoutMs: number; readonly reason: RouteReason }
   /** No server is available. Queue the statement until the topology or a replica's state changes. */
   | { readonly kind: 'hold'; readonly reason: RouteReason }
@@ -101,7 +109,8 @@ function canFallBackToPrimary(view: RouterView, request: RouteRequest): boolean 
 function routeWithUnknownFloor(view: RouterView, request: RouteRequest, probeId: number, nowMs: number): RouteDecision {
   const { kind } = view.topology.primary;
   if (kind === 'absent' || kind === 'unconfirmed') return routeToPrimary(view, 'floor-unknown');
-  // No replica is usable, so the read will run on the primary anyway. The primary has every commit, so the read need not wait for the probe.
+  // No replica is usable, so the read will run on the primary anyway. The primary has every commit, so the read need
+  // not wait for the probe.
   if (kind === 'open' && canFallBackToPrimary(view, request) && findUsableReplica(view, nowMs) === null)
     return routeToPrimary(view, 'no-replica');
   const timeoutMs = remainingWaitMs(view, request);
@@ -125,7 +134,7 @@ function routeWithoutFreshReplica(
   }
   if (canFallBackToPrimary(view, request) && getStandbyClusterSource(view.topology) === null)
     return routeToPrimary(view, 'no-replica');
-  const ejectedReplica = findEjectedFallbackReplica(view, request.level, floor, nowMs);
+  const ejectedReplica = pickEjectedReplicaAsLastResort(view, request.level, floor, nowMs);
   return ejectedReplica
     ? { kind: 'replica', replica: ejectedReplica, reason: 'last-resort' }
     : { kind: 'hold', reason: 'no-replica' };

@@ -1,6 +1,9 @@
-// Decides how to find the status of an in-doubt commit. A commit is in doubt if the router lost the server after sending COMMIT and before receiving the response.
+// Decides how to find the status of an in-doubt commit. A commit is in doubt if the router lost the server after
+// sending COMMIT and before receiving the response.
 //
-// The router has the transaction ID, and pg_xact_status() on the current primary reports the status of that ID. But if the transaction's WAL was lost in a failover or a crash, the ID may have been assigned to another transaction since. Each promotion and restart therefore records an XID boundary: the first ID of which the server had no record.
+// The router has the transaction ID, and pg_xact_status() on the current primary reports the status of that ID. But if
+// the transaction's WAL was lost in a failover or a crash, the ID may have been assigned to another transaction since.
+// Each promotion and restart therefore records an XID boundary: the first ID of which the server had no record.
 // - If the in-doubt ID is at or above the boundary, the transaction was rolled back.
 // - If the ID is below the boundary, pg_xact_status() can be trusted.
 // - If no boundary was recorded, the outcome is reported as unknown.
@@ -9,11 +12,18 @@ import type { PrimaryRestart } from '../cluster/state.ts';
 import type { Topology } from './topology.ts';
 import type { XidBoundaryHistory } from './xid-boundaries.ts';
 
-/** Identifies one run of a server, from its start to its next restart or crash. No transaction ID is reused within a run. Times are on the server's clock. */
+/**
+ * Identifies one run of a server, from its start to its next restart or crash. No transaction ID is reused within a
+ * run. Times are on the server's clock.
+ */
 export interface ServerRunId {
   /** When the postmaster started. */
   readonly startedAtMs: number;
-  /** When the background writer's statistics were last reset. This reveals a backend crash after which the postmaster kept running (restart_after_crash), because such a crash resets the statistics; see pgstat_reset_after_failure() in pgstat.c. A manual reset looks like a crash, which can make an outcome unknown but never wrong. */
+  /**
+   * When the background writer's statistics were last reset. This reveals a backend crash after which the postmaster
+   * kept running (restart_after_crash), because such a crash resets the statistics; see pgstat_reset_after_failure() in
+   * pgstat.c. A manual reset looks like a crash, which can make an outcome unknown but never wrong.
+   */
   readonly statsResetAtMs: number;
 }
 
@@ -34,7 +44,10 @@ export type CommitStatusStep =
   | { readonly kind: 'unknown'; readonly reason: string }
   /** Query pg_xact_status() on the current primary. */
   | { readonly kind: 'query-status' }
-  /** The commit was sent to the server that is still the primary. pg_xact_status() may be wrong if that server has restarted since; continue with {@link planCommitStatusCheckOnSamePrimary}. */
+  /**
+   * The commit was sent to the server that is still the primary. pg_xact_status() may be wrong if that server has
+   * restarted since; continue with {@link planCommitStatusCheckOnSamePrimary}.
+   */
   | { readonly kind: 'check-same-primary' }
   /** The status cannot be determined yet. Try again when the topology changes. */
   | { readonly kind: 'wait' };
@@ -44,7 +57,10 @@ const QUERY_STATUS: CommitStatusStep = { kind: 'query-status' };
 const CHECK_SAME_PRIMARY: CommitStatusStep = { kind: 'check-same-primary' };
 const WAIT: CommitStatusStep = { kind: 'wait' };
 
-/** Returns the status of an in-doubt commit if the XID boundaries already determine the status. Otherwise returns the next step to take. */
+/**
+ * Returns the status of an in-doubt commit if the XID boundaries already determine the status. Otherwise returns the
+ * next step to take.
+ */
 export function planCommitStatusCheck(
   commit: InDoubtCommit,
   topology: Topology,

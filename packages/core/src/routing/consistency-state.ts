@@ -1,45 +1,66 @@
-// Tracks which commits later reads must see, for the router as a whole (`strong` consistency) and for each session (read-your-writes and monotonic reads).
+// Tracks which commits later reads must see, for the router as a whole (`strong` consistency) and for each session
+// (read-your-writes and monotonic reads).
 //
-// PostgreSQL does not return the LSN of a commit, and querying the LSN after every statement would cost a round trip. The router therefore records only the ID of the next probe (a query for the server's WAL position). That probe is sent after the statement completed, so the probe returns a position at or past everything the statement wrote or saw. This position becomes a floor: the minimum WAL position that a replica must have replayed to serve a later read.
+// PostgreSQL does not return the LSN of a commit, and querying the LSN after every statement would cost a round trip.
+// The router therefore records only the ID of the next probe (a query for the server's WAL position). That probe is
+// sent after the statement completed, so the probe returns a position at or past everything the statement wrote or saw.
+// This position becomes a floor: the minimum WAL position that a replica must have replayed to serve a later read.
 
 import type { MemberId } from '../cluster/member.ts';
 import { type LsnFloor, mergeLsnFloors, NO_LSN_FLOOR } from './floors.ts';
-import { newProbeCounters, nextProbeId, type ProbeCounters, recordProbeAnswered } from './probes.ts';
+import { createProbeCounters, nextProbeId, type ProbeCounters, recordProbeAnswered } from './probes.ts';
 import type { ReplicaState } from './replica-state.ts';
 import type { Topology } from './topology.ts';
 
-/** Tracks the commits that the router has acknowledged to any client, in any worker. The functions in this file mutate this state in place. */
+/**
+ * Tracks the commits that the router has acknowledged to any client, in any worker. The functions in this file mutate
+ * this state in place.
+ */
 export interface RouterConsistencyState {
   /** Counts the probes for the primary's WAL insert position. */
   readonly probes: ProbeCounters;
   /** The position that the latest probe returned. */
   floor: LsnFloor;
-  /** ID of the probe that will return a position at or past every commit acknowledged so far, or 0 if no probe is needed. */
+  /**
+   * ID of the probe that will return a position at or past every commit acknowledged so far, or 0 if no probe is
+   * needed.
+   */
   probeId: number;
 }
 
 /** Tracks what one session has written and read. The functions in this file mutate this state in place. */
 export interface SessionConsistencyState {
   floor: LsnFloor;
-  /** ID of the probe that will return a position at or past everything this session wrote or read on the primary. 0 if `floor` is already at or past all of that. */
+  /**
+   * ID of the probe that will return a position at or past everything this session wrote or read on the primary. 0 if
+   * `floor` is already at or past all of that.
+   */
   primaryProbeId: number;
-  /** The replica that served the session's last read. Reset to null once a probe has returned that replica's position. */
+  /**
+   * The replica that served the session's last read. Reset to null once a probe has returned that replica's position.
+   */
   replicaId: MemberId | null;
   /** ID of the probe that will return a position at or past everything this session read on the replica `replicaId`. */
   replicaProbeId: number;
 }
 
-/** Creates the router's state. Reads must also see the commits that the router acknowledged before it restarted. `probeId` therefore starts at 1, which makes `strong` reads wait for the first probe. */
-export function newRouterConsistencyState(): RouterConsistencyState {
-  return { probes: newProbeCounters(), floor: NO_LSN_FLOOR, probeId: 1 };
+/**
+ * Creates the router's state. Reads must also see the commits that the router acknowledged before it restarted.
+ * `probeId` therefore starts at 1, which makes `strong` reads wait for the first probe.
+ */
+export function createRouterConsistencyState(): RouterConsistencyState {
+  return { probes: createProbeCounters(), floor: NO_LSN_FLOOR, probeId: 1 };
 }
 
 /** Creates the state of a session that has not read or written anything. */
-export function newSessionConsistencyState(): SessionConsistencyState {
+export function createSessionConsistencyState(): SessionConsistencyState {
   return { floor: NO_LSN_FLOOR, primaryProbeId: 0, replicaId: null, replicaProbeId: 0 };
 }
 
-/** Records a commit on the primary by a transaction that may have written. Call this before the commit is acknowledged to the client. */
+/**
+ * Records a commit on the primary by a transaction that may have written. Call this before the commit is acknowledged
+ * to the client.
+ */
 export function recordCommit(router: RouterConsistencyState, session: SessionConsistencyState): void {
   const probeId = nextProbeId(router.probes);
   router.probeId = probeId;
@@ -83,7 +104,10 @@ export function recordPrimaryPosition(
   router.floor = mergeLsnFloors(router.floor, floor, topology);
 }
 
-/** Records that another worker of this router has acknowledged a commit. `strong` reads that begin after this call will see that commit. */
-export function recordOtherWorkerCommit(router: RouterConsistencyState): void {
+/**
+ * Records that another worker of this router has acknowledged a commit. `strong` reads that begin after this call will
+ * see that commit.
+ */
+export function recordCommitByOtherWorker(router: RouterConsistencyState): void {
   router.probeId = nextProbeId(router.probes);
 }

@@ -1,4 +1,5 @@
-// Formats and parses consistency tokens. A token carries a session's floor (the minimum LSN that the session's reads must see) to another session or process. This gives read-your-writes across connections.
+// Formats and parses consistency tokens. A token carries a session's floor (the minimum LSN that the session's reads
+// must see) to another session or process. This gives read-your-writes across connections.
 
 import { formatLsn, parseLsn } from '../cluster/lsn.ts';
 import type { LsnFloor } from './floors.ts';

@@ -4,7 +4,11 @@
 import { type Lsn, maxLsn, minLsn } from '../cluster/lsn.ts';
 import type { Topology } from './topology.ts';
 
-/** The minimum WAL position that a read must see. To make a commit visible, the position is sampled on the primary after the commit has completed, so the position is never before the end of the commit record. Timeline 0 stands for the primary's current timeline. */
+/**
+ * The minimum WAL position that a read must see. To make a commit visible, the position is sampled on the primary after
+ * the commit has completed, so the position is never before the end of the commit record. Timeline 0 stands for the
+ * primary's current timeline.
+ */
 export interface LsnFloor {
   readonly timeline: number;
   readonly lsn: Lsn;
@@ -22,12 +26,15 @@ export interface TimelinePosition {
 /** Returns the timeline that the primary writes, or 0 if it is unknown. */
 export function currentTimeline(topology: Topology): number {
   return topology.primary.kind === 'absent'
-    ? newestTimeline(topology)
-    : topology.primary.server.timeline || newestTimeline(topology);
+    ? newestReplicaTimeline(topology)
+    : topology.primary.server.timeline || newestReplicaTimeline(topology);
 }
 
-/** Returns the newest timeline that any replica is on. This timeline stands in for the primary's while there is no primary or the primary's timeline is unknown. */
-function newestTimeline(topology: Topology): number {
+/**
+ * Returns the newest timeline that any replica is on. This timeline stands in for the primary's while there is no
+ * primary or the primary's timeline is unknown.
+ */
+function newestReplicaTimeline(topology: Topology): number {
   let timeline = 0;
   for (const replica of topology.replicas) timeline = Math.max(timeline, replica.timeline);
   return timeline;
@@ -36,9 +43,12 @@ function newestTimeline(topology: Topology): number {
 /**
  * Translates a floor to the primary's current timeline. The result depends on the floor's timeline:
  *
- * 1. The timeline was ended by a failover. The WAL past the fork point is lost, so the floor is capped at the fork point.
- * 2. The timeline is missing from the history, because it never belonged to this cluster or is too old to be listed. To be safe, the floor becomes the newest fork point. If the history is empty, the floor keeps its LSN.
- * 3. The timeline is newer than the primary's. The floor is returned unchanged, so only a server on that newer timeline satisfies the floor.
+ * 1. The timeline was ended by a failover. The WAL past the fork point is lost, so the floor is capped at the fork
+ *    point.
+ * 2. The timeline is missing from the history, because it never belonged to this cluster or is too old to be listed. To
+ *    be safe, the floor becomes the newest fork point. If the history is empty, the floor keeps its LSN.
+ * 3. The timeline is newer than the primary's. The floor is returned unchanged, so only a server on that newer timeline
+ *    satisfies the floor.
  */
 export function mapLsnFloorToCurrentTimeline(floor: LsnFloor, topology: Topology): LsnFloor {
   const current = currentTimeline(topology);

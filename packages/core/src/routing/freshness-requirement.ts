@@ -55,9 +55,12 @@ export type FreshnessRequirement =
 const NO_REQUIREMENT: FreshnessRequirement = { kind: 'floor', floor: NO_LSN_FLOOR, requiredReplicaId: null };
 
 /**
- * Returns the freshness that a read at this consistency level currently requires. As a side effect, applies new probe results to the session's floor.
+ * Returns the freshness that a read at this consistency level currently requires. As a side effect, applies new probe
+ * results to the session's floor.
  *
- * In the result, `requiredReplicaId` is the replica that served the session's last read, if no probe has returned that replica's position since. The new read must not go to another replica, which could be further behind and return older data.
+ * In the result, `requiredReplicaId` is the replica that served the session's last read, if no probe has returned that
+ * replica's position since. The new read must not go to another replica, which could be further behind and return older
+ * data.
  */
 export function computeFreshnessRequirement(
   level: ConsistencyLevel,
@@ -72,7 +75,9 @@ export function computeFreshnessRequirement(
   // The topology is out of date, so another primary may have accepted writes by now. The last known position of the
   // primary is therefore not a valid floor.
   if (level.kind === 'strong' && view.topology.isStale) return { kind: 'pending', probeId: nextProbeId(router.probes) };
-  // Commits of other sessions count only up to the read's barrier, which was fixed when the read began. Later commits therefore do not prolong the wait. The session's own writes and reads always count, so the read waits for the later of the two probes.
+  // Commits of other sessions count only up to the read's barrier, which was fixed when the read began. Later commits
+  // therefore do not prolong the wait. The session's own writes and reads always count, so the read waits for the later
+  // of the two probes.
   const barrier = view.barrier ?? router;
   const probeId = level.kind === 'strong' ? Math.max(barrier.probeId, session.primaryProbeId) : session.primaryProbeId;
   if (!isProbeAnswered(router.probes, probeId)) return { kind: 'pending', probeId };

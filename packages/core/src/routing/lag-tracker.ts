@@ -3,7 +3,10 @@
 
 import type { Lsn } from '../cluster/lsn.ts';
 
-/** When there are more samples than this, every other sample in the older half is dropped. Older history gets coarser, and the error never exceeds the gap between two samples. */
+/**
+ * When there are more samples than this, every other sample in the older half is dropped. Older history gets coarser,
+ * and the error never exceeds the gap between two samples.
+ */
 const MAX_SAMPLES = 1024;
 
 interface PositionSample {

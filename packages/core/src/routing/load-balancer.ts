@@ -20,7 +20,11 @@ const WAIT_TOLERANCE_FACTOR = 1.25;
 const LATENCY_OFFSET_MS = 0.5;
 /** The fraction of its normal share of reads that a new or readmitted replica gets when slow start begins. */
 const INITIAL_SLOW_START_SHARE = 0.1;
-/** A replica that has been idle for this multiple of its estimated latency gets one trial read, which refreshes the estimate. The required idle time is clamped to `TRIAL_IDLE_LIMITS_MS`. Without trial reads, one slow response (a cold cache, a long report) would keep the replica idle for as long as the other replicas can handle the load. */
+/**
+ * A replica that has been idle for this multiple of its estimated latency gets one trial read, which refreshes the
+ * estimate. The required idle time is clamped to `TRIAL_IDLE_LIMITS_MS`. Without trial reads, one slow response (a cold
+ * cache, a long report) would keep the replica idle for as long as the other replicas can handle the load.
+ */
 const TRIAL_IDLE_LATENCY_MULTIPLE = 50;
 const TRIAL_IDLE_LIMITS_MS = { min: 100, max: 1_000 } as const;
 /** Number of random draws before falling back to a linear scan of the candidates. */
@@ -33,17 +37,23 @@ interface PickContext {
   readonly floor: LsnFloor;
   readonly nowMs: number;
   readonly random: () => number;
-  /** A random number drawn once per read. A replica in slow start is eligible only if it has ramped up to at least this fraction of its normal share. A value of 0 therefore disables slow start. */
+  /**
+   * A random number drawn once per read. A replica in slow start is eligible only if it has ramped up to at least this
+   * fraction of its normal share. A value of 0 therefore disables slow start.
+   */
   readonly slowStartDraw: number;
 }
 
 /**
  * Picks the replica for a read, or returns null if no replica can serve the read.
  *
- * A replica's weight determines how often the replica is drawn and how much load it can take. With zones, two replicas are drawn from the router's zone and a third from the other zones. The expected wait of the third replica is multiplied by `zonePenalty`, so other zones get only the load that the local zone cannot handle.
+ * A replica's weight determines how often the replica is drawn and how much load it can take. With zones, two replicas
+ * are drawn from the router's zone and a third from the other zones. The expected wait of the third replica is
+ * multiplied by `zonePenalty`, so other zones get only the load that the local zone cannot handle.
  *
  * @param requiredReplicaId If set, no other replica is considered.
- * @param batchReplicaId A replica already drawn for other reads in the same batch. If that replica can serve this read, no draw takes place.
+ * @param batchReplicaId A replica already drawn for other reads in the same batch. If that replica can serve this read,
+ *   no draw takes place.
  */
 export function pickReplica(
   view: RouterView,
@@ -83,8 +93,11 @@ export function findUsableReplica(view: RouterView, nowMs: number): ReplicaState
   );
 }
 
-/** Picks a replica when all replicas are ejected. Among the replicas that are fresh enough, returns the replica whose ejection ends first. Returns null if none is fresh enough. */
-export function findEjectedFallbackReplica(
+/**
+ * Picks a replica when all replicas are ejected. Among the replicas that are fresh enough, returns the replica whose
+ * ejection ends first. Returns null if none is fresh enough.
+ */
+export function pickEjectedReplicaAsLastResort(
   view: RouterView,
   level: ConsistencyLevel,
   floor: LsnFloor,
@@ -113,7 +126,8 @@ export function isReplicaUsable(
   ejectionHandling: 'exclude-ejected' | 'include-ejected' = 'exclude-ejected',
 ): boolean {
   if (replica.replayPaused || replica.exceedsLagLimit || replica.server.weight <= 0) return false;
-  // A delayed replica serves only `eventual` reads. The floor alone would not exclude such a replica: a session that has not written yet has no floor, but still does not expect deliberately delayed data.
+  // A delayed replica serves only `eventual` reads. The floor alone would not exclude such a replica: a session that
+  // has not written yet has no floor, but still does not expect deliberately delayed data.
   if (replica.server.applyDelayMs !== undefined && level.kind !== 'eventual') return false;
   if (nowMs < replica.ejectedUntilMs && ejectionHandling === 'exclude-ejected') return false;
   const sinceReportMs = nowMs - replica.observedAtMs;
@@ -185,7 +199,8 @@ function pickTrialCandidate(
 ): ReplicaState | null {
   if (first === null || second === null) return null;
   const dueReplica = isTrialDue(first, nowMs) ? first : isTrialDue(second, nowMs) ? second : null;
-  // Record the trial read now rather than when it completes. The response may take long, and the replica should get no second trial read in the meantime.
+  // Record the trial read now rather than when it completes. The response may take long, and the replica should get no
+  // second trial read in the meantime.
   if (dueReplica) dueReplica.lastTrialAtMs = nowMs;
   return dueReplica;
 }

@@ -2,7 +2,10 @@
 // past every commit that completed before the probe was sent. Sessions therefore need no probes of their own: a session
 // that commits notes the ID of the next probe, and all such sessions share that probe's result.
 
-/** Counts the probes that were sent to one server and the probes that it answered. The functions in this file mutate the counters in place. */
+/**
+ * Counts the probes that were sent to one server and the probes that it answered. The functions in this file mutate the
+ * counters in place.
+ */
 export interface ProbeCounters {
   /** ID of the last probe sent. */
   lastSentId: number;
@@ -10,11 +13,14 @@ export interface ProbeCounters {
   lastAnsweredId: number;
 }
 
-export function newProbeCounters(): ProbeCounters {
+export function createProbeCounters(): ProbeCounters {
   return { lastSentId: 0, lastAnsweredId: 0 };
 }
 
-/** Returns the ID of the next probe. That probe, like any later probe, will return a position at or past everything that has happened on the server so far. */
+/**
+ * Returns the ID of the next probe. That probe, like any later probe, will return a position at or past everything that
+ * has happened on the server so far.
+ */
 export function nextProbeId(probes: ProbeCounters): number {
   return probes.lastSentId + 1;
 }
@@ -24,7 +30,10 @@ export function isProbeAnswered(probes: ProbeCounters, probeId: number): boolean
   return probes.lastAnsweredId >= probeId;
 }
 
-/** Records that a probe is being sent, and returns the probe's ID. If the connection breaks, the probe is never answered and the caller sends another. */
+/**
+ * Records that a probe is being sent, and returns the probe's ID. If the connection breaks, the probe is never answered
+ * and the caller sends another.
+ */
 export function recordProbeSent(probes: ProbeCounters): number {
   probes.lastSentId++;
   return probes.lastSentId;

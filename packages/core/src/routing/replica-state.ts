@@ -1,13 +1,17 @@
-// The router's state for each replica: replay position, lag, load, latency and health. The load balancer reads this state. The functions here update the state, and eject (temporarily exclude) replicas that fail or are unusually slow.
+// The router's state for each replica: replay position, lag, load, latency and health. The load balancer reads this
+// state. The functions here update the state, and eject (temporarily exclude) replicas that fail or are unusually slow.
 
 import { lagBytes } from '../cluster/lsn.ts';
 import type { TimelinePosition } from './floors.ts';
-import { newProbeCounters, type ProbeCounters, recordProbeAnswered } from './probes.ts';
+import { createProbeCounters, type ProbeCounters, recordProbeAnswered } from './probes.ts';
 import type { RoutableServer } from './topology.ts';
 
 /** Load-balancing limits and tuning. Times are in milliseconds. */
 export interface LoadBalancingPolicy {
-  /** A replica that lags more than this takes no reads; null means no limit. To avoid flapping, the replica is readmitted only when its lag has dropped to half the limit. */
+  /**
+   * A replica that lags more than this takes no reads; null means no limit. To avoid flapping, the replica is
+   * readmitted only when its lag has dropped to half the limit.
+   */
   readonly maxLagMs: number | null;
   readonly maxLagBytes: number | null;
   /** A replica that has not reported its position for this long takes no reads. */
@@ -19,7 +23,10 @@ export interface LoadBalancingPolicy {
   /** Duration of the first ejection. It doubles with each further ejection, up to `maxEjectionMs`. */
   readonly ejectionMs: number;
   readonly maxEjectionMs: number;
-  /** A replica is ejected if its latency exceeds the median both by this factor and by at least `outlierFloorMs`. 0 disables the check. */
+  /**
+   * A replica is ejected if its latency exceeds the median both by this factor and by at least `outlierFloorMs`. 0
+   * disables the check.
+   */
   readonly outlierFactor: number;
   readonly outlierFloorMs: number;
   /** Multiplier for the expected wait on a replica in another zone. 1 disables zone preference. */
@@ -60,7 +67,10 @@ export interface ReplicaState {
   readonly probes: ProbeCounters;
   /** Number of statements sent and not yet answered. */
   inFlight: number;
-  /** Moving average of recent response times. During the first {@link WARMUP_RESPONSES} responses, the value is the shortest response time instead. Before the first response, the value is 0. */
+  /**
+   * Moving average of recent response times. During the first {@link WARMUP_RESPONSES} responses, the value is the
+   * shortest response time instead. Before the first response, the value is 0.
+   */
   latencyMs: number;
   /** Number of responses from which `latencyMs` was computed, capped at {@link WARMUP_RESPONSES}. */
   responseCount: number;
@@ -86,8 +96,11 @@ export interface ReplayObservation {
   readonly probeId: number;
 }
 
-/** Creates the state for a replica. Pass `warm` for a replica that was already in the cluster when the router started. Such a replica skips slow start. */
-export function newReplicaState(server: RoutableServer, nowMs: number, startMode: 'warm' | 'slow'): ReplicaState {
+/**
+ * Creates the state for a replica. Pass `warm` for a replica that was already in the cluster when the router started.
+ * Such a replica skips slow start.
+ */
+export function createReplicaState(server: RoutableServer, nowMs: number, startMode: 'warm' | 'slow'): ReplicaState {
   return {
     server,
     position: { timeline: 0, lsn: 0n },
@@ -96,7 +109,7 @@ export function newReplicaState(server: RoutableServer, nowMs: number, startMode
     observedAtMs: Number.NEGATIVE_INFINITY,
     replayPaused: false,
     exceedsLagLimit: false,
-    probes: newProbeCounters(),
+    probes: createProbeCounters(),
     inFlight: 0,
     latencyMs: 0,
     responseCount: 0,
@@ -142,7 +155,11 @@ export function recordRequestStart(replica: ReplicaState): void {
   replica.inFlight++;
 }
 
-/** Weights of the newest response in the moving average when responses arrive close together. A faster-than-average response weighs more than a slower one, because a fast response is better evidence: a slow server never responds quickly, but a fast server is sometimes slow (a long statement, a cold cache). */
+/**
+ * Weights of the newest response in the moving average when responses arrive close together. A faster-than-average
+ * response weighs more than a slower one, because a fast response is better evidence: a slow server never responds
+ * quickly, but a fast server is sometimes slow (a long statement, a cold cache).
+ */
 const SLOW_RESPONSE_WEIGHT = 0.1;
 const FAST_RESPONSE_WEIGHT = 0.5;
 /**
@@ -151,7 +168,11 @@ const FAST_RESPONSE_WEIGHT = 0.5;
  */
 const LATENCY_HALF_LIFE_MS = 5_000;
 
-/** The latency counts as unknown until this many responses have arrived. The first responses are slow, because they come over new connections and from cold caches. An estimate based on those responses would keep the replica idle for as long as the other replicas can handle the load. */
+/**
+ * The latency counts as unknown until this many responses have arrived. The first responses are slow, because they come
+ * over new connections and from cold caches. An estimate based on those responses would keep the replica idle for as
+ * long as the other replicas can handle the load.
+ */
 const WARMUP_RESPONSES = 4;
 
 /** Returns the replica's expected latency, or 0 if it is not known yet. */
@@ -165,7 +186,10 @@ function latencyDecayFactor(idleMs: number): number {
   return idleMs < 50 ? 1 : 2 ** (-idleMs / LATENCY_HALF_LIFE_MS);
 }
 
-/** Records a response. An SQL error counts as a response too, because the error shows that the server works. `latencyMs` is the time from sending the statement to the end of the response. */
+/**
+ * Records a response. An SQL error counts as a response too, because the error shows that the server works. `latencyMs`
+ * is the time from sending the statement to the end of the response.
+ */
 export function recordRequestFinish(replica: ReplicaState, latencyMs: number, nowMs: number): void {
   if (replica.inFlight > 0) replica.inFlight--;
   if (replica.responseCount < WARMUP_RESPONSES) {

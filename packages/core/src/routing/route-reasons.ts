@@ -42,15 +42,22 @@ export function describeRouteReason(reason: RouteReason): string {
   return DESCRIPTIONS[reason];
 }
 
-/** An alternative description of the reason `asked-for-primary`, for a client that forced the route with the `understudy.route` setting. */
-export const PRIMARY_ROUTE_SETTING_DESCRIPTION = 'understudy.route = primary';
+/**
+ * An alternative description of the reason `asked-for-primary`, for a client that forced the route with the
+ * `understudy.route` setting.
+ */
+export const FORCED_PRIMARY_ROUTE_DESCRIPTION = 'understudy.route = primary';
 
 const REASON_BY_DESCRIPTION: ReadonlyMap<string, RouteReason> = new Map<string, RouteReason>([
   ...Object.entries(DESCRIPTIONS).map(([reason, description]) => [description, reason as RouteReason] as const),
-  [PRIMARY_ROUTE_SETTING_DESCRIPTION, 'asked-for-primary'],
+  [FORCED_PRIMARY_ROUTE_DESCRIPTION, 'asked-for-primary'],
 ]);
 
-/** The inverse of {@link describeRouteReason}. The router also uses descriptions that are not listed here, such as `in a transaction` or a statement's classification. Each of those explains why a statement needs the primary, so an unlisted description maps to `write`. */
+/**
+ * The inverse of {@link describeRouteReason}. The router also uses descriptions that are not listed here, such as `in a
+ * transaction` or a statement's classification. Each of those explains why a statement needs the primary, so an
+ * unlisted description maps to `write`.
+ */
 export function parseRouteReason(description: string): RouteReason {
   return REASON_BY_DESCRIPTION.get(description) ?? 'write';
 }

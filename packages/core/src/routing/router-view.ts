@@ -6,9 +6,9 @@ import type { RouterConsistencyState } from './consistency-state.ts';
 import { currentTimeline } from './floors.ts';
 import type { ReadBarrier } from './read-barrier.ts';
 import {
+  createReplicaState,
   DEFAULT_LOAD_BALANCING_POLICY,
   type LoadBalancingPolicy,
-  newReplicaState,
   type ReplicaState,
 } from './replica-state.ts';
 import type { RoutableServer, Topology } from './topology.ts';
@@ -61,7 +61,10 @@ export interface RouterView {
   /** The primary's entry among the candidates, or null if it does not share the reads. */
   readonly primary: ReplicaState | null;
   readonly consistencyState: RouterConsistencyState;
-  /** The commits that the current read must see, fixed when the read began. If null, the read must see every commit acknowledged so far. */
+  /**
+   * The commits that the current read must see, fixed when the read began. If null, the read must see every commit
+   * acknowledged so far.
+   */
   readonly barrier: ReadBarrier | null;
   readonly policy: ReadPolicy;
 }
@@ -103,7 +106,11 @@ export function buildRouterView(input: RouterViewInput): RouterView {
   };
 }
 
-/** Returns a copy of the view with the barrier of one read. The fields are copied one by one for speed, because this function runs for every read. A spread would give the copy a different V8 hidden class, which slows down all code that uses views. */
+/**
+ * Returns a copy of the view with the barrier of one read. The fields are copied one by one for speed, because this
+ * function runs for every read. A spread would give the copy a different V8 hidden class, which slows down all code
+ * that uses views.
+ */
 export function withReadBarrier(view: RouterView, barrier: NonNullable<RouterView['barrier']>): RouterView {
   const { topology, candidates, candidatesById, localCandidateCount, maxWeight, primary, consistencyState, policy } =
     view;
@@ -122,9 +129,12 @@ export function withReadBarrier(view: RouterView, barrier: NonNullable<RouterVie
 
 const MAX_LSN = 0xffff_ffff_ffff_ffffn;
 
-/** Creates a `ReplicaState` for the primary, so that the load balancer can pick the primary like a replica that is always available and never stale. The state tracks the primary's load, so keep the state when the view is rebuilt. */
-export function newPrimaryReadCandidate(server: RoutableServer, topology: Topology, nowMs: number): ReplicaState {
-  const state = newReplicaState(server, nowMs, 'warm');
+/**
+ * Creates a `ReplicaState` for the primary, so that the load balancer can pick the primary like a replica that is
+ * always available and never stale. The state tracks the primary's load, so keep the state when the view is rebuilt.
+ */
+export function createReadCandidateForPrimary(server: RoutableServer, topology: Topology, nowMs: number): ReplicaState {
+  const state = createReplicaState(server, nowMs, 'warm');
   state.position = { timeline: currentTimeline(topology), lsn: MAX_LSN };
   state.observedAtMs = Number.POSITIVE_INFINITY;
   return state;
@@ -145,7 +155,7 @@ export function reconcileReplicaStates(
       replica =>
         replica.server.id === server.id && replica.server.host === server.host && replica.server.port === server.port,
     );
-    if (!existing) return newReplicaState(server, nowMs, startMode);
+    if (!existing) return createReplicaState(server, nowMs, startMode);
     existing.server = server;
     return existing;
   });

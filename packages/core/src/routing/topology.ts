@@ -1,4 +1,5 @@
-// The topology is the router's picture of the cluster: the primary and its state, the replicas, and the timeline history. The topology is built from the cluster state or, for an externally managed cluster, by querying the servers.
+// The topology is the router's picture of the cluster: the primary and its state, the replicas, and the timeline
+// history. The topology is built from the cluster state or, for an externally managed cluster, by querying the servers.
 
 import type { MemberId } from '../cluster/member.ts';
 import type { PrimaryRestart } from '../cluster/state.ts';
@@ -22,7 +23,10 @@ export interface RoutableServer {
 /** Whether the primary accepts new statements now (`open`), and if not, why. */
 export type PrimaryState =
   | { readonly kind: 'open'; readonly server: RoutableServer }
-  /** The server runs as the primary, but the router still queues all work. The synchronous standbys have not yet confirmed the WAL from before the primary's promotion or restart, so that WAL could still be lost. */
+  /**
+   * The server runs as the primary, but the router still queues all work. The synchronous standbys have not yet
+   * confirmed the WAL from before the primary's promotion or restart, so that WAL could still be lost.
+   */
   | { readonly kind: 'unconfirmed'; readonly server: RoutableServer }
   /**
    * The primary is being drained for a switchover or a planned restart. Open transactions may finish until
@@ -33,8 +37,10 @@ export type PrimaryState =
    * There is no primary.
    *
    * - `last`: the previous primary, in an externally managed cluster.
-   * - `next`: the elected replica that is being promoted. The router may connect to this replica in advance but must not send queries.
-   * - `elsewhere`: set in a standby cluster, which replicates from another cluster (the source cluster). Holds the addresses of the source cluster, where writes must go.
+   * - `next`: the elected replica that is being promoted. The router may connect to this replica in advance but must
+   *   not send queries.
+   * - `elsewhere`: set in a standby cluster, which replicates from another cluster (the source cluster). Holds the
+   *   addresses of the source cluster, where writes must go.
    */
   | {
       readonly kind: 'absent';
@@ -44,7 +50,10 @@ export type PrimaryState =
       readonly elsewhere?: string;
     };
 
-/** In a standby cluster, returns the addresses of the cluster that it replicates from. Returns null in any other cluster. */
+/**
+ * In a standby cluster, returns the addresses of the cluster that it replicates from. Returns null in any other
+ * cluster.
+ */
 export function getStandbyClusterSource({ primary }: Topology): string | null {
   return primary.kind === 'absent' ? (primary.elsewhere ?? null) : null;
 }
@@ -66,7 +75,10 @@ export interface Topology {
   readonly isStale?: true;
   /** Set if the primary's disk is full and no member can take over. Statements that need disk space are rejected. */
   readonly isFull?: true;
-  /** Set if the previous primary was lost together with its agent. No process is then left on that machine to close the router's connections to the previous primary. */
+  /**
+   * Set if the previous primary was lost together with its agent. No process is then left on that machine to close the
+   * router's connections to the previous primary.
+   */
   readonly isFormerLost?: true;
   /**
    * The first transaction ID (xid8, in decimal) of which the primary had no record when it was promoted. Absent if
@@ -79,7 +91,10 @@ export interface Topology {
    * When the primary's postmaster started. A change of this value reveals a restart even if `restart` was not reported.
    */
   readonly startedAtMs?: number;
-  /** Set only while the primary is restarting, to the primary's timeline. This gives early warning of the restart: the restarted server may already reuse transaction IDs before a report shows the new `startedAtMs`. */
+  /**
+   * Set only while the primary is restarting, to the primary's timeline. This gives early warning of the restart: the
+   * restarted server may already reuse transaction IDs before a report shows the new `startedAtMs`.
+   */
   readonly restartsOn?: number;
   /** The fork points of the primary's timeline: where each older timeline ended, newest last. */
   readonly history: readonly { readonly timeline: number; readonly endLsn: bigint }[];

@@ -9,7 +9,10 @@ export interface WaitQueueEntry<K, T> {
   readonly value: T;
 }
 
-/** A bounded queue of waiters, ordered by ascending key. Each waiter waits for an increasing value, such as a replayed LSN or a probe ID, to reach the waiter's key. */
+/**
+ * A bounded queue of waiters, ordered by ascending key. Each waiter waits for an increasing value, such as a replayed
+ * LSN or a probe ID, to reach the waiter's key.
+ */
 export class WaitQueue<K extends bigint | number, T> {
   readonly #capacity: number;
   #waiters: WaitQueueEntry<K, T>[] = [];

@@ -1,14 +1,23 @@
-// Remembers the XID boundaries of recent promotions and restarts. A boundary is the first transaction ID of which the promoted or restarted server had no record. IDs at or above the boundary may have been reused, so pg_xact_status() cannot be trusted for those IDs.
+// Remembers the XID boundaries of recent promotions and restarts. A boundary is the first transaction ID of which the
+// promoted or restarted server had no record. IDs at or above the boundary may have been reused, so pg_xact_status()
+// cannot be trusted for those IDs.
 //
-// The router needs the boundaries to find the status of in-doubt commits, which are commits that got no response because the server was lost.
+// The router needs the boundaries to find the status of in-doubt commits, which are commits that got no response
+// because the server was lost.
 
 import type { PrimaryRestart } from '../cluster/state.ts';
 import type { Topology } from './topology.ts';
 
-/** Number of failovers, and of restarts, to remember. Older entries are not needed, because the router checks an in-doubt commit soon after losing the server. */
+/**
+ * Number of failovers, and of restarts, to remember. Older entries are not needed, because the router checks an
+ * in-doubt commit soon after losing the server.
+ */
 const MAX_ENTRIES = 100;
 
-/** Recorded as the start time of a primary that is restarting. This value differs from every real start time, so every in-doubt commit on that primary counts as sent before a restart. */
+/**
+ * Recorded as the start time of a primary that is restarting. This value differs from every real start time, so every
+ * in-doubt commit on that primary counts as sent before a restart.
+ */
 const UNKNOWN_START_TIME = Number.POSITIVE_INFINITY;
 
 /**
@@ -20,7 +29,10 @@ const UNKNOWN_START_TIME = Number.POSITIVE_INFINITY;
  */
 export type XidClassification = 'rolled-back' | 'query-status' | 'unknown';
 
-/** The XID boundary at which each timeline began, and the boundaries of the primaries' restarts. If several failovers happen between a commit and its status check, the boundary of the first failover applies. */
+/**
+ * The XID boundary at which each timeline began, and the boundaries of the primaries' restarts. If several failovers
+ * happen between a commit and its status check, the boundary of the first failover applies.
+ */
 export class XidBoundaryHistory {
   readonly #boundaryByTimeline = new Map<number, string>();
   /** The latest postmaster start time seen for each timeline's primary. */
@@ -29,14 +41,14 @@ export class XidBoundaryHistory {
 
   /** Records the boundary, restart and start time that a topology reports for its primary. */
   record({ primary, xidBoundary, restart, startedAtMs, restartsOn }: Topology): void {
-    if (restartsOn !== undefined) setBounded(this.#lastStartedAtMs, restartsOn, UNKNOWN_START_TIME);
+    if (restartsOn !== undefined) setAndEvictOldest(this.#lastStartedAtMs, restartsOn, UNKNOWN_START_TIME);
     if (primary.kind === 'absent') return;
-    if (startedAtMs !== undefined) setBounded(this.#lastStartedAtMs, primary.server.timeline, startedAtMs);
+    if (startedAtMs !== undefined) setAndEvictOldest(this.#lastStartedAtMs, primary.server.timeline, startedAtMs);
     if (restart !== undefined && this.#restarts.at(-1)?.before !== restart.before) {
       if (this.#restarts.length >= MAX_ENTRIES) this.#restarts.shift();
       this.#restarts.push({ ...restart, timeline: primary.server.timeline });
     }
-    if (xidBoundary !== undefined) setBounded(this.#boundaryByTimeline, primary.server.timeline, xidBoundary);
+    if (xidBoundary !== undefined) setAndEvictOldest(this.#boundaryByTimeline, primary.server.timeline, xidBoundary);
   }
 
   /** Classifies the ID (xid8, in decimal) of a transaction that ran on an earlier primary's timeline. */
@@ -49,7 +61,8 @@ export class XidBoundaryHistory {
   /**
    * Classifies a transaction ID against the restarts of the primary that ran the transaction.
    *
-   * This check is needed even after a failover. The old primary may have restarted, lost the transaction and assigned the same ID to a second transaction. The new primary would then report the status of the second transaction.
+   * This check is needed even after a failover. The old primary may have restarted, lost the transaction and assigned
+   * the same ID to a second transaction. The new primary would then report the status of the second transaction.
    *
    * @param serverStartedAtMs The start time of the postmaster to which the commit was sent, or null if unknown.
    */
@@ -58,7 +71,8 @@ export class XidBoundaryHistory {
       candidate =>
         candidate.timeline === timeline && (serverStartedAtMs === null || candidate.before >= serverStartedAtMs),
     );
-    // No restart was reported. A restart may still have happened, if the agent was lost before it could report the restart. A changed postmaster start time reveals that case.
+    // No restart was reported. A restart may still have happened, if the agent was lost before it could report the
+    // restart. A changed postmaster start time reveals that case.
     if (firstRestart === undefined)
       return serverStartedAtMs === null ||
         (this.#lastStartedAtMs.get(timeline) ?? serverStartedAtMs) === serverStartedAtMs
@@ -80,7 +94,7 @@ export class XidBoundaryHistory {
   }
 }
 
-function setBounded<T>(byTimeline: Map<number, T>, timeline: number, value: T): void {
+function setAndEvictOldest<T>(byTimeline: Map<number, T>, timeline: number, value: T): void {
   byTimeline.set(timeline, value);
   if (byTimeline.size > MAX_ENTRIES) byTimeline.delete(byTimeline.keys().next().value as number);
 }

@@ -1,4 +1,5 @@
-// The zod schema of Understudy's configuration, with all defaults. The settings reference, the names of environment variables and the JSON Schema for editors are derived from this schema.
+// The zod schema of Understudy's configuration, with all defaults. The settings reference, the names of environment
+// variables and the JSON Schema for editors are derived from this schema.
 
 import * as z from 'zod';
 import { parseBytes } from '../cluster/bytes.ts';
@@ -7,7 +8,7 @@ import { parseDuration } from '../cluster/duration.ts';
 import { LOG_LEVELS } from '../cluster/event-levels.ts';
 import { DEFAULT_FAILOVER_CONFIG, type FailoverConfig } from '../cluster/failover-config.ts';
 import {
-  MAX_POSTGRES_SETTINGS,
+  MAX_POSTGRES_SETTING_COUNT,
   normalizePostgresSettings,
   validatePostgresSetting,
 } from '../cluster/postgres-settings.ts';
@@ -89,8 +90,8 @@ const postgres = z
       .record(z.string(), z.string('must be a string, a number, on or off'), 'must be a map of names to values')
       .superRefine((map, context) => {
         const entries = Object.entries(map);
-        if (entries.length > MAX_POSTGRES_SETTINGS)
-          context.addIssue({ code: 'custom', message: `has more than ${MAX_POSTGRES_SETTINGS} settings` });
+        if (entries.length > MAX_POSTGRES_SETTING_COUNT)
+          context.addIssue({ code: 'custom', message: `has more than ${MAX_POSTGRES_SETTING_COUNT} settings` });
         for (const [name, value] of entries) {
           const problem = validatePostgresSetting(name, value);
           if (problem !== null) context.addIssue({ code: 'custom', message: problem, path: [name] });
@@ -399,12 +400,15 @@ export type SettingsResult =
  */
 export function parseSettings(value: unknown): SettingsResult {
   const result = schema.safeParse(value);
-  if (result.success) return checkSettingsConsistency(result.data) ?? { ok: true, settings: result.data };
+  if (result.success) return findSettingsConflict(result.data) ?? { ok: true, settings: result.data };
   return { ok: false, issues: result.error.issues.flatMap(toSettingsIssues) };
 }
 
-/** Looks for values that are valid individually but conflict with each other. Returns a failed result for the first conflict, or null if there is none. */
-function checkSettingsConsistency(settings: Settings): SettingsResult | null {
+/**
+ * Looks for values that are valid individually but conflict with each other. Returns a failed result for the first
+ * conflict, or null if there is none.
+ */
+function findSettingsConflict(settings: Settings): SettingsResult | null {
   const issue = (key: string, message: string): SettingsResult => ({
     ok: false,
     issues: [{ kind: 'bad-value', key, message }],
@@ -451,7 +455,7 @@ export function describeSettings(): readonly SettingDescription[] {
 }
 
 /** Returns the JSON Schema of the configuration file, for editors. */
-export function settingsJsonSchema(): object {
+export function buildSettingsJsonSchema(): object {
   return z.toJSONSchema(schema, { io: 'output' });
 }
 
@@ -467,7 +471,10 @@ interface JsonLeafSchema extends Partial<JsonObjectSchema> {
   readonly maximum?: number;
 }
 
-/** Converts a default to a scalar for display. Lists and maps default to empty, and are shown as an empty string. The parser accepts an empty string as an empty list or map, both in a file and in the environment. */
+/**
+ * Converts a default to a scalar for display. Lists and maps default to empty, and are shown as an empty string. The
+ * parser accepts an empty string as an empty list or map, both in a file and in the environment.
+ */
 function toScalarDefault(value: JsonLeafSchema['default']): SettingDescription['default'] {
   if (value === undefined || value === null) return null;
   return typeof value === 'object' ? '' : value;

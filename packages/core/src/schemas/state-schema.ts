@@ -1,4 +1,5 @@
-// The zod schema of the cluster state. The schema validates the data read from the store, and tolerates additions by newer Understudy versions.
+// The zod schema of the cluster state. The schema validates the data read from the store, and tolerates additions by
+// newer Understudy versions.
 //
 // The fields are documented in `cluster/state.ts`. In short:
 // - `term` numbers the elections.
@@ -13,7 +14,7 @@ import { MAX_SOURCE_HOSTS } from '../cluster/standby.ts';
 import {
   type ClusterState,
   type ElectionTrigger,
-  MAX_TERM_HISTORY,
+  MAX_TERM_RECORDS,
   type PendingOperatorRequest,
 } from '../cluster/state.ts';
 
@@ -28,12 +29,18 @@ const KNOWN_INTENTS: ReadonlySet<string> = new Set([
 
 const commitQuorumShape = { term, primary: memberId, cohort: z.array(memberId), acks: z.number().int().nonnegative() };
 
-/** `acks` is the number of synchronous standbys (`cohort`) that must acknowledge a commit. If `acks` exceeded the number of synchronous standbys, no commit could be acknowledged and any set of voters could elect a primary. */
+/**
+ * `acks` is the number of synchronous standbys (`cohort`) that must acknowledge a commit. If `acks` exceeded the number
+ * of synchronous standbys, no commit could be acknowledged and any set of voters could elect a primary.
+ */
 const isValidCommitQuorum = ({ primary, cohort, acks }: CommitQuorum): boolean =>
   !cohort.includes(primary) && acks <= cohort.length;
 const INVALID_RULE_MESSAGE = 'the cohort holds the primary, or fewer members than must acknowledge';
 
-/** Accepts any string as an election trigger, because a newer version may have added values. This is safe because an unknown trigger is only displayed. */
+/**
+ * Accepts any string as an election trigger, because a newer version may have added values. This is safe because an
+ * unknown trigger is only displayed.
+ */
 const trigger = z
   .string()
   .min(1)
@@ -65,7 +72,11 @@ const standby = z.looseObject({
   sinceMs: z.number(),
 });
 
-/** During a rolling upgrade, the state may have been written by a newer version. Unknown keys are therefore preserved and written back with every change. A format change that older versions must not ignore has to increment the state's `schema` field instead. The new format is written only when all members support it. */
+/**
+ * During a rolling upgrade, the state may have been written by a newer version. Unknown keys are therefore preserved
+ * and written back with every change. A format change that older versions must not ignore has to increment the state's
+ * `schema` field instead. The new format is written only when all members support it.
+ */
 const schema = z.looseObject({
   schema: z.literal(1),
   name: z.string().min(1).max(63),
@@ -162,7 +173,7 @@ const schema = z.looseObject({
         lostBytes: z.number(),
       }),
     )
-    .max(MAX_TERM_HISTORY),
+    .max(MAX_TERM_RECORDS),
 });
 
 /**

@@ -6,11 +6,11 @@
 
 export { isParserSetting, isRoleSetting } from './builtins/parser-settings.ts';
 export { CatalogSnapshot } from './catalog/catalog-snapshot.ts';
-export { LatestCatalogFacts } from './catalog/current-facts.ts';
 export * from './catalog/database-facts.ts';
 export { NO_EFFECTS, type TransitiveEffects } from './catalog/dependency-closure.ts';
+export { LatestCatalogFacts } from './catalog/latest-facts.ts';
 export { CATALOG_FINGERPRINT_QUERY } from './catalog/queries.ts';
-export { type FunctionSourceCache, readCatalog } from './catalog/read-catalog.ts';
+export { type FunctionSourceFactsCache, readCatalog } from './catalog/read-catalog.ts';
 export * from './classify/classifier.ts';
 export * from './classify/statement-cache.ts';
 export { MAX_FINGERPRINT_BYTES } from './fingerprint/buffer.ts';

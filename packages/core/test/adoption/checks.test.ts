@@ -5,7 +5,7 @@ import {
   checkSingleMachineAdoption,
   createAdoptedState,
   type InspectedServer,
-  selectInheritedSettings,
+  selectSettingsInheritedByReplicas,
 } from '../../src/adoption/index.ts';
 import type { ClusterState } from '../../src/cluster/index.ts';
 import { buildState, memberSpec } from '../failover/view-builder.ts';
@@ -344,5 +344,5 @@ describe('adoption on a single machine', () => {
     expect([worst(found(), true), worst(found(), false)]).toEqual(['stop', 'warn']));
   it('refuses a replica', () => expect(worst(found(replica(300n)), false)).toBe('stop'));
   it('passes on only the settings that servers can share', () =>
-    expect(selectInheritedSettings(fileSettings)).toEqual({ timezone: 'Asia/Tokyo' }));
+    expect(selectSettingsInheritedByReplicas(fileSettings)).toEqual({ timezone: 'Asia/Tokyo' }));
 });

@@ -1,7 +1,7 @@
 import {
   type ArchivedBackup,
   type ArchiveListing,
-  chooseIncrementalBase,
+  chooseBaseForIncrementalBackup,
   computeGaplessStartLsn,
   findArchiveResumePoint,
   findContiguousWalRanges,
@@ -212,11 +212,11 @@ describe('continuing an archive', () => {
     const full = { ...backup('a', 1, 2, 1000), bytes: 100 };
     const incremental = (bytes: number) => ({ ...backup('b', 3, 5, 5000), basedOn: 'a', bytes });
     const position = LISTING.position!;
-    expect(chooseIncrementalBase([full, incremental(50)], position, 9000, 9000)).toBe('a');
-    expect(chooseIncrementalBase([full, incremental(51)], position, 9000, 9000)).toBeNull();
-    expect(chooseIncrementalBase([full], position, 8000, 9000)).toBeNull();
-    expect(chooseIncrementalBase([{ ...full, timeline: 2 }], position, 9000, 9000)).toBeNull();
-    expect(chooseIncrementalBase([], position, 9000, 9000)).toBeNull();
+    expect(chooseBaseForIncrementalBackup([full, incremental(50)], position, 9000, 9000)).toBe('a');
+    expect(chooseBaseForIncrementalBackup([full, incremental(51)], position, 9000, 9000)).toBeNull();
+    expect(chooseBaseForIncrementalBackup([full], position, 8000, 9000)).toBeNull();
+    expect(chooseBaseForIncrementalBackup([{ ...full, timeline: 2 }], position, 9000, 9000)).toBeNull();
+    expect(chooseBaseForIncrementalBackup([], position, 9000, 9000)).toBeNull();
   });
 
   it('keeps exactly what is needed to restore within the retention period', () => {

@@ -2,7 +2,7 @@ import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import {
   type ClusterState,
-  MAX_TERM_HISTORY,
+  MAX_TERM_RECORDS,
   parseJsonWithLsns,
   stringifyWithLsns,
   type TermRecord,
@@ -126,7 +126,7 @@ describe('parseClusterState', () => {
     ['a member with an unknown lifecycle', { members: { n1: { ...memberSpec('n1'), lifecycle: 'gone' } } }],
     ['an intent of an unknown kind', { intent: { kind: 'restart', id: 'x', to: null, fromTerm: 1, atMs: 0 } }],
     ['an unknown durability', { durability: { ...full.durability, mode: 'hope' } }],
-    ['a history that is too long', { history: Array.from({ length: MAX_TERM_HISTORY + 1 }, () => record) }],
+    ['a history that is too long', { history: Array.from({ length: MAX_TERM_RECORDS + 1 }, () => record) }],
   ])('rejects %s', (_what, change) => {
     refuses(change);
   });

@@ -12,11 +12,11 @@ import { formatCascadingApplicationName, formatStandbyLeaderApplicationName } fr
 import {
   checkClusterPromotion,
   chooseSourceServer,
-  createDemotedState,
-  createPromotedState,
+  createDemotedClusterState,
+  createPromotedClusterState,
   decideNextActions,
   findForkPoint,
-  hasObservedSourceSince,
+  hasLeaderCheckedSourceSinceRequest,
   type ObservedSourceCluster,
   type ObservedSourceServer,
 } from '../../src/failover/index.ts';
@@ -367,11 +367,15 @@ describe('a promotion', () => {
 
   test('ignores observations of the source from before the request', () => {
     const before = reportsWith(writable);
-    expect(hasObservedSourceSince(state, before, before, 5000)).toBe(false);
-    expect(hasObservedSourceSince(state, before, reportsWith({ ...writable, ageMs: 300 }), 200)).toBe(false);
-    expect(hasObservedSourceSince(state, before, reportsWith({ ...writable, ageMs: 100 }), 200)).toBe(true);
-    expect(hasObservedSourceSince(state, before, reportsWith({ ...writable, ageMs: null }), 200)).toBe(false);
-    expect(hasObservedSourceSince(state, reportsWith(null), reportsWith(null), 0)).toBe(true);
+    expect(hasLeaderCheckedSourceSinceRequest(state, before, before, 5000)).toBe(false);
+    expect(hasLeaderCheckedSourceSinceRequest(state, before, reportsWith({ ...writable, ageMs: 300 }), 200)).toBe(
+      false,
+    );
+    expect(hasLeaderCheckedSourceSinceRequest(state, before, reportsWith({ ...writable, ageMs: 100 }), 200)).toBe(true);
+    expect(hasLeaderCheckedSourceSinceRequest(state, before, reportsWith({ ...writable, ageMs: null }), 200)).toBe(
+      false,
+    );
+    expect(hasLeaderCheckedSourceSinceRequest(state, reportsWith(null), reportsWith(null), 0)).toBe(true);
   });
 
   test('loses nothing if the WAL ends with a shutdown checkpoint', () => {
@@ -417,7 +421,7 @@ describe('a promotion', () => {
     expect(checkClusterPromotion(buildState(), reportsWith(null), PLAIN_PROMOTION).kind).toBe('refused'));
 
   test("starts an ordinary election, on a timeline well above the source's", () => {
-    const next = createPromotedState(state, reportsWith(source({ newest: { ...newest, timeline: 6 } })), 5);
+    const next = createPromotedClusterState(state, reportsWith(source({ newest: { ...newest, timeline: 6 } })), 5);
     expect(next).toMatchObject({
       standby: null,
       proposal: { term: 9, trigger: 'promotion' },
@@ -443,7 +447,7 @@ describe('a promotion', () => {
 });
 
 test('a demotion makes the primary the standby leader of a new term without acknowledgements', () => {
-  const next = createDemotedState(buildState(), SOURCE, 5);
+  const next = createDemotedClusterState(buildState(), SOURCE, 5);
   expect(next).toMatchObject({ standby: { source: SOURCE, sinceMs: 5 }, intent: null });
   expect(next.rule).toEqual({ ...STANDBY_RULE, term: 8 });
 });

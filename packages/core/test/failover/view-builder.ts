@@ -139,7 +139,7 @@ const LOCAL: LocalAgentState = {
   routersDrained: false,
   managedSlots: null,
   leftoverFailoverSlots: [],
-  isReleased: false,
+  isReconfiguredAsUnmanaged: false,
 };
 
 export interface ViewParts {

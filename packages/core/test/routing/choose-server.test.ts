@@ -2,12 +2,12 @@ import { describe, expect, it } from 'vitest';
 import {
   applyConsistencyToken,
   chooseServer,
+  createReadCandidateForPrimary,
+  createRouterConsistencyState,
+  createSessionConsistencyState,
   describeRouteReason,
   EVENTUAL_CONSISTENCY,
-  newPrimaryReadCandidate,
-  newRouterConsistencyState,
-  newSessionConsistencyState,
-  PRIMARY_ROUTE_SETTING_DESCRIPTION,
+  FORCED_PRIMARY_ROUTE_DESCRIPTION,
   type PrimaryState,
   parseRouteReason,
   type RouteDecision,
@@ -26,7 +26,7 @@ const READ: RouteRequest = { destination: 'replica', preference: 'auto', level: 
 function route(
   view: RouterView,
   request: Partial<RouteRequest> = {},
-  session: SessionConsistencyState = newSessionConsistencyState(),
+  session: SessionConsistencyState = createSessionConsistencyState(),
   nowMs = NOW,
 ): RouteDecision {
   return chooseServer(view, { ...READ, ...request }, session, nowMs, seededRandom(1));
@@ -89,7 +89,7 @@ describe('a read', () => {
   });
 
   it('waits for a probe while the floor is unknown, then falls back to the primary', () => {
-    const view = buildTestView([replicaAt('n2', 50n, NOW)], { causality: newRouterConsistencyState() });
+    const view = buildTestView([replicaAt('n2', 50n, NOW)], { causality: createRouterConsistencyState() });
     expect(route(view, { waitedMs: 5 })).toEqual({
       kind: 'wait-probe',
       probeId: 1,
@@ -100,7 +100,7 @@ describe('a read', () => {
   });
 
   it('is held while the floor is unknown and there is no primary to probe', () => {
-    const causality = newRouterConsistencyState();
+    const causality = createRouterConsistencyState();
     expect(route(buildTestView([replicaAt('n2', 50n, NOW)], { causality, primary: absent }))).toEqual({
       kind: 'hold',
       reason: 'primary-absent',
@@ -139,7 +139,7 @@ describe('a read', () => {
 
   it('requires only the floor of its token at the session level', () => {
     const view = buildTestView([replicaAt('n2', 50n, NOW)], { causality: at(60n) });
-    const session = newSessionConsistencyState();
+    const session = createSessionConsistencyState();
     expect(route(view, { level: SESSION_CONSISTENCY }, session).kind).toBe('replica');
     applyConsistencyToken(session, { timeline: 1, lsn: 55n }, view.topology);
     expect(route(view, { level: SESSION_CONSISTENCY }, session)).toMatchObject({
@@ -163,7 +163,7 @@ describe('a read', () => {
   it('falls back to the primary when no replica may serve', () => {
     expect(route(buildTestView([]))).toMatchObject({ kind: 'primary', reason: 'no-replica' });
     // The primary has every commit, so no probe is needed first.
-    expect(route(buildTestView([], { causality: newRouterConsistencyState() }))).toMatchObject({
+    expect(route(buildTestView([], { causality: createRouterConsistencyState() }))).toMatchObject({
       kind: 'primary',
       reason: 'no-replica',
     });
@@ -203,7 +203,7 @@ describe('a read', () => {
 
   it('can be load-balanced to the primary, taking its load into account', () => {
     const replica = replicaAt('n2', 50n, NOW);
-    const candidate = newPrimaryReadCandidate(server('n1'), topology([]), NOW);
+    const candidate = createReadCandidateForPrimary(server('n1'), topology([]), NOW);
     const view = buildTestView([replica], {
       causality: at(50n),
       policy: { readsOnPrimary: 'share' },
@@ -212,7 +212,7 @@ describe('a read', () => {
     const random = seededRandom(3);
     const kinds = Array.from(
       { length: 200 },
-      () => chooseServer(view, READ, newSessionConsistencyState(), NOW, random).kind,
+      () => chooseServer(view, READ, createSessionConsistencyState(), NOW, random).kind,
     );
     expect(kinds.filter(kind => kind === 'primary').length).toBeGreaterThan(60);
     expect(kinds.filter(kind => kind === 'replica').length).toBeGreaterThan(60);
@@ -225,7 +225,7 @@ describe('a read', () => {
   it('has a description for every reason', () => {
     expect(describeRouteReason('replicas-stale')).toMatch(/replayed/);
     expect(parseRouteReason(describeRouteReason('replicas-stale'))).toBe('replicas-stale');
-    expect(parseRouteReason(PRIMARY_ROUTE_SETTING_DESCRIPTION)).toBe('asked-for-primary');
+    expect(parseRouteReason(FORCED_PRIMARY_ROUTE_DESCRIPTION)).toBe('asked-for-primary');
     expect(parseRouteReason('in a transaction')).toBe('write');
   });
 });

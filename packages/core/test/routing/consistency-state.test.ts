@@ -2,11 +2,11 @@ import { describe, expect, it } from 'vitest';
 import {
   applyConsistencyToken,
   computeFreshnessRequirement,
+  createRouterConsistencyState,
+  createSessionConsistencyState,
   EVENTUAL_CONSISTENCY,
-  newRouterConsistencyState,
-  newSessionConsistencyState,
   recordCommit,
-  recordOtherWorkerCommit,
+  recordCommitByOtherWorker,
   recordPrimaryPosition,
   recordPrimaryRead,
   recordProbeSent,
@@ -21,8 +21,8 @@ const PRIMARY_ONLY = topology([]);
 
 describe('the freshness requirement of a read', () => {
   it('is empty at the eventual and bounded levels, even after a commit', () => {
-    const causality = newRouterConsistencyState();
-    const session = newSessionConsistencyState();
+    const causality = createRouterConsistencyState();
+    const session = createSessionConsistencyState();
     recordCommit(causality, session);
     const view = buildTestView([], { causality });
     for (const level of [EVENTUAL_CONSISTENCY, { kind: 'bounded', maxLagMs: 5 }] as const) {
@@ -34,18 +34,18 @@ describe('the freshness requirement of a read', () => {
   });
 
   it('waits for the first probe at the strong level, to cover commits from before a router restart', () => {
-    const causality = newRouterConsistencyState();
+    const causality = createRouterConsistencyState();
     const view = buildTestView([], { causality });
-    expect(computeFreshnessRequirement(STRONG_CONSISTENCY, newSessionConsistencyState(), view, NOW)).toEqual({
+    expect(computeFreshnessRequirement(STRONG_CONSISTENCY, createSessionConsistencyState(), view, NOW)).toEqual({
       kind: 'pending',
       probeId: 1,
     });
-    expect(computeFreshnessRequirement(SESSION_CONSISTENCY, newSessionConsistencyState(), view, NOW)).toMatchObject({
+    expect(computeFreshnessRequirement(SESSION_CONSISTENCY, createSessionConsistencyState(), view, NOW)).toMatchObject({
       kind: 'floor',
       floor: { lsn: 0n },
     });
     probePrimary(causality, 50n, PRIMARY_ONLY);
-    expect(computeFreshnessRequirement(STRONG_CONSISTENCY, newSessionConsistencyState(), view, NOW)).toMatchObject({
+    expect(computeFreshnessRequirement(STRONG_CONSISTENCY, createSessionConsistencyState(), view, NOW)).toMatchObject({
       kind: 'floor',
       floor: { timeline: 1, lsn: 50n },
     });
@@ -53,7 +53,7 @@ describe('the freshness requirement of a read', () => {
 
   it('is met only by a probe sent after the commit, not by one already in flight', () => {
     const causality = routerAt(10n, PRIMARY_ONLY);
-    const [writer, reader] = [newSessionConsistencyState(), newSessionConsistencyState()];
+    const [writer, reader] = [createSessionConsistencyState(), createSessionConsistencyState()];
     const view = buildTestView([], { causality });
     const inFlightProbe = recordProbeSent(causality.probes);
     recordCommit(causality, writer);
@@ -96,7 +96,7 @@ describe('the freshness requirement of a read', () => {
 
   it('is met by a later probe when one is lost with its connection', () => {
     const causality = routerAt(10n, PRIMARY_ONLY);
-    const session = newSessionConsistencyState();
+    const session = createSessionConsistencyState();
     recordCommit(causality, session);
     recordProbeSent(causality.probes);
     const again = recordProbeSent(causality.probes);
@@ -108,11 +108,11 @@ describe('the freshness requirement of a read', () => {
 
   it('includes the commits of other workers as soon as they are recorded', () => {
     const causality = routerAt(10n, PRIMARY_ONLY);
-    recordOtherWorkerCommit(causality);
+    recordCommitByOtherWorker(causality);
     expect(
       computeFreshnessRequirement(
         STRONG_CONSISTENCY,
-        newSessionConsistencyState(),
+        createSessionConsistencyState(),
         buildTestView([], { causality }),
         NOW,
       ).kind,
@@ -120,7 +120,7 @@ describe('the freshness requirement of a read', () => {
   });
 
   it('is raised by a token, never lowered', () => {
-    const session = newSessionConsistencyState();
+    const session = createSessionConsistencyState();
     const view = buildTestView([], { causality: routerAt(0n, PRIMARY_ONLY) });
     applyConsistencyToken(session, { timeline: 1, lsn: 70n }, PRIMARY_ONLY);
     applyConsistencyToken(session, { timeline: 1, lsn: 30n }, PRIMARY_ONLY);
@@ -132,7 +132,7 @@ describe('the freshness requirement of a read', () => {
 
   it('includes the position of the primary after a read there, for that session only', () => {
     const causality = routerAt(10n, PRIMARY_ONLY);
-    const [reader, other] = [newSessionConsistencyState(), newSessionConsistencyState()];
+    const [reader, other] = [createSessionConsistencyState(), createSessionConsistencyState()];
     recordPrimaryRead(causality, reader);
     const view = buildTestView([], { causality });
     expect(computeFreshnessRequirement(STRONG_CONSISTENCY, other, view, NOW)).toMatchObject({
@@ -152,7 +152,7 @@ describe('monotonic reads within a session', () => {
   it('keeps the session on its replica until that replica has reported its position', () => {
     const [ahead, behind] = [replicaAt('n2', 50n, NOW), replicaAt('n3', 50n, NOW)];
     const view = buildTestView([ahead, behind]);
-    const session = newSessionConsistencyState();
+    const session = createSessionConsistencyState();
     recordReplicaRead(ahead, session);
     expect(computeFreshnessRequirement(SESSION_CONSISTENCY, session, view, NOW)).toMatchObject({
       kind: 'floor',
@@ -172,7 +172,7 @@ describe('monotonic reads within a session', () => {
 
   it('does not accept the result of a probe sent before the read', () => {
     const replica = replicaAt('n2', 50n, NOW);
-    const session = newSessionConsistencyState();
+    const session = createSessionConsistencyState();
     const inFlightProbe = recordProbeSent(replica.probes);
     recordReplicaRead(replica, session);
     expect(session.replicaProbeId).toBe(inFlightProbe + 1);
@@ -183,7 +183,7 @@ describe('monotonic reads within a session', () => {
       const replica = replicaAt('n2', 50n, NOW);
       const causality = routerAt(10n, PRIMARY_ONLY);
       const view = buildTestView(gone === 'left' ? [] : [replica], { causality });
-      const session = newSessionConsistencyState();
+      const session = createSessionConsistencyState();
       recordReplicaRead(replica, session);
       const later = NOW + view.policy.balance.maxSilenceMs + 1;
       expect(computeFreshnessRequirement(SESSION_CONSISTENCY, session, view, later)).toEqual({

@@ -2,9 +2,9 @@
 
 import {
   buildRouterView,
+  createReplicaState,
+  createRouterConsistencyState,
   DEFAULT_READ_POLICY,
-  newReplicaState,
-  newRouterConsistencyState,
   type PrimaryState,
   type ReadPolicy,
   type ReplicaState,
@@ -38,7 +38,7 @@ export function topology(replicas: readonly RoutableServer[], part: Partial<Topo
 
 /** Creates a replica that reported at `nowMs` that it has replayed up to `lsn`. */
 export function replicaAt(id: string, lsn: bigint, nowMs: number, part: Partial<RoutableServer> = {}): ReplicaState {
-  const replica = newReplicaState(server(id, part), nowMs, 'warm');
+  const replica = createReplicaState(server(id, part), nowMs, 'warm');
   report(replica, lsn, nowMs);
   return replica;
 }
@@ -68,7 +68,7 @@ export function probePrimary(router: RouterConsistencyState, lsn: bigint, of: To
 
 /** Creates the state of a router that has probed its primary once. */
 export function routerAt(lsn: bigint, of: Topology): RouterConsistencyState {
-  const router = newRouterConsistencyState();
+  const router = createRouterConsistencyState();
   probePrimary(router, lsn, of);
   return router;
 }

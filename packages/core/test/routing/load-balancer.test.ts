@@ -1,12 +1,12 @@
 import { describe, expect, it } from 'vitest';
 import {
   chooseServer,
+  createReplicaState,
+  createSessionConsistencyState,
   DEFAULT_READ_POLICY,
   EVENTUAL_CONSISTENCY,
   ejectLatencyOutliers,
   expectedLatencyMs,
-  newReplicaState,
-  newSessionConsistencyState,
   type ReadPolicy,
   type ReplicaState,
   type RoutableServer,
@@ -74,7 +74,7 @@ function simulate(machines: readonly SimulatedReplica[], load: Load): Simulation
     const choice = chooseServer(
       view,
       { destination: 'replica', preference: 'auto', level: EVENTUAL_CONSISTENCY, waitedMs: 0 },
-      newSessionConsistencyState(),
+      createSessionConsistencyState(),
       now,
       random,
     );
@@ -224,7 +224,7 @@ describe('load balancing in simulation', () => {
 
 describe('ejection', () => {
   it('backs off exponentially up to a limit, and a success resets the backoff', () => {
-    const replica = newReplicaState(server('n2'), 0, 'warm');
+    const replica = createReplicaState(server('n2'), 0, 'warm');
     const lengths: number[] = [];
     let now = 0;
     for (let round = 0; round < 7; round++) {
@@ -239,7 +239,7 @@ describe('ejection', () => {
   });
 
   it('requires consecutive failures', () => {
-    const replica = newReplicaState(server('n2'), 0, 'warm');
+    const replica = createReplicaState(server('n2'), 0, 'warm');
     for (let i = 0; i < 10; i++) {
       recordReplicaFailure(replica, 'not-started', i, BALANCE);
       recordReplicaFailure(replica, 'not-started', i, BALANCE);
@@ -249,19 +249,19 @@ describe('ejection', () => {
   });
 
   it('ejects latency outliers, but never more than half of the replicas', () => {
-    const replicas = ['n2', 'n3', 'n4', 'n5'].map(id => newReplicaState(server(id), 0, 'warm'));
+    const replicas = ['n2', 'n3', 'n4', 'n5'].map(id => createReplicaState(server(id), 0, 'warm'));
     const latencies = [2, 3, 500, 900];
     for (const [i, replica] of replicas.entries()) recordRequestFinish(replica, latencies[i] as number, 0);
     ejectLatencyOutliers(replicas, 0, BALANCE);
     expect(replicas.map(replica => replica.ejectedUntilMs > 0)).toEqual([false, false, true, true]);
-    const allSlow = ['n2', 'n3'].map(id => newReplicaState(server(id), 0, 'warm'));
+    const allSlow = ['n2', 'n3'].map(id => createReplicaState(server(id), 0, 'warm'));
     for (const replica of allSlow) recordRequestFinish(replica, 900, 0);
     ejectLatencyOutliers(allSlow, 0, BALANCE);
     expect(allSlow.some(replica => replica.ejectedUntilMs > 0)).toBe(false);
   });
 
   it('does not treat small differences as outliers', () => {
-    const replicas = ['n2', 'n3'].map(id => newReplicaState(server(id), 0, 'warm'));
+    const replicas = ['n2', 'n3'].map(id => createReplicaState(server(id), 0, 'warm'));
     recordRequestFinish(replicas[0] as ReplicaState, 0.2, 0);
     recordRequestFinish(replicas[1] as ReplicaState, 20, 0);
     ejectLatencyOutliers(replicas, 0, BALANCE);

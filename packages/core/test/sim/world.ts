@@ -10,7 +10,7 @@ import type {
 } from '../../src/cluster/index.ts';
 import { DEFAULT_FAILOVER_CONFIG, isSyncEligible } from '../../src/cluster/index.ts';
 import {
-  createPromotedState,
+  createPromotedClusterState,
   decideNextActions,
   filterSyncStandbysByZone,
   formatSynchronousStandbyNames,
@@ -158,7 +158,7 @@ export class SimWorld {
 
   /** Promotes the standby cluster, as an operator would. */
   promote(): void {
-    this.store.change(state => this.mutation.promotion(createPromotedState(state, new Map(), 0)));
+    this.store.change(state => this.mutation.promotion(createPromotedClusterState(state, new Map(), 0)));
   }
 
   trace(who: string, what: string): void {

@@ -38,7 +38,10 @@ export interface OperationOutcome {
 
 /** Timeout for read requests. Operations such as a switchover have no client-side timeout. */
 const REQUEST_TIMEOUT_MS = 5000;
-/** The server writes to a stream at least every 15 s. A stream that stays idle for longer than this timeout is considered dead. */
+/**
+ * The server writes to a stream at least every 15 s. A stream that stays idle for longer than this timeout is
+ * considered dead.
+ */
 const STREAM_IDLE_TIMEOUT_MS = 40_000;
 /** Number of past events to request when the page opens. */
 const INITIAL_EVENT_COUNT = 1000;
@@ -69,15 +72,18 @@ export async function performOperation(operation: DashboardOperation, token: str
   return (await parseResponse(await send(path, { method, headers, body: JSON.stringify(body) }))) as OperationOutcome;
 }
 
-/** Streams the events after `afterId`. If `afterId` is null, starts with the most recent events. Throws when the connection ends. */
+/**
+ * Streams the events after `afterId`. If `afterId` is null, starts with the most recent events. Throws when the
+ * connection ends.
+ */
 export async function streamEvents(
   afterId: number | null,
   onEvents: (events: readonly ClusterEvent[]) => void,
 ): Promise<never> {
-  const abort = new AbortController();
+  const abortController = new AbortController();
   const headers: Record<string, string> = { accept: 'text/event-stream' };
   if (afterId !== null) headers['last-event-id'] = String(afterId);
-  return await readStream(`events?limit=${INITIAL_EVENT_COUNT}`, headers, abort, messages => {
+  return await readStream(`events?limit=${INITIAL_EVENT_COUNT}`, headers, abortController, messages => {
     const events = messages.filter(message => message.id !== null);
     if (events.length > 0) onEvents(events.map(message => JSON.parse(message.data) as ClusterEvent));
   });
@@ -89,10 +95,10 @@ export async function streamStatements(
   signal: AbortSignal,
   onSample: (sample: StatementSample) => void,
 ): Promise<never> {
-  const abort = new AbortController();
-  signal.addEventListener('abort', () => abort.abort(), { once: true });
+  const abortController = new AbortController();
+  signal.addEventListener('abort', () => abortController.abort(), { once: true });
   const headers = { accept: 'text/event-stream', authorization: `Bearer ${token}` };
-  return await readStream('statements', headers, abort, messages => {
+  return await readStream('statements', headers, abortController, messages => {
     for (const { data } of messages) onSample(JSON.parse(data) as StatementSample);
   });
 }
@@ -101,7 +107,10 @@ export async function fetchTour(): Promise<TourStatus> {
   return (await getJson('tour')) as TourStatus;
 }
 
-/** Sends a request that starts the guided tour, plays a chapter, or stops the tour. Resolves when the server has completed the request. */
+/**
+ * Sends a request that starts the guided tour, plays a chapter, or stops the tour. Resolves when the server has
+ * completed the request.
+ */
 export async function sendTourRequest(method: 'POST' | 'DELETE', path: string, token: string): Promise<void> {
   await parseResponse(await send(path, { method, headers: { authorization: `Bearer ${token}` } }));
 }
@@ -109,14 +118,14 @@ export async function sendTourRequest(method: 'POST' | 'DELETE', path: string, t
 async function readStream(
   path: string,
   headers: Readonly<Record<string, string>>,
-  abort: AbortController,
+  abortController: AbortController,
   onMessages: (messages: readonly SseMessage[]) => void,
 ): Promise<never> {
-  const response = await send(path, { headers, signal: abort.signal });
+  const response = await send(path, { headers, signal: abortController.signal });
   if (!response.ok || response.body === null) await parseResponse(response);
   const [parser, decoder, reader] = [new SseParser(), new TextDecoder(), response.body!.getReader()];
   for (;;) {
-    const timer = setTimeout(() => abort.abort(), STREAM_IDLE_TIMEOUT_MS);
+    const timer = setTimeout(() => abortController.abort(), STREAM_IDLE_TIMEOUT_MS);
     const { done, value } = await reader.read().finally(() => clearTimeout(timer));
     if (done) throw new ApiError(0, 'stream-ended', 'the stream ended', '');
     onMessages(parser.push(decoder.decode(value, { stream: true })));

@@ -7,10 +7,15 @@ export interface SseMessage {
   readonly data: string;
 }
 
-/** The maximum length of a message in characters. A longer message indicates a bug in the sender and ends the stream. */
+/**
+ * The maximum length of a message in characters. A longer message indicates a bug in the sender and ends the stream.
+ */
 const MAX_MESSAGE_LENGTH = 1_000_000;
 
-/** Parses an event stream that arrives in chunks of any size. The browser's EventSource is not used, because EventSource cannot start at an earlier event and does not report why a connection failed. */
+/**
+ * Parses an event stream that arrives in chunks of any size. The browser's EventSource is not used, because EventSource
+ * cannot start at an earlier event and does not report why a connection failed.
+ */
 export class SseParser {
   #buffer = '';
 

@@ -4,7 +4,7 @@ import type { MemberResourceUsage, ResourceUsageResponse } from '../../../server
 import { formatBytes, formatDuration } from './format.ts';
 
 /** One row of the capacity panel: a resource that can run out or expire, with its current usage as text. */
-export interface ResourceUsage {
+export interface ResourceSummary {
   readonly name: string;
   readonly text: string;
   /** The used fraction from 0 to 1, or null if the resource has no fixed limit. */
@@ -15,12 +15,16 @@ export interface ResourceUsage {
 const XID_WRAPAROUND_LIMIT = 2 ** 31;
 const DAY_MS = 86_400_000;
 
-/** Returns one entry per resource. For a resource that each member has separately, the entry shows the member with the highest usage, because that member reaches the limit first. The number of sessions waiting for a lock is summed over all members. */
+/**
+ * Returns one entry per resource. For a resource that each member has separately, the entry shows the member with the
+ * highest usage, because that member reaches the limit first. The number of sessions waiting for a lock is summed over
+ * all members.
+ */
 export function summarizeResources(
   { disk, members, certificates, etcd }: ResourceUsageResponse,
   nowMs: number,
-): readonly ResourceUsage[] {
-  const resources: ResourceUsage[] = [];
+): readonly ResourceSummary[] {
+  const resources: ResourceSummary[] = [];
   const add = (name: string, text: string, usedFraction: number | null = null): void =>
     void resources.push({ name, text, usedFraction });
   if (disk)
@@ -60,9 +64,12 @@ export function summarizeResources(
       'Waiting for a lock',
       blockedSessions === 0 ? 'no session' : blockedSessions === 1 ? '1 session' : `${blockedSessions} sessions`,
     );
-  const earliestExpiry = certificates.toSorted((a, b) => a.endsAtMs - b.endsAtMs)[0];
-  if (earliestExpiry)
-    add('Certificates', `good for ${Math.max(0, Math.floor((earliestExpiry.endsAtMs - nowMs) / DAY_MS))} days`);
+  const firstExpiringCertificate = certificates.toSorted((a, b) => a.endsAtMs - b.endsAtMs)[0];
+  if (firstExpiringCertificate)
+    add(
+      'Certificates',
+      `good for ${Math.max(0, Math.floor((firstExpiringCertificate.endsAtMs - nowMs) / DAY_MS))} days`,
+    );
   if (etcd.length > 0) add('etcd', `${etcd.filter(({ role }) => role !== 'none').length} of ${etcd.length} nodes work`);
   return resources;
 }

@@ -1,4 +1,5 @@
-// Reconstructs each change of primary, with the duration of its phases, from the event log and the history of terms. As in Raft, a term is a numbered period with one primary, and each election starts a new term.
+// Reconstructs each change of primary, with the duration of its phases, from the event log and the history of terms. As
+// in Raft, a term is a numbered period with one primary, and each election starts a new term.
 
 import type { ClusterEvent, EventKind, TermRecord } from '@understudy/core/cluster';
 
@@ -27,11 +28,17 @@ export interface Election {
   readonly outcome: 'complete' | 'under-way' | 'superseded';
   readonly from: string | null;
   readonly to: string | null;
-  /** `startedAtMs` is the wall clock time of the first sign of a failure. `endedAtMs` is the end of the last completed phase. */
+  /**
+   * `startedAtMs` is the wall clock time of the first sign of a failure. `endedAtMs` is the end of the last completed
+   * phase.
+   */
   readonly startedAtMs: number;
   readonly endedAtMs: number;
   readonly phases: readonly ElectionPhase[];
-  /** `reason` explains why the election started, and `winnerReason` why the new primary was chosen. Both are messages for display. */
+  /**
+   * `reason` explains why the election started, and `winnerReason` why the new primary was chosen. Both are messages
+   * for display.
+   */
   readonly reason: string;
   readonly winnerReason: string | null;
   readonly lostBytes: number;
@@ -45,7 +52,7 @@ type Milestones = Readonly<Partial<Record<ElectionPhaseName, number>>>;
 /** The longest time between a failure and an election for which the failure still counts as the election's cause. */
 const MAX_DETECTION_MS = 120_000;
 /** Maximum number of elections to show. */
-const ELECTIONS_MAX = 50;
+const MAX_ELECTIONS = 50;
 
 const FAILURE_EVENTS: ReadonlySet<EventKind> = new Set([
   'server-exited',
@@ -56,18 +63,23 @@ const FAILURE_EVENTS: ReadonlySet<EventKind> = new Set([
 ]);
 const REQUEST_EVENTS: ReadonlySet<EventKind> = new Set(['switchover-requested', 'failover-requested']);
 
-/** Returns the known changes of primary, newest first, up to `MAX_ELECTIONS`. The result combines `events`, which have more detail, with `history`, which reaches further back. */
+/**
+ * Returns the known changes of primary, newest first, up to `MAX_ELECTIONS`. The result combines `events`, which have
+ * more detail, with `history`, which reaches further back.
+ */
 export function buildElections(
   events: readonly ClusterEvent[],
   history: readonly TermRecord[] = [],
 ): readonly Election[] {
-  const fromEvents = electionsFromEvents(events, history);
-  const recorded = new Map(
-    history.map((record, i) => [record.term, electionFromRecord(record, history[i - 1]?.primary ?? null)]),
+  const fromEvents = reconstructElections(events, history);
+  const fromHistory = new Map(
+    history.map((record, i) => [record.term, electionFromHistoryRecord(record, history[i - 1]?.primary ?? null)]),
   );
-  const terms = [...new Set([...fromEvents.keys(), ...recorded.keys()])].sort((a, b) => b - a).slice(0, ELECTIONS_MAX);
+  const terms = [...new Set([...fromEvents.keys(), ...fromHistory.keys()])]
+    .sort((a, b) => b - a)
+    .slice(0, MAX_ELECTIONS);
   return terms
-    .map(term => pickMoreComplete(fromEvents.get(term), recorded.get(term)))
+    .map(term => pickMoreComplete(fromEvents.get(term), fromHistory.get(term)))
     .filter(election => election !== undefined);
 }
 
@@ -76,72 +88,80 @@ export function electionDurationMs(election: Election): number {
   return election.phases.reduce((sum, phase) => sum + phase.ms, 0);
 }
 
-function pickMoreComplete(fromEvents: Election | undefined, recorded: Election | undefined): Election | undefined {
-  if (fromEvents?.outcome !== 'complete' && recorded?.outcome === 'complete') return recorded;
-  return fromEvents ?? recorded;
+function pickMoreComplete(fromEvents: Election | undefined, fromHistory: Election | undefined): Election | undefined {
+  if (fromEvents?.outcome !== 'complete' && fromHistory?.outcome === 'complete') return fromHistory;
+  return fromEvents ?? fromHistory;
 }
 
-function electionsFromEvents(
+function reconstructElections(
   events: readonly ClusterEvent[],
   history: readonly TermRecord[],
 ): ReadonlyMap<number, Election> {
   const elections = new Map<number, Election>();
   let primary: string | null = null;
   const termStartEvents = events.filter(event => event.kind === 'term-raised');
-  const highestTerm = Math.max(0, ...termStartEvents.map(start => start.term ?? 0));
-  for (const start of termStartEvents) {
-    if (start.term === null || elections.has(start.term)) continue;
-    const previousPrimary = history.findLast(record => record.term < start.term!)?.primary ?? null;
-    const election = electionFromEvents(
+  const highestTerm = Math.max(0, ...termStartEvents.map(termStartEvent => termStartEvent.term ?? 0));
+  for (const termStartEvent of termStartEvents) {
+    if (termStartEvent.term === null || elections.has(termStartEvent.term)) continue;
+    const previousPrimary = history.findLast(record => record.term < termStartEvent.term!)?.primary ?? null;
+    const election = reconstructElection(
       events,
-      start,
-      start.term,
+      termStartEvent,
+      termStartEvent.term,
       primary ?? previousPrimary,
-      start.term < highestTerm,
+      termStartEvent.term < highestTerm,
     );
-    elections.set(start.term, election);
+    elections.set(termStartEvent.term, election);
     if (election.to !== null) primary = election.to;
   }
   return elections;
 }
 
-function electionFromEvents(
+function reconstructElection(
   events: readonly ClusterEvent[],
-  start: ClusterEvent,
+  termStartEvent: ClusterEvent,
   term: number,
   from: string | null,
   isSuperseded: boolean,
 ): Election {
   const firstEventOfKind = (kind: EventKind): ClusterEvent | undefined =>
     events.find(event => event.kind === kind && eventTerm(event) === term);
-  const elected = firstEventOfKind('primary-elected');
-  const established = firstEventOfKind('primary-established');
-  const lastPromise = events.findLast(
-    e => e.kind === 'promised' && eventTerm(e) === term && elected !== undefined && e.id < elected.id,
+  const electedEvent = firstEventOfKind('primary-elected');
+  const establishedEvent = firstEventOfKind('primary-established');
+  const lastPromiseEvent = events.findLast(
+    candidate =>
+      candidate.kind === 'promised' &&
+      eventTerm(candidate) === term &&
+      electedEvent !== undefined &&
+      candidate.id < electedEvent.id,
   );
-  // A router that queued statements during the change logs `router-released` when it forwards those statements. A router that queued none logs only `router-switched`.
-  const switched =
+  // A router that queued statements during the change logs `router-released` when it forwards those statements. A
+  // router that queued none logs only `router-switched`.
+  const routerSwitchEvent =
     firstEventOfKind('router-switched') ??
-    events.find(e => e.kind === 'router-released' && established !== undefined && e.id > established.id);
-  const origin = findCause(events, start, from);
+    events.find(
+      candidate =>
+        candidate.kind === 'router-released' && establishedEvent !== undefined && candidate.id > establishedEvent.id,
+    );
+  const origin = findCause(events, termStartEvent, from);
   const milestones = dropUndefined({
-    detect: start.atMs,
-    recruit: lastPromise?.atMs,
-    choose: elected?.atMs,
+    detect: termStartEvent.atMs,
+    recruit: lastPromiseEvent?.atMs,
+    choose: electedEvent?.atMs,
     promote: firstEventOfKind('primary-promoted')?.atMs,
-    establish: established?.atMs,
-    switch: switched?.atMs,
+    establish: establishedEvent?.atMs,
+    switch: routerSwitchEvent?.atMs,
   });
   const lostBytesInput = firstEventOfKind('data-lost')?.inputs['lostBytes'];
   return {
     term,
     cause: origin.cause,
-    outcome: established ? 'complete' : isSuperseded ? 'superseded' : 'under-way',
+    outcome: establishedEvent ? 'complete' : isSuperseded ? 'superseded' : 'under-way',
     from,
-    to: elected?.member ?? null,
+    to: electedEvent?.member ?? null,
     ...computePhases(origin.atMs, milestones),
-    reason: start.message,
-    winnerReason: elected?.message ?? null,
+    reason: termStartEvent.message,
+    winnerReason: electedEvent?.message ?? null,
     lostBytes: typeof lostBytesInput === 'number' ? lostBytesInput : 0,
     interruptedWork: events
       .filter(event => event.kind === 'work-interrupted' && event.term === term)
@@ -149,7 +169,10 @@ function electionFromEvents(
   };
 }
 
-/** Returns the term that an event belongs to. A member logs a `promised` event when it agrees to join a new term. That event still carries the member's previous term, so the new term is taken from the event's `askedTerm` input. */
+/**
+ * Returns the term that an event belongs to. A member logs a `promised` event when it agrees to join a new term. That
+ * event still carries the member's previous term, so the new term is taken from the event's `askedTerm` input.
+ */
 function eventTerm(event: ClusterEvent): number | null {
   const { askedTerm } = event.inputs;
   return event.kind === 'promised' && typeof askedTerm === 'number' ? askedTerm : event.term;
@@ -160,31 +183,37 @@ function eventTerm(event: ClusterEvent): number | null {
  */
 function findCause(
   events: readonly ClusterEvent[],
-  start: ClusterEvent,
+  termStartEvent: ClusterEvent,
   primary: string | null,
 ): { cause: Election['cause']; atMs: number } {
   const lastEstablishedId =
-    events.findLast(e => e.id < start.id && (e.kind === 'primary-established' || e.kind === 'primary-confirmed'))?.id ??
-    -1;
+    events.findLast(
+      candidate =>
+        candidate.id < termStartEvent.id &&
+        (candidate.kind === 'primary-established' || candidate.kind === 'primary-confirmed'),
+    )?.id ?? -1;
   const recent = events.filter(
-    e => e.id > lastEstablishedId && e.id < start.id && start.atMs - e.atMs <= MAX_DETECTION_MS,
+    candidate =>
+      candidate.id > lastEstablishedId &&
+      candidate.id < termStartEvent.id &&
+      termStartEvent.atMs - candidate.atMs <= MAX_DETECTION_MS,
   );
   const request = recent.find(event => REQUEST_EVENTS.has(event.kind));
   const failure = recent.find(
     event => FAILURE_EVENTS.has(event.kind) && (primary === null || event.member === primary),
   );
-  const { trigger, noticedMs } = start.inputs;
-  if (trigger === 'bootstrap') return { cause: 'first', atMs: start.atMs };
+  const { trigger, noticedMs } = termStartEvent.inputs;
+  if (trigger === 'bootstrap') return { cause: 'first', atMs: termStartEvent.atMs };
   const cause =
     trigger === 'switchover' || (trigger === undefined && request?.kind === 'switchover-requested')
       ? 'switchover'
       : 'failover';
   if (request) return { cause, atMs: request.atMs };
-  const noticedAtMs = start.atMs - (typeof noticedMs === 'number' ? noticedMs : 0);
+  const noticedAtMs = termStartEvent.atMs - (typeof noticedMs === 'number' ? noticedMs : 0);
   return { cause, atMs: Math.min(noticedAtMs, failure?.atMs ?? noticedAtMs) };
 }
 
-function electionFromRecord(record: TermRecord, from: string | null): Election {
+function electionFromHistoryRecord(record: TermRecord, from: string | null): Election {
   const milestones = dropUndefined({
     detect: record.raisedAtMs,
     choose: record.electedAtMs,
@@ -205,7 +234,10 @@ function electionFromRecord(record: TermRecord, from: string | null): Election {
   };
 }
 
-/** Converts the end times of the phases into durations. Members' clocks may differ slightly, so a negative duration is replaced by zero. */
+/**
+ * Converts the end times of the phases into durations. Members' clocks may differ slightly, so a negative duration is
+ * replaced by zero.
+ */
 function computePhases(
   startedAtMs: number,
   milestones: Milestones,

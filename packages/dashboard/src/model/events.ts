@@ -4,7 +4,7 @@ import type { ClusterEvent, EventKind } from '@understudy/core/cluster';
 import type { NoticeSeverity } from './notices.ts';
 
 /** Maximum number of events that the page keeps. */
-export const EVENTS_MAX = 1000;
+export const MAX_EVENTS = 1000;
 
 /** Appends the incoming events, skipping IDs that were already seen. Only the newest `MAX_EVENTS` events are kept. */
 export function appendEvents(
@@ -13,7 +13,7 @@ export function appendEvents(
 ): readonly ClusterEvent[] {
   const lastId = events.at(-1)?.id ?? -1;
   const newEvents = incoming.filter(event => event.id > lastId);
-  return newEvents.length === 0 ? events : [...events, ...newEvents].slice(-EVENTS_MAX);
+  return newEvents.length === 0 ? events : [...events, ...newEvents].slice(-MAX_EVENTS);
 }
 
 /** The categories by which the event list can be filtered. */

@@ -25,7 +25,10 @@ export function parseOptionalLsn(text: string | null): bigint | null {
   return match ? (BigInt(`0x${match[1]}`) << 32n) | BigInt(`0x${match[2]}`) : null;
 }
 
-/** Returns the lag of each stage as reported by the primary. If the primary has not reported the stages, the lag is computed from the replica's own receive and replay LSNs. */
+/**
+ * Returns the lag of each stage as reported by the primary. If the primary has not reported the stages, the lag is
+ * computed from the replica's own receive and replay LSNs.
+ */
 export function computeStageLags(
   primary: MemberStatus | undefined,
   replica: MemberStatus,

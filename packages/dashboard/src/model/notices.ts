@@ -24,13 +24,17 @@ export function buildHealthNotices(
   connection: ConnectionState,
   warnings: readonly ResourceWarning[] = [],
 ): readonly [HealthNotice, ...HealthNotice[]] {
-  const lost = lostContactNotice(connection, status !== null);
+  const lostContact = lostContactNotice(connection, status !== null);
   if (status === null)
     return [
-      lost ?? { severity: 'note', title: 'Connecting', text: 'Asking the supervisor for the state of the cluster.' },
+      lostContact ?? {
+        severity: 'note',
+        title: 'Connecting',
+        text: 'Asking the supervisor for the state of the cluster.',
+      },
     ];
   const candidates = [
-    lost,
+    lostContact,
     noPrimaryNotice(status),
     ...alarmNotices(status),
     durabilityNotice(status),

@@ -3,7 +3,10 @@
 import type { MemberStatus, StatusDocument } from '../../../server/src/api/types.ts';
 import { formatDuration } from './format.ts';
 
-/** Describes a replica's apply delay and cascading setup, for example `1 h delayed · streams from n2`. Returns null if the replica has neither. */
+/**
+ * Describes a replica's apply delay and cascading setup, for example `1 h delayed · streams from n2`. Returns null if
+ * the replica has neither.
+ */
 export function describeReplicaConfig({ applyDelayMs, cascade }: MemberStatus): string | null {
   const delay =
     applyDelayMs === undefined ? [] : [`${formatDuration(applyDelayMs).replace(/ 0 (?:s|min|h)$/, '')} delayed`];
@@ -16,7 +19,10 @@ function describeCascade({ upstream, from }: NonNullable<MemberStatus['cascade']
   return from === null ? `waits for ${upstream}` : `streams from ${from} instead of ${upstream}`;
 }
 
-/** Returns the ID of the given member's upstream: the member from which it streams WAL or, while it is not streaming, the configured upstream. */
+/**
+ * Returns the ID of the given member's upstream: the member from which it streams WAL or, while it is not streaming,
+ * the configured upstream.
+ */
 export function findUpstream({ cascade }: MemberStatus, { primary }: StatusDocument): string | null {
   return cascade === undefined ? primary : (cascade.from ?? cascade.upstream);
 }

@@ -1,4 +1,5 @@
-// Keeps a sliding window of status samples for the charts, and computes statement rates from the counters in those samples.
+// Keeps a sliding window of status samples for the charts, and computes statement rates from the counters in those
+// samples.
 
 import type { StatusDocument, StatusSample } from '../../../server/src/api/types.ts';
 
@@ -21,14 +22,14 @@ export interface StatementRates {
 /** How long samples are kept. */
 export const SAMPLE_WINDOW_MS = 300_000;
 /** Caps the number of samples if the page polls faster than usual. */
-export const SAMPLES_MAX = 900;
+export const MAX_SAMPLES = 900;
 /** Minimum interval for computing a rate. Over a shorter interval, polling jitter would dominate. */
-const RATE_INTERVAL_MIN_MS = 1900;
+const MIN_RATE_INTERVAL_MS = 1900;
 /**
  * Maximum interval for computing a rate. Longer gaps between samples occur when the tab was suspended or the supervisor
  * was unreachable.
  */
-const RATE_INTERVAL_MAX_MS = 10_000;
+const MAX_RATE_INTERVAL_MS = 10_000;
 
 /** Appends a sample. Drops the samples that are older than `SAMPLE_WINDOW_MS`, and keeps at most `MAX_SAMPLES`. */
 export function appendSample(
@@ -38,13 +39,15 @@ export function appendSample(
 ): readonly ChartSample[] {
   const next = toSample(samples, status, atMs);
   const retained = samples.filter(sample => sample.atMs >= atMs - SAMPLE_WINDOW_MS && sample.atMs < atMs);
-  return [...retained.slice(-(SAMPLES_MAX - 1)), next];
+  return [...retained.slice(-(MAX_SAMPLES - 1)), next];
 }
 
 function toSample(earlier: readonly ChartSample[], status: StatusDocument, atMs: number): ChartSample {
   const { router } = status;
   const lag = Object.fromEntries(
-    status.members.filter(m => m.role === 'replica').map(m => [m.id, { bytes: m.lagBytes, ms: m.lagMs }]),
+    status.members
+      .filter(member => member.role === 'replica')
+      .map(member => [member.id, { bytes: member.lagBytes, ms: member.lagMs }]),
   );
   const sampleWithoutRates: ChartSample = {
     atMs,
@@ -67,11 +70,11 @@ export function prependPastSamples(
   const earlier: ChartSample[] = [];
   for (const sample of past)
     if (sample.atMs < firstSampleAtMs) earlier.push(withRates(earlier, { ...sample, rates: null }));
-  return [...earlier, ...samples].slice(-SAMPLES_MAX);
+  return [...earlier, ...samples].slice(-MAX_SAMPLES);
 }
 
 function withRates(earlier: readonly ChartSample[], sampleWithoutRates: ChartSample): ChartSample {
-  const base = earlier.findLast(sample => sample.atMs <= sampleWithoutRates.atMs - RATE_INTERVAL_MIN_MS);
+  const base = earlier.findLast(sample => sample.atMs <= sampleWithoutRates.atMs - MIN_RATE_INTERVAL_MS);
   return base ? { ...sampleWithoutRates, rates: ratesBetween(base, sampleWithoutRates) } : sampleWithoutRates;
 }
 
@@ -82,17 +85,17 @@ function withRates(earlier: readonly ChartSample[], sampleWithoutRates: ChartSam
 function ratesBetween(from: ChartSample, to: ChartSample): StatementRates | null {
   const elapsedMs = to.atMs - from.atMs;
   const restarted = from.routerPid !== to.routerPid || to.writes < from.writes;
-  if (elapsedMs < RATE_INTERVAL_MIN_MS || elapsedMs > RATE_INTERVAL_MAX_MS || restarted) return null;
+  if (elapsedMs < MIN_RATE_INTERVAL_MS || elapsedMs > MAX_RATE_INTERVAL_MS || restarted) return null;
   const perSecond = (endCount: number, startCount: number): number =>
     (Math.max(0, endCount - startCount) * 1000) / elapsedMs;
   const reads = Object.fromEntries(
     Object.entries(to.reads).map(([id, count]) => [id, perSecond(count, from.reads[id] ?? 0)]),
   );
-  const replicaReadFraction = from.primary === to.primary ? replicaShare(reads, to.primary) : null;
+  const replicaReadFraction = from.primary === to.primary ? computeReplicaReadFraction(reads, to.primary) : null;
   return { writes: perSecond(to.writes, from.writes), reads, readsTotal: sumValues(reads), replicaReadFraction };
 }
 
-function replicaShare(reads: Readonly<Record<string, number>>, primary: string | null): number | null {
+function computeReplicaReadFraction(reads: Readonly<Record<string, number>>, primary: string | null): number | null {
   const total = sumValues(reads);
   return total === 0 ? null : 1 - (primary === null ? 0 : (reads[primary] ?? 0)) / total;
 }

@@ -21,7 +21,10 @@ export type StatementStatsOrder = 'slowest' | 'busiest';
 /** The least frequent entries are dropped beyond this limit. */
 const MAX_ENTRIES = 500;
 
-/** Adds a sample to the statistics. A busy router samples only some of the statements it routes, so each sampled statement is weighted by the ratio of routed to sampled statements. */
+/**
+ * Adds a sample to the statistics. A busy router samples only some of the statements it routes, so each sampled
+ * statement is weighted by the ratio of routed to sampled statements.
+ */
 export function aggregateStatements(
   previous: ReadonlyMap<string, StatementStats>,
   { statements, seen }: StatementSample,

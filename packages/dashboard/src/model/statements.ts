@@ -27,7 +27,9 @@ export function prependStatements(
   return [...incoming.reverse(), ...existing].slice(0, MAX_STATEMENTS);
 }
 
-/** Returns the matching statements. Every word of the filter must occur in a statement's text, member or routing reason. */
+/**
+ * Returns the matching statements. Every word of the filter must occur in a statement's text, member or routing reason.
+ */
 export function filterStatements(
   statements: readonly StatementListItem[],
   filter: StatementFilter,

@@ -1,4 +1,5 @@
-// Computes the geometry of the topology diagram. Each member is drawn as a card (an HTML element), and the arrows are SVG paths. Cards and arrows use the same coordinates.
+// Computes the geometry of the topology diagram. Each member is drawn as a card (an HTML element), and the arrows are
+// SVG paths. Cards and arrows use the same coordinates.
 
 /** A rectangle in the diagram, in CSS pixels. */
 export interface Rect {
@@ -12,7 +13,7 @@ export interface Arrow {
   /** SVG path data. The arrowhead is at the end of the path. */
   readonly path: string;
   /** The centre of the label. */
-  readonly label: Point;
+  readonly labelCenter: Point;
 }
 
 export interface Point {
@@ -20,7 +21,10 @@ export interface Point {
   readonly y: number;
 }
 
-/** The positions of the router and the member cards. The cards are placed side by side if they fit (`columns`). Otherwise they are stacked, with the arrows in the margins (`stack`). */
+/**
+ * The positions of the router and the member cards. The cards are placed side by side if they fit (`columns`).
+ * Otherwise they are stacked, with the arrows in the margins (`stack`).
+ */
 export interface DiagramLayout {
   readonly kind: 'columns' | 'stack';
   readonly width: number;
@@ -37,8 +41,11 @@ const ROUTER = { maxWidth: 620, height: 94, stackHeight: 152 } as const;
 const ROUTER_ARROWS_HEIGHT = 72;
 const WAL_ARROWS_HEIGHT = 56;
 const WAL_ARROW_DEPTH = 32;
-/** Most WAL arrows overlap in one shared lane. An arrow in the separate lane is shifted by this many pixels so that it stays visible. */
-const SEPARATE_PATH_OFFSET = 9;
+/**
+ * Most WAL arrows overlap in one shared lane. An arrow in the separate lane is shifted by this many pixels so that it
+ * stays visible.
+ */
+const SEPARATE_LANE_OFFSET = 9;
 const STACK = { left: 26, right: 22, routerGap: 40, gap: 34, maxWidth: 560 } as const;
 
 /** True if a card is too narrow for text labels on all its buttons. */
@@ -46,18 +53,18 @@ export function isCompactCard(card: Rect): boolean {
   return card.width < CARD_WIDTH.compact;
 }
 
-export function computeDiagramLayout(width: number, count: number): DiagramLayout {
-  const columnWidth = (width - COLUMN_GAP * (count - 1)) / Math.max(1, count);
+export function computeDiagramLayout(width: number, cardCount: number): DiagramLayout {
+  const columnWidth = (width - COLUMN_GAP * (cardCount - 1)) / Math.max(1, cardCount);
   return columnWidth >= CARD_WIDTH.min && width >= 560
-    ? columnsLayout(width, count, Math.min(columnWidth, CARD_WIDTH.max))
-    : stackLayout(width, count);
+    ? columnsLayout(width, cardCount, Math.min(columnWidth, CARD_WIDTH.max))
+    : stackLayout(width, cardCount);
 }
 
-function columnsLayout(width: number, count: number, cardWidth: number): DiagramLayout {
-  const usedWidth = count * cardWidth + (count - 1) * COLUMN_GAP;
+function columnsLayout(width: number, cardCount: number, cardWidth: number): DiagramLayout {
+  const usedWidth = cardCount * cardWidth + (cardCount - 1) * COLUMN_GAP;
   const routerWidth = Math.min(width, ROUTER.maxWidth);
   const top = ROUTER.height + ROUTER_ARROWS_HEIGHT;
-  const cards = range(count).map(i => ({
+  const cards = range(cardCount).map(i => ({
     x: (width - usedWidth) / 2 + i * (cardWidth + COLUMN_GAP),
     y: top,
     width: cardWidth,
@@ -67,19 +74,19 @@ function columnsLayout(width: number, count: number, cardWidth: number): Diagram
   return { kind: 'columns', width, height: top + CARD_HEIGHT + WAL_ARROWS_HEIGHT, router, cards };
 }
 
-function stackLayout(width: number, count: number): DiagramLayout {
+function stackLayout(width: number, cardCount: number): DiagramLayout {
   const usedWidth = Math.min(width, STACK.maxWidth);
   const left = (width - usedWidth) / 2;
   const top = ROUTER.stackHeight + STACK.routerGap;
   const [x, cardWidth] = [left + STACK.left, usedWidth - STACK.left - STACK.right];
-  const cards = range(count).map(i => ({
+  const cards = range(cardCount).map(i => ({
     x,
     y: top + i * (CARD_HEIGHT + STACK.gap),
     width: cardWidth,
     height: CARD_HEIGHT,
   }));
   const router = { x: left, y: 0, width: usedWidth, height: ROUTER.stackHeight };
-  return { kind: 'stack', width, height: top + count * (CARD_HEIGHT + STACK.gap) - STACK.gap + 4, router, cards };
+  return { kind: 'stack', width, height: top + cardCount * (CARD_HEIGHT + STACK.gap) - STACK.gap + 4, router, cards };
 }
 
 /** Returns the arrow from the router to a member, for writes or reads. */
@@ -92,53 +99,57 @@ export function computeRouterArrow(layout: DiagramLayout, index: number, traffic
     const bottom = router.y + router.height;
     return {
       path: `M${x} ${bottom}V${y - 8}q0 8 8 8H${card.x - 2}`,
-      label: { x: card.x + card.width / 2, y: card.y - 15 },
+      labelCenter: { x: card.x + card.width / 2, y: card.y - 15 },
     };
   }
-  const count = layout.cards.length;
-  const from = { x: router.x + (router.width * (index + 0.5)) / count, y: router.y + router.height };
+  const cardCount = layout.cards.length;
+  const from = { x: router.x + (router.width * (index + 0.5)) / cardCount, y: router.y + router.height };
   const to = { x: card.x + card.width / 2, y: card.y - 3 };
   const bend = (to.y - from.y) * 0.55;
   const path = `M${round(from.x)} ${from.y}C${round(from.x)} ${round(from.y + bend)} ${round(to.x)} ${round(to.y - bend)} ${round(to.x)} ${to.y}`;
-  return { path, label: { x: round(to.x), y: to.y - 28 } };
+  return { path, labelCenter: { x: round(to.x), y: to.y - 28 } };
 }
 
-/** Returns the WAL arrow from a replica's upstream to the replica. Both are given as indexes into `layout.cards`. Healthy streams from the primary are drawn in the `shared` lane. Cascading, cloning and unhealthy streams are drawn in the `separate` lane, which runs beside the shared lane. */
+/**
+ * Returns the WAL arrow from a replica's upstream to the replica. Both are given as indexes into `layout.cards`.
+ * Healthy streams from the primary are drawn in the `shared` lane. Cascading, cloning and unhealthy streams are drawn
+ * in the `separate` lane, which runs beside the shared lane.
+ */
 export function computeReplicationArrow(
   layout: DiagramLayout,
-  source: number,
-  replica: number,
-  route: 'shared' | 'separate',
+  upstreamIndex: number,
+  replicaIndex: number,
+  lane: 'shared' | 'separate',
 ): Arrow {
-  const from = layout.cards[source]!;
-  const to = layout.cards[replica]!;
-  const offset = route === 'separate' ? SEPARATE_PATH_OFFSET : 0;
+  const from = layout.cards[upstreamIndex]!;
+  const to = layout.cards[replicaIndex]!;
+  const offset = lane === 'separate' ? SEPARATE_LANE_OFFSET : 0;
   return layout.kind === 'stack' ? walArrowInMargin(from, to, offset) : walArrowBelowCards(from, to, offset);
 }
 
 function walArrowBelowCards(from: Rect, to: Rect, offset: number): Arrow {
-  const side = to.x > from.x ? 1 : -1;
+  const direction = to.x > from.x ? 1 : -1;
   const [start, end, bottom] = [
-    round(from.x + from.width / 2) - offset * side,
+    round(from.x + from.width / 2) - offset * direction,
     round(to.x + to.width / 2),
     from.y + from.height,
   ];
   const depth = bottom + WAL_ARROW_DEPTH + offset;
-  const path = `M${start} ${bottom}V${depth - 12}q0 12 ${12 * side} 12H${end - 12 * side}q${12 * side} 0 ${12 * side} -12V${bottom + 3}`;
-  return { path, label: { x: end, y: bottom + WAL_ARROW_DEPTH + 4 } };
+  const path = `M${start} ${bottom}V${depth - 12}q0 12 ${12 * direction} 12H${end - 12 * direction}q${12 * direction} 0 ${12 * direction} -12V${bottom + 3}`;
+  return { path, labelCenter: { x: end, y: bottom + WAL_ARROW_DEPTH + 4 } };
 }
 
 function walArrowInMargin(from: Rect, to: Rect, offset: number): Arrow {
   const [start, end, right] = [from.y + 60 + offset, to.y + 32, from.x + from.width];
-  const [x, side] = [right + 11 + offset, end > start ? 1 : -1];
+  const [x, direction] = [right + 11 + offset, end > start ? 1 : -1];
   return {
-    path: `M${right} ${start}H${x - 8}q8 0 8 ${8 * side}V${end - 8 * side}q0 ${8 * side} -8 ${8 * side}H${right + 3}`,
-    label: { x: right, y: end },
+    path: `M${right} ${start}H${x - 8}q8 0 8 ${8 * direction}V${end - 8 * direction}q0 ${8 * direction} -8 ${8 * direction}H${right + 3}`,
+    labelCenter: { x: right, y: end },
   };
 }
 
-function range(count: number): readonly number[] {
-  return Array.from({ length: count }, (_, i) => i);
+function range(cardCount: number): readonly number[] {
+  return Array.from({ length: cardCount }, (_, i) => i);
 }
 
 function round(value: number): number {

@@ -16,8 +16,11 @@ import * as store from './store.ts';
 
 const POLL_MS = 1000;
 /** A hidden page polls less often. */
-const POLL_HIDDEN_MS = 5000;
-/** An event usually means that the status has changed, so each event triggers a poll. The poll is delayed by this long, so that a burst of events causes only one request. */
+const HIDDEN_PAGE_POLL_MS = 5000;
+/**
+ * An event usually means that the status has changed, so each event triggers a poll. The poll is delayed by this long,
+ * so that a burst of events causes only one request.
+ */
 const POLL_AFTER_EVENT_MS = 40;
 const RECONNECT_MS = { min: 250, max: 4000 } as const;
 
@@ -26,7 +29,7 @@ const RESOURCE_POLL_MS = 15_000;
 const RESOURCE_RETRY_MS = 2000;
 
 /** Events after which the history of terms (one record per elected primary) must be fetched again. */
-const HISTORY_EVENTS: ReadonlySet<EventKind> = new Set([
+const HISTORY_CHANGING_EVENTS: ReadonlySet<EventKind> = new Set([
   'primary-elected',
   'primary-promoted',
   'primary-established',
@@ -35,12 +38,12 @@ const HISTORY_EVENTS: ReadonlySet<EventKind> = new Set([
 
 /** Keeps the state up to date for as long as the page is open. */
 export function startLiveUpdates(): void {
-  const poller = new Poller();
+  const poller = new StatusPoller();
   void poller.run();
-  void followEvents(incoming => {
+  void streamEventsWithReconnect(incoming => {
     store.clusterEvents.value = appendEvents(store.clusterEvents.value, incoming);
     poller.pollSoon();
-    if (incoming.some(event => HISTORY_EVENTS.has(event.kind))) void refreshHistory();
+    if (incoming.some(event => HISTORY_CHANGING_EVENTS.has(event.kind))) void refreshHistory();
   });
   void refreshHistory();
   void loadPastSamples();
@@ -49,7 +52,7 @@ export function startLiveUpdates(): void {
 }
 
 /** Polls the status at regular intervals, one request at a time. `pollSoon` brings the next poll forward. */
-class Poller {
+class StatusPoller {
   #wake: (() => void) | null = null;
   #pollRequested = false;
 
@@ -61,7 +64,7 @@ class Poller {
   async run(): Promise<never> {
     for (;;) {
       await refreshStatus();
-      if (!this.#pollRequested) await this.#sleep(document.hidden ? POLL_HIDDEN_MS : POLL_MS);
+      if (!this.#pollRequested) await this.#sleep(document.hidden ? HIDDEN_PAGE_POLL_MS : POLL_MS);
       if (this.#pollRequested) await sleep(POLL_AFTER_EVENT_MS);
       this.#pollRequested = false;
     }
@@ -102,7 +105,10 @@ function markDisconnected(error: unknown): void {
   };
 }
 
-/** Fetches the history of terms. Failures are ignored, because the history only adds elections that are no longer in the event log. */
+/**
+ * Fetches the history of terms. Failures are ignored, because the history only adds elections that are no longer in the
+ * event log.
+ */
 async function refreshHistory(): Promise<void> {
   const response = await fetchTermHistory().catch(() => null);
   if (response) store.termHistory.value = response.terms;
@@ -123,14 +129,15 @@ async function pollResourceUsage(): Promise<never> {
   }
 }
 
-async function followEvents(onEvents: (events: readonly ClusterEvent[]) => void): Promise<never> {
+async function streamEventsWithReconnect(onEvents: (events: readonly ClusterEvent[]) => void): Promise<never> {
   let waitMs: number = RECONNECT_MS.min;
   const handleEvents = (incoming: readonly ClusterEvent[]): void => {
     waitMs = RECONNECT_MS.min;
     onEvents(incoming);
   };
   for (;;) {
-    // Errors are ignored here, because the status poller already reports a lost connection. This loop only has to reconnect.
+    // Errors are ignored here, because the status poller already reports a lost connection. This loop only has to
+    // reconnect.
     await streamEvents(store.clusterEvents.value.at(-1)?.id ?? null, handleEvents).catch(() => null);
     await sleep(waitMs);
     waitMs = Math.min(waitMs * 2, RECONNECT_MS.max);

@@ -1,4 +1,5 @@
-// The dashboard's global state, held in Preact signals. Live updates and user actions write the signals, and the views read them.
+// The dashboard's global state, held in Preact signals. Live updates and user actions write the signals, and the views
+// read them.
 
 import { computed, type ReadonlySignal, type Signal, signal } from '@preact/signals';
 import type { ClusterEvent, TermRecord } from '@understudy/core/cluster';
@@ -9,7 +10,10 @@ import type { EventFilter } from '../model/events.ts';
 import type { ConnectionState } from '../model/notices.ts';
 import type { ChartSample } from '../model/samples.ts';
 
-/** The open dialog; there is at most one. The `unlock` dialog asks for the API token. Its `pendingOperation` continues once the user has entered a token, and its `reason` explains why the previous token was rejected. */
+/**
+ * The open dialog; there is at most one. The `unlock` dialog asks for the API token. Its `pendingOperation` continues
+ * once the user has entered a token, and its `reason` explains why the previous token was rejected.
+ */
 export type DialogState =
   | { readonly kind: 'none' }
   | { readonly kind: 'unlock'; readonly pendingOperation: DashboardOperation | null; readonly reason: string | null }
@@ -34,7 +38,10 @@ export const elections: ReadonlySignal<readonly Election[]> = computed(() =>
 );
 export const latestSample: ReadonlySignal<ChartSample | null> = computed(() => chartSamples.value.at(-1) ?? null);
 
-/** Opens the confirmation dialog for an operation. If no API token is set, first opens the dialog that asks for the token. */
+/**
+ * Opens the confirmation dialog for an operation. If no API token is set, first opens the dialog that asks for the
+ * token.
+ */
 export function requestOperation(operation: DashboardOperation): void {
   activeDialog.value =
     apiToken.value === null

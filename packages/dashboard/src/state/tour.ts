@@ -22,7 +22,7 @@ export function answerQuiz(id: string, choice: number): void {
 
 export const currentChapter: ReadonlySignal<TourChapter | null> = computed(() => {
   const chapters = tourState.value?.chapters ?? [];
-  return chapters.find(each => each.id === selectedChapterId.value) ?? chapters[0] ?? null;
+  return chapters.find(chapter => chapter.id === selectedChapterId.value) ?? chapters[0] ?? null;
 });
 
 const POLL_MS = 400;
@@ -32,7 +32,10 @@ const POLL_MS = 400;
  */
 const openCount: Signal<number> = signal(0);
 
-/** Opens the tour and polls its state until the tour is closed. A response that arrives after closing does not reopen the tour. */
+/**
+ * Opens the tour and polls its state until the tour is closed. A response that arrives after closing does not reopen
+ * the tour.
+ */
 export async function openTour(): Promise<void> {
   const generation = openCount.value + 1;
   openCount.value = generation;
@@ -48,12 +51,15 @@ export async function openTour(): Promise<void> {
 
 export async function playChapter(id: string, token: string): Promise<void> {
   selectedChapterId.value = id;
-  const { [id]: _previousAnswer, ...others } = quizAnswers.value;
-  quizAnswers.value = others;
+  const { [id]: _previousAnswer, ...otherAnswers } = quizAnswers.value;
+  quizAnswers.value = otherAnswers;
   await runTourRequest('POST', `tour/chapters/${id}`, token);
 }
 
-/** Stops the tour's sample workload if the workload is running, then closes the tour. If the stop request fails, the tour stays open to show the error. */
+/**
+ * Stops the tour's sample workload if the workload is running, then closes the tour. If the stop request fails, the
+ * tour stays open to show the error.
+ */
 export async function closeTour(token: string | null): Promise<void> {
   tourErrorMessage.value = null;
   if (tourState.value?.state === 'on' && token !== null) await runTourRequest('DELETE', 'tour', token);

@@ -17,21 +17,23 @@ import { UnlockDialog } from './unlock-dialog.tsx';
 
 /** Renders the open dialog, if any. */
 export function ActiveDialog(): JSX.Element | null {
-  const open = activeDialog.value;
+  const dialog = activeDialog.value;
   const cluster = clusterStatus.value;
-  switch (open.kind) {
+  switch (dialog.kind) {
     case 'none':
       return null;
     case 'unlock':
-      return <UnlockDialog pendingOperation={open.pendingOperation} reason={open.reason} />;
+      return <UnlockDialog pendingOperation={dialog.pendingOperation} reason={dialog.reason} />;
     case 'confirm':
       return (
-        cluster && <ConfirmDialog key={JSON.stringify(open.operation)} operation={open.operation} status={cluster} />
+        cluster && (
+          <ConfirmDialog key={JSON.stringify(dialog.operation)} operation={dialog.operation} status={cluster} />
+        )
       );
     case 'member':
-      return cluster && <MemberDialog id={open.id} status={cluster} />;
+      return cluster && <MemberDialog id={dialog.id} status={cluster} />;
     default:
-      return open satisfies never;
+      return dialog satisfies never;
   }
 }
 

@@ -13,7 +13,7 @@ import { type ChartSeries, LineChart } from './line-chart.tsx';
 const HEIGHTS = { lag: 176, reads: 88, writes: 66 } as const;
 
 /** Number of distinct member colours. The colours repeat if there are more members. */
-const MEMBER_COLORS = 8;
+const MEMBER_COLOR_COUNT = 8;
 
 const LAG_UNITS = {
   time: {
@@ -37,7 +37,7 @@ export function LagChart(): JSX.Element {
   const { minAxisRange, format, getValue } = LAG_UNITS[unit];
   const ids = memberIds();
   const lines = ids
-    .map((id, i) => ({ name: id, color: `--member-${i % MEMBER_COLORS}` }))
+    .map((id, i) => ({ name: id, color: `--member-${i % MEMBER_COLOR_COUNT}` }))
     .filter(line => hasLag(line.name));
   const names = lines.map(line => line.name);
   const columns = useMemo(
@@ -82,9 +82,9 @@ function UnitSwitch({
 }): JSX.Element {
   return (
     <div class="segments" role="group" aria-label="Lag in">
-      {(Object.keys(LAG_UNITS) as LagUnit[]).map(each => (
-        <button key={each} type="button" aria-pressed={each === unit} onClick={() => onChange(each)}>
-          {LAG_UNITS[each].label}
+      {(Object.keys(LAG_UNITS) as LagUnit[]).map(unitOption => (
+        <button key={unitOption} type="button" aria-pressed={unitOption === unit} onClick={() => onChange(unitOption)}>
+          {LAG_UNITS[unitOption].label}
         </button>
       ))}
     </div>

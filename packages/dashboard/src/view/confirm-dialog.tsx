@@ -67,7 +67,10 @@ export function ConfirmDialog({
   );
 }
 
-/** Fetches the operation's plan (the result of a dry run), and refetches the plan whenever the cluster changes. Returns `unknown` until the first response, and after a failed request. */
+/**
+ * Fetches the operation's plan (the result of a dry run), and refetches the plan whenever the cluster changes. Returns
+ * `unknown` until the first response, and after a failed request.
+ */
 function usePlan(operation: DashboardOperation, status: StatusDocument): PlanResponse | 'unknown' {
   const [plan, setPlan] = useState<PlanResponse | 'unknown'>('unknown');
   const { primary, term, verdict, paused, members } = status;
@@ -91,7 +94,10 @@ function usePlan(operation: DashboardOperation, status: StatusDocument): PlanRes
   return plan;
 }
 
-/** Runs the operation and returns its outcome. If the API token is rejected, opens the dialog that asks for a new token and returns null. */
+/**
+ * Runs the operation and returns its outcome. If the API token is rejected, opens the dialog that asks for a new token
+ * and returns null.
+ */
 async function runOperation(operation: DashboardOperation): Promise<Progress | null> {
   const startedAt = performance.now();
   try {

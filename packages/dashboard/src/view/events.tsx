@@ -7,7 +7,7 @@ import { formatTimeOfDay, pluralize } from '../model/format.ts';
 import { clusterEvents, eventFilter } from '../state/store.ts';
 
 /** Maximum number of rows. The filter still searches all retained events. */
-const SHOWN_MAX = 250;
+const MAX_SHOWN = 250;
 
 const GROUP_LABELS: Readonly<Record<EventGroup, string>> = {
   all: 'All',
@@ -53,7 +53,7 @@ export function EventsPanel(): JSX.Element {
         </div>
       </div>
       <ol class="event-list" tabIndex={0} aria-label="Events, newest first">
-        {matching.slice(0, SHOWN_MAX).map(event => (
+        {matching.slice(0, MAX_SHOWN).map(event => (
           <EventEntry key={event.id} event={event} />
         ))}
         {matching.length === 0 && (

@@ -3,7 +3,10 @@
 import type { JSX } from 'preact';
 import { buildExplainCommand } from '../model/explain.ts';
 
-/** Renders the command so that one click selects all of its text. Unlike a copy button, selecting also works when the browser denies the page clipboard access. */
+/**
+ * Renders the command so that one click selects all of its text. Unlike a copy button, selecting also works when the
+ * browser denies the page clipboard access.
+ */
 export function ExplainCommand({ text }: { readonly text: string }): JSX.Element | null {
   const command = buildExplainCommand(text);
   if (command === null) return null;

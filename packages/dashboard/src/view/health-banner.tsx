@@ -50,7 +50,9 @@ function SeverityIcon({ severity }: { readonly severity: HealthNotice['severity'
   return <Icon name={severity === 'good' ? 'check' : severity === 'note' ? 'info' : 'warning'} />;
 }
 
-/** Shows which member is the primary, when and why that member was elected, and how acknowledged commits are protected. */
+/**
+ * Shows which member is the primary, when and why that member was elected, and how acknowledged commits are protected.
+ */
 function KeyFigures(): JSX.Element {
   const cluster = clusterStatus.value;
   const lastElection = elections.value.find(election => election.outcome === 'complete');
@@ -98,7 +100,10 @@ function ArchiveSummary({ archive }: { readonly archive: ArchiveStatus }): JSX.E
   );
 }
 
-/** Describes which standbys a commit waits for. `cohort` lists the synchronous standbys, and `acks` is how many of them must acknowledge a commit. */
+/**
+ * Describes which standbys a commit waits for. `cohort` lists the synchronous standbys, and `acks` is how many of them
+ * must acknowledge a commit.
+ */
 function describeDurability({
   mode,
   acks,

@@ -5,7 +5,10 @@ import { useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks';
 
 const DARK_SCHEME_QUERY = '(prefers-color-scheme: dark)';
 
-/** Returns the user's preferred colour scheme, and re-renders the component when the preference changes. Charts need this hook because style sheets do not apply to the content of a canvas. */
+/**
+ * Returns the user's preferred colour scheme, and re-renders the component when the preference changes. Charts need
+ * this hook because style sheets do not apply to the content of a canvas.
+ */
 export function useColorScheme(): 'dark' | 'light' {
   const [dark, setDark] = useState(() => matchMedia(DARK_SCHEME_QUERY).matches);
   useEffect(() => {
@@ -17,7 +20,10 @@ export function useColorScheme(): 'dark' | 'light' {
   return dark ? 'dark' : 'light';
 }
 
-/** Returns a ref to attach to an element, and that element's current width in CSS pixels. The width is 0 until the first layout. */
+/**
+ * Returns a ref to attach to an element, and that element's current width in CSS pixels. The width is 0 until the first
+ * layout.
+ */
 export function useElementWidth<T extends HTMLElement>(): readonly [RefObject<T | null>, number] {
   const element = useRef<T>(null);
   const [width, setWidth] = useState(0);

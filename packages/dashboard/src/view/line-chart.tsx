@@ -8,7 +8,10 @@ import { formatTimeOfDay } from '../model/format.ts';
 import { SAMPLE_WINDOW_MS } from '../model/samples.ts';
 import { useColorScheme, useElementWidth } from './hooks.ts';
 
-/** One series of a chart. `color` is the name of a CSS custom property, so that the light and dark schemes can use different colours. */
+/**
+ * One series of a chart. `color` is the name of a CSS custom property, so that the light and dark schemes can use
+ * different colours.
+ */
 export interface ChartSeries {
   readonly name: string;
   readonly color: string;

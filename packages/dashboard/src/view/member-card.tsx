@@ -173,7 +173,10 @@ function LsnWithTimeline({
   );
 }
 
-/** On a replica's card, shows whether the replica is one of the synchronous standbys (the "cohort" in the API and on the page). On the primary's card, shows which standbys a commit waits for. */
+/**
+ * On a replica's card, shows whether the replica is one of the synchronous standbys (the "cohort" in the API and on the
+ * page). On the primary's card, shows which standbys a commit waits for.
+ */
 function SyncStandbyBadge({
   member,
   status,

@@ -9,21 +9,21 @@ import { closeDialog, clusterEvents } from '../state/store.ts';
 import { EventEntry } from './events.tsx';
 import { Modal } from './modal.tsx';
 
-const EVENTS_SHOWN = 12;
+const MAX_EVENTS_SHOWN = 12;
 
 /** Shows all status details and the recent events of one member. */
 export function MemberDialog({ id, status }: { readonly id: string; readonly status: StatusDocument }): JSX.Element {
   const member = status.members.find(candidate => candidate.id === id);
-  const recent = clusterEvents.value.filter(event => event.member === id).slice(-EVENTS_SHOWN);
+  const recentEvents = clusterEvents.value.filter(event => event.member === id).slice(-MAX_EVENTS_SHOWN);
   return (
     <Modal title={`Member ${id}`} onClose={closeDialog}>
       {member ? <Details member={member} status={status} /> : <p>It is no longer part of the cluster.</p>}
       <h3>Its last events</h3>
       <ol class="event-list">
-        {recent.toReversed().map(event => (
+        {recentEvents.toReversed().map(event => (
           <EventEntry key={event.id} event={event} />
         ))}
-        {recent.length === 0 && <li class="empty">None.</li>}
+        {recentEvents.length === 0 && <li class="empty">None.</li>}
       </ol>
       <div class="dialog-actions">
         <button type="button" class="button" onClick={closeDialog} autofocus>
@@ -36,7 +36,7 @@ export function MemberDialog({ id, status }: { readonly id: string; readonly sta
 
 function Details({ member, status }: { readonly member: MemberStatus; readonly status: StatusDocument }): JSX.Element {
   const primary = status.members.find(candidate => candidate.id === status.primary);
-  const stages = member.id === status.primary ? [] : computeStageLags(primary, member);
+  const stageLags = member.id === status.primary ? [] : computeStageLags(primary, member);
   const rows: readonly (readonly [string, string | number | null])[] = [
     ['Role', member.role],
     ['State', member.detail === null ? member.state : `${member.state} (${member.detail})`],
@@ -51,7 +51,7 @@ function Details({ member, status }: { readonly member: MemberStatus; readonly s
         ? null
         : `${formatBytes(member.lagBytes)} (${formatCount(member.lagBytes)} bytes), ${formatDuration(member.lagMs ?? 0)}`,
     ],
-    ...stages.map(({ name, bytes, ms }): readonly [string, string | null] => [
+    ...stageLags.map(({ name, bytes, ms }): readonly [string, string | null] => [
       `Not ${name}`,
       bytes === null ? null : `${formatBytes(bytes)}${ms === null ? '' : `, ${formatDuration(ms)}`}`,
     ]),

@@ -22,7 +22,7 @@ import { activeDialog, apiToken } from '../state/store.ts';
 import { ExplainCommand } from './explain-command.tsx';
 import { Icon } from './icons.tsx';
 
-const SHOWN_MAX = 60;
+const MAX_ROWS_SHOWN = 60;
 const KIND_LABELS: Readonly<Record<StatementFilter['kind'], string>> = {
   all: 'All',
   read: 'Reads',
@@ -32,7 +32,10 @@ const KIND_LABELS: Readonly<Record<StatementFilter['kind'], string>> = {
 
 const VIEW_LABELS = { each: 'One by one', slowest: 'Slowest', busiest: 'Most frequent' } as const;
 
-/** Shows which server ran each statement, and why. The router samples statements only while a viewer, such as this panel, is watching them. */
+/**
+ * Shows which server ran each statement, and why. The router samples statements only while a viewer, such as this
+ * panel, is watching them.
+ */
 export function StatementsPanel(): JSX.Element {
   const state = statementStreamState.value;
   return (
@@ -106,7 +109,7 @@ function LiveStatements(): JSX.Element {
 }
 
 function RecentStatements(): JSX.Element {
-  const matching = filterStatements(recentStatements.value, statementFilter.value).slice(0, SHOWN_MAX);
+  const matching = filterStatements(recentStatements.value, statementFilter.value).slice(0, MAX_ROWS_SHOWN);
   return (
     <StatementTable
       label="Statements, newest first"
@@ -125,7 +128,7 @@ function StatementStatsTable({ order }: { readonly order: StatementStatsOrder })
   const filter = statementFilter.value;
   const matching = sortStatementStats(statementStats.value.values(), order)
     .filter(({ kind, text, members }) => matchesStatementFilter(filter, kind, `${text} ${members.join(' ')}`))
-    .slice(0, SHOWN_MAX);
+    .slice(0, MAX_ROWS_SHOWN);
   return (
     <StatementTable
       label={VIEW_LABELS[order]}

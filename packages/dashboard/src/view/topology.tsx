@@ -30,14 +30,14 @@ interface Flow {
 }
 
 /** Space is reserved for this many members until the first status arrives. */
-const MEMBERS_EXPECTED = 3;
+const DEFAULT_MEMBER_COUNT = 3;
 
 /** Draws the router above the members. Members are sorted by name, so they keep their positions when roles change. */
 export function TopologyPanel(): JSX.Element {
   const [element, width] = useElementWidth<HTMLDivElement>();
   const cluster = clusterStatus.value;
   const members = cluster ? cluster.members.toSorted((a, b) => a.id.localeCompare(b.id, 'en', { numeric: true })) : [];
-  const layout = computeDiagramLayout(width, members.length || MEMBERS_EXPECTED);
+  const layout = computeDiagramLayout(width, members.length || DEFAULT_MEMBER_COUNT);
   const flows = cluster ? buildFlows(cluster, members, layout, latestSample.value?.rates ?? null) : [];
   return (
     <section class="panel topology" aria-label="Topology">
@@ -70,19 +70,19 @@ function buildFlows(
   layout: DiagramLayout,
   rates: StatementRates | null,
 ): readonly Flow[] {
-  const primary = members.findIndex(member => member.id === cluster.primary);
+  const primaryIndex = members.findIndex(member => member.id === cluster.primary);
   const acceptsWrites = cluster.verdict !== 'no-primary';
-  const lostPrimaryIndex =
+  const formerPrimaryIndex =
     cluster.primary === null ? members.findIndex(member => member.id === elections.value[0]?.from) : -1;
   return members.flatMap((member, i) => {
-    if (i === lostPrimaryIndex) return [lostWritesFlow(layout, i, cluster.router.held)];
-    const isPrimary = i === primary;
-    const reads = rates === null ? null : (rates.reads[member.id] ?? 0);
+    if (i === formerPrimaryIndex) return [noPrimaryWritesFlow(layout, i, cluster.router.held)];
+    const isPrimary = i === primaryIndex;
+    const readsPerSecond = rates === null ? null : (rates.reads[member.id] ?? 0);
     const flows: Flow[] = [];
-    if (isPrimary) flows.push(writesFlow(layout, i, acceptsWrites, rates, reads));
-    else if (member.role === 'replica') flows.push(readsFlow(layout, i, member, reads));
-    const source = members.findIndex(({ id }) => id === findUpstream(member, cluster));
-    if (!isPrimary && source >= 0) flows.push(walFlow(layout, source, i, member));
+    if (isPrimary) flows.push(writesFlow(layout, i, acceptsWrites, rates, readsPerSecond));
+    else if (member.role === 'replica') flows.push(readsFlow(layout, i, member, readsPerSecond));
+    const upstreamIndex = members.findIndex(({ id }) => id === findUpstream(member, cluster));
+    if (!isPrimary && upstreamIndex >= 0) flows.push(walFlow(layout, upstreamIndex, i, member));
     return flows;
   });
 }
@@ -92,9 +92,9 @@ function writesFlow(
   index: number,
   acceptsWrites: boolean,
   rates: StatementRates | null,
-  reads: number | null,
+  readsPerSecond: number | null,
 ): Flow {
-  const readsSuffix = reads !== null && reads > 0 ? ` · ${formatRate(reads)} reads/s` : '';
+  const readsSuffix = readsPerSecond !== null && readsPerSecond > 0 ? ` · ${formatRate(readsPerSecond)} reads/s` : '';
   return {
     key: 'writes',
     kind: 'writes',
@@ -105,27 +105,27 @@ function writesFlow(
 }
 
 /** A broken arrow to the former primary, shown while the cluster has no primary. */
-function lostWritesFlow(layout: DiagramLayout, index: number, queuedStatements: number): Flow {
+function noPrimaryWritesFlow(layout: DiagramLayout, index: number, queuedStatements: number): Flow {
   const label = queuedStatements > 0 ? `no writes · ${pluralize(queuedStatements, 'statement')} held` : 'no writes';
   return { key: 'writes', kind: 'writes', arrow: computeRouterArrow(layout, index, 'writes'), state: 'broken', label };
 }
 
-function readsFlow(layout: DiagramLayout, index: number, member: MemberStatus, reads: number | null): Flow {
+function readsFlow(layout: DiagramLayout, index: number, member: MemberStatus, readsPerSecond: number | null): Flow {
   const running = member.state === 'running';
   return {
     key: `reads-${member.id}`,
     kind: 'reads',
     arrow: computeRouterArrow(layout, index, 'reads'),
-    state: running ? ((reads ?? 0) > 0 ? 'flowing' : 'still') : 'broken',
-    label: running ? `${formatRate(reads)} reads/s` : null,
+    state: running ? ((readsPerSecond ?? 0) > 0 ? 'flowing' : 'still') : 'broken',
+    label: running ? `${formatRate(readsPerSecond)} reads/s` : null,
   };
 }
 
-function walFlow(layout: DiagramLayout, source: number, index: number, member: MemberStatus): Flow {
+function walFlow(layout: DiagramLayout, upstreamIndex: number, index: number, member: MemberStatus): Flow {
   const state = walState(member);
   const isCopying = member.state === 'cloning' || member.state === 'rewinding';
   const usesSharedPath = state === 'flowing' && !isCopying && member.cascade === undefined;
-  const arrow = computeReplicationArrow(layout, source, index, usesSharedPath ? 'shared' : 'separate');
+  const arrow = computeReplicationArrow(layout, upstreamIndex, index, usesSharedPath ? 'shared' : 'separate');
   // The stacked layout has no space for a label. The member's card shows the same information.
   const label = layout.kind === 'columns' ? walLabel(member) : null;
   return { key: `wal-${member.id}`, kind: isCopying ? 'copy' : 'wal', arrow, state, label };
@@ -189,7 +189,7 @@ function FlowLabel({ flow, maxWidth }: { readonly flow: Flow; readonly maxWidth:
   return (
     <span
       class={`flow-label label-${flow.kind} label-${flow.state}`}
-      style={{ ...positionStyle(flow.arrow.label), maxWidth: `${maxWidth}px` }}
+      style={{ ...positionStyle(flow.arrow.labelCenter), maxWidth: `${maxWidth}px` }}
     >
       {flow.label}
     </span>

@@ -55,16 +55,16 @@ export function TourPanel(): JSX.Element | null {
         </span>
       </header>
       <nav class="chapters" aria-label="Chapters">
-        {tourDocument.chapters.map((each, i) => (
+        {tourDocument.chapters.map((listedChapter, i) => (
           <button
-            key={each.id}
+            key={listedChapter.id}
             type="button"
-            class={`chapter-${each.state}`}
-            aria-current={each.id === chapter.id ? 'step' : undefined}
-            onClick={() => (selectedChapterId.value = each.id)}
+            class={`chapter-${listedChapter.state}`}
+            aria-current={listedChapter.id === chapter.id ? 'step' : undefined}
+            onClick={() => (selectedChapterId.value = listedChapter.id)}
           >
-            {i + 1}. {each.title}
-            {each.state === 'done' && <Icon name="check" />}
+            {i + 1}. {listedChapter.title}
+            {listedChapter.state === 'done' && <Icon name="check" />}
           </button>
         ))}
       </nav>
@@ -139,15 +139,16 @@ function Measurements({ chapter }: { readonly chapter: TourChapter }): JSX.Eleme
 
 /** A multiple-choice question. Once the user has chosen, the correct answer is shown with an explanation. */
 function Question({ chapter }: { readonly chapter: TourChapter }): JSX.Element {
-  const selected = quizAnswers.value[chapter.id];
+  const selectedChoice = quizAnswers.value[chapter.id];
   const firstChoiceButton = useRef<HTMLButtonElement>(null);
   const nextChapterButton = useRef<HTMLButtonElement>(null);
   useEffect(
-    () => (selected === undefined ? firstChoiceButton : nextChapterButton).current?.focus({ preventScroll: true }),
-    [selected, isTourBusy.value],
+    () =>
+      (selectedChoice === undefined ? firstChoiceButton : nextChapterButton).current?.focus({ preventScroll: true }),
+    [selectedChoice, isTourBusy.value],
   );
   const chapters = tourState.value?.chapters ?? [];
-  const nextChapter = chapters[chapters.findIndex(each => each.id === chapter.id) + 1];
+  const nextChapter = chapters[chapters.findIndex(candidate => candidate.id === chapter.id) + 1];
   return (
     <fieldset class="question">
       <legend>{chapter.question}</legend>
@@ -157,23 +158,24 @@ function Question({ chapter }: { readonly chapter: TourChapter }): JSX.Element {
           type="button"
           ref={i === 0 ? firstChoiceButton : null}
           class={
-            selected === undefined
+            selectedChoice === undefined
               ? 'choice'
-              : `choice ${i === chapter.right ? 'choice-right' : i === selected ? 'choice-wrong' : 'choice-other'}`
+              : `choice ${i === chapter.right ? 'choice-right' : i === selectedChoice ? 'choice-wrong' : 'choice-other'}`
           }
-          aria-pressed={selected === i}
+          aria-pressed={selectedChoice === i}
           onClick={() => answerQuiz(chapter.id, i)}
         >
-          {selected !== undefined && i === chapter.right && <Icon name="check" />}
+          {selectedChoice !== undefined && i === chapter.right && <Icon name="check" />}
           {choice}
         </button>
       ))}
-      {selected !== undefined && (
+      {selectedChoice !== undefined && (
         <p role="status">
-          <strong>{selected === chapter.right ? 'Right.' : 'Not quite.'}</strong> <MessageText text={chapter.answer} />
+          <strong>{selectedChoice === chapter.right ? 'Right.' : 'Not quite.'}</strong>{' '}
+          <MessageText text={chapter.answer} />
         </p>
       )}
-      {selected !== undefined && nextChapter && (
+      {selectedChoice !== undefined && nextChapter && (
         <button
           type="button"
           ref={nextChapterButton}
@@ -184,13 +186,13 @@ function Question({ chapter }: { readonly chapter: TourChapter }): JSX.Element {
           Next: {nextChapter.title}
         </button>
       )}
-      {selected !== undefined && !nextChapter && <Score chapters={chapters} />}
+      {selectedChoice !== undefined && !nextChapter && <Score chapters={chapters} />}
     </fieldset>
   );
 }
 
 function Score({ chapters }: { readonly chapters: readonly TourChapter[] }): JSX.Element {
   const answered = chapters.filter(({ id }) => quizAnswers.value[id] !== undefined);
-  const correctCount = answered.filter(each => quizAnswers.value[each.id] === each.right).length;
+  const correctCount = answered.filter(chapter => quizAnswers.value[chapter.id] === chapter.right).length;
   return <p>{`That was the last chapter. You answered ${correctCount} of ${answered.length} questions right.`}</p>;
 }

@@ -4,7 +4,11 @@ import type { BackendConnection } from './connection.ts';
 import { StatementRefused } from './errors.ts';
 import { buildSettingsSql, SettingsSet } from './settings-set.ts';
 
-/** PL/pgSQL and SQL functions cache the plans of their statements. The constants in a plan were parsed under the settings in effect at planning time. For example, '01/02/2020' is a different day under another DateStyle. Cached plans must therefore be discarded when such settings change. */
+/**
+ * PL/pgSQL and SQL functions cache the plans of their statements. The constants in a plan were parsed under the
+ * settings in effect at planning time. For example, '01/02/2020' is a different day under another DateStyle. Cached
+ * plans must therefore be discarded when such settings change.
+ */
 const DISCARD_PLANS = 'DISCARD PLANS';
 
 const INSUFFICIENT_PRIVILEGE = '42501';
@@ -15,8 +19,11 @@ export async function discardPlans(connection: BackendConnection): Promise<void>
   connection.hasStalePlans = false;
 }
 
-/** Applies `wanted` again after the connection's current client has reset the settings to the server's defaults. Cached plans are kept, as they would be on a direct connection to PostgreSQL. */
-export async function restoreSettings(connection: BackendConnection, wanted: SettingsSet): Promise<void> {
+/**
+ * Applies `wanted` again after the connection's current client has reset the settings to the server's defaults. Cached
+ * plans are kept, as they would be on a direct connection to PostgreSQL.
+ */
+export async function reapplySettings(connection: BackendConnection, wanted: SettingsSet): Promise<void> {
   await connection.query(buildSettingsSql(connection.appliedSettings, wanted) ?? '');
   connection.appliedSettings = wanted;
 }
@@ -27,7 +34,7 @@ export async function applySettings(connection: BackendConnection, wanted: Setti
   if (settingsSql === null) return connection.hasStalePlans ? discardPlans(connection) : undefined;
   for (const name of wanted.values.keys()) if (name.includes('.')) connection.customSettingNames.add(name);
   const mustDiscardPlans =
-    connection.hasStalePlans || connection.appliedSettings.parseSettingsKey !== wanted.parseSettingsKey;
+    connection.hasStalePlans || connection.appliedSettings.parserSettingsKey !== wanted.parserSettingsKey;
   const run = (sql: string | null): Promise<unknown> =>
     connection.query(mustDiscardPlans ? `${sql}; ${DISCARD_PLANS}` : `${sql}`);
   try {

@@ -1,14 +1,16 @@
 // Sends a CancelRequest to a server.
 
 import type { Socket } from 'node:net';
-import { type BackendCancelKey, cancelRequest } from '@understudy/wire';
+import { type BackendCancelKey, encodeCancelRequest } from '@understudy/wire';
 import { dialServer, type ServerAddress } from './socket.ts';
 import { type BackendTlsCredentials, startBackendTls } from './tls.ts';
 
 /**
- * Asks a server to cancel the running statement of the backend that `server.key` identifies. The request is sent on a new connection. Resolves when that connection fails, or when the server closes it after processing the request.
+ * Asks a server to cancel the running statement of the backend that `server.key` identifies. The request is sent on a
+ * new connection. Resolves when that connection fails, or when the server closes it after processing the request.
  *
- * @param onTimeout Called before the promise resolves if the server does not respond within `timeoutMs`. The server may still act on the request later.
+ * @param onTimeout Called before the promise resolves if the server does not respond within `timeoutMs`. The server may
+ *   still act on the request later.
  */
 export function sendCancelRequest(
   server: {
@@ -30,7 +32,7 @@ export function sendCancelRequest(
     const send = (socket: Socket): void => {
       socket.on('error', () => tcpSocket.destroy());
       socket.on('close', () => tcpSocket.destroy());
-      socket.write(cancelRequest(server.key));
+      socket.write(encodeCancelRequest(server.key));
       socket.resume();
     };
     if (server.tls === null) tcpSocket.on('connect', () => send(tcpSocket));

@@ -1,4 +1,5 @@
-// Records how a backend connection ended. After a connection is lost, the router uses this record to decide whether a transaction may have committed, and whether only one session or the whole server went down.
+// Records how a backend connection ended. After a connection is lost, the router uses this record to decide whether a
+// transaction may have committed, and whether only one session or the whole server went down.
 
 import type { Socket } from 'node:net';
 import { readErrorFields } from '@understudy/wire';
@@ -9,7 +10,10 @@ import { readErrorFields } from '@understudy/wire';
  */
 export type BackendNetworkPath = 'same-machine' | 'direct' | 'relayed';
 
-/** Records which side closed a connection, whether the server gave a reason, and whether all of the backend's output was read. Together these facts can prove that the backend did not commit; see {@link receivedAllOutput}. */
+/**
+ * Records which side closed a connection, whether the server gave a reason, and whether all of the backend's output was
+ * read. Together these facts can prove that the backend did not commit; see {@link receivedAllOutput}.
+ */
 export class CloseReason {
   /** The network path to the backend, or null if it has not been determined yet. */
   networkPath: BackendNetworkPath | null;
@@ -38,7 +42,11 @@ export class CloseReason {
     return this.error !== null && this.fatalError === null && !this.receivedCrashNotice && !this.closedByRouter;
   }
 
-  /** True if the backend has exited and all its output was read. The router queries a transaction's ID just before COMMIT, so a backend always sends the ID before it commits. If all output was read and no ID arrived, the transaction did not commit. */
+  /**
+   * True if the backend has exited and all its output was read. The router queries a transaction's ID just before
+   * COMMIT, so a backend always sends the ID before it commits. If all output was read and no ID arrived, the
+   * transaction did not commit.
+   */
   get receivedAllOutput(): boolean {
     if (this.error === null || this.closedByRouter) return false;
     // On the same machine no data is in transit, so everything that was sent has arrived.
@@ -56,7 +64,10 @@ export class CloseReason {
     if (error.syscall === 'read' && isReadBufferDrained(socket)) this.#endOfInput ??= 'reset';
   }
 
-  /** Treats the output received so far as complete, as after a connection reset. Call this only if the server can no longer commit anything that the cluster would keep. */
+  /**
+   * Treats the output received so far as complete, as after a connection reset. Call this only if the server can no
+   * longer commit anything that the cluster would keep.
+   */
   ignoreFurtherOutput(): void {
     this.#endOfInput = 'reset';
   }
@@ -82,7 +93,9 @@ const POSTMASTER_DEATH_ROUTINE = /Rsecure_(?:read|write)\0/;
 export function classifyFatalError(fatalError: Buffer): 'session' | 'server' | 'session-or-server' {
   const { code } = readErrorFields(fatalError);
   if (SESSION_TIMEOUT_CODES.has(code)) return 'session';
-  // For `session-or-server`, the caller pings the server to find out whether it is still up. If the postmaster has died, a ping would mislead, because a restarted server may already accept connections at the same address. The postmaster's death is therefore recognized from the error itself.
+  // For `session-or-server`, the caller pings the server to find out whether it is still up. If the postmaster has
+  // died, a ping would mislead, because a restarted server may already accept connections at the same address. The
+  // postmaster's death is therefore recognized from the error itself.
   return code === ADMIN_SHUTDOWN && !POSTMASTER_DEATH_ROUTINE.test(fatalError.toString('latin1'))
     ? 'session-or-server'
     : 'server';

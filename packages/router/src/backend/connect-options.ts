@@ -12,7 +12,10 @@ export interface AuthenticatedSocket {
   readonly key: BackendCancelKey | null;
 }
 
-/** A custom way to connect and log in. Rejects with LoginRefused or a network error. The connector must not read any data that follows the server's first ReadyForQuery, because the caller reads that data from the returned socket. */
+/**
+ * A custom way to connect and log in. Rejects with LoginRefused or a network error. The connector must not read any
+ * data that follows the server's first ReadyForQuery, because the caller reads that data from the returned socket.
+ */
 export type BackendConnector = (
   request: Pick<BackendConnectOptions, 'address' | 'parameters' | 'timeoutMs' | 'signal'>,
 ) => Promise<AuthenticatedSocket>;

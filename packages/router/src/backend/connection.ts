@@ -1,6 +1,9 @@
-// One connection to a PostgreSQL backend. The connection logs in, splits the backend's output into messages, and matches each message to the request that it answers.
+// One connection to a PostgreSQL backend. The connection logs in, splits the backend's output into messages, and
+// matches each message to the request that it answers.
 //
-// Responses to internal queries (the router's own) are handled here. All other messages go to the connection's current owner, which is a client session, the pool, or a lane. A lane multiplexes the reads of many clients on one connection.
+// Responses to internal queries (the router's own) are handled here. All other messages go to the connection's current
+// owner, which is a client session, the pool, or a lane. A lane multiplexes the reads of many clients on one
+// connection.
 
 import type { Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
@@ -10,24 +13,24 @@ import {
   BackendMessageType,
   backend,
   type ErrorFields,
+  encodeStartupMessage,
   FRAME_HEADER_BYTES,
   type FrameHandler,
   FrameScanner,
   frontend,
   ProtocolError,
   readErrorFields,
-  type ScramSalt,
-  startupMessage,
+  type ScramSaltAndIterations,
   type TransactionStatus,
 } from '@understudy/wire';
 import { sendCancelRequest } from './cancel.ts';
 import { CloseReason, classifyFatalError, isReadBufferDrained } from './close-reason.ts';
 import type { BackendConnectOptions } from './connect-options.ts';
-import { recordCloseWithoutError, recordCrashNotice } from './crash-detection.ts';
+import { recordCrashNotice, recordSilentClose } from './crash-detection.ts';
 import { SessionEnded, toQueryError } from './errors.ts';
 import { BackendLogin } from './login.ts';
 import { shouldForwardNotice } from './notices.ts';
-import { type PendingResponse, PendingResponses, type ResponseStatus } from './pending-responses.ts';
+import { type PendingResponse, PendingResponses, type ResponseProgress } from './pending-responses.ts';
 import { serverAcceptsConnections } from './ping.ts';
 import { BackendStatementCache } from './prepared-statements.ts';
 import { NO_REPORTED_PARAMETERS, updateReportedParameters } from './reported-parameters.ts';
@@ -36,17 +39,23 @@ import { dialServer, type ServerAddress } from './socket.ts';
 import { type BackendTlsCredentials, startBackendTls } from './tls.ts';
 import { WriteBuffer } from './write-buffer.ts';
 
-/** The session, pool or lane that currently holds a connection. The owner's methods are called synchronously, in the order of the backend's messages. */
+/**
+ * The session, pool or lane that currently holds a connection. The owner's methods are called synchronously, in the
+ * order of the backend's messages.
+ */
 export interface BackendConnectionOwner {
   /**
    * True if the owner is a single client's session. If the server terminates the backend (for example by
    * pg_terminate_backend), that session must end too. Other owners just take another connection.
    */
   readonly isSession?: true;
-  /** Called for each backend message that responds to a client's message. A large row is delivered in several calls, one for each part. */
+  /**
+   * Called for each backend message that responds to a client's message. A large row is delivered in several calls, one
+   * for each part.
+   */
   onResponse(
     from: BackendConnection,
-    progress: ResponseStatus,
+    progress: ResponseProgress,
     type: number,
     chunk: Buffer,
     start: number,
@@ -54,7 +63,9 @@ export interface BackendConnectionOwner {
   ): void;
   /** Called for asynchronous messages: notices, notifications and parameter changes. */
   onAsyncMessage(from: BackendConnection, type: number, chunk: Buffer, start: number, end: number): void;
-  /** Called after all messages in a chunk of socket data have been delivered, so that the owner can flush its output. */
+  /**
+   * Called after all messages in a chunk of socket data have been delivered, so that the owner can flush its output.
+   */
   onChunkEnd(from: BackendConnection): void;
   /** Called when the socket can take more bytes. */
   onDrain(from: BackendConnection): void;
@@ -63,7 +74,7 @@ export interface BackendConnectionOwner {
 }
 
 /** The pool that a connection belongs to. The pool is also the connection's owner while the connection is idle. */
-export interface ConnectionOwningPool extends BackendConnectionOwner {
+export interface BackendConnectionPool extends BackendConnectionOwner {
   readonly waitingCount: number;
   /** Number of checked-out connections. */
   readonly busyCount: number;
@@ -74,19 +85,25 @@ export interface ConnectionOwningPool extends BackendConnectionOwner {
   /** True if clients are waiting for a connection to this server. */
   readonly isExhausted: boolean;
   release(connection: BackendConnection): void;
-  /** Called when a client uses currval() or lastval(), since other clients of the pool will probably do so too. From then on, the pool tries harder to give each session the same connection as last time. */
+  /**
+   * Called when a client uses currval() or lastval(), since other clients of the pool will probably do so too. From
+   * then on, the pool tries harder to give each session the same connection as last time.
+   */
   enableSequenceAffinity(): void;
   readonly hasSequenceAffinity: boolean;
 }
 
 /** The session whose values currval() and lastval() return on a connection. It may call them until it has ended. */
-export interface SequenceUsingSession {
+export interface SequenceStateOwner {
   readonly hasEnded: boolean;
 }
 
 const STREAMED_MESSAGE_TYPES: ReadonlySet<number> = new Set([BackendMessageType.dataRow, BackendMessageType.copyData]);
-/** A row of at least this size is forwarded in parts as they arrive. A smaller row that spans chunks is reassembled first, with one copy. */
-const STREAMED_FROM_BYTES = 128 * 1024;
+/**
+ * A row of at least this size is forwarded in parts as they arrive. A smaller row that spans chunks is reassembled
+ * first, with one copy.
+ */
+const MIN_STREAMED_ROW_BYTES = 128 * 1024;
 /** Size limit for messages other than rows and COPY data. Real messages from PostgreSQL are far smaller. */
 const MAX_MESSAGE_BYTES = 64 * 1024 * 1024;
 /** Maximum number of rows kept from an internal query. */
@@ -94,10 +111,10 @@ const MAX_INTERNAL_ROWS = 1000;
 
 /** When this is the first statement of a multi-statement query, it applies to the query's implicit transaction. */
 const READ_COMMITTED_SQL = 'SET TRANSACTION ISOLATION LEVEL READ COMMITTED';
-const NEEDS_NO_SNAPSHOT_PATTERN = /^(?:$|ROLLBACK|DISCARD ALL)/;
+const SNAPSHOT_FREE_SQL_PATTERN = /^(?:$|ROLLBACK|DISCARD ALL)/;
 
 /** Cache of the encoded messages of {@link BackendConnection.prependStatement}, by SQL text. */
-const prependedMessages = new Map<string, Buffer>();
+const prependedMessageCache = new Map<string, Buffer>();
 const PREPENDED_RESPONSES: readonly PendingResponse[] = (['parse', 'bind', 'execute', 'close'] as const).map(kind => ({
   kind,
   isInternal: true,
@@ -121,52 +138,75 @@ export class BackendConnection implements FrameHandler {
   appliedSettings: SettingsSet = SettingsSet.EMPTY;
   /** Names of the custom settings that have been set, and are therefore defined, on this backend. */
   readonly customSettingNames: Set<string> = new Set();
-  /** Names of the settings that were given a default at login, by the startup message or by the configuration of the role or the database. */
+  /**
+   * Names of the settings that were given a default at login, by the startup message or by the configuration of the
+   * role or the database.
+   */
   readonly loginSettingNames: Set<string>;
   readonly writeBuffer: WriteBuffer;
   readonly socket: Socket;
   /** Current values of the parameters that the server reports. */
   parameters: ReadonlyMap<string, string> = new Map();
   /** The pool that the connection belongs to. */
-  pool: ConnectionOwningPool | null = null;
+  pool: BackendConnectionPool | null = null;
   /** Time at which the connection was last returned to its pool. */
   idleSinceMs = 0;
   /** True until the connection is first returned to its pool. */
   isNew = true;
   readonly openedAtMs: number = performance.now();
-  /** True from checkout until the session receives its first response on this connection. If the backend is terminated during that time, the termination was meant for a session that used the connection earlier. */
+  /**
+   * True from checkout until the session receives its first response on this connection. If the backend is terminated
+   * during that time, the termination was meant for a session that used the connection earlier.
+   */
   isAwaitingFirstResponse = true;
   /** True if the connection has responded to a query since the current session checked it out. */
   isConfirmedAlive = false;
   /** The session that used this connection last. */
   lastSession: object | null = null;
-  /** The most recent session that may have used sequences on this connection. currval() and lastval() return that session's values. */
-  sequenceOwner: SequenceUsingSession | null = null;
-  /** True if user-defined code has run on this connection. Such code may have changed settings that the router cannot discover by querying the backend (custom settings of extensions). Only RESET ALL reverts those. */
+  /**
+   * The most recent session that may have used sequences on this connection. currval() and lastval() return that
+   * session's values.
+   */
+  sequenceOwner: SequenceStateOwner | null = null;
+  /**
+   * True if user-defined code has run on this connection. Such code may have changed settings that the router cannot
+   * discover by querying the backend (custom settings of extensions). Only RESET ALL reverts those.
+   */
   mayHaveUntrackedSettings = false;
   /** True if functions on this backend may hold cached plans that were made under different settings. */
   hasStalePlans = false;
   /**
-   * The search path in effect when server-side functions may first have run on this connection, or null if the connection is unused. A function keeps the table types that it resolved on its first run, so the connection may not suit a session with another search path.
+   * The search path in effect when server-side functions may first have run on this connection, or null if the
+   * connection is unused. A function keeps the table types that it resolved on its first run, so the connection may not
+   * suit a session with another search path.
    *
-   * The special value `several` matches no session. It is set once the connection has been used with different search paths, in a database whose functions can be affected by the difference.
+   * The special value `several` matches no session. It is set once the connection has been used with different search
+   * paths, in a database whose functions can be affected by the difference.
    */
   functionSearchPath: string | null = null;
-  /** The only session that has used this connection. Null if the connection is unused or has served several sessions. */
+  /**
+   * The only session that has used this connection. Null if the connection is unused or has served several sessions.
+   */
   onlySession: object | null = null;
-  /** Number of cancel requests that the server may not have processed yet. `onCancelsDone` is called when the number drops to zero. */
+  /**
+   * Number of cancel requests that the server may not have processed yet. `onCancelsDone` is called when the number
+   * drops to zero.
+   */
   pendingCancels = 0;
   onCancelsDone: (() => void) | null = null;
   /** True if the server or the network closed the connection for a reason that is not specific to this session. */
   closedUnexpectedly = false;
   readonly closeReason: CloseReason;
-  /** Identifies the current run of the server. The ID changes with every restart or crash recovery. Null if it has not been queried yet. */
-  serverIncarnation: ServerRunId | null = null;
+  /**
+   * Identifies the current run of the server. The ID changes with every restart or crash recovery. Null if it has not
+   * been queried yet.
+   */
+  serverRunId: ServerRunId | null = null;
   /** Called once when either side closes the connection. */
   onClosed: (() => void) | null = null;
   cancelKey: BackendCancelKey | null = null;
   /** The salt of the role's stored SCRAM verifier, or null if the server required no password. */
-  salt: ScramSalt | null = null;
+  salt: ScramSaltAndIterations | null = null;
   /** Transaction status of the last ReadyForQuery. */
   status: TransactionStatus = 'I';
   owner: BackendConnectionOwner | null = null;
@@ -174,14 +214,20 @@ export class BackendConnection implements FrameHandler {
   #login: { exchange: BackendLogin; done: (error: Error | null) => void } | null = null;
   readonly #tls: BackendTlsCredentials | null;
   readonly #timeoutMs: number;
-  /** The serialized startup parameters. They are part of {@link nameResolutionKey}, because they determine the default settings and the user name (`$user` in a search path). */
+  /**
+   * The serialized startup parameters. They are part of {@link nameResolutionKey}, because they determine the default
+   * settings and the user name (`$user` in a search path).
+   */
   readonly #startupParametersKey: string;
-  #cachedResolutionKey: { readonly applied: SettingsSet; readonly name: string } | null = null;
+  #cachedNameResolutionKey: { readonly applied: SettingsSet; readonly name: string } | null = null;
   /** True while the socket is closed and a ping is determining whether the whole server is down. */
   #isPingingAfterClose = false;
   #isMidRow = false;
   #lastResponse: PendingResponse | undefined;
-  /** Set by {@link abandonWithin}. If more data then arrives from the server, the data is discarded and this function is called to close the connection. */
+  /**
+   * Set by {@link abandonWithin}. If more data then arrives from the server, the data is discarded and this function is
+   * called to close the connection.
+   */
   #abandonNow: (() => void) | null = null;
 
   private constructor(options: BackendConnectOptions, socket: Socket) {
@@ -198,7 +244,7 @@ export class BackendConnection implements FrameHandler {
     this.closeReason = new CloseReason(options.address.socket === undefined || options.connect ? null : 'same-machine');
     this.#scanner = new FrameScanner(this, {
       streamedTypes: STREAMED_MESSAGE_TYPES,
-      minStreamedBytes: STREAMED_FROM_BYTES,
+      minStreamedBytes: MIN_STREAMED_ROW_BYTES,
       maxAssembledBytes: MAX_MESSAGE_BYTES,
     });
   }
@@ -252,7 +298,7 @@ export class BackendConnection implements FrameHandler {
       await new Promise<void>((resolve, reject) => {
         connection.#login = { exchange, done: error => (error === null ? resolve() : reject(error)) };
         connection.#listen();
-        socket.write(startupMessage(options.parameters));
+        socket.write(encodeStartupMessage(options.parameters));
       });
       connection.parameters = updateReportedParameters(NO_REPORTED_PARAMETERS, exchange.parameters);
       connection.cancelKey = exchange.key;
@@ -272,12 +318,12 @@ export class BackendConnection implements FrameHandler {
    */
   get nameResolutionKey(): string {
     const { appliedSettings } = this;
-    if (this.#cachedResolutionKey?.applied !== appliedSettings)
-      this.#cachedResolutionKey = {
+    if (this.#cachedNameResolutionKey?.applied !== appliedSettings)
+      this.#cachedNameResolutionKey = {
         applied: appliedSettings,
         name: `${this.#startupParametersKey} ${appliedSettings.nameResolutionKey}`,
       };
-    return this.#cachedResolutionKey.name;
+    return this.#cachedNameResolutionKey.name;
   }
 
   /** True if part of a row has been forwarded and the rest has not arrived. */
@@ -306,7 +352,7 @@ export class BackendConnection implements FrameHandler {
   query(sql: string): Promise<(string | null)[][]> {
     if (this.closeReason.error !== null) return Promise.reject(this.closeReason.error);
     const rows: (string | null)[][] = [];
-    const mayWait = this.#mayWaitForSafeSnapshot(sql);
+    const mayWaitForSnapshot = this.#mayWaitForSafeSnapshot(sql);
     return new Promise((resolve, reject) => {
       let reason: Error | null = null;
       const onError = (fields: ErrorFields): void => void (reason = toQueryError(fields));
@@ -316,14 +362,17 @@ export class BackendConnection implements FrameHandler {
       this.statementCache.dropUnnamed();
       this.statementCache.endSyncGroup();
       this.expectResponse({ kind: 'query', isInternal: true, onDone, onError, rows });
-      this.writeBuffer.add(frontend.query(mayWait ? `${READ_COMMITTED_SQL}; ${sql}` : sql));
+      this.writeBuffer.add(frontend.encodeQuery(mayWaitForSnapshot ? `${READ_COMMITTED_SQL}; ${sql}` : sql));
       this.writeBuffer.flush();
     });
   }
 
-  /** Returns true if the session's default settings might make an internal query SERIALIZABLE READ ONLY DEFERRABLE. Such a query would block until other serializable transactions have ended. */
+  /**
+   * Returns true if the session's default settings might make an internal query SERIALIZABLE READ ONLY DEFERRABLE. Such
+   * a query would block until other serializable transactions have ended.
+   */
   #mayWaitForSafeSnapshot(sql: string): boolean {
-    if (this.status !== 'I' || this.pendingResponses.size > 0 || NEEDS_NO_SNAPSHOT_PATTERN.test(sql)) return false;
+    if (this.status !== 'I' || this.pendingResponses.size > 0 || SNAPSHOT_FREE_SQL_PATTERN.test(sql)) return false;
     return this.parameters.get('default_transaction_read_only') === 'on';
   }
 
@@ -333,11 +382,16 @@ export class BackendConnection implements FrameHandler {
    * few fixed texts, because its encoded messages are cached forever.
    */
   prependStatement(sql: string): void {
-    let messages = prependedMessages.get(sql);
+    let messages = prependedMessageCache.get(sql);
     if (messages === undefined) {
-      const portal = frontend.close({ kind: 'portal', name: '' });
-      messages = Buffer.concat([frontend.parse('', sql), frontend.bind('', ''), frontend.execute(), portal]);
-      prependedMessages.set(sql, messages);
+      const portal = frontend.encodeClose({ kind: 'portal', name: '' });
+      messages = Buffer.concat([
+        frontend.encodeParse('', sql),
+        frontend.encodeBind('', ''),
+        frontend.encodeExecute(),
+        portal,
+      ]);
+      prependedMessageCache.set(sql, messages);
     }
     this.statementCache.dropUnnamed();
     this.writeBuffer.add(messages);
@@ -375,15 +429,18 @@ export class BackendConnection implements FrameHandler {
   }
 
   /**
-   * Abandons the connection as soon as the server closes it or sends more data, or after `withinMs`. Waiting gives the server a chance to close the connection first, in which case {@link CloseReason.receivedAllOutput} can show that unanswered statements did not commit.
+   * Abandons the connection as soon as the server closes it or sends more data, or after `withinMs`. Waiting gives the
+   * server a chance to close the connection first, in which case {@link CloseReason.receivedAllOutput} can show that
+   * unanswered statements did not commit.
    *
-   * @param isServerObsolete Returns true if the server can no longer commit anything that the cluster would keep. The output received so far then counts as complete.
+   * @param isServerObsolete Returns true if the server can no longer commit anything that the cluster would keep. The
+   *   output received so far then counts as complete.
    */
-  abandonWithin(reason: Error, withinMs: number, isObsolete: () => boolean): void {
+  abandonWithin(reason: Error, withinMs: number, isServerObsolete: () => boolean): void {
     if (this.closeReason.error !== null || this.#abandonNow !== null) return;
     const wasDrained = isReadBufferDrained(this.socket);
     const abandonConnection = (): void => {
-      if (this.closeReason.error !== null || !wasDrained || !isObsolete()) return this.destroy(reason);
+      if (this.closeReason.error !== null || !wasDrained || !isServerObsolete()) return this.destroy(reason);
       this.closeReason.ignoreFurtherOutput();
       this.socket.destroy();
       this.#markLost(reason);
@@ -476,10 +533,13 @@ export class BackendConnection implements FrameHandler {
     if (!head.isInternal) this.owner?.onResponse(this, 'partial', type, chunk, start, end);
   }
 
-  /** Handles the response to an internal message. An error goes to the message's `onError` handler if there is one. Otherwise the error goes to the client, because the server will skip the client's statement as a result. */
+  /**
+   * Handles the response to an internal message. An error goes to the message's `onError` handler if there is one.
+   * Otherwise the error goes to the client, because the server will skip the client's statement as a result.
+   */
   #onInternalResponse(
     head: PendingResponse,
-    progress: ResponseStatus,
+    progress: ResponseProgress,
     type: number,
     chunk: Buffer,
     start: number,
@@ -528,9 +588,9 @@ export class BackendConnection implements FrameHandler {
     if (this.#isPingingAfterClose) return;
     if (this.closeReason.error !== null || fatalError === null || this.owner?.isSession !== true)
       return this.#onUnexpectedClose(error);
-    const terminated = classifyFatalError(fatalError);
-    if (terminated === 'session') return this.#markLost(new SessionEnded(fatalError));
-    if (terminated === 'server') return this.#onUnexpectedClose(error);
+    const terminationScope = classifyFatalError(fatalError);
+    if (terminationScope === 'session') return this.#markLost(new SessionEnded(fatalError));
+    if (terminationScope === 'server') return this.#onUnexpectedClose(error);
     this.#isPingingAfterClose = true;
     void serverAcceptsConnections(this.address, this.#tls, this.#timeoutMs).then(isUp =>
       isUp ? this.#markLost(new SessionEnded(fatalError)) : this.#onUnexpectedClose(error),
@@ -545,7 +605,7 @@ export class BackendConnection implements FrameHandler {
   #markLost(reason: Error): void {
     if (this.closeReason.error !== null) return;
     this.closeReason.error = reason;
-    if (this.closeReason.closedWithoutMessage) recordCloseWithoutError(this.address);
+    if (this.closeReason.closedWithoutMessage) recordSilentClose(this.address);
     const login = this.#login;
     this.#login = null;
     login?.done(reason);

@@ -1,6 +1,8 @@
 // Determines whether a lost connection belonged to the backend that crashed its server.
 //
-// When a backend crashes or is killed for lack of memory, PostgreSQL terminates all other sessions with a 57P02 notice (quickdie() in postgres.c). The crashed backend itself closes silently, without any error message. The statement that it was running may have caused the crash, so retrying that statement could crash another server too.
+// When a backend crashes or is killed for lack of memory, PostgreSQL terminates all other sessions with a 57P02 notice
+// (quickdie() in postgres.c). The crashed backend itself closes silently, without any error message. The statement that
+// it was running may have caused the crash, so retrying that statement could crash another server too.
 
 import { performance } from 'node:perf_hooks';
 import type { Address } from '@understudy/core/routing';
@@ -31,7 +33,7 @@ export function recordCrashNotice(server: Address): void {
 }
 
 /** Records that a connection closed without an error message. */
-export function recordCloseWithoutError(server: Address): void {
+export function recordSilentClose(server: Address): void {
   const now = performance.now();
   const earlierTimes = silentCloseTimes.get(addressKey(server)) ?? [];
   setBounded(silentCloseTimes, addressKey(server), [
@@ -41,9 +43,11 @@ export function recordCloseWithoutError(server: Address): void {
 }
 
 /**
- * Resolves to true if the connection that closed without an error message at `closedAtMs` (monotonic clock) belonged to a backend that crashed.
+ * Resolves to true if the connection that closed without an error message at `closedAtMs` (monotonic clock) belonged to
+ * a backend that crashed.
  *
- * @param hasNewPrimary Returns true if another server now accepts writes as the primary. The wait for a crash notice then ends early: a failover takes longer than the delivery of a notice, so any notice would already have arrived.
+ * @param hasNewPrimary Returns true if another server now accepts writes as the primary. The wait for a crash notice
+ *   then ends early: a failover takes longer than the delivery of a notice, so any notice would already have arrived.
  */
 export async function didBackendCrash(
   server: Address,

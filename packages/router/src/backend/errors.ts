@@ -13,12 +13,18 @@ export class StatementRefused extends Error {
   }
 }
 
-/** Converts the ErrorResponse of an internal query into an Error. Severity ERROR becomes StatementRefused. Any other severity, such as FATAL, means that the connection is lost, and becomes a plain Error. */
+/**
+ * Converts the ErrorResponse of an internal query into an Error. Severity ERROR becomes StatementRefused. Any other
+ * severity, such as FATAL, means that the connection is lost, and becomes a plain Error.
+ */
 export function toQueryError(fields: ErrorFields): Error {
   return fields.severity === 'ERROR' ? new StatementRefused(fields) : new Error(fields.message);
 }
 
-/** Indicates that the server terminated this one session but is itself still running. `fatalError` is the ErrorResponse that the server sent. */
+/**
+ * Indicates that the server terminated this one session but is itself still running. `fatalError` is the ErrorResponse
+ * that the server sent.
+ */
 export class SessionEnded extends Error {
   override readonly name = 'SessionEnded';
   readonly fatalError: Buffer;

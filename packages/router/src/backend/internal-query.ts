@@ -8,7 +8,10 @@ type Rows = (string | null)[][];
 
 let lastQueryId = 0;
 
-/** A query that the router runs repeatedly on its internal connections. The query is prepared once per connection, on first use, because parsing and planning it each time would cost more than executing it. */
+/**
+ * A query that the router runs repeatedly on its internal connections. The query is prepared once per connection, on
+ * first use, because parsing and planning it each time would cost more than executing it.
+ */
 export class PreparedInternalQuery {
   readonly #parseMessage: Buffer;
   readonly #executeMessages: Buffer;
@@ -16,8 +19,8 @@ export class PreparedInternalQuery {
 
   constructor(sql: string) {
     const name = `question_${++lastQueryId}`;
-    this.#parseMessage = frontend.parse(name, sql);
-    this.#executeMessages = Buffer.concat([frontend.bind('', name), frontend.execute(), frontend.SYNC]);
+    this.#parseMessage = frontend.encodeParse(name, sql);
+    this.#executeMessages = Buffer.concat([frontend.encodeBind('', name), frontend.encodeExecute(), frontend.SYNC]);
   }
 
   /**

@@ -12,7 +12,7 @@ import {
   SCRAM_SHA_256,
   ScramClient,
   type ScramCredential,
-  type ScramSalt,
+  type ScramSaltAndIterations,
 } from '@understudy/wire';
 
 /** Thrown when the server rejects a login. `fields` holds the server's ErrorResponse. */
@@ -33,7 +33,10 @@ export type LoginStep =
 
 const WAIT: LoginStep = { kind: 'wait' };
 
-/** State machine for one login to a server, with SCRAM-SHA-256 or trust authentication. Pass each server message to `handleMessage` until the result is `ready`. Throws LoginRefused or ProtocolError on failure. */
+/**
+ * State machine for one login to a server, with SCRAM-SHA-256 or trust authentication. Pass each server message to
+ * `handleMessage` until the result is `ready`. Throws LoginRefused or ProtocolError on failure.
+ */
 export class BackendLogin {
   readonly parameters: Map<string, string> = new Map();
   key: BackendCancelKey | null = null;
@@ -47,7 +50,7 @@ export class BackendLogin {
   /**
    * The salt of the role's stored verifier. Null if the server requires no password or has not sent its challenge yet.
    */
-  get salt(): ScramSalt | null {
+  get salt(): ScramSaltAndIterations | null {
     return this.#scram.salt;
   }
 
@@ -84,9 +87,12 @@ export class BackendLogin {
       case 'sasl':
         if (!request.mechanisms.includes(SCRAM_SHA_256)) throw new ProtocolError('the server offers no SCRAM-SHA-256');
         this.#scramState = 'in-progress';
-        return { kind: 'send', bytes: frontend.saslInitialResponse(SCRAM_SHA_256, this.#scram.clientFirstMessage()) };
+        return {
+          kind: 'send',
+          bytes: frontend.encodeSaslInitialResponse(SCRAM_SHA_256, this.#scram.clientFirstMessage()),
+        };
       case 'saslContinue':
-        return { kind: 'send', bytes: frontend.saslResponse(this.#scram.respond(request.data)) };
+        return { kind: 'send', bytes: frontend.encodeSaslResponse(this.#scram.respond(request.data)) };
       case 'saslFinal':
         this.#scram.finish(request.data);
         this.#scramState = 'verified';

@@ -2,7 +2,11 @@
 
 import type { PendingResponse } from './pending-responses.ts';
 
-/** True if a notice was caused by a client's message rather than by one of the router's own. A notice normally arrives before the response to the message that caused it. The exception is a `duration:` log message, which arrives after that response (check_log_duration in postgres.c). */
+/**
+ * True if a notice was caused by a client's message rather than by one of the router's own. A notice normally arrives
+ * before the response to the message that caused it. The exception is a `duration:` log message, which arrives after
+ * that response (check_log_duration in postgres.c).
+ */
 export function shouldForwardNotice(
   notice: Buffer,
   nextResponse: PendingResponse | undefined,

@@ -1,4 +1,5 @@
-// Matches a backend's responses to the messages that were sent to that backend. The router mixes its own ("internal") messages with the client's, so it must track which message each response belongs to.
+// Matches a backend's responses to the messages that were sent to that backend. The router mixes its own ("internal")
+// messages with the client's, so it must track which message each response belongs to.
 
 import { BackendMessageType, type ErrorFields, ProtocolError } from '@understudy/wire';
 import { Deque } from './deque.ts';
@@ -47,40 +48,56 @@ export interface PendingResponse {
   readonly rows: (string | null)[][] | null;
   /** Receives the response messages of an internal message. */
   readonly onMessage?: (type: number, chunk: Buffer, start: number, end: number) => void;
-  /** Set if the router modified the client's message. Returns the message that the client receives in place of `frame`, or null to drop `frame`. */
+  /**
+   * Set if the router modified the client's message. Returns the message that the client receives in place of `frame`,
+   * or null to drop `frame`.
+   */
   readonly rewrite?: (frame: Buffer) => Buffer | null;
-  /** Set for an internal message that is meant to fail. The client receives this error in place of the server's error. */
+  /**
+   * Set for an internal message that is meant to fail. The client receives this error in place of the server's error.
+   */
   readonly replacementError?: Buffer;
   /** Receives the error of an internal message. Without this handler, the error goes to the client. */
   readonly onError?: (fields: ErrorFields) => void;
 }
 
-const clientResponse = (kind: ResponseKind): PendingResponse => ({ kind, isInternal: false, onDone: null, rows: null });
+const plainClientResponse = (kind: ResponseKind): PendingResponse => ({
+  kind,
+  isInternal: false,
+  onDone: null,
+  rows: null,
+});
 
 /** Pending responses for plain client messages. They hold no state, so all connections share them. */
 export const PENDING_RESPONSE_BY_KIND: Readonly<Record<ResponseKind, PendingResponse>> = {
-  synthetic: clientResponse('synthetic'),
-  'copy-end': clientResponse('copy-end'),
-  parse: clientResponse('parse'),
-  bind: clientResponse('bind'),
-  close: clientResponse('close'),
-  describe: clientResponse('describe'),
-  execute: clientResponse('execute'),
-  sync: clientResponse('sync'),
-  query: clientResponse('query'),
-  function: clientResponse('function'),
+  synthetic: plainClientResponse('synthetic'),
+  'copy-end': plainClientResponse('copy-end'),
+  parse: plainClientResponse('parse'),
+  bind: plainClientResponse('bind'),
+  close: plainClientResponse('close'),
+  describe: plainClientResponse('describe'),
+  execute: plainClientResponse('execute'),
+  sync: plainClientResponse('sync'),
+  query: plainClientResponse('query'),
+  function: plainClientResponse('function'),
 };
 
-/** Used when the statement is already prepared on the backend. The router then skips the Parse and sends ParseComplete to the client itself. */
+/**
+ * Used when the statement is already prepared on the backend. The router then skips the Parse and sends ParseComplete
+ * to the client itself.
+ */
 export const SYNTHETIC_PARSE_COMPLETE: PendingResponse = PENDING_RESPONSE_BY_KIND.synthetic;
 
 /** The effect of one backend message on the queue of pending responses. */
-export type ResponseStatus =
+export type ResponseProgress =
   /** The message is part of the first pending response, which stays in the queue. */
   | 'partial'
   /** The message completes the first pending response. */
   | 'completed'
-  /** The message is an error. After an extended-protocol message has failed, the server skips everything up to the next Sync. */
+  /**
+   * The message is an error. After an extended-protocol message has failed, the server skips everything up to the next
+   * Sync.
+   */
   | 'failed'
   /** ReadyForQuery. */
   | 'ready';
@@ -95,7 +112,10 @@ export class PendingResponses {
   readonly #queue = new Deque<PendingResponse>();
   /** True from CopyInResponse until the router sends a message that ends the COPY. */
   #isCopyingIn = false;
-  /** Number of Syncs that the server ignored because they arrived during a COPY. An ignored Sync gets no ReadyForQuery of its own, so its request is completed by the next ReadyForQuery. */
+  /**
+   * Number of Syncs that the server ignored because they arrived during a COPY. An ignored Sync gets no ReadyForQuery
+   * of its own, so its request is completed by the next ReadyForQuery.
+   */
   #ignoredSyncs = 0;
   /** True if the running simple Query or function call has failed and its ReadyForQuery is outstanding. */
   #hasQueryFailed = false;
@@ -121,7 +141,10 @@ export class PendingResponses {
     return this.#queue.peek();
   }
 
-  /** True from CopyInResponse until the end of the data is sent. During that time the server accepts only COPY messages, and ignores Sync. */
+  /**
+   * True from CopyInResponse until the end of the data is sent. During that time the server accepts only COPY messages,
+   * and ignores Sync.
+   */
   get isCopyingIn(): boolean {
     return this.#isCopyingIn;
   }
@@ -133,7 +156,11 @@ export class PendingResponses {
     return last !== undefined && (last.kind === 'sync' || last.kind === 'query' || last.kind === 'function');
   }
 
-  /** True while a COPY FROM STDIN is unfinished: either the data has not ended, or the server ignored a Sync during the COPY and no new Sync has been sent. In both cases the server sends no ReadyForQuery until it receives more messages. */
+  /**
+   * True while a COPY FROM STDIN is unfinished: either the data has not ended, or the server ignored a Sync during the
+   * COPY and no new Sync has been sent. In both cases the server sends no ReadyForQuery until it receives more
+   * messages.
+   */
   get isMidCopy(): boolean {
     return this.#isCopyingIn || (this.#ignoredSyncs > 0 && !this.endsWithReadyForQuery);
   }
@@ -152,7 +179,7 @@ export class PendingResponses {
   }
 
   /** Records that a new Sync was sent to make up for a Sync that the server ignored during a COPY. */
-  expectIgnoredSync(): void {
+  expectReplacementSync(): void {
     if (!this.#isCopyingIn && this.#ignoredSyncs > 0) this.#ignoredSyncs -= 1;
     this.expectResponse(PENDING_RESPONSE_BY_KIND.sync);
   }
@@ -173,13 +200,14 @@ export class PendingResponses {
 
   /** Records that CopyDone or CopyFail was sent. */
   recordCopyEnd(): void {
-    // Outside a COPY the server ignores CopyDone and CopyFail. But a pending statement may still turn out to be a COPY, so mark the place in the queue where the COPY data would end.
+    // Outside a COPY the server ignores CopyDone and CopyFail. But a pending statement may still turn out to be a COPY,
+    // so mark the place in the queue where the COPY data would end.
     if (!this.#isCopyingIn && this.#queue.size > 0) this.#queue.push(PENDING_RESPONSE_BY_KIND['copy-end']);
     this.#isCopyingIn = false;
   }
 
   /** Advances the queue by one backend message. Throws ProtocolError if the message is unexpected. */
-  consume(type: number): ResponseStatus {
+  consume(type: number): ResponseProgress {
     const head = this.#queue.peek();
     if (head === undefined) throw new ProtocolError(`message ${String.fromCharCode(type)} that nothing was sent for`);
     switch (type) {
@@ -235,7 +263,11 @@ export class PendingResponses {
     this.#isCopyingIn = false;
   }
 
-  /** Handles CopyInResponse. Messages that were pipelined after the COPY statement reach the server while it is in copy-in mode. The server ignores every Sync among those messages, until the data ends or a message arrives that is invalid in copy-in mode. */
+  /**
+   * Handles CopyInResponse. Messages that were pipelined after the COPY statement reach the server while it is in
+   * copy-in mode. The server ignores every Sync among those messages, until the data ends or a message arrives that is
+   * invalid in copy-in mode.
+   */
   #beginCopy(): void {
     const [head, ...rest] = this.#queue.clear() as [PendingResponse, ...PendingResponse[]];
     const end = rest.findIndex(({ kind }) => kind !== 'sync' && kind !== 'synthetic');
@@ -259,14 +291,14 @@ export class PendingResponses {
     while (this.#queue.peek()?.kind === 'copy-end');
   }
 
-  #completeHead(head: PendingResponse, type: number, kind: ResponseKind): ResponseStatus {
+  #completeHead(head: PendingResponse, type: number, kind: ResponseKind): ResponseProgress {
     if (head.kind !== kind) throw unexpectedMessage(type, head);
     this.#shift();
     head.onDone?.(true);
     return 'completed';
   }
 
-  #failHead(head: PendingResponse): ResponseStatus {
+  #failHead(head: PendingResponse): ResponseProgress {
     this.#isCopyingIn = false;
     if (head.kind === 'query' || head.kind === 'function') {
       this.#hasQueryFailed = true;
@@ -291,7 +323,7 @@ function skip(response: PendingResponse): void {
   response.onDone?.(false);
 }
 
-function checkPartialResponse(head: PendingResponse, type: number, ...kinds: ResponseKind[]): ResponseStatus {
+function checkPartialResponse(head: PendingResponse, type: number, ...kinds: ResponseKind[]): ResponseProgress {
   if (!kinds.includes(head.kind)) throw unexpectedMessage(type, head);
   return 'partial';
 }

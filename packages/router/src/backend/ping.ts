@@ -1,7 +1,7 @@
 // Checks, without logging in, whether a server accepts connections. This works like libpq's PQping.
 
 import type { Socket } from 'node:net';
-import { BackendMessageType, readErrorFields, startupMessage } from '@understudy/wire';
+import { BackendMessageType, encodeStartupMessage, readErrorFields } from '@understudy/wire';
 import { dialServer, readNextSocketChunk, type ServerAddress } from './socket.ts';
 import { type BackendTlsCredentials, startBackendTls } from './tls.ts';
 
@@ -11,9 +11,11 @@ const NOT_ACCEPTING_CODES: ReadonlySet<string> = new Set(['57P01', '57P02', '57P
 const pendingPings = new Map<string, Promise<boolean>>();
 
 /**
- * Resolves to true if the server accepts new sessions. Sends a startup message and disconnects at the first response. Concurrent calls for one address share a single attempt.
+ * Resolves to true if the server accepts new sessions. Sends a startup message and disconnects at the first response.
+ * Concurrent calls for one address share a single attempt.
  *
- * A server that is shutting down rejects new sessions before it terminates existing ones. So if a session was terminated and the server still accepts new ones, the cause was not a shutdown.
+ * A server that is shutting down rejects new sessions before it terminates existing ones. So if a session was
+ * terminated and the server still accepts new ones, the cause was not a shutdown.
  */
 export function serverAcceptsConnections(
   address: ServerAddress,
@@ -38,7 +40,7 @@ async function ping(address: ServerAddress, tls: BackendTlsCredentials | null, t
   try {
     const socket: Socket = tls === null ? plainSocket : await startBackendTls(plainSocket, tls);
     socket.on('error', () => plainSocket.destroy());
-    socket.write(startupMessage(new Map([['user', 'nobody']])));
+    socket.write(encodeStartupMessage(new Map([['user', 'nobody']])));
     const response = await readNextSocketChunk(socket);
     if (response === null) return false;
     return response[0] !== BackendMessageType.errorResponse || !NOT_ACCEPTING_CODES.has(readErrorFields(response).code);

@@ -1,12 +1,23 @@
-// Tracks which statements are prepared on each backend connection, and translates the router's statement names back to the client's in errors and notices.
+// Tracks which statements are prepared on each backend connection, and translates the router's statement names back to
+// the client's in errors and notices.
 //
-// A "sync group" is a sequence of extended-protocol messages up to a Sync. After an error, the server skips the rest of the group.
+// A "sync group" is a sequence of extended-protocol messages up to a Sync. After an error, the server skips the rest of
+// the group.
 
 import type { CachedStatement } from '@understudy/core/sql';
-import { type ErrorFields, errorResponse, FRAME_HEADER_BYTES, FrontendMessageType, frontend } from '@understudy/wire';
+import {
+  type ErrorFields,
+  encodeErrorResponse,
+  FRAME_HEADER_BYTES,
+  FrontendMessageType,
+  frontend,
+} from '@understudy/wire';
 import { type BackendPreparedStatement, type CachedQueryText, STATEMENT_NAME_PREFIX } from './query-text-cache.ts';
 
-/** A statement that a client prepared with a Parse message. On backends the statement has a name chosen by the router. This lets one client use the statement on several backends, and lets several clients share it on one backend. */
+/**
+ * A statement that a client prepared with a Parse message. On backends the statement has a name chosen by the router.
+ * This lets one client use the statement on several backends, and lets several clients share it on one backend.
+ */
 export interface ClientPreparedStatement {
   /** The name that the client gave the statement. Empty for the unnamed statement. */
   readonly clientName: string;
@@ -17,9 +28,15 @@ export interface ClientPreparedStatement {
    */
   backendStatement: BackendPreparedStatement | null;
   readonly classification: CachedStatement;
-  /** The earlier statement that already had this name, if any. PostgreSQL rejects a Parse with a duplicate name with 42P05. */
+  /**
+   * The earlier statement that already had this name, if any. PostgreSQL rejects a Parse with a duplicate name with
+   * 42P05.
+   */
   readonly conflictsWith: ClientPreparedStatement | null;
-  /** If the text is a DEALLOCATE, this is the statement to be deallocated. The text sent to backends uses that statement's backend name. */
+  /**
+   * If the text is a DEALLOCATE, this is the statement to be deallocated. The text sent to backends uses that
+   * statement's backend name.
+   */
   readonly deallocates: ClientPreparedStatement | null;
   /** Whether a backend has accepted the Parse. */
   state: 'pending' | 'accepted' | 'refused';
@@ -27,7 +44,10 @@ export interface ClientPreparedStatement {
   parsedFromCache: boolean;
 }
 
-/** Escapes a statement name that the client refers to but never prepared, so that the name cannot match one of the router's statement names. */
+/**
+ * Escapes a statement name that the client refers to but never prepared, so that the name cannot match one of the
+ * router's statement names.
+ */
 export function escapeReservedStatementName(clientName: string): string {
   return clientName.startsWith(STATEMENT_NAME_PREFIX) ? `?${clientName}` : clientName;
 }
@@ -46,13 +66,17 @@ const CONFIRMED = -1;
  *
  * - `prepared`: the statement now exists on the backend.
  * - `absent`: the Parse failed or was skipped.
- * - `mismatched`: the statement was created, but with unexpected parameter types or result columns, so it must be closed.
+ * - `mismatched`: the statement was created, but with unexpected parameter types or result columns, so it must be
+ *   closed.
  */
 export type PrepareOutcome = 'prepared' | 'absent' | 'mismatched';
 
 /** Tracks the statements that are prepared on one backend connection, and evicts the least recently used. */
 export class BackendStatementCache {
-  /** State of the router's prepared query for the current transaction ID (XID). Null if no Parse has been sent for that query. */
+  /**
+   * State of the router's prepared query for the current transaction ID (XID). Null if no Parse has been sent for that
+   * query.
+   */
   #xidQuery: { isReady: boolean } | null = null;
   readonly #entries = new Map<number, CacheEntry>();
   /**
@@ -60,7 +84,10 @@ export class BackendStatementCache {
    * accepted it).
    */
   #unnamed: { readonly statement: ClientPreparedStatement; syncGroup: number } | null = null;
-  /** True if the transaction may have changed a setting that affects parsing, and the router does not know the new value. No statements are shared until the transaction ends. */
+  /**
+   * True if the transaction may have changed a setting that affects parsing, and the router does not know the new
+   * value. No statements are shared until the transaction ends.
+   */
   hasUnknownSettings = false;
   /**
    * True if names may resolve differently than in other sessions, because the transaction has changed the schema, the
@@ -68,10 +95,10 @@ export class BackendStatementCache {
    */
   mayResolveNamesDifferently = false;
   /** True if the next Parse must be sent to the backend even if its result is cached. */
-  mustParse = false;
+  mustSendNextParse = false;
   /** True if the session has temporary objects, which can shadow other objects. */
   hasTempObjects = false;
-  #toClose: BackendPreparedStatement[] = [];
+  #statementsToClose: BackendPreparedStatement[] = [];
   #syncGroup = 0;
   #useCounter = 0;
 
@@ -87,8 +114,11 @@ export class BackendStatementCache {
     return this.#xidQuery?.isReady ?? false;
   }
 
-  /** Records that the transaction ID query is being prepared. Call the returned function with the outcome. The outcome is ignored if {@link forgetXidQuery} was called in the meantime. */
-  addXidQuery(): (ok: boolean) => void {
+  /**
+   * Records that the transaction ID query is being prepared. Call the returned function with the outcome. The outcome
+   * is ignored if {@link forgetXidQuery} was called in the meantime.
+   */
+  beginPreparingXidQuery(): (ok: boolean) => void {
     const xidQuery = { isReady: false };
     this.#xidQuery = xidQuery;
     return ok => {
@@ -96,7 +126,10 @@ export class BackendStatementCache {
     };
   }
 
-  /** Marks the transaction ID query as not prepared. Call this after user code has run, since that code may have deallocated any statement. */
+  /**
+   * Marks the transaction ID query as not prepared. Call this after user code has run, since that code may have
+   * deallocated any statement.
+   */
   forgetXidQuery(): void {
     this.#xidQuery = null;
   }
@@ -106,7 +139,11 @@ export class BackendStatementCache {
     this.mayResolveNamesDifferently = false;
   }
 
-  /** True if the next message can use the statement. While the backend has not confirmed the statement's Parse, only messages in the same sync group can use it. If the Parse fails or is skipped, the server skips those messages too, whereas a later group would run without the statement. */
+  /**
+   * True if the next message can use the statement. While the backend has not confirmed the statement's Parse, only
+   * messages in the same sync group can use it. If the Parse fails or is skipped, the server skips those messages too,
+   * whereas a later group would run without the statement.
+   */
   has(statement: BackendPreparedStatement): boolean {
     const entry = this.#entries.get(statement.id);
     if (entry === undefined || (entry.syncGroup !== CONFIRMED && entry.syncGroup !== this.#syncGroup)) return false;
@@ -114,7 +151,10 @@ export class BackendStatementCache {
     return true;
   }
 
-  /** True if `statement` is the backend's unnamed statement and the next message can use it. An unconfirmed Parse is treated as in {@link has}. */
+  /**
+   * True if `statement` is the backend's unnamed statement and the next message can use it. An unconfirmed Parse is
+   * treated as in {@link has}.
+   */
   hasUnnamed(statement: ClientPreparedStatement): boolean {
     const unnamed = this.#unnamed;
     return (
@@ -122,7 +162,11 @@ export class BackendStatementCache {
     );
   }
 
-  /** Records that `statement` is being parsed as the backend's unnamed statement. Call the returned function with the outcome. If the Parse failed or was skipped, the record is dropped, because the backend may still hold another client's unnamed statement. */
+  /**
+   * Records that `statement` is being parsed as the backend's unnamed statement. Call the returned function with the
+   * outcome. If the Parse failed or was skipped, the record is dropped, because the backend may still hold another
+   * client's unnamed statement.
+   */
   setUnnamed(statement: ClientPreparedStatement): (ok: boolean) => void {
     const unnamed = { statement, syncGroup: this.#syncGroup };
     this.#unnamed = unnamed;
@@ -144,7 +188,7 @@ export class BackendStatementCache {
       if (outcome === 'prepared') entry.syncGroup = CONFIRMED;
       else if (this.#entries.get(statement.id) === entry) {
         this.#entries.delete(statement.id);
-        if (outcome === 'mismatched') this.#toClose.push(statement);
+        if (outcome === 'mismatched') this.#statementsToClose.push(statement);
       }
     };
   }
@@ -156,7 +200,7 @@ export class BackendStatementCache {
   forgetAll(): void {
     this.#xidQuery = null;
     this.#entries.clear();
-    this.#toClose = [];
+    this.#statementsToClose = [];
     this.#unnamed = null;
   }
 
@@ -165,12 +209,15 @@ export class BackendStatementCache {
     this.#syncGroup += 1;
   }
 
-  /** Removes and returns the statements that must be closed now: any that were `mismatched` (see {@link PrepareOutcome}), and the least recently used ones if there are more than `limit`. */
+  /**
+   * Removes and returns the statements that must be closed now: any that were `mismatched` (see {@link
+   * PrepareOutcome}), and the least recently used ones if there are more than `limit`.
+   */
   takeStatementsToClose(limit: number): readonly BackendPreparedStatement[] {
     if (this.#entries.size > limit) this.#evictLeastRecentlyUsed(this.#entries.size - Math.ceil(limit * 0.9));
-    if (this.#toClose.length === 0) return NO_STATEMENTS;
-    const closable = this.#toClose;
-    this.#toClose = [];
+    if (this.#statementsToClose.length === 0) return NO_STATEMENTS;
+    const closable = this.#statementsToClose;
+    this.#statementsToClose = [];
     return closable;
   }
 
@@ -180,7 +227,7 @@ export class BackendStatementCache {
       .sort((a, b) => a.lastUse - b.lastUse);
     for (const { statement } of confirmed.slice(0, count)) {
       this.#entries.delete(statement.id);
-      this.#toClose.push(statement);
+      this.#statementsToClose.push(statement);
     }
   }
 }
@@ -188,9 +235,15 @@ export class BackendStatementCache {
 const NO_STATEMENTS: readonly BackendPreparedStatement[] = [];
 
 /** A Close message for a statement that does not exist. The backend responds with CloseComplete as usual. */
-export const NOOP_CLOSE_MESSAGE: Buffer = frontend.close({ kind: 'statement', name: `${STATEMENT_NAME_PREFIX}none` });
+export const NOOP_CLOSE_MESSAGE: Buffer = frontend.encodeClose({
+  kind: 'statement',
+  name: `${STATEMENT_NAME_PREFIX}none`,
+});
 
-/** SQLSTATEs of errors that name a prepared statement: the statement does not exist, the statement already exists, or a Bind has the wrong number of parameters. */
+/**
+ * SQLSTATEs of errors that name a prepared statement: the statement does not exist, the statement already exists, or a
+ * Bind has the wrong number of parameters.
+ */
 const STATEMENT_NAME_ERROR_CODES: ReadonlySet<string> = new Set(['26000', '42P05', '08P01']);
 
 const BACKEND_NAME_PATTERN = new RegExp(`"(?:${STATEMENT_NAME_PREFIX}\\d+)?"`);
@@ -213,7 +266,7 @@ export function restoreClientStatementNamesInError(
       : null;
   // On the backend the statement may be the unnamed one, so the pattern also matches an empty name.
   if (failedStatement)
-    return errorResponse({
+    return encodeErrorResponse({
       ...fields,
       message: fields.message.replace(BACKEND_NAME_PATTERN, () => `"${failedStatement.clientName}"`),
     });
@@ -228,20 +281,29 @@ export function restoreClientStatementNamesInError(
         );
     }
   }
-  return errorResponse({ ...fields, message });
+  return encodeErrorResponse({ ...fields, message });
 }
 
-/** Returns a filter that selects the messages that may have caused the error: a conflicting Parse for 42P05, and a Bind for 08P01. Several client names can map to one backend name, so the filter helps to pick the right client name. */
+/**
+ * Returns a filter that selects the messages that may have caused the error: a conflicting Parse for 42P05, and a Bind
+ * for 08P01. Several client names can map to one backend name, so the filter helps to pick the right client name.
+ */
 function mayHaveCausedError(code: string): (message: StatementMessages[number]) => boolean {
   if (code === '42P05') return ({ statement }) => statement !== null && statement.conflictsWith !== null;
   return ({ type }) => code !== '08P01' || type === FrontendMessageType.bind;
 }
 
-const UNNAMED = '<unnamed>';
-/** Matches `<unnamed>` in log messages such as "parse <unnamed>: …" (written by exec_parse_message and others in src/backend/tcop/postgres.c). */
-const LOGGED_UNNAMED = /((?:^|\0M|ms  )(?:parse |bind |execute |bind <unnamed> to ))<unnamed>(?=[:\0])/;
+const UNNAMED_LABEL = '<unnamed>';
+/**
+ * Matches `<unnamed>` in log messages such as "parse <unnamed>: …" (written by exec_parse_message and others in
+ * src/backend/tcop/postgres.c).
+ */
+const UNNAMED_IN_LOG_PATTERN = /((?:^|\0M|ms  )(?:parse |bind |execute |bind <unnamed> to ))<unnamed>(?=[:\0])/;
 
-/** Returns the notice with the client's statement names in place of the backend's, or null if no name needs replacing. Such names occur in log messages. All other bytes stay unchanged, whatever their encoding. */
+/**
+ * Returns the notice with the client's statement names in place of the backend's, or null if no name needs replacing.
+ * Such names occur in log messages. All other bytes stay unchanged, whatever their encoding.
+ */
 export function restoreClientStatementNamesInNotice(
   chunk: Buffer,
   start: number,
@@ -252,9 +314,9 @@ export function restoreClientStatementNamesInNotice(
   let text = original;
   for (const { statement } of messages) {
     if (statement === null) continue;
-    const name = Buffer.from(statement.clientName || UNNAMED).toString('latin1');
+    const name = Buffer.from(statement.clientName || UNNAMED_LABEL).toString('latin1');
     // A named client statement may be parsed as the unnamed statement on the backend.
-    text = text.replace(LOGGED_UNNAMED, (_, prefix: string) => prefix + name);
+    text = text.replace(UNNAMED_IN_LOG_PATTERN, (_, prefix: string) => prefix + name);
     if (statement.backendStatement !== null) {
       text = text.replaceAll(new RegExp(`${statement.backendStatement.backendStatementName}(?!\\d)`, 'g'), () => name);
     }

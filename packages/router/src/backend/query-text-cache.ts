@@ -6,14 +6,22 @@ import type { CachedStatement, SqlClassifier } from '@understudy/core/sql';
 import { frontend } from '@understudy/wire';
 import { isSameDescription, type StatementDescription } from './statement-description.ts';
 
-/** Prefix of the statement names that the router uses on backends. A client that uses such a name cannot reach the router's statement, and gets the usual error for an unknown statement. */
+/**
+ * Prefix of the statement names that the router uses on backends. A client that uses such a name cannot reach the
+ * router's statement, and gets the usual error for an unknown statement.
+ */
 export const STATEMENT_NAME_PREFIX = 'understudy_';
-/** Limits of the cache: the number of texts, and the size of a single text. Texts over that size are rarely sent twice. */
+/**
+ * Limits of the cache: the number of texts, and the size of a single text. Texts over that size are rarely sent twice.
+ */
 const MAX_TEXTS = 10_000;
 const MAX_TEXT_BYTES = 16 * 1024;
 /** Limit of the total size of all cached texts. */
 const MAX_TOTAL_BYTES = 16 * 1024 * 1024;
-/** Once the text of a client's unnamed statement has been seen this many times, the router prepares it on backends as a named statement. */
+/**
+ * Once the text of a client's unnamed statement has been seen this many times, the router prepares it on backends as a
+ * named statement.
+ */
 const MIN_USES_TO_PREPARE = 2;
 /**
  * Maximum number of shared statements per text. Different settings, tenants and schema versions produce different
@@ -22,32 +30,43 @@ const MIN_USES_TO_PREPARE = 2;
 const MAX_STATEMENTS_PER_TEXT = 8;
 /** Maximum number of parse results per text. There is one for each combination of user, search path and role. */
 const MAX_PARSE_RESULTS_PER_TEXT = 64;
-/** How long the result of parsing a text is assumed to stay valid. A schema change that passes through this router invalidates parse results immediately ({@link QueryTextCache.invalidateParseResults}). This time limit covers schema changes made elsewhere. */
+/**
+ * How long the result of parsing a text is assumed to stay valid. A schema change that passes through this router
+ * invalidates parse results immediately ({@link QueryTextCache.invalidateParseResults}). This time limit covers schema
+ * changes made elsewhere.
+ */
 export const PARSE_RESULT_TTL_MS = 100;
 
-/** A prepared statement as it exists on backends, under a name chosen by the router. All clients that received the same description (parameter types and result columns) for a text share one instance. Preparing the statement on another backend either yields the same parameter types or fails. */
+/**
+ * A prepared statement as it exists on backends, under a name chosen by the router. All clients that received the same
+ * description (parameter types and result columns) for a text share one instance. Preparing the statement on another
+ * backend either yields the same parameter types or fails.
+ */
 export class BackendPreparedStatement {
   /** Unique within the process. */
   readonly id: number;
   readonly backendStatementName: string;
   readonly text: CachedQueryText;
   /** A key for the settings that affect parsing. A statement is shared only between sessions with the same key. */
-  readonly parseSettingsKey: string;
+  readonly parserSettingsKey: string;
   /** The parameter types and result columns, or null if no backend has parsed the statement yet. */
   description: StatementDescription | null;
   #parseMessage: Buffer | null = null;
   #describeMessage: Buffer | null = null;
   #closeMessage: Buffer | null = null;
 
-  constructor(id: number, text: CachedQueryText, parseSettingsKey: string, description: StatementDescription | null) {
+  constructor(id: number, text: CachedQueryText, parserSettingsKey: string, description: StatementDescription | null) {
     this.id = id;
     this.backendStatementName = `${STATEMENT_NAME_PREFIX}${id}`;
     this.text = text;
-    this.parseSettingsKey = parseSettingsKey;
+    this.parserSettingsKey = parserSettingsKey;
     this.description = description;
   }
 
-  /** The Parse message that prepares this statement under its backend name. It specifies the parameter types that the server chose when the statement was first parsed. */
+  /**
+   * The Parse message that prepares this statement under its backend name. It specifies the parameter types that the
+   * server chose when the statement was first parsed.
+   */
   get parseMessage(): Buffer {
     if (this.description === null)
       return frontend.encodeParseWithName(this.backendStatementName, this.text.textAndParameterTypes);
@@ -60,12 +79,12 @@ export class BackendPreparedStatement {
   }
 
   get describeMessage(): Buffer {
-    this.#describeMessage ??= frontend.describe({ kind: 'statement', name: this.backendStatementName });
+    this.#describeMessage ??= frontend.encodeDescribe({ kind: 'statement', name: this.backendStatementName });
     return this.#describeMessage;
   }
 
   get closeMessage(): Buffer {
-    this.#closeMessage ??= frontend.close({ kind: 'statement', name: this.backendStatementName });
+    this.#closeMessage ??= frontend.encodeClose({ kind: 'statement', name: this.backendStatementName });
     return this.#closeMessage;
   }
 }
@@ -85,11 +104,18 @@ export interface CachedQueryText {
   readonly textBytes: number;
   readonly hash: number;
   classification: CachedStatement;
-  /** The classifier's generation when `classification` was computed. The text is classified again when the generation changes. */
+  /**
+   * The classifier's generation when `classification` was computed. The text is classified again when the generation
+   * changes.
+   */
   classifierGeneration: number;
   /** True if the text has a constant that depends on the time of parsing, such as `'today'::date`. */
   readonly hasTimeLiteral: boolean;
-  /** True for FETCH and EXECUTE. Their result columns come from the named cursor or prepared statement, and are fixed at parse time. The name may later refer to another cursor or statement, so a statement prepared from such a text cannot be reused. */
+  /**
+   * True for FETCH and EXECUTE. Their result columns come from the named cursor or prepared statement, and are fixed at
+   * parse time. The name may later refer to another cursor or statement, so a statement prepared from such a text
+   * cannot be reused.
+   */
   readonly usesCursorOrStatementColumns: boolean;
   /** Number of times that the text was received. */
   useCount: number;
@@ -126,7 +152,11 @@ export class QueryTextCache {
   #catalogVersion = 0;
   #epoch = 0;
 
-  /** @param isSharingDisabled Returns true if prepared statements must not be reused in this database. That is the case if a plan may embed session-specific values (see `CatalogSnapshot`), or if two statements with the same text and description can still have different result types. */
+  /**
+   * @param isSharingDisabled Returns true if prepared statements must not be reused in this database. That is the case
+   *   if a plan may embed session-specific values (see `CatalogSnapshot`), or if two statements with the same text and
+   *   description can still have different result types.
+   */
   constructor(
     classifier: SqlClassifier,
     nextId: () => number,
@@ -163,7 +193,7 @@ export class QueryTextCache {
   }
 
   /** Like {@link getOrCreate}, for a text that only the server can decode. The entry is neither cached nor shared. */
-  createUndecodable(chunk: Buffer, start: number, textEnd: number, end: number): CachedQueryText {
+  createUndecodableEntry(chunk: Buffer, start: number, textEnd: number, end: number): CachedQueryText {
     return this.#createEntry(
       chunk,
       start,
@@ -180,9 +210,12 @@ export class QueryTextCache {
   }
 
   /**
-   * Call this when the schema has definitely changed. Statements already prepared on backends are no longer reused for later Parse messages.
+   * Call this when the schema has definitely changed. Statements already prepared on backends are no longer reused for
+   * later Parse messages.
    *
-   * PostgreSQL reparses a prepared statement when an object that the statement uses changes. It does not reparse when a name in the statement comes to refer to something else, such as a new table earlier in the search path, a better overload, or a reassigned enum label.
+   * PostgreSQL reparses a prepared statement when an object that the statement uses changes. It does not reparse when a
+   * name in the statement comes to refer to something else, such as a new table earlier in the search path, a better
+   * overload, or a reassigned enum label.
    */
   invalidateStatements(): void {
     this.invalidateParseResults();
@@ -209,7 +242,10 @@ export class QueryTextCache {
     return !hasTimeLiteral && !usesCursorOrStatementColumns && !this.#isSharingDisabled();
   }
 
-  /** Returns the statement that a backend recently produced by parsing the text. Returns null if there is no such parse result, or if the result is no longer valid. */
+  /**
+   * Returns the statement that a backend recently produced by parsing the text. Returns null if there is no such parse
+   * result, or if the result is no longer valid.
+   */
   findRecentParse(text: CachedQueryText, nameResolutionKey: string, nowMs: number): BackendPreparedStatement | null {
     const result = text.parseResults.get(nameResolutionKey);
     return result !== undefined &&
@@ -222,15 +258,15 @@ export class QueryTextCache {
   /** Returns the statement that parsing the text will most likely produce. */
   predictStatement(
     text: CachedQueryText,
-    parseSettingsKey: string,
+    parserSettingsKey: string,
     nameResolutionKey: string,
   ): BackendPreparedStatement {
     this.#dropIfOutdated(text);
     const last = text.parseResults.get(nameResolutionKey)?.statement;
-    if (last !== undefined && last.parseSettingsKey === parseSettingsKey) return last;
+    if (last !== undefined && last.parserSettingsKey === parserSettingsKey) return last;
     return (
-      text.statements.find(s => s.parseSettingsKey === parseSettingsKey) ??
-      this.#addShared(this.createUnsharedStatement(text, parseSettingsKey))
+      text.statements.find(s => s.parserSettingsKey === parserSettingsKey) ??
+      this.#addShared(this.createUnsharedStatement(text, parserSettingsKey))
     );
   }
 
@@ -242,16 +278,16 @@ export class QueryTextCache {
   recordParse(
     text: CachedQueryText,
     description: StatementDescription,
-    parseSettingsKey: string,
+    parserSettingsKey: string,
     stateWhenSent: {
       readonly nameResolutionKey: string;
       readonly catalogVersion: number;
       readonly atMs: number;
     } | null,
   ): BackendPreparedStatement {
-    if (stateWhenSent === null) return this.createUnsharedStatement(text, parseSettingsKey, description);
+    if (stateWhenSent === null) return this.createUnsharedStatement(text, parserSettingsKey, description);
     this.#dropIfOutdated(text);
-    const statement = this.#findOrCreateShared(text, parseSettingsKey, description);
+    const statement = this.#findOrCreateShared(text, parserSettingsKey, description);
     if (text.parseResults.size >= MAX_PARSE_RESULTS_PER_TEXT && !text.parseResults.has(stateWhenSent.nameResolutionKey))
       text.parseResults.clear();
     text.parseResults.set(stateWhenSent.nameResolutionKey, {
@@ -264,16 +300,16 @@ export class QueryTextCache {
 
   #findOrCreateShared(
     text: CachedQueryText,
-    parseSettingsKey: string,
+    parserSettingsKey: string,
     description: StatementDescription,
   ): BackendPreparedStatement {
     let unparsed: BackendPreparedStatement | null = null;
     for (const statement of text.statements) {
-      if (statement.parseSettingsKey !== parseSettingsKey) continue;
+      if (statement.parserSettingsKey !== parserSettingsKey) continue;
       if (statement.description === null) unparsed = statement;
       else if (isSameDescription(statement.description, description)) return statement;
     }
-    if (unparsed === null) return this.#addShared(this.createUnsharedStatement(text, parseSettingsKey, description));
+    if (unparsed === null) return this.#addShared(this.createUnsharedStatement(text, parserSettingsKey, description));
     unparsed.description = description;
     return unparsed;
   }
@@ -288,10 +324,10 @@ export class QueryTextCache {
   /** Creates a statement that is not shared with other clients. */
   createUnsharedStatement(
     text: CachedQueryText,
-    parseSettingsKey: string,
+    parserSettingsKey: string,
     description: StatementDescription | null = null,
   ): BackendPreparedStatement {
-    return new BackendPreparedStatement(this.#nextId(), text, parseSettingsKey, description);
+    return new BackendPreparedStatement(this.#nextId(), text, parserSettingsKey, description);
   }
 
   #createEntry(
@@ -337,7 +373,10 @@ export class QueryTextCache {
   }
 }
 
-/** True if a client's unnamed statement is worth preparing as a named one: its text recurs, and consists of a single query or DML statement. */
+/**
+ * True if a client's unnamed statement is worth preparing as a named one: its text recurs, and consists of a single
+ * query or DML statement.
+ */
 export function isWorthPreparing(text: CachedQueryText): boolean {
   if (text.useCount < MIN_USES_TO_PREPARE) return false;
   const { statements } = text.classification.parsed;

@@ -1,4 +1,5 @@
-// Immutable sets of the parameters that a server reports with ParameterStatus. The sets are interned, so that clients and backends with equal values share one object.
+// Immutable sets of the parameters that a server reports with ParameterStatus. The sets are interned, so that clients
+// and backends with equal values share one object.
 
 /** Parameter values reported through ParameterStatus messages, by name. */
 export type ReportedParameters = ReadonlyMap<string, string>;

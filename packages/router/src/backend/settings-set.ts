@@ -2,13 +2,19 @@
 
 import { isParserSetting, isRoleSetting } from '@understudy/core/sql';
 
-/** Settings that determine how names are resolved. If one of these settings changes, PostgreSQL resolves the names in a prepared statement again at execution, but the statement keeps its original parameter types. */
+/**
+ * Settings that determine how names are resolved. If one of these settings changes, PostgreSQL resolves the names in a
+ * prepared statement again at execution, but the statement keeps its original parameter types.
+ */
 const NAME_RESOLUTION_SETTINGS: ReadonlySet<string> = new Set(['search_path', 'role', 'session_authorization']);
 
 /** Maximum number of interned sets. Interning lets clients with equal settings share one object. */
 const MAX_INTERNED = 5_000;
 
-/** Maps each lowercase setting name to its value, in the form that the server reports. Instances are immutable and shared between sessions and backends. */
+/**
+ * Maps each lowercase setting name to its value, in the form that the server reports. Instances are immutable and
+ * shared between sessions and backends.
+ */
 export class SettingsSet {
   static readonly #interned = new Map<string, SettingsSet>();
   static readonly EMPTY: SettingsSet = SettingsSet.of(new Map());
@@ -16,20 +22,26 @@ export class SettingsSet {
   readonly values: ReadonlyMap<string, string>;
   /** A key that is equal for equal sets. */
   readonly signature: string;
-  /** Like `signature`, but covers only the parser settings (such as DateStyle) and the role. These settings are built into a prepared statement or its plan, so a statement can be shared only between sessions with the same key. */
-  readonly parseSettingsKey: string;
+  /**
+   * Like `signature`, but covers only the parser settings (such as DateStyle) and the role. These settings are built
+   * into a prepared statement or its plan, so a statement can be shared only between sessions with the same key.
+   */
+  readonly parserSettingsKey: string;
   /**
    * True if `client_min_messages` is low enough for the client to receive the server's log messages. Those messages
    * would reveal how the router rewrote the client's protocol messages.
    */
   readonly receivesLogMessages: boolean;
-  /** Like `signature`, but covers only the parser settings, the role and the search path. A text that is newly parsed means the same in all sessions with the same key. */
+  /**
+   * Like `signature`, but covers only the parser settings, the role and the search path. A text that is newly parsed
+   * means the same in all sessions with the same key.
+   */
   readonly nameResolutionKey: string;
 
   private constructor(values: ReadonlyMap<string, string>, signature: string) {
     this.values = values;
     this.signature = signature;
-    this.parseSettingsKey = computeSignature(
+    this.parserSettingsKey = computeSignature(
       [...values].filter(([name]) => isParserSetting(name) || isRoleSetting(name)),
     );
     this.receivesLogMessages = /^(?:log|debug)/i.test(values.get('client_min_messages') ?? '');
@@ -81,7 +93,10 @@ export function affectsNameResolution(name: string): boolean {
   return NAME_RESOLUTION_SETTINGS.has(name);
 }
 
-/** These settings determine the privileges with which other settings are changed, so they are reset first and normally set last. session_authorization must come before role, because setting session_authorization also changes the role. */
+/**
+ * These settings determine the privileges with which other settings are changed, so they are reset first and normally
+ * set last. session_authorization must come before role, because setting session_authorization also changes the role.
+ */
 const IDENTITY_SETTINGS = ['session_authorization', 'role'] as const;
 
 /**
@@ -117,24 +132,33 @@ export function quoteAsciiIdentifier(name: string): string {
  */
 export const quoteSettingName = (name: string): string => name.split('.').map(quoteAsciiIdentifier).join('.');
 
-/** Wraps an SQL expression so that its value is returned as hex-encoded UTF-8. The result is the same in every client encoding, even an encoding that cannot represent the value. Decode the result with {@link decodeHexText}. */
+/**
+ * Wraps an SQL expression so that its value is returned as hex-encoded UTF-8. The result is the same in every client
+ * encoding, even an encoding that cannot represent the value. Decode the result with {@link decodeHexText}.
+ */
 export const hexEncodeSqlExpression = (expression: string): string =>
   `pg_catalog.encode(pg_catalog.convert_to((${expression})::pg_catalog.text, 'UTF8'), 'hex')`;
 
 export const decodeHexText = (hex: string | null | undefined): string | null =>
   hex == null ? null : Buffer.from(hex, 'hex').toString();
 
-/** Builds a set_config() call. The `IS NULL` keeps the server from returning the new value, which the client encoding may be unable to represent. */
+/**
+ * Builds a set_config() call. The `IS NULL` keeps the server from returning the new value, which the client encoding
+ * may be unable to represent.
+ */
 const setConfigCall = (name: string, value: string): string =>
   `pg_catalog.set_config(${quoteAsciiLiteral(name)}, ${quoteAsciiLiteral(value)}, false) IS NULL`;
 const resetStatement = (name: string): string =>
   name === 'session_authorization' ? 'RESET SESSION AUTHORIZATION' : `RESET ${quoteSettingName(name)}`;
 
-/** Returns the SQL that changes a backend's settings from `applied` to `wanted`, or null if the two are equal. `runAs` selects whose privileges are used to change the settings: the login user's, or those of the session's role. */
+/**
+ * Returns the SQL that changes a backend's settings from `applied` to `wanted`, or null if the two are equal. `runAs`
+ * selects whose privileges are used to change the settings: the login user's, or those of the session's role.
+ */
 export function buildSettingsSql(
   applied: SettingsSet,
   wanted: SettingsSet,
-  privilegesOf: 'user' | 'role' = 'user',
+  runAs: 'user' | 'role' = 'user',
 ): string | null {
   if (applied.equals(wanted)) return null;
   const resets: string[] = [];
@@ -151,6 +175,6 @@ export function buildSettingsSql(
     const value = wanted.values.get(name);
     return value === undefined ? [] : [setConfigCall(name, value)];
   });
-  setConfigCalls.splice(privilegesOf === 'role' ? 0 : setConfigCalls.length, 0, ...identityCalls);
+  setConfigCalls.splice(runAs === 'role' ? 0 : setConfigCalls.length, 0, ...identityCalls);
   return [...resets, ...(setConfigCalls.length === 0 ? [] : [`SELECT ${setConfigCalls.join(', ')}`])].join('; ');
 }

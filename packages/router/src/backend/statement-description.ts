@@ -1,10 +1,15 @@
-// Captures a prepared statement's parameter types and result columns, so that the router can verify that a query text has the same meaning on another backend.
+// Captures a prepared statement's parameter types and result columns, so that the router can verify that a query text
+// has the same meaning on another backend.
 
 import { createHash } from 'node:crypto';
 import { BackendMessageType, FRAME_HEADER_BYTES } from '@understudy/wire';
 import type { PendingResponse } from './pending-responses.ts';
 
-/** The parameter types and result columns that PostgreSQL determines when it parses a statement. They never change afterwards: if the result type would change, PostgreSQL refuses to execute the statement (RevalidateCachedQuery in plancache.c). */
+/**
+ * The parameter types and result columns that PostgreSQL determines when it parses a statement. They never change
+ * afterwards: if the result type would change, PostgreSQL refuses to execute the statement (RevalidateCachedQuery in
+ * plancache.c).
+ */
 export interface StatementDescription {
   /** Encoded as at the end of a Parse message: the count, then the type OIDs. */
   readonly parameterTypes: Buffer;
@@ -19,8 +24,11 @@ export function isSameDescription(a: StatementDescription, b: StatementDescripti
 const NO_PARAMETERS: Buffer = Buffer.alloc(2);
 const COLUMN_FIXED_BYTES = 18;
 
-/** Returns the PendingResponse for a Describe that the router sends after a Parse. The first argument is the PendingResponse of that Parse. `onDescription` is called once, with null if the Describe failed or was skipped. */
-export function createDescribeResponseHandler(
+/**
+ * Returns the PendingResponse for a Describe that the router sends after a Parse. The first argument is the
+ * PendingResponse of that Parse. `onDescription` is called once, with null if the Describe failed or was skipped.
+ */
+export function createPendingDescribeResponse(
   { onError, isInternal }: Pick<PendingResponse, 'onError' | 'isInternal'>,
   onDescription: (description: StatementDescription | null) => void,
 ): PendingResponse {
@@ -44,7 +52,11 @@ export function createDescribeResponseHandler(
   };
 }
 
-/** Hashes the names, types and type modifiers in a RowDescription. These are the attributes that PostgreSQL compares to detect a changed result type; it ignores the table that a column comes from. PostgreSQL also compares collations, but the protocol does not report them. */
+/**
+ * Hashes the names, types and type modifiers in a RowDescription. These are the attributes that PostgreSQL compares to
+ * detect a changed result type; it ignores the table that a column comes from. PostgreSQL also compares collations, but
+ * the protocol does not report them.
+ */
 function hashResultColumns(chunk: Buffer, start: number, end: number): string {
   const hash = createHash('sha256');
   const bodyStart = start + FRAME_HEADER_BYTES;

@@ -19,7 +19,11 @@ const SSL_ACCEPTED = 0x53;
 /** Cached, because creating a context parses the certificates. */
 const contexts = new WeakMap<BackendTlsCredentials, SecureContext>();
 
-/** Sends SSLRequest and upgrades the connection to TLS. Rejects if the server does not support TLS, its certificate is not signed by the CA, or the connection is lost. The host name is not checked: the CA is private to the cluster, so every certificate signed by the CA belongs to a cluster machine. */
+/**
+ * Sends SSLRequest and upgrades the connection to TLS. Rejects if the server does not support TLS, its certificate is
+ * not signed by the CA, or the connection is lost. The host name is not checked: the CA is private to the cluster, so
+ * every certificate signed by the CA belongs to a cluster machine.
+ */
 export async function startBackendTls(plainSocket: Socket, credentials: BackendTlsCredentials): Promise<TLSSocket> {
   let failure: Error | null = null;
   plainSocket.on('error', error => {

@@ -1,7 +1,9 @@
 // Two internal queries that let the router find out, after losing a connection, whether a transaction committed.
 //
 // 1. The transaction ID query fetches the ID of the open transaction.
-// 2. The connection info query fetches the client address as the server sees it, and two timestamps. The address shows whether a proxy sits between the router and the server. The timestamps show later whether the server has restarted.
+// 2. The connection info query fetches the client address as the server sees it, and two timestamps. The address shows
+//    whether a proxy sits between the router and the server. The timestamps show later whether the server has
+//    restarted.
 
 import { frontend } from '@understudy/wire';
 import type { BackendNetworkPath } from './close-reason.ts';
@@ -11,7 +13,11 @@ import { STATEMENT_NAME_PREFIX } from './query-text-cache.ts';
 
 /** Returns the transaction's ID, or null if it has none. */
 const XID_QUERY = encodeQuery('transaction_id', 'SELECT pg_catalog.pg_current_xact_id_if_assigned()');
-/** The client address and port as the server sees them, and two timestamps that change when the server restarts or recovers from a crash. The agent (the process that manages the server) computes the start time in the same way, so the two values can be compared. Parsed by {@link recordConnectionInfo}. */
+/**
+ * The client address and port as the server sees them, and two timestamps that change when the server restarts or
+ * recovers from a crash. The agent (the process that manages the server) computes the start time in the same way, so
+ * the two values can be compared. Parsed by {@link recordConnectionInfo}.
+ */
 export const CONNECTION_INFO_COLUMNS = `pg_catalog.host(pg_catalog.inet_client_addr()), pg_catalog.inet_client_port(),
      (extract(epoch FROM pg_catalog.pg_postmaster_start_time()) OPERATOR(pg_catalog.*) 1000)::pg_catalog.int8,
      (extract(epoch FROM pg_catalog.pg_stat_get_bgwriter_stat_reset_time()) OPERATOR(pg_catalog.*) 1000)::pg_catalog.int8`;
@@ -31,12 +37,12 @@ function encodeQuery(suffix: string, sql: string): EncodedQuery {
   const name = `${STATEMENT_NAME_PREFIX}${suffix}`;
   return {
     // Close the statement first, so that the Parse succeeds even if an earlier attempt left the statement prepared.
-    prepare: Buffer.concat([frontend.close({ kind: 'statement', name }), frontend.parse(name, sql)]),
-    runInUnnamedPortal: Buffer.concat([frontend.bind('', name), frontend.execute()]),
+    prepare: Buffer.concat([frontend.encodeClose({ kind: 'statement', name }), frontend.encodeParse(name, sql)]),
+    runInUnnamedPortal: Buffer.concat([frontend.encodeBind('', name), frontend.encodeExecute()]),
     runInNamedPortal: Buffer.concat([
-      frontend.bind(name, name),
-      frontend.execute(name),
-      frontend.close({ kind: 'portal', name }),
+      frontend.encodeBind(name, name),
+      frontend.encodeExecute(name),
+      frontend.encodeClose({ kind: 'portal', name }),
     ]),
   };
 }
@@ -53,9 +59,12 @@ const BIND_RESPONSE = internalResponse('bind');
 const CLOSE_RESPONSE = internalResponse('close');
 
 /**
- * Queries the ID of the open transaction, ahead of the next messages and with no Sync in between. `onResult` receives the ID (xid8, in decimal), or null if the transaction has written nothing. `onResult` is not called if the query fails or the connection is lost first.
+ * Queries the ID of the open transaction, ahead of the next messages and with no Sync in between. `onResult` receives
+ * the ID (xid8, in decimal), or null if the transaction has written nothing. `onResult` is not called if the query
+ * fails or the connection is lost first.
  *
- * With `flush-immediately`, the server sends the result before it processes the following messages, which may include a commit. With `with-next-response`, the result arrives together with the response to those messages.
+ * With `flush-immediately`, the server sends the result before it processes the following messages, which may include a
+ * commit. With `with-next-response`, the result arrives together with the response to those messages.
  */
 export function requestTransactionId(
   connection: BackendConnection,
@@ -63,7 +72,7 @@ export function requestTransactionId(
   onResult: (id: string | null) => void,
 ): void {
   const { statementCache } = connection;
-  if (!statementCache.hasXidQuery) prepare(XID_QUERY, connection, statementCache.addXidQuery());
+  if (!statementCache.hasXidQuery) prepare(XID_QUERY, connection, statementCache.beginPreparingXidQuery());
   connection.writeBuffer.add(
     delivery === 'flush-immediately' ? XID_QUERY.runInUnnamedPortal : XID_QUERY.runInNamedPortal,
   );
@@ -76,12 +85,15 @@ export function requestTransactionId(
 /** Stores the result of {@link CONNECTION_INFO_COLUMNS} on the connection. */
 export function recordConnectionInfo(connection: BackendConnection, row: readonly (string | null)[] | undefined): void {
   connection.closeReason.networkPath ??= classifyNetworkPath(row, connection);
-  connection.serverIncarnation = { startedAtMs: Number(row?.[2]), statsResetAtMs: Number(row?.[3]) };
+  connection.serverRunId = { startedAtMs: Number(row?.[2]), statsResetAtMs: Number(row?.[3]) };
 }
 
-/** Queries {@link CONNECTION_INFO_COLUMNS}, unless the connection already has these values. The server flushes the result before it processes the following messages. */
+/**
+ * Queries {@link CONNECTION_INFO_COLUMNS}, unless the connection already has these values. The server flushes the
+ * result before it processes the following messages.
+ */
 export function requestConnectionInfo(connection: BackendConnection): void {
-  if (connection.serverIncarnation !== null) return;
+  if (connection.serverRunId !== null) return;
   prepare(CONNECTION_INFO_QUERY, connection);
   connection.writeBuffer.add(CONNECTION_INFO_QUERY.runInNamedPortal);
   connection.expectResponse(BIND_RESPONSE);

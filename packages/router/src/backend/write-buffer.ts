@@ -11,7 +11,11 @@ interface SocketInternals {
   readonly writableLength?: number;
 }
 
-/** Writes directly to the socket's file descriptor, which avoids the request object and callback of a stream write. Returns the number of bytes written. The caller must pass the remaining bytes to `socket.write`, which is also where any error is reported. Writes nothing and returns 0 if the socket is encrypted, has no descriptor or has data queued. */
+/**
+ * Writes directly to the socket's file descriptor, which avoids the request object and callback of a stream write.
+ * Returns the number of bytes written. The caller must pass the remaining bytes to `socket.write`, which is also where
+ * any error is reported. Writes nothing and returns 0 if the socket is encrypted, has no descriptor or has data queued.
+ */
 export function tryWriteSync(socket: object, bytes: Buffer, start: number, end: number): number {
   const { _handle: handle, encrypted, connecting, writableLength } = socket as SocketInternals;
   if (encrypted === true || connecting !== false || writableLength !== 0) return 0;
@@ -70,7 +74,10 @@ export class WriteBuffer {
     this.addRange(part, 0, part.length);
   }
 
-  /** Writes the collected bytes. Returns false if the socket's buffer is full, in which case the caller should pause until the socket drains. */
+  /**
+   * Writes the collected bytes. Returns false if the socket's buffer is full, in which case the caller should pause
+   * until the socket drains.
+   */
   flush(): boolean {
     const first = this.#first;
     if (first === null) return !this.#socket.writableNeedDrain;

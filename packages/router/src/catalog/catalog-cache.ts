@@ -1,12 +1,14 @@
-// Keeps a snapshot of one database's catalog up to date. The SQL classifier uses the snapshot to find out whether a statement can write through a function, view or other object.
+// Keeps a snapshot of one database's catalog up to date. The SQL classifier uses the snapshot to find out whether a
+// statement can write through a function, view or other object.
 //
-// A loop polls a cheap fingerprint of the catalog, and reloads the snapshot when the fingerprint changes or the router has seen DDL. The loop stops when the database is no longer used.
+// A loop polls a cheap fingerprint of the catalog, and reloads the snapshot when the fingerprint changes or the router
+// has seen DDL. The loop stops when the database is no longer used.
 
 import { performance } from 'node:perf_hooks';
 import {
   CATALOG_FINGERPRINT_QUERY,
   CatalogSnapshot,
-  type FunctionSourceCache,
+  type FunctionSourceFactsCache,
   LatestCatalogFacts,
   readCatalog,
 } from '@understudy/core/sql';
@@ -23,7 +25,10 @@ const POLL_INTERVAL_MS = 1_000;
 const POLL_BACKOFF_FACTOR = 20;
 /** The pause between reloads is at least this many times the duration of the last reload. */
 const RELOAD_BACKOFF_FACTOR = 1;
-/** When estimating whether a reload is worth waiting for, assume that it may be up to this many times faster than the previous reload. */
+/**
+ * When estimating whether a reload is worth waiting for, assume that it may be up to this many times faster than the
+ * previous reload.
+ */
 const MAX_RELOAD_SPEEDUP = 3;
 /** Names that were not found are looked up again after this long. */
 const MISSING_NAMES_TTL_MS = 10_000;
@@ -51,7 +56,8 @@ const AMBIGUOUS_COLLATIONS_SQL = `WITH columns AS NOT MATERIALIZED (
   WHERE own.attcollation <> other.attcollation LIMIT 1`;
 
 /**
- * Like the query above, but for domains. A RowDescription reports a domain as its base type, so two domains over the same type look alike. The query finds two things:
+ * Like the query above, but for domains. A RowDescription reports a domain as its base type, so two domains over the
+ * same type look alike. The query finds two things:
  *
  * 1. Columns of same-named relations that differ in their domain.
  * 2. Domain names that exist in several schemas, since a cast or function may return such a domain.
@@ -76,12 +82,15 @@ export interface CatalogCacheOptions {
   readonly onUpdate: () => void;
 }
 
-/** Caches the catalog of one database and detects catalog changes. While clients use the database, the cache holds an internal connection, preferably to the primary. */
+/**
+ * Caches the catalog of one database and detects catalog changes. While clients use the database, the cache holds an
+ * internal connection, preferably to the primary.
+ */
 export class CatalogCache {
   /** Gives the SQL classifier access to the current snapshot. */
   readonly facts: LatestCatalogFacts = new LatestCatalogFacts();
   readonly #options: CatalogCacheOptions;
-  readonly #functionSources: FunctionSourceCache = new Map();
+  readonly #functionSources: FunctionSourceFactsCache = new Map();
   #fingerprint: string | null = null;
   #hasRules = true;
   #typesDependOnSearchPath = false;
@@ -90,17 +99,20 @@ export class CatalogCache {
   /** Number of those schema changes that the snapshot reflects. */
   #handledInvalidations = 0;
   /** True if the catalog has not been polled recently, or if a detected change could not be loaded. */
-  #needsCheck = true;
+  #needsPoll = true;
   /** Names that statements use but the snapshot lacks. The next poll looks them up. */
   readonly #requestedNames = new Set<string>();
   /** Names that have been looked up recently. If such a name is still not in the snapshot, no object has that name. */
-  readonly #missingNames = new Set<string>();
-  #missingNamesClearedAtMs = 0;
+  readonly #lookedUpNames = new Set<string>();
+  #lookedUpNamesClearedAtMs = 0;
   readonly #loadWaiters = new Set<() => void>();
   #wasUsedSinceLastPoll = true;
   #connection: BackendConnection | null = null;
   #isPolling = false;
-  /** True if polling is suspended because of {@link disconnect} or because the database was dropped. The next statement in the database resumes polling. */
+  /**
+   * True if polling is suspended because of {@link disconnect} or because the database was dropped. The next statement
+   * in the database resumes polling.
+   */
   #isDisconnected = false;
   /** True if the last poll failed. Statements then do not wait for the next poll. */
   #lastPollFailed = false;
@@ -117,7 +129,7 @@ export class CatalogCache {
 
   /** True if the snapshot may not match the database's current catalog. */
   get isStale(): boolean {
-    return this.#needsCheck || this.#handledInvalidations !== this.#invalidations;
+    return this.#needsPoll || this.#handledInvalidations !== this.#invalidations;
   }
 
   /** True if statements have run in the database recently. */
@@ -125,12 +137,18 @@ export class CatalogCache {
     return this.#isPolling;
   }
 
-  /** True if a rewrite rule (CREATE RULE) may turn a DML statement into several statements, each with its own result. */
+  /**
+   * True if a rewrite rule (CREATE RULE) may turn a DML statement into several statements, each with its own result.
+   */
   get mayHaveRules(): boolean {
     return this.isStale || this.#hasRules;
   }
 
-  /** True if the collations or domains of a query's result columns can depend on the search path. A RowDescription does not show such a difference, yet the server refuses to execute a prepared statement whose result type has changed in this way. Prepared statements then cannot be shared. */
+  /**
+   * True if the collations or domains of a query's result columns can depend on the search path. A RowDescription does
+   * not show such a difference, yet the server refuses to execute a prepared statement whose result type has changed in
+   * this way. Prepared statements then cannot be shared.
+   */
   get typesDependOnSearchPath(): boolean {
     return this.#typesDependOnSearchPath;
   }
@@ -149,11 +167,11 @@ export class CatalogCache {
     this.#wasUsedSinceLastPoll = true;
     this.#isDisconnected = false;
     if (!this.#isPolling && !this.#stopped) {
-      this.#needsCheck = true;
+      this.#needsPoll = true;
       void this.#pollLoop();
     }
     if (unknownNames.length === 0) return this.isStale && !this.#lastPollFailed;
-    const requested = unknownNames.filter(name => !this.#missingNames.has(name));
+    const requested = unknownNames.filter(name => !this.#lookedUpNames.has(name));
     for (const name of requested) if (this.#requestedNames.size < MAX_MISSING_NAMES) this.#requestedNames.add(name);
     if (requested.length > 0) this.#interruptSleep?.();
     return (this.isStale || requested.length > 0) && !this.#lastPollFailed;
@@ -161,7 +179,7 @@ export class CatalogCache {
 
   /** True if all these names were looked up and are not in the catalog. Such names are temporary tables or typos. */
   areKnownMissing(names: readonly string[]): boolean {
-    return names.every(name => this.#loadingSinceMs === null && this.#missingNames.has(name));
+    return names.every(name => this.#loadingSinceMs === null && this.#lookedUpNames.has(name));
   }
 
   /** Closes the connection to the database. It is reopened when the next statement runs in the database. */
@@ -186,7 +204,8 @@ export class CatalogCache {
 
   /** Resolves when the catalog has been loaded, when loading fails, or after `timeoutMs`. */
   waitForLoad(timeoutMs: number): Promise<void> {
-    // A stopped cache never loads again. Wait for the timeout anyway, so that a caller that retries in a loop does not starve the event loop.
+    // A stopped cache never loads again. Wait for the timeout anyway, so that a caller that retries in a loop does not
+    // starve the event loop.
     if (this.#stopped) return new Promise(resolve => void setTimeout(resolve, timeoutMs).unref());
     return new Promise(resolve => {
       const done = (): void => {
@@ -273,7 +292,10 @@ export class CatalogCache {
     throw failure;
   }
 
-  /** Checks the fingerprint and reloads if necessary. Returns the duration of the fingerprint query in milliseconds. The reload is not counted, because only the fingerprint query runs on every poll. */
+  /**
+   * Checks the fingerprint and reloads if necessary. Returns the duration of the fingerprint query in milliseconds. The
+   * reload is not counted, because only the fingerprint query runs on every poll.
+   */
   async #poll(connection: BackendConnection): Promise<number> {
     const timer = setTimeout(
       () => connection.destroy(new Error('the catalogue was not read in time')),
@@ -290,7 +312,7 @@ export class CatalogCache {
       if (mustReload || (row?.[0] ?? '') !== this.#fingerprint) await this.#loadOrMarkStale(connection);
       else this.#markLookedUp(requested, beganAtMs);
       this.#handledInvalidations = invalidations;
-      this.#needsCheck = false;
+      this.#needsPoll = false;
       return pollDurationMs;
     } finally {
       clearTimeout(timer);
@@ -302,12 +324,15 @@ export class CatalogCache {
     return this.isStale || this.#requestedNames.size > 0;
   }
 
-  /** Reloads the snapshot, and marks it stale if the reload fails. After a failed poll the old snapshot normally stays in use, but here the snapshot is already known to be outdated. */
+  /**
+   * Reloads the snapshot, and marks it stale if the reload fails. After a failed poll the old snapshot normally stays
+   * in use, but here the snapshot is already known to be outdated.
+   */
   async #loadOrMarkStale(connection: BackendConnection): Promise<void> {
     try {
       await this.#load(connection);
     } catch (error) {
-      this.#needsCheck = true;
+      this.#needsPoll = true;
       this.#options.onUpdate();
       throw error;
     }
@@ -340,12 +365,12 @@ export class CatalogCache {
    * known not to exist.
    */
   #markLookedUp(names: readonly string[], nowMs: number): void {
-    if (nowMs - this.#missingNamesClearedAtMs > MISSING_NAMES_TTL_MS || this.#missingNames.size > MAX_MISSING_NAMES) {
-      this.#missingNames.clear();
-      this.#missingNamesClearedAtMs = nowMs;
+    if (nowMs - this.#lookedUpNamesClearedAtMs > MISSING_NAMES_TTL_MS || this.#lookedUpNames.size > MAX_MISSING_NAMES) {
+      this.#lookedUpNames.clear();
+      this.#lookedUpNamesClearedAtMs = nowMs;
     }
     for (const name of names) {
-      this.#missingNames.add(name);
+      this.#lookedUpNames.add(name);
       this.#requestedNames.delete(name);
     }
   }

@@ -24,7 +24,10 @@ export interface DatabaseCaches {
   readonly classifier: SqlClassifier;
   readonly queryTexts: QueryTextCache;
   readonly catalog: CatalogCache;
-  /** The client that logged in last. The catalog is read with this client's credentials if the router's own role may not connect to the database. */
+  /**
+   * The client that logged in last. The catalog is read with this client's credentials if the router's own role may not
+   * connect to the database.
+   */
   lastClient: ClientIdentity;
 }
 
@@ -36,7 +39,10 @@ export class DatabaseRegistry {
   /** Shared with the classifiers, and therefore updated in place. */
   readonly #overrides: FunctionOverrides;
   readonly #databases = new Map<string, DatabaseCaches>();
-  /** Names (GIDs) of two-phase transactions that changed the schema before PREPARE TRANSACTION. One set covers all databases, because GIDs are cluster-wide. */
+  /**
+   * Names (GIDs) of two-phase transactions that changed the schema before PREPARE TRANSACTION. One set covers all
+   * databases, because GIDs are cluster-wide.
+   */
   readonly #preparedTransactionsWithDdl = new Set<string>();
   #lastStatementId = 0;
   /** Parse cache counts for all databases since the router started. */
@@ -60,7 +66,10 @@ export class DatabaseRegistry {
     for (const { catalog } of this.#databases.values()) catalog.onTopology();
   }
 
-  /** Returns the caches of the database that a client has logged in to. On first use, creates the caches and starts loading the catalog. */
+  /**
+   * Returns the caches of the database that a client has logged in to. On first use, creates the caches and starts
+   * loading the catalog.
+   */
   get(name: string, lastClient: ClientIdentity): DatabaseCaches {
     const existing = this.#databases.get(name);
     if (existing !== undefined) {
@@ -123,7 +132,10 @@ export class DatabaseRegistry {
     this.#databases.clear();
   }
 
-  /** Drops a database's caches. Sessions that still use the dropped caches have no catalog snapshot, so their statements run on the primary. */
+  /**
+   * Drops a database's caches. Sessions that still use the dropped caches have no catalog snapshot, so their statements
+   * run on the primary.
+   */
   #evict(name: string): void {
     const database = this.#databases.get(name);
     this.#databases.delete(name);

@@ -1,11 +1,21 @@
-// Tracks the WAL position of each server, so that a read goes to a replica only if that replica has replayed everything the read must see. The routing decision itself is a pure function in the core package. This file supplies that function's inputs and does the waiting.
+// Tracks the WAL position of each server, so that a read goes to a replica only if that replica has replayed everything
+// the read must see. The routing decision itself is a pure function in the core package. This file supplies that
+// function's inputs and does the waiting.
 //
-// A "probe" is a query for the primary's current WAL insert position. A read at consistency level `strong` starts by taking a "read barrier", which is the ID of the next probe. That probe is sent after the read started, so its result is at or past every commit that was acknowledged before the read. The result becomes the read's "floor": the minimum position that a replica must have replayed. One probe serves all reads that started before the probe was sent, much like raft's read index. Replicas are polled for their replay positions, rapidly while reads wait and slowly otherwise. If no replica reaches the floor within `freshWaitMs`, the read goes to the primary or fails, as configured.
+// A "probe" is a query for the primary's current WAL insert position. A read at consistency level `strong` starts by
+// taking a "read barrier", which is the ID of the next probe. That probe is sent after the read started, so its result
+// is at or past every commit that was acknowledged before the read. The result becomes the read's "floor": the minimum
+// position that a replica must have replayed. One probe serves all reads that started before the probe was sent, much
+// like raft's read index. Replicas are polled for their replay positions, rapidly while reads wait and slowly
+// otherwise. If no replica reaches the floor within `freshWaitMs`, the read goes to the primary or fails, as
+// configured.
 //
 // Two optimizations hide the round trip to the primary:
 //
-// 1. A speculative read is sent to a replica while the probe is still in flight. The replica's response is withheld until the probe confirms that the replica was fresh enough.
-// 2. If the primary is on this machine and provably idle (`IdlePrimaryDetector`), the previous position is reused without a query.
+// 1. A speculative read is sent to a replica while the probe is still in flight. The replica's response is withheld
+//    until the probe confirms that the replica was fresh enough.
+// 2. If the primary is on this machine and provably idle (`IdlePrimaryDetector`), the previous position is reused
+//    without a query.
 
 import { performance } from 'node:perf_hooks';
 import type { MemberId } from '@understudy/core/cluster';
@@ -14,6 +24,9 @@ import {
   type ConsistencyLevel,
   chooseServer,
   computeFreshnessRequirement,
+  createHistogram,
+  createReadCandidateForPrimary,
+  createRouterConsistencyState,
   currentTimeline,
   DEFAULT_READ_POLICY,
   EVENTUAL_CONSISTENCY,
@@ -27,9 +40,6 @@ import {
   type LsnFloor,
   maxClockLagMs,
   mergeLsnFloors,
-  newHistogram,
-  newPrimaryReadCandidate,
-  newRouterConsistencyState,
   nextProbeId,
   type ProbeCounters,
   type ReadBarrier,
@@ -43,8 +53,8 @@ import {
   type RouterView,
   reconcileReplicaStates,
   recordCommit,
+  recordCommitByOtherWorker,
   recordDuration,
-  recordOtherWorkerCommit,
   recordPrimaryPosition,
   recordPrimaryRead,
   recordReplayObservation,
@@ -66,18 +76,32 @@ import { ReplicaPoller, type ReplicaPollerOwner } from './replica-poll.ts';
 import type { SharedCommitCounter } from './shared-commit-counter.ts';
 
 /** Polling interval while no read is waiting. */
-const SLOW_POLL_MS = 250;
-/** After this many polls without a read, polling slows down by the factor `IDLE_POLL_DIVISOR`. Replicas are then still polled often enough to count as healthy. */
+const SLOW_POLL_INTERVAL_MS = 250;
+/**
+ * After this many polls without a read, polling slows down by the factor `IDLE_POLL_DIVISOR`. Replicas are then still
+ * polled often enough to count as healthy.
+ */
 const POLLS_UNTIL_IDLE = 20;
 const IDLE_POLL_DIVISOR = 4;
-/** The primary is probed this long after a commit, even if no read needs the result. If the primary then dies, the router still knows the position that a replica must reach for the commit to be visible. */
+/**
+ * The primary is probed this long after a commit, even if no read needs the result. If the primary then dies, the
+ * router still knows the position that a replica must reach for the commit to be visible.
+ */
 const POST_COMMIT_PROBE_MS = 5;
-/** Replica lag is measured against samples of the primary's position, so its accuracy depends on the sampling rate. While reads at consistency level `bounded` are running, at least this many samples are taken per `maxLagMs`. */
+/**
+ * Replica lag is measured against samples of the primary's position, so its accuracy depends on the sampling rate.
+ * While reads at consistency level `bounded` are running, at least this many samples are taken per `maxLagMs`.
+ */
 const SAMPLES_PER_MAX_LAG = 4;
-/** Number of slow polls between two checks for replicas with unusually high latency. This makes one check per second. */
+/**
+ * Number of slow polls between two checks for replicas with unusually high latency. This makes one check per second.
+ */
 const POLLS_PER_OUTLIER_CHECK = 4;
 
-/** Speculative reads are suspended for this long after one of them turns out to be stale. In the meantime, reads wait for their probe. */
+/**
+ * Speculative reads are suspended for this long after one of them turns out to be stale. In the meantime, reads wait
+ * for their probe.
+ */
 const SPECULATION_BACKOFF_MS = 50;
 
 /** A read that was sent to a replica before the probe of its barrier had completed. */
@@ -91,11 +115,15 @@ export interface SpeculativeReplicaRead {
 /** A routing decision to wait until a server reports its position. */
 type WaitDecision = Extract<RouteDecision, { readonly kind: 'wait-probe' | 'wait-replay' }>;
 
-/** Probes the primary, polls the replicas, stores their positions and wakes the reads that wait for those positions. A probe raises the floor only if it was sent at startup, after a commit, or on behalf of a read or a session token. Other probes only measure replica lag. */
+/**
+ * Probes the primary, polls the replicas, stores their positions and wakes the reads that wait for those positions. A
+ * probe raises the floor only if it was sent at startup, after a commit, or on behalf of a read or a session token.
+ * Other probes only measure replica lag.
+ */
 export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   readonly #options: RouterOptions;
   #policy: ReadPolicy;
-  readonly #causality: RouterConsistencyState = newRouterConsistencyState();
+  readonly #consistencyState: RouterConsistencyState = createRouterConsistencyState();
   readonly #commitCounter: SharedCommitCounter;
   readonly #waiters: ReadWaiters;
   readonly lag: LagTracker = new LagTracker();
@@ -116,18 +144,22 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
   #noSpeculationUntilMs = 0;
   /** Histograms of wait times, by reason. One read may wait first for a probe of the primary and then for a replica. */
   readonly waitHistograms: Map<RouteReason, Histogram> = new Map();
-  /** The cluster's system identifier from pg_control, in decimal. Session tokens (which carry a session's floor to another connection) include the identifier, so that a token from another cluster is rejected. Null until a primary has reported it. */
+  /**
+   * The cluster's system identifier from pg_control, in decimal. Session tokens (which carry a session's floor to
+   * another connection) include the identifier, so that a token from another cluster is rejected. Null until a primary
+   * has reported it.
+   */
   systemIdentifier: string | null = null;
 
   constructor(
     options: RouterOptions,
     topology: Topology,
-    commits: SharedCommitCounter,
+    commitCounter: SharedCommitCounter,
     connectionsTo: PrimaryProberOwner['connectionsTo'],
   ) {
     this.connectionsTo = connectionsTo;
     this.#options = options;
-    this.#commitCounter = commits;
+    this.#commitCounter = commitCounter;
     this.#policy = toReadPolicy(options);
     this.#waiters = new ReadWaiters(options.maxClients);
     this.#view = this.#buildView(topology, 'warm');
@@ -135,13 +167,16 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
   }
 
   get probes(): ProbeCounters {
-    return this.#causality.probes;
+    return this.#consistencyState.probes;
   }
 
   /** Starts polling. Resolves when every server has been queried once, so that the first reads do not have to wait. */
   async start(): Promise<void> {
-    this.#slowTimer = setInterval(() => this.#slowPoll(), SLOW_POLL_MS).unref();
-    await Promise.all([this.#primaryProber?.probe('floor'), ...[...this.#pollers.values()].map(poll => poll.poll())]);
+    this.#slowTimer = setInterval(() => this.#slowPoll(), SLOW_POLL_INTERVAL_MS).unref();
+    await Promise.all([
+      this.#primaryProber?.probe('floor'),
+      ...[...this.#pollers.values()].map(poller => poller.poll()),
+    ]);
   }
 
   stop(): void {
@@ -149,14 +184,14 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
     if (this.#slowTimer) clearInterval(this.#slowTimer);
     if (this.#probeTimer) clearTimeout(this.#probeTimer);
     this.#primaryProber?.end();
-    for (const poll of this.#pollers.values()) poll.end();
+    for (const poller of this.#pollers.values()) poller.end();
     this.#waiters.wakeAll();
   }
 
   onTopology(topology: Topology): void {
     this.#view = this.#buildView(topology, 'slow');
     this.#syncPollers(topology);
-    this.#probePrimary(this.#probePurpose());
+    this.#probePrimary(this.#nextProbePurpose());
     this.#pollReplicas();
     this.#waiters.wakeAll();
   }
@@ -173,10 +208,19 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
     this.#primaryCandidate = this.#getPrimaryCandidate(topology, now);
     const primary = this.#primaryCandidate;
     this.#replicaStates = new Map([...replicas, ...(primary ? [primary] : [])].map(state => [state.server.id, state]));
-    return buildRouterView({ topology, replicas, primary, consistencyState: this.#causality, policy: this.#policy });
+    return buildRouterView({
+      topology,
+      replicas,
+      primary,
+      consistencyState: this.#consistencyState,
+      policy: this.#policy,
+    });
   }
 
-  /** Returns the primary as a load-balancing candidate if `readsOnPrimary` is `share`, otherwise null. The candidate keeps its load statistics as long as the same server is primary on the same timeline. */
+  /**
+   * Returns the primary as a load-balancing candidate if `readsOnPrimary` is `share`, otherwise null. The candidate
+   * keeps its load statistics as long as the same server is primary on the same timeline.
+   */
   #getPrimaryCandidate({ primary, ...topology }: Topology, nowMs: number): ReplicaState | null {
     if (this.#policy.readsOnPrimary !== 'share' || primary.kind === 'absent') return null;
     const previous = this.#primaryCandidate;
@@ -184,7 +228,7 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
       previous !== null &&
       isSameServer(previous.server, primary.server) &&
       previous.server.timeline === primary.server.timeline;
-    return isSamePrimary ? previous : newPrimaryReadCandidate(primary.server, { ...topology, primary }, nowMs);
+    return isSamePrimary ? previous : createReadCandidateForPrimary(primary.server, { ...topology, primary }, nowMs);
   }
 
   #syncPollers(topology: Topology): void {
@@ -194,9 +238,10 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
       prober?.end();
       this.#primaryProber = server === null ? null : new PrimaryProber(server, topology.term, this.#options, this);
     }
-    for (const [id, poll] of this.#pollers) {
-      if (topology.replicas.some(replica => replica.id === id) && this.#replicaStates.get(id) === poll.state) continue;
-      poll.end();
+    for (const [id, poller] of this.#pollers) {
+      if (topology.replicas.some(replica => replica.id === id) && this.#replicaStates.get(id) === poller.state)
+        continue;
+      poller.end();
       this.#pollers.delete(id);
     }
     for (const { id } of topology.replicas) {
@@ -210,15 +255,15 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
   /** Must be called before a commit is acknowledged to a client. */
   recordCommit(session: SessionConsistencyState): void {
     this.#commitCounter.increment();
-    recordCommit(this.#causality, session);
+    recordCommit(this.#consistencyState, session);
     this.#probeTimer ??= setTimeout(() => {
       this.#probeTimer = null;
-      if (this.#probePurpose() === 'floor') this.#probePrimary('floor');
+      if (this.#nextProbePurpose() === 'floor') this.#probePrimary('floor');
     }, POST_COMMIT_PROBE_MS);
   }
 
   recordPrimaryRead(session: SessionConsistencyState): void {
-    recordPrimaryRead(this.#causality, session);
+    recordPrimaryRead(this.#consistencyState, session);
   }
 
   recordReplicaRead(id: MemberId, session: SessionConsistencyState): void {
@@ -248,11 +293,15 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
 
   // ---- Queries from sessions
 
-  /** Creates the barrier for a read that starts now. Other clients may have just committed, and only the next probe is guaranteed to return a position past those commits. */
+  /**
+   * Creates the barrier for a read that starts now. Other clients may have just committed, and only the next probe is
+   * guaranteed to return a position past those commits.
+   */
   createBarrier(): ReadBarrier {
     this.#pollsSinceLastRead = 0;
-    if (this.#commitCounter.checkForOtherWorkerCommits()) recordOtherWorkerCommit(this.#causality);
-    const probeId = this.#options.strongSees === 'everybody' ? nextProbeId(this.probes) : this.#causality.probeId;
+    if (this.#commitCounter.checkForOtherWorkerCommits()) recordCommitByOtherWorker(this.#consistencyState);
+    const probeId =
+      this.#options.strongSees === 'everybody' ? nextProbeId(this.probes) : this.#consistencyState.probeId;
     return { probeId, floor: null };
   }
 
@@ -261,7 +310,11 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
     return floor === null && !isProbeAnswered(this.probes, probeId);
   }
 
-  /** Chooses a replica for a strong read whose barrier is still pending. Usually nothing has been written since the last probe, so the read can run immediately. The caller must withhold the response until {@link validateSpeculativeRead} returns `fresh`. Returns null if speculation is not possible or unlikely to succeed. */
+  /**
+   * Chooses a replica for a strong read whose barrier is still pending. Usually nothing has been written since the last
+   * probe, so the read can run immediately. The caller must withhold the response until {@link validateSpeculativeRead}
+   * returns `fresh`. Returns null if speculation is not possible or unlikely to succeed.
+   */
   planSpeculativeRead(
     request: ReadRoutingOptions,
     barrier: ReadBarrier,
@@ -270,14 +323,19 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
     const now = performance.now();
     if (request.level.kind !== 'strong' || !this.isBarrierPending(barrier) || now < this.#noSpeculationUntilMs)
       return null;
-    const { floor } = this.#causality;
+    const { floor } = this.#consistencyState;
     const viewAtLastProbe = withReadBarrier(this.#view, { probeId: this.probes.lastAnsweredId, floor });
     const decision = chooseServer(viewAtLastProbe, toRouteRequest(request), session, now, Math.random);
     if (decision.kind !== 'replica') return null;
     return { server: decision.replica.server, position: decision.replica.position, barrier };
   }
 
-  /** Requests the probe that will validate a speculative read, so that the probe runs while the replica executes the read. If the primary is idle and other reads are in flight, no probe is requested yet. Instead, {@link validateSpeculativeRead} checks that the primary is still idle when a response arrives, and that one check validates several reads. */
+  /**
+   * Requests the probe that will validate a speculative read, so that the probe runs while the replica executes the
+   * read. If the primary is idle and other reads are in flight, no probe is requested yet. Instead, {@link
+   * validateSpeculativeRead} checks that the primary is still idle when a response arrives, and that one check
+   * validates several reads.
+   */
   startValidation({ barrier }: SpeculativeReplicaRead): void {
     const canDefer = this.#primaryProber?.isPrimaryIdle === true && this.#view.candidates.some(hasReadsInFlight);
     if (!canDefer) this.#primaryProber?.requestProbe(barrier.probeId);
@@ -291,7 +349,7 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
     if (this.isBarrierPending(barrier) && this.#primaryProber?.isPrimaryIdle === true)
       this.#primaryProber.tryCompleteWithoutQuery();
     if (this.isBarrierPending(barrier)) return 'unknown';
-    barrier.floor ??= this.#causality.floor;
+    barrier.floor ??= this.#consistencyState.floor;
     if (hasReachedLsnFloor(position, barrier.floor, this.#view.topology)) return 'fresh';
     // The replica missed a commit, so writes are in progress and further speculative reads would probably be wasted
     // too.
@@ -308,7 +366,7 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
       this.#probePrimary('sample');
       this.#pollReplicas();
     }
-    const decision = chooseServer(this.#viewFor(barrier), toRouteRequest(request), session, now, Math.random);
+    const decision = chooseServer(this.#viewAtBarrier(barrier), toRouteRequest(request), session, now, Math.random);
     if (decision.kind === 'wait-probe') this.#primaryProber?.requestProbe(decision.probeId);
     return decision;
   }
@@ -316,11 +374,11 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
   /** Resolves when the caller should call {@link routeRead} again, and records the wait time. */
   async waitToRetry(decision: WaitDecision): Promise<void> {
     if (this.#stopped) return;
-    const sinceMs = performance.now();
+    const startedAtMs = performance.now();
     await this.#waitForUpdate(decision);
-    let waits = this.waitHistograms.get(decision.reason);
-    if (waits === undefined) this.waitHistograms.set(decision.reason, (waits = newHistogram()));
-    recordDuration(waits, performance.now() - sinceMs);
+    let histogram = this.waitHistograms.get(decision.reason);
+    if (histogram === undefined) this.waitHistograms.set(decision.reason, (histogram = createHistogram()));
+    recordDuration(histogram, performance.now() - startedAtMs);
   }
 
   #waitForUpdate(decision: WaitDecision): Promise<void> {
@@ -339,7 +397,7 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
   ): boolean {
     const state = this.#replicaStates.get(id);
     if (state === undefined) return false;
-    const view = this.#viewFor(barrier);
+    const view = this.#viewAtBarrier(barrier);
     const now = performance.now();
     const required = computeFreshnessRequirement(level, session, view, now);
     return (
@@ -350,7 +408,11 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
     );
   }
 
-  /** Resolves to true once replica `id` has replayed up to the barrier's floor, or to false after `freshWaitMs`. Resolves to true immediately if no newer position can be learned: there is no primary, the topology is stale, this is a standby cluster, or the tracker has stopped. */
+  /**
+   * Resolves to true once replica `id` has replayed up to the barrier's floor, or to false after `freshWaitMs`.
+   * Resolves to true immediately if no newer position can be learned: there is no primary, the topology is stale, this
+   * is a standby cluster, or the tracker has stopped.
+   */
   async waitUntilReplayed(id: MemberId, barrier: ReadBarrier): Promise<boolean> {
     const deadlineMs = performance.now() + this.#options.freshWaitMs;
     for (;;) {
@@ -362,7 +424,7 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
         getStandbyClusterSource(topology) !== null
       )
         return true;
-      this.#viewFor(barrier);
+      this.#viewAtBarrier(barrier);
       const state = this.#replicaStates.get(id);
       if (barrier.floor !== null && state !== undefined && hasReachedLsnFloor(state.position, barrier.floor, topology))
         return true;
@@ -378,9 +440,12 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
     }
   }
 
-  /** Returns the routing inputs with this barrier's floor in place of the latest floor, so that commits made after the read started do not delay the read. As a side effect, sets `barrier.floor` if the barrier's probe has completed. */
-  #viewFor(barrier: ReadBarrier): RouterView {
-    const { probes, probeId, floor } = this.#causality;
+  /**
+   * Returns the routing inputs with this barrier's floor in place of the latest floor, so that commits made after the
+   * read started do not delay the read. As a side effect, sets `barrier.floor` if the barrier's probe has completed.
+   */
+  #viewAtBarrier(barrier: ReadBarrier): RouterView {
+    const { probes, probeId, floor } = this.#consistencyState;
     if (barrier.floor === null && isProbeAnswered(probes, barrier.probeId)) barrier.floor = floor;
     // Without a primary there are no new commits and nothing to probe, so the positions that this router has seen are
     // the best available.
@@ -389,13 +454,16 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
     return withReadBarrier(this.#view, barrier);
   }
 
-  /** Returns the floor to put in the session's token: a position at or past everything that the session has read or written. Returns null while a probe is outstanding; call again after {@link waitForNextProbe}. */
+  /**
+   * Returns the floor to put in the session's token: a position at or past everything that the session has read or
+   * written. Returns null while a probe is outstanding; call again after {@link waitForNextProbe}.
+   */
   sessionFloor(session: SessionConsistencyState): LsnFloor | null {
     const required = computeFreshnessRequirement({ kind: 'session' }, session, this.#view, performance.now());
     if (required.kind === 'floor' && required.requiredReplicaId === null && required.floor.lsn > 0n)
       return required.floor;
-    if (required.kind === 'floor' && isProbeAnswered(this.#causality.probes, 1))
-      return mergeLsnFloors(required.floor, this.#causality.floor, this.#view.topology);
+    if (required.kind === 'floor' && isProbeAnswered(this.#consistencyState.probes, 1))
+      return mergeLsnFloors(required.floor, this.#consistencyState.floor, this.#view.topology);
     return null;
   }
 
@@ -406,10 +474,16 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
     return this.#waiters.waitForProbeShared(probeId, this.#policy.freshWaitMs);
   }
 
-  /** If the barrier is pending, waits for its probe to complete. Otherwise waits for a replica to reach the barrier's floor. Resolves after `freshWaitMs` at the latest. */
+  /**
+   * If the barrier is pending, waits for its probe to complete. Otherwise waits for a replica to reach the barrier's
+   * floor. Resolves after `freshWaitMs` at the latest.
+   */
   waitForProgress(barrier: ReadBarrier): Promise<void> {
     if (this.#stopped || this.isBarrierPending(barrier)) return this.waitForBarrier(barrier);
-    const done = this.#waiters.waitForReplay((barrier.floor ?? this.#causality.floor).lsn, this.#policy.freshWaitMs);
+    const done = this.#waiters.waitForReplay(
+      (barrier.floor ?? this.#consistencyState.floor).lsn,
+      this.#policy.freshWaitMs,
+    );
     this.#pollReplicas();
     return done;
   }
@@ -426,22 +500,26 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
    * Resolves when the servers have reported all positions that the session's floor depends on, or after `timeoutMs`.
    */
   async resolveSessionFloor(session: SessionConsistencyState, timeoutMs: number): Promise<void> {
-    const endMs = performance.now() + timeoutMs;
+    const deadlineMs = performance.now() + timeoutMs;
     for (;;) {
       computeFreshnessRequirement({ kind: 'session' }, session, this.#view, performance.now());
-      const leftMs = endMs - performance.now();
+      const leftMs = deadlineMs - performance.now();
       if ((session.primaryProbeId === 0 && session.replicaId === null) || leftMs <= 0 || this.#stopped) return;
       if (session.primaryProbeId > 0) await this.waitForNextProbe(leftMs);
       else {
         // Check again after a response from any replica.
-        const nextReport = this.#waiters.waitForReplay(0n, Math.min(leftMs, SLOW_POLL_MS));
+        const nextReport = this.#waiters.waitForReplay(0n, Math.min(leftMs, SLOW_POLL_INTERVAL_MS));
         this.#pollReplicas();
         await nextReport;
       }
     }
   }
 
-  /** Upper bound, in milliseconds, on how far the clocks of replicas on other machines are behind the primary's clock. On such a replica, a read with a condition like `created_at <= now()` could miss rows that the primary would return. */
+  /**
+   * Upper bound, in milliseconds, on how far the clocks of replicas on other machines are behind the primary's clock.
+   * On such a replica, a read with a condition like `created_at <= now()` could miss rows that the primary would
+   * return.
+   */
   get maxReplicaClockLagMs(): number {
     const primary = this.#primaryProber;
     if (primary === null) return 0;
@@ -466,7 +544,7 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
   }
 
   onProbeResult(probeId: number, position: TimelinePosition): void {
-    recordPrimaryPosition(this.#causality, probeId, position, this.#view.topology);
+    recordPrimaryPosition(this.#consistencyState, probeId, position, this.#view.topology);
     this.#waiters.onProbeResult(this.probes.lastAnsweredId);
   }
 
@@ -478,7 +556,8 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
     const now = performance.now();
     const position = { timeline, lsn };
     const { topology } = this.#view;
-    // A replica has diverged if it replayed an older timeline past the point at which the current timeline forked off. Its LSNs then cannot be compared with the primary's.
+    // A replica has diverged if it replayed an older timeline past the point at which the current timeline forked off.
+    // Its LSNs then cannot be compared with the primary's.
     const isOnCurrentHistory = hasReachedLsnFloor(position, { timeline: currentTimeline(topology), lsn: 1n }, topology);
     const observation = {
       position,
@@ -494,8 +573,8 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
 
   // ---- Polling
 
-  #probePurpose(): PrimaryProbePurpose {
-    return isProbeAnswered(this.probes, this.#causality.probeId) ? 'sample' : 'floor';
+  #nextProbePurpose(): PrimaryProbePurpose {
+    return isProbeAnswered(this.probes, this.#consistencyState.probeId) ? 'sample' : 'floor';
   }
 
   #probePrimary(purpose: PrimaryProbePurpose): void {
@@ -505,14 +584,14 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
   #pollReplicas(): void {
     if (this.#stopped) return;
     this.#primaryProber?.flushTrigger.schedule();
-    for (const poll of this.#pollers.values()) void poll.poll();
+    for (const poller of this.#pollers.values()) void poller.poll();
   }
 
   #slowPoll(): void {
     this.#slowPollCount += 1;
     this.#pollsSinceLastRead += 1;
     if (this.#pollsSinceLastRead > POLLS_UNTIL_IDLE && this.#slowPollCount % IDLE_POLL_DIVISOR !== 0) return;
-    this.#probePrimary(this.#probePurpose());
+    this.#probePrimary(this.#nextProbePurpose());
     this.#pollReplicas();
     if (this.#slowPollCount % POLLS_PER_OUTLIER_CHECK === 0)
       ejectLatencyOutliers(this.#view.candidates, performance.now(), this.#policy.balance);

@@ -1,6 +1,10 @@
-// Detects that a primary on this machine cannot have committed anything since the last probe (a query for its current WAL position). The router can then reuse the last result instead of probing again.
+// Detects that a primary on this machine cannot have committed anything since the last probe (a query for its current
+// WAL position). The router can then reuse the last result instead of probing again.
 //
-// Every commit needs a server process. The detector takes an inventory of the postmaster's children, and checks that each child either never commits user data or is the backend of one of the router's pooled connections. As long as the set of children is unchanged (`ChildProcessSnapshot`) and the router has sent nothing on those connections, no commit can have happened, and the last position is still valid. In any uncertain case the primary is probed.
+// Every commit needs a server process. The detector takes an inventory of the postmaster's children, and checks that
+// each child either never commits user data or is the backend of one of the router's pooled connections. As long as the
+// set of children is unchanged (`ChildProcessSnapshot`) and the router has sent nothing on those connections, no commit
+// can have happened, and the last position is still valid. In any uncertain case the primary is probed.
 
 import { performance } from 'node:perf_hooks';
 import { AGENT_ROLE, REPLICATION_ROLE } from '@understudy/core/cluster';
@@ -10,9 +14,12 @@ import { ChildProcessSnapshot } from './child-process-snapshot.ts';
 import type { WalPositionMonitor } from './position-monitor.ts';
 
 /**
- * Selects the processes that never commit user data: PostgreSQL's auxiliary processes, WAL senders that cannot run SQL, and Understudy's own sessions for monitoring and role maintenance. Any other process might commit, for example a background worker, or a WAL sender that is still logging in and has no database yet.
+ * Selects the processes that never commit user data: PostgreSQL's auxiliary processes, WAL senders that cannot run SQL,
+ * and Understudy's own sessions for monitoring and role maintenance. Any other process might commit, for example a
+ * background worker, or a WAL sender that is still logging in and has no database yet.
  *
- * pg_stat_activity reads catalogs that another session may have locked. Without the lock timeout, this query could wait for such a lock and delay the probes that use the same connection.
+ * pg_stat_activity reads catalogs that another session may have locked. Without the lock timeout, this query could wait
+ * for such a lock and delay the probes that use the same connection.
  */
 const NON_WRITING_PIDS_SQL = `SET LOCAL lock_timeout = 1;
   SELECT pid FROM pg_stat_activity
@@ -23,7 +30,7 @@ const NON_WRITING_PIDS_SQL = `SET LOCAL lock_timeout = 1;
 /** An inventory costs more than a probe, so a new one is taken only after this many probes. */
 const PROBES_PER_INVENTORY = 100;
 /** Delay before another inventory is attempted. An inventory fails if, for example, it finds an unknown process. */
-const RETRY_MS = 1000;
+const INVENTORY_RETRY_MS = 1000;
 
 /** A snapshot in which every process of the primary is either non-writing or the backend of one of `connections`. */
 interface ProcessInventory {
@@ -41,7 +48,10 @@ export class IdlePrimaryDetector {
   #probesSinceInventory = 0;
   #nextInventoryAtMs = 0;
 
-  /** @param getPooledConnections Returns the router's pooled connections to the primary, on which clients' statements run. */
+  /**
+   * @param getPooledConnections Returns the router's pooled connections to the primary, on which clients' statements
+   *   run.
+   */
   constructor(monitor: WalPositionMonitor, getPooledConnections: () => Iterable<BackendConnection>) {
     this.#monitor = monitor;
     this.#getPooledConnections = getPooledConnections;
@@ -81,16 +91,18 @@ export class IdlePrimaryDetector {
   async #takeInventory(): Promise<void> {
     const { server, processId } = this.#monitor;
     this.#probesSinceInventory = 0;
-    this.#nextInventoryAtMs = performance.now() + RETRY_MS;
-    // Only a Unix socket proves that the server runs on this machine, and therefore that its PIDs refer to local processes.
+    this.#nextInventoryAtMs = performance.now() + INVENTORY_RETRY_MS;
+    // Only a Unix socket proves that the server runs on this machine, and therefore that its PIDs refer to local
+    // processes.
     const processes =
       server.socket === undefined || processId === null ? null : ChildProcessSnapshot.forSiblingsOf(processId);
     if (processes === null) return;
-    // Run the query after taking the snapshot. If a PID is reused between the two steps, the snapshot reports a change. It is therefore safe to compare the snapshot's PIDs with those that the query returns.
-    const nonWriting = await this.#monitor.query(NON_WRITING_PIDS_SQL).catch(() => []);
+    // Run the query after taking the snapshot. If a PID is reused between the two steps, the snapshot reports a change.
+    // It is therefore safe to compare the snapshot's PIDs with those that the query returns.
+    const nonWritingPidRows = await this.#monitor.query(NON_WRITING_PIDS_SQL).catch(() => []);
     const connections = [...this.#getPooledConnections()];
     const knownPids = new Set([
-      ...nonWriting.map(([pid]) => Number(pid)),
+      ...nonWritingPidRows.map(([pid]) => Number(pid)),
       ...connections.map(({ cancelKey }) => cancelKey?.processId),
     ]);
     const hasEnded = this.#nextInventoryAtMs === Number.POSITIVE_INFINITY;
@@ -107,7 +119,10 @@ export class IdlePrimaryDetector {
   }
 }
 
-/** Returns a counter that increases with every message sent on the inventory's connections. Returns null if a connection is busy or lost, since the backend of a lost connection may still be running a statement. */
+/**
+ * Returns a counter that increases with every message sent on the inventory's connections. Returns null if a connection
+ * is busy or lost, since the backend of a lost connection may still be running a statement.
+ */
 function countMessages({ connections }: ProcessInventory): number | null {
   let messageCount = 0;
   for (const { pendingResponses, isLost } of connections) {

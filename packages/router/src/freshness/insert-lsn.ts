@@ -9,7 +9,11 @@ import type { BackendConnection } from '../backend/connection.ts';
  */
 const FUNCTION_CALL_MESSAGE = Buffer.from(['46', '0000000e', '00000b24', '0000', '0000', '0001'].join(''), 'hex');
 
-/** Returns the position of the primary's next WAL record. Every read at consistency level `strong` waits for this call, so it uses the fast path, which needs neither a portal nor the executor. Rejects if the server returns an error or the connection is lost. */
+/**
+ * Returns the position of the primary's next WAL record. Every read at consistency level `strong` waits for this call,
+ * so it uses the fast path, which needs neither a portal nor the executor. Rejects if the server returns an error or
+ * the connection is lost.
+ */
 export function fetchInsertLsn(connection: BackendConnection): Promise<Lsn> {
   const { closeReason } = connection;
   if (closeReason.error !== null) return Promise.reject(closeReason.error);

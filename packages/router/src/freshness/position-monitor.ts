@@ -38,7 +38,7 @@ const REPLICA_POSITION_QUERY = positionQuery(
 /** Interval between samples of the server's clock. */
 const CLOCK_SAMPLE_INTERVAL_MS = 200;
 /** The first PostgreSQL version that supports WAIT FOR LSN. */
-const WAIT_FOR_LSN_VERSION = 19;
+const WAIT_FOR_LSN_MIN_VERSION = 19;
 const RECONNECT_DELAY_MS = 200;
 
 /** The replay position of a replica, and whether replay is paused. */
@@ -79,7 +79,10 @@ export class WalPositionMonitor {
     return this.#connection?.cancelKey?.processId ?? null;
   }
 
-  /** Runs arbitrary SQL on the monitor's connection and returns the rows as text. Rejects on a server error or a timeout. */
+  /**
+   * Runs arbitrary SQL on the monitor's connection and returns the rows as text. Rejects on a server error or a
+   * timeout.
+   */
   query(sql: string): Promise<(string | null)[][]> {
     return this.#withTimeout(connection => connection.query(sql));
   }
@@ -122,15 +125,22 @@ export class WalPositionMonitor {
     return text === null || text === undefined ? null : { lsn: parseLsn(text), paused: row?.[1] === 't' };
   }
 
-  /** Blocks in WAIT FOR LSN until the replica has replayed up to `lsn` or `timeoutMs` has passed, which avoids polling. WAIT FOR LSN ignores timelines, so the caller must confirm the position with {@link fetchReplayStatus}. Returns false without waiting if the server is older than PostgreSQL 19 or not connected yet. */
+  /**
+   * Blocks in WAIT FOR LSN until the replica has replayed up to `lsn` or `timeoutMs` has passed, which avoids polling.
+   * WAIT FOR LSN ignores timelines, so the caller must confirm the position with {@link fetchReplayStatus}. Returns
+   * false without waiting if the server is older than PostgreSQL 19 or not connected yet.
+   */
   async waitForReplay(lsn: Lsn, timeoutMs: number): Promise<boolean> {
     const version = Number.parseInt(this.#connection?.parameters.get('server_version') ?? '0', 10);
-    if (version < WAIT_FOR_LSN_VERSION) return false;
+    if (version < WAIT_FOR_LSN_MIN_VERSION) return false;
     await this.query(`WAIT FOR LSN '${formatLsn(lsn)}' WITH (TIMEOUT '${Math.ceil(timeoutMs)}ms', NO_THROW)`);
     return true;
   }
 
-  /** Returns the system identifier, which all servers of a cluster share. Returns null if the router's role lacks the privilege to read it. */
+  /**
+   * Returns the system identifier, which all servers of a cluster share. Returns null if the router's role lacks the
+   * privilege to read it.
+   */
   async fetchSystemIdentifier(): Promise<string | null> {
     try {
       return (await this.query(SYSTEM_IDENTIFIER_QUERY))[0]?.[0] ?? null;
@@ -173,7 +183,10 @@ export class WalPositionMonitor {
     }
   }
 
-  /** Destroys the connection if the last query has been pending for too long, and otherwise restarts the watchdog timer. One shared timer is cheaper than a timer per query, since most queries complete long before the timeout. */
+  /**
+   * Destroys the connection if the last query has been pending for too long, and otherwise restarts the watchdog timer.
+   * One shared timer is cheaper than a timer per query, since most queries complete long before the timeout.
+   */
   #closeIfUnresponsive(): void {
     this.#watchdog = null;
     if (this.#pendingQueries === 0) return;

@@ -1,4 +1,5 @@
-// Probes the primary (queries its WAL position) on behalf of `FreshnessTracker`. Concurrent reads share one probe. The result becomes the floor: the minimum LSN that a replica must have replayed to serve those reads.
+// Probes the primary (queries its WAL position) on behalf of `FreshnessTracker`. Concurrent reads share one probe. The
+// result becomes the floor: the minimum LSN that a replica must have replayed to serve those reads.
 
 import { performance } from 'node:perf_hooks';
 import type { Lsn } from '@understudy/core/cluster';
@@ -24,13 +25,19 @@ import { WalFlushTrigger } from './wal-flush-trigger.ts';
  */
 export type PrimaryProbePurpose = 'floor' | 'sample';
 
-/** Supplies the shared state that a {@link PrimaryProber} needs, and receives its results. Implemented by `FreshnessTracker`. */
+/**
+ * Supplies the shared state that a {@link PrimaryProber} needs, and receives its results. Implemented by
+ * `FreshnessTracker`.
+ */
 export interface PrimaryProberOwner {
   readonly probes: ProbeCounters;
   readonly lag: LagTracker;
   /** The lowest position that a read is waiting for, or null. */
   readonly lowestAwaitedLsn: Lsn | null;
-  /** Counts of `floor` probes. `asked` counts those that queried the primary. `proven` counts those that needed no query, because the primary was known to be idle. Both keys appear in `SHOW understudy.stats`. */
+  /**
+   * Counts of `floor` probes. `asked` counts those that queried the primary. `proven` counts those that needed no
+   * query, because the primary was known to be idle. Both keys appear in `SHOW understudy.stats`.
+   */
   readonly probeCountsByMethod: { asked: number; proven: number };
   /** Returns the router's pooled connections to the server, on which clients' statements run. */
   connectionsTo(server: RoutableServer): Iterable<BackendConnection>;
@@ -39,7 +46,10 @@ export interface PrimaryProberOwner {
   onSystemIdentifier(systemIdentifier: string): void;
 }
 
-/** Probes one primary during one term (the period between two changes of primary). Only one probe is in flight at a time. A probe's result serves all reads that started before the probe was sent. */
+/**
+ * Probes one primary during one term (the period between two changes of primary). Only one probe is in flight at a
+ * time. A probe's result serves all reads that started before the probe was sent.
+ */
 export class PrimaryProber {
   readonly server: RoutableServer;
   readonly term: number;
@@ -48,7 +58,10 @@ export class PrimaryProber {
   readonly #idleDetector: IdlePrimaryDetector;
   readonly #owner: PrimaryProberOwner;
   #inFlightPurpose: PrimaryProbePurpose | null = null;
-  /** True if a `floor` probe was requested and the probe in flight cannot serve that request, because it was sent too early or is only a `sample`. */
+  /**
+   * True if a `floor` probe was requested and the probe in flight cannot serve that request, because it was sent too
+   * early or is only a `sample`.
+   */
   #needsAnotherProbe = false;
   /** True if a probe is scheduled for the end of this event loop iteration. */
   #isScheduled = false;
@@ -69,7 +82,10 @@ export class PrimaryProber {
     return this.#monitor.clock;
   }
 
-  /** Sends a probe and resolves when it has completed or failed. If another probe is already in flight, resolves immediately. In that case a `floor` probe is sent once the other probe completes, and a `sample` probe is dropped. */
+  /**
+   * Sends a probe and resolves when it has completed or failed. If another probe is already in flight, resolves
+   * immediately. In that case a `floor` probe is sent once the other probe completes, and a `sample` probe is dropped.
+   */
   async probe(purpose: PrimaryProbePurpose): Promise<void> {
     if (this.#ended) return;
     if (this.#inFlightPurpose !== null) {
@@ -85,7 +101,10 @@ export class PrimaryProber {
     if (needsAnotherProbe && succeeded) this.requestProbe(this.#owner.probes.lastSentId + 1);
   }
 
-  /** Ensures that probe `probeId`, or a later one, is sent. Sending is deferred to the end of this event loop iteration, so that one probe serves all reads that start during the iteration. */
+  /**
+   * Ensures that probe `probeId`, or a later one, is sent. Sending is deferred to the end of this event loop iteration,
+   * so that one probe serves all reads that start during the iteration.
+   */
   requestProbe(probeId: number): void {
     if (this.#inFlightPurpose !== null)
       this.#needsAnotherProbe ||= this.#inFlightPurpose === 'sample' || probeId > this.#owner.probes.lastSentId;
@@ -105,7 +124,10 @@ export class PrimaryProber {
     return this.#isPrimaryIdle;
   }
 
-  /** Completes a probe without querying the primary, if the primary is known to be idle. Returns false if a query is needed. */
+  /**
+   * Completes a probe without querying the primary, if the primary is known to be idle. Returns false if a query is
+   * needed.
+   */
   tryCompleteWithoutQuery(): boolean {
     // Probes must complete in ID order, so this shortcut applies only while no probe is in flight.
     const position = this.#inFlightPurpose === null ? this.#idleDetector.positionIfIdle() : null;
@@ -125,7 +147,8 @@ export class PrimaryProber {
   /**
    * Queries the primary's position. Returns false if the prober has ended in the meantime.
    *
-   * A `sample` probe does not raise the floor. On a quiet primary, the newest WAL records may not have been sent to any replica yet, and a higher floor would make reads wait needlessly for those records.
+   * A `sample` probe does not raise the floor. On a quiet primary, the newest WAL records may not have been sent to any
+   * replica yet, and a higher floor would make reads wait needlessly for those records.
    */
   async #sendProbe(purpose: PrimaryProbePurpose): Promise<boolean> {
     const probeId = purpose === 'floor' ? recordProbeSent(this.#owner.probes) : null;

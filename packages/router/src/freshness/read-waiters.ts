@@ -1,4 +1,5 @@
-// Wait queues for reads that cannot be routed yet. `FreshnessTracker` wakes the reads as the servers report their WAL positions.
+// Wait queues for reads that cannot be routed yet. `FreshnessTracker` wakes the reads as the servers report their WAL
+// positions.
 
 import { performance } from 'node:perf_hooks';
 import type { Lsn } from '@understudy/core/cluster';
@@ -6,14 +7,21 @@ import { WaitQueue } from '@understudy/core/routing';
 
 type WakeCallback = () => void;
 
-/** Holds the reads that are waiting for one of two events: a probe (a query for the primary's WAL position) completes, or a replica reaches the minimum LSN that the read must see. Each reported position wakes only the reads that were waiting for it or for an earlier one. */
+/**
+ * Holds the reads that are waiting for one of two events: a probe (a query for the primary's WAL position) completes,
+ * or a replica reaches the minimum LSN that the read must see. Each reported position wakes only the reads that were
+ * waiting for it or for an earlier one.
+ */
 export class ReadWaiters {
   readonly #probeWaiters: WaitQueue<number, WakeCallback>;
   readonly #replayWaiters: WaitQueue<Lsn, WakeCallback>;
   #sharedWait: { readonly probeId: number; readonly done: Promise<void> } | null = null;
   #timer: { readonly atMs: number; readonly handle: NodeJS.Timeout } | null = null;
 
-  /** @param capacity Maximum number of waiters in each queue. When a queue is full, a further read is woken only by its timeout. */
+  /**
+   * @param capacity Maximum number of waiters in each queue. When a queue is full, a further read is woken only by its
+   *   timeout.
+   */
   constructor(capacity: number) {
     this.#probeWaiters = new WaitQueue(capacity);
     this.#replayWaiters = new WaitQueue(capacity);
@@ -53,8 +61,8 @@ export class ReadWaiters {
     return this.#wait(this.#replayWaiters, lsn, timeoutMs);
   }
 
-  onProbeResult(answeredProbeId: number): void {
-    wake(this.#probeWaiters.takeReached(answeredProbeId));
+  onProbeResult(completedProbeId: number): void {
+    wake(this.#probeWaiters.takeReached(completedProbeId));
   }
 
   onReplay(lsn: Lsn): void {
@@ -79,7 +87,8 @@ export class ReadWaiters {
   #armTimer(expiresAtMs: number): void {
     if (this.#timer !== null && this.#timer.atMs <= expiresAtMs) return;
     if (this.#timer !== null) clearTimeout(this.#timer.handle);
-    // The timer may outlive the waiters, so it must not keep the process alive. While clients are waiting, their own connections keep the process alive.
+    // The timer may outlive the waiters, so it must not keep the process alive. While clients are waiting, their own
+    // connections keep the process alive.
     const handle = setTimeout(() => this.#expire(), Math.max(0, expiresAtMs - performance.now())).unref();
     this.#timer = { atMs: expiresAtMs, handle };
   }

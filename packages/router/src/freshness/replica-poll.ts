@@ -11,11 +11,14 @@ import type { RouterOptions } from '../options.ts';
 import { type ReplayStatus, WalPositionMonitor } from './position-monitor.ts';
 
 /** Polling interval while a read is waiting. A replica that is paused or unresponsive is not polled at this rate. */
-const FAST_POLL_MS = 1;
+const FAST_POLL_INTERVAL_MS = 1;
 /** Maximum duration of a WAIT FOR LSN on the replica. */
-const WAIT_ON_REPLICA_MS = 50;
+const WAIT_FOR_LSN_TIMEOUT_MS = 50;
 
-/** Supplies the position that a {@link ReplicaPoller} waits for, and receives the poll results. Implemented by `FreshnessTracker`. */
+/**
+ * Supplies the position that a {@link ReplicaPoller} waits for, and receives the poll results. Implemented by
+ * `FreshnessTracker`.
+ */
 export interface ReplicaPollerOwner {
   /** The lowest position that a read is waiting for, or null. */
   readonly lowestAwaitedLsn: Lsn | null;
@@ -53,10 +56,11 @@ export class ReplicaPoller {
     const replay = await this.#fetchStatus().catch(() => null);
     this.#isPolling = false;
     if (this.#ended) return;
-    // The poll failed, so the replica may have restarted. A restart can move the replay position backwards, so the last known position is no longer valid.
+    // The poll failed, so the replica may have restarted. A restart can move the replay position backwards, so the last
+    // known position is no longer valid.
     if (replay === null) this.state.observedAtMs = Number.NEGATIVE_INFINITY;
     else if (!replay.paused && this.#owner.lowestAwaitedLsn !== null)
-      setTimeout(() => this.#pollIfAwaited(this.#owner.lowestAwaitedLsn), FAST_POLL_MS);
+      setTimeout(() => this.#pollIfAwaited(this.#owner.lowestAwaitedLsn), FAST_POLL_INTERVAL_MS);
   }
 
   end(): void {
@@ -70,7 +74,7 @@ export class ReplicaPoller {
 
   async #fetchStatus(): Promise<ReplayStatus | null> {
     const { lowestAwaitedLsn } = this.#owner;
-    if (lowestAwaitedLsn !== null) await this.#monitor.waitForReplay(lowestAwaitedLsn, WAIT_ON_REPLICA_MS);
+    if (lowestAwaitedLsn !== null) await this.#monitor.waitForReplay(lowestAwaitedLsn, WAIT_FOR_LSN_TIMEOUT_MS);
     const probeId = recordProbeSent(this.state.probes);
     // Read the timeline before the query. A replica only moves to newer timelines, so the returned LSN is never
     // attributed to a timeline that the replica had not reached yet.

@@ -3,14 +3,24 @@
 import { formatLsn, type Lsn } from '@understudy/core/cluster';
 import type { WalPositionMonitor } from './position-monitor.ts';
 
-/** Flushed WAL normally reaches a replica in much less than this time. A read that waits longer is probably waiting for unflushed WAL. */
+/**
+ * Flushed WAL normally reaches a replica in much less than this time. A read that waits longer is probably waiting for
+ * unflushed WAL.
+ */
 const FLUSH_DELAY_MS = 5;
 
-/** SQL for a transaction that takes an ID but changes nothing. Its asynchronous commit makes the WAL writer flush all earlier WAL (XLogSetAsyncXactLSN in xlog.c). The commit does not wait for standbys. */
+/**
+ * SQL for a transaction that takes an ID but changes nothing. Its asynchronous commit makes the WAL writer flush all
+ * earlier WAL (XLogSetAsyncXactLSN in xlog.c). The commit does not wait for standbys.
+ */
 const flushSql = (lsn: Lsn): string =>
   `SET LOCAL synchronous_commit = off; SELECT pg_current_xact_id() WHERE pg_current_wal_flush_lsn() < '${formatLsn(lsn)}'`;
 
-/** Triggers a WAL flush when a read has waited for the same position for `FLUSH_DELAY_MS`. That position can lie past unflushed WAL written by an open transaction, and replicas receive only flushed WAL. On a quiet server, the WAL would stay unflushed until the next commit, or for up to 15 seconds. */
+/**
+ * Triggers a WAL flush when a read has waited for the same position for `FLUSH_DELAY_MS`. That position can lie past
+ * unflushed WAL written by an open transaction, and replicas receive only flushed WAL. On a quiet server, the WAL would
+ * stay unflushed until the next commit, or for up to 15 seconds.
+ */
 export class WalFlushTrigger {
   readonly #monitor: WalPositionMonitor;
   readonly #getAwaitedLsn: () => Lsn | null;

@@ -1,4 +1,6 @@
-// The output side of a client connection. This module buffers outgoing messages, and tracks the ParameterStatus values and the process ID that the client has received. The client thus sees what looks like a single backend, although many backends serve it.
+// The output side of a client connection. This module buffers outgoing messages, and tracks the ParameterStatus values
+// and the process ID that the client has received. The client thus sees what looks like a single backend, although many
+// backends serve it.
 
 import { canScanSqlBytes } from '@understudy/core/sql';
 import { backend, FRAME_HEADER_BYTES } from '@understudy/wire';
@@ -53,19 +55,26 @@ export class ClientStream {
     this.#out.add(key);
   }
 
-  /** Forwards a notification. `backendPid` is the process ID of the backend that serves this client. If the NOTIFY was run by that same backend, the sender's process ID is replaced with the ID from the client's BackendKeyData. This lets the client recognize notifications from its own session. */
-  notify(chunk: Buffer, start: number, end: number, backendPid: number | undefined): void {
+  /**
+   * Forwards a notification. `backendPid` is the process ID of the backend that serves this client. If the NOTIFY was
+   * run by that same backend, the sender's process ID is replaced with the ID from the client's BackendKeyData. This
+   * lets the client recognize notifications from its own session.
+   */
+  forwardNotification(chunk: Buffer, start: number, end: number, backendPid: number | undefined): void {
     if (chunk.readInt32BE(start + FRAME_HEADER_BYTES) !== backendPid) return this.#out.addRange(chunk, start, end);
     const rewritten = Buffer.from(chunk.subarray(start, end));
     rewritten.writeInt32BE(this.#processId, FRAME_HEADER_BYTES);
     this.#out.add(rewritten);
   }
 
-  /** Like {@link forwardNotification}, but deferred until the client's transaction ends. PostgreSQL never delivers notifications inside a transaction. */
-  notifyLater(chunk: Buffer, start: number, end: number, backendPid: number | undefined): void {
+  /**
+   * Like {@link forwardNotification}, but deferred until the client's transaction ends. PostgreSQL never delivers
+   * notifications inside a transaction.
+   */
+  deferNotification(chunk: Buffer, start: number, end: number, backendPid: number | undefined): void {
     const frame = Buffer.from(chunk.subarray(start, end));
     this.#deferredBytes += frame.length;
-    this.#deferredNotifications.push(() => this.notify(frame, 0, frame.length, backendPid));
+    this.#deferredNotifications.push(() => this.forwardNotification(frame, 0, frame.length, backendPid));
     if (this.#deferredBytes > MAX_DEFERRED_BYTES) this.flushNotifications();
   }
 
@@ -92,19 +101,25 @@ export class ClientStream {
   syncParameters(parameters: ReportedParameters): void {
     if (parameters === this.#reportedParameters) return;
     for (const [name, value] of parameters)
-      if (this.#reportedParameters.get(name) !== value) this.#out.add(backend.parameterStatus(name, value));
+      if (this.#reportedParameters.get(name) !== value) this.#out.add(backend.encodeParameterStatus(name, value));
     this.#reportedParameters = parameters;
     if (this.#startupParameters === NO_REPORTED_PARAMETERS) this.#startupParameters = parameters;
   }
 
-  /** For each parameter in `names` (lowercase), sends a ParameterStatus with its startup value, unless the client already has that value. */
+  /**
+   * For each parameter in `names` (lowercase), sends a ParameterStatus with its startup value, unless the client
+   * already has that value.
+   */
   sendResetParameters(names: ReadonlySet<string>): void {
     for (const [name, value] of this.#startupParameters)
       if (names.has(name.toLowerCase()) && this.recordReportedParameter(name, value))
-        this.#out.add(backend.parameterStatus(name, value));
+        this.#out.add(backend.encodeParameterStatus(name, value));
   }
 
-  /** Returns true if the router can tokenize this SQL text byte by byte and get the same tokens as the server's lexer. That depends on the client's current `client_encoding` and `standard_conforming_strings`. */
+  /**
+   * Returns true if the router can tokenize this SQL text byte by byte and get the same tokens as the server's lexer.
+   * That depends on the client's current `client_encoding` and `standard_conforming_strings`.
+   */
   canScanSql(text: Buffer, start: number, end: number): boolean {
     if (this.#scanCheckedParameters !== this.#reportedParameters) {
       this.#scanCheckedParameters = this.#reportedParameters;

@@ -10,7 +10,9 @@ export type ClientActivity = 'idle' | 'in-transaction' | 'active';
 /** A client that is subject to timeouts. */
 export interface ClientWithTimeouts {
   readonly activity: ClientActivity;
-  /** Number of requests received so far. The timeout restarts whenever this count changes, even if `activity` does not. */
+  /**
+   * Number of requests received so far. The timeout restarts whenever this count changes, even if `activity` does not.
+   */
   readonly requestCount: number;
   fail(failure: RouterFailure): void;
   cancel(): Promise<void>;
@@ -29,11 +31,11 @@ function timeoutsByActivity({
 interface ObservedActivity {
   activity: ClientActivity;
   requestCount: number;
-  sinceMs: number;
+  timeoutStartMs: number;
 }
 
-const MAX_SWEEP_MS = 1_000;
-const MIN_SWEEP_MS = 20;
+const MAX_SWEEP_INTERVAL_MS = 1_000;
+const MIN_SWEEP_INTERVAL_MS = 20;
 
 /**
  * Checks all clients periodically, so that timeouts add no cost per statement. The interval is a quarter of the
@@ -56,8 +58,8 @@ export class ClientTimeouts {
     const enabledTimeoutsMs = Object.values(timeoutsByActivity(this.#options)).filter(timeoutMs => timeoutMs > 0);
     if (enabledTimeoutsMs.length === 0) return;
     const intervalMs = Math.max(
-      MIN_SWEEP_MS,
-      Math.min(MAX_SWEEP_MS, ...enabledTimeoutsMs.map(timeoutMs => timeoutMs / 4)),
+      MIN_SWEEP_INTERVAL_MS,
+      Math.min(MAX_SWEEP_INTERVAL_MS, ...enabledTimeoutsMs.map(timeoutMs => timeoutMs / 4)),
     );
     this.#timer = setInterval(() => this.sweep(performance.now()), intervalMs);
     this.#timer.unref();
@@ -74,13 +76,13 @@ export class ClientTimeouts {
       const { activity, requestCount } = client;
       const previous = this.#observations.get(client);
       if (previous === undefined || previous.activity !== activity || previous.requestCount !== requestCount) {
-        this.#observations.set(client, { activity, requestCount, sinceMs: nowMs });
+        this.#observations.set(client, { activity, requestCount, timeoutStartMs: nowMs });
         continue;
       }
       const timeoutMs = timeouts[activity];
-      if (timeoutMs === 0 || nowMs - previous.sinceMs < timeoutMs) continue;
+      if (timeoutMs === 0 || nowMs - previous.timeoutStartMs < timeoutMs) continue;
       // If the statement survives the cancel, it is cancelled again after another timeout.
-      previous.sinceMs = nowMs;
+      previous.timeoutStartMs = nowMs;
       enforceTimeout(client, activity);
     }
   }

@@ -1,4 +1,5 @@
-// A fast path for reading from client sockets that bypasses Node's stream machinery. The fast path relies on undocumented internals, and is disabled on runtimes that lack them.
+// A fast path for reading from client sockets that bypasses Node's stream machinery. The fast path relies on
+// undocumented internals, and is disabled on runtimes that lack them.
 
 import { Socket } from 'node:net';
 
@@ -13,7 +14,7 @@ interface SocketInternals {
 /** All sockets of a thread read into this buffer, one at a time. */
 const SHARED_READ_BUFFER = Buffer.allocUnsafeSlow(64 * 1024);
 /** Up to this size, copying byte by byte is faster than `Buffer.copy`, which creates a view of the source. */
-const MAX_BYTEWISE_COPY = 160;
+const MAX_BYTEWISE_COPY_LENGTH = 160;
 
 /** The symbols under which a socket stores its `onread` option. Null if this runtime stores it differently. */
 const ONREAD_SYMBOLS = ((): { readonly buffer: symbol; readonly callback: symbol } | null => {
@@ -26,9 +27,12 @@ const ONREAD_SYMBOLS = ((): { readonly buffer: symbol; readonly callback: symbol
 })();
 
 /**
- * Delivers incoming data directly to `onChunk`. This bypasses the socket's stream, which allocates 64 KiB and takes an extra tick per read. The function turns on Node's `onread` option, which has no public API for accepted sockets. Pausing and the `end` and `error` events work as usual.
+ * Delivers incoming data directly to `onChunk`. This bypasses the socket's stream, which allocates 64 KiB and takes an
+ * extra tick per read. The function turns on Node's `onread` option, which has no public API for accepted sockets.
+ * Pausing and the `end` and `error` events work as usual.
  *
- * Returns false if the socket is encrypted or has unread data, or if the runtime lacks the internals. The caller must then use `data` events.
+ * Returns false if the socket is encrypted or has unread data, or if the runtime lacks the internals. The caller must
+ * then use `data` events.
  */
 export function enableDirectSocketRead(socket: object, onChunk: (chunk: Buffer) => void): boolean {
   const internals = socket as SocketInternals;
@@ -43,7 +47,7 @@ export function enableDirectSocketRead(socket: object, onChunk: (chunk: Buffer) 
 
 function copyFromSharedBuffer(bytes: number): Buffer {
   const chunk = Buffer.allocUnsafe(bytes);
-  if (bytes > MAX_BYTEWISE_COPY) SHARED_READ_BUFFER.copy(chunk, 0, 0, bytes);
+  if (bytes > MAX_BYTEWISE_COPY_LENGTH) SHARED_READ_BUFFER.copy(chunk, 0, 0, bytes);
   else for (let i = 0; i < bytes; i++) chunk[i] = SHARED_READ_BUFFER[i] as number;
   return chunk;
 }

@@ -15,7 +15,7 @@ import {
 import type { BackendConnection, BackendConnectionOwner } from '../backend/connection.ts';
 import { Deque } from '../backend/deque.ts';
 import { SessionEnded } from '../backend/errors.ts';
-import { PENDING_RESPONSE_BY_KIND, type ResponseStatus } from '../backend/pending-responses.ts';
+import { PENDING_RESPONSE_BY_KIND, type ResponseProgress } from '../backend/pending-responses.ts';
 import {
   restoreClientStatementNamesInError,
   restoreClientStatementNamesInNotice,
@@ -26,12 +26,12 @@ import { markForReparse, RESULT_TYPE_CHANGED_FRAME } from '../requests/prepare.t
 import { isReplicaSpecificError } from '../requests/replica-errors.ts';
 import {
   type InFlightRequest,
-  isConvertedToExtended,
   isPreResultMessage,
   mayHaveCommitted,
+  wasConvertedToExtendedProtocol,
 } from '../state/in-flight-request.ts';
 import { MAX_DIGESTED_RESPONSE_BYTES, MAX_RETURNED_ROWS_BYTES } from '../state/open-transaction.ts';
-import type { ResetStartupSettings } from '../state/resets.ts';
+import type { StartupSettingResets } from '../state/resets.ts';
 import { addErrorToDigest } from '../state/response-digest.ts';
 import type { ClientStream } from './client-stream.ts';
 
@@ -57,8 +57,11 @@ const MAX_WITHHELD_BYTES = 64 * 1024;
 export interface InFlightObserver {
   /** The primary has reported a commit, and the report is about to be forwarded to the client. */
   onCommitSeen(): void;
-  /** A NOTIFY message has arrived, which implies that the notifying transaction has committed. Returns the name of the `ClientStream` method that should deliver the notification. */
-  onNotification(): 'notify' | 'notifyLater';
+  /**
+   * A NOTIFY message has arrived, which implies that the notifying transaction has committed. Returns the name of the
+   * `ClientStream` method that should deliver the notification.
+   */
+  onNotification(): 'forwardNotification' | 'deferNotification';
   /** The response to a request is complete. Called before its ReadyForQuery is sent to the client. */
   onResponseComplete(entry: InFlightRequest, status: TransactionStatus): void;
   /** The ReadyForQuery has been queued for the client, so more requests may be sent. */
@@ -69,7 +72,10 @@ export interface InFlightObserver {
   onDirtyConnection(entry: InFlightRequest): void;
   /** The responses to these requests were discarded. The requests must be retried in this order. */
   onRetry(requests: readonly ClientRequest[], from: BackendConnection): void;
-  /** A connection was lost. `inFlight` holds the requests that were still running on it. `retrying` holds earlier requests whose responses had already been discarded for a retry. */
+  /**
+   * A connection was lost. `inFlight` holds the requests that were still running on it. `retrying` holds earlier
+   * requests whose responses had already been discarded for a retry.
+   */
   onConnectionLost(
     from: BackendConnection,
     inFlight: readonly InFlightRequest[],
@@ -84,8 +90,12 @@ export interface InFlightObserver {
   hasStateOn(connection: BackendConnection): boolean;
   /** Returns true if the session has set this extension or application setting. */
   hasCustomSetting(name: string): boolean;
-  /** Returns the settings that the request resets and that the client set in its startup message. The backend logged in without the client's startup values, so after the reset it reports its own defaults in ParameterStatus, whereas the client expects its startup values. */
-  getResetSettings(entry: InFlightRequest): ResetStartupSettings;
+  /**
+   * Returns the settings that the request resets and that the client set in its startup message. The backend logged in
+   * without the client's startup values, so after the reset it reports its own defaults in ParameterStatus, whereas the
+   * client expects its startup values.
+   */
+  getSettingsResetByRequest(entry: InFlightRequest): StartupSettingResets;
   /** Flushes output to the client, and pauses the backends on backpressure. */
   flushClient(): void;
 }
@@ -94,7 +104,7 @@ const noop = (): void => undefined;
 /** Placeholder until `setObserver` is called. No request is in flight before that. */
 const NOOP_OBSERVER: InFlightObserver = {
   onCommitSeen: noop,
-  onNotification: () => 'notify',
+  onNotification: () => 'forwardNotification',
   onResponseComplete: noop,
   onReadyForQueryForwarded: noop,
   onReplicaRefusal: noop,
@@ -105,7 +115,7 @@ const NOOP_OBSERVER: InFlightObserver = {
   onBackendDrained: noop,
   hasStateOn: () => true,
   hasCustomSetting: () => false,
-  getResetSettings: () => new Map(),
+  getSettingsResetByRequest: () => new Map(),
   flushClient: noop,
 };
 
@@ -161,14 +171,17 @@ export class InFlightQueue implements BackendConnectionOwner {
     this.#entries.push(entry);
   }
 
-  /** Removes the first request. Used when a request is split between two servers: the router ends the first part with a Sync of its own, and calls this once the first server has responded to that Sync. */
+  /**
+   * Removes the first request. Used when a request is split between two servers: the router ends the first part with a
+   * Sync of its own, and calls this once the first server has responded to that Sync.
+   */
   dropHead(): void {
     this.#entries.shift();
   }
 
   onResponse(
     from: BackendConnection,
-    progress: ResponseStatus,
+    progress: ResponseProgress,
     type: number,
     chunk: Buffer,
     start: number,
@@ -187,21 +200,24 @@ export class InFlightQueue implements BackendConnectionOwner {
     switch (progress) {
       case 'partial':
       case 'completed':
-        // A CommandComplete may reveal a commit to the client. (The exception is the implicit commit at Sync, which happens after CommandComplete.) Record the commit before forwarding the message, so that any read that the client starts in reaction sees the committed data.
+        // A CommandComplete may reveal a commit to the client. (The exception is the implicit commit at Sync, which
+        // happens after CommandComplete.) Record the commit before forwarding the message, so that any read that the
+        // client starts in reaction sees the committed data.
         if (type === BackendMessageType.commandComplete) {
           entry.hasCompletedStatement = true;
-          entry.completedCount += 1;
+          entry.commandCompleteCount += 1;
           if (mayHaveCommitted(entry, this.#transactionHasWritten())) this.#observer.onCommitSeen();
         }
-        if (type === BackendMessageType.bindComplete) entry.bindCount += 1;
-        if (!isConvertedToExtended(entry)) this.#forward(entry, type, chunk, start, end);
+        if (type === BackendMessageType.bindComplete) entry.bindCompleteCount += 1;
+        if (!wasConvertedToExtendedProtocol(entry)) this.#forward(entry, type, chunk, start, end);
         else if (type === BackendMessageType.commandComplete)
           entry.withheldCommandComplete = chunk.subarray(start, end);
         else if (!EXTENDED_ONLY_MESSAGES.has(type)) this.#forward(entry, type, chunk, start, end);
         return;
       case 'failed':
         this.#onError(entry, chunk, start, end);
-        // The router sent an extended-protocol command of its own ahead of the request, and that command has failed. The backend now skips every message up to the next Sync, including the client's simple Query, so send a Sync.
+        // The router sent an extended-protocol command of its own ahead of the request, and that command has failed.
+        // The backend now skips every message up to the next Sync, including the client's simple Query, so send a Sync.
         if (from.pendingResponses.size === 0 && entry.request.kind !== 'extended' && !from.isLost) {
           from.expectResponse(PENDING_RESPONSE_BY_KIND.sync);
           from.writeBuffer.add(frontend.SYNC);
@@ -283,7 +299,8 @@ export class InFlightQueue implements BackendConnectionOwner {
       return;
     }
     if (fields.severity === 'FATAL') {
-      // The request counts as aborted only if nothing can have been committed. A commit is possible if a statement has completed, or if the request can commit internally, as a procedure can.
+      // The request counts as aborted only if nothing can have been committed. A commit is possible if a statement has
+      // completed, or if the request can commit internally, as a procedure can.
       entry.abortedByFatal =
         !entry.hasCompletedStatement && !(entry.statusBefore === 'I' && mayCommitInternally(entry.request));
       // Do not forward a shutdown error (class 57P0, except the idle session timeout 57P05). The connection is about to
@@ -294,16 +311,19 @@ export class InFlightQueue implements BackendConnectionOwner {
       this.#observer.onSessionEnded();
       return;
     }
-    if (isConvertedToExtended(entry)) dropRowDescription(entry);
+    if (wasConvertedToExtendedProtocol(entry)) dropRowDescription(entry);
     this.#sendWithheld(entry);
     entry.responseStarted = true;
     if (entry.digest !== null) addErrorToDigest(entry.digest, chunk, start, end);
-    const withClientNames = restoreClientStatementNamesInError(fields, entry.request.messages, entry.bindCount);
+    const withClientNames = restoreClientStatementNamesInError(fields, entry.request.messages, entry.bindCompleteCount);
     if (withClientNames === null) this.#client.addRange(chunk, start, end);
     else this.#client.add(withClientNames);
   }
 
-  /** Returns true if the request is a single autocommit statement on the primary, and the client has received none of its response. */
+  /**
+   * Returns true if the request is a single autocommit statement on the primary, and the client has received none of
+   * its response.
+   */
   #canRetryOnAnotherPrimaryConnection({
     connection,
     statusBefore,
@@ -342,13 +362,14 @@ export class InFlightQueue implements BackendConnectionOwner {
       this.#client.add(entry.withheldCommandComplete);
     this.#entries.shift();
     this.#observer.onResponseComplete(entry, connection.status);
-    // The backend ignores a Sync that arrives among COPY data. A request that ended in such a Sync gets no ReadyForQuery of its own, so complete it now, together with `entry`.
+    // The backend ignores a Sync that arrives among COPY data. A request that ended in such a Sync gets no
+    // ReadyForQuery of its own, so complete it now, together with `entry`.
     for (let ignoredSyncs = connection.pendingResponses.takeIgnoredSyncs(); ignoredSyncs > 0; ignoredSyncs--) {
       const next = this.#entries.shift();
       if (next !== undefined) this.#observer.onResponseComplete(next, connection.status);
     }
     if (entry.replacementError !== null) this.#client.add(entry.replacementError.toErrorResponse());
-    const resetSettings = this.#observer.getResetSettings(entry);
+    const resetSettings = this.#observer.getSettingsResetByRequest(entry);
     if (resetSettings.size > 0) this.#client.sendResetParameters(new Set(resetSettings.keys()));
     if (entry.request.endsInFlush) entry.request.skipped = entry.failed || entry.replacementError !== null;
     else {
@@ -381,18 +402,21 @@ export class InFlightQueue implements BackendConnectionOwner {
     if (entry?.connection.isMidRow && activeEntry === undefined) {
       if (type !== BackendMessageType.notificationResponse) return;
       this.#observer.onNotification();
-      return this.#client.notifyLater(chunk, start, end, from.cancelKey?.processId);
+      return this.#client.deferNotification(chunk, start, end, from.cancelKey?.processId);
     }
     switch (type) {
       case BackendMessageType.noticeResponse:
-        // The backend warns that it stopped waiting for synchronous replication, so the commit may not be on any standby. Report the warning to the client as an error. Match on the routine name, which unlike the message text is never translated.
+        // The backend warns that it stopped waiting for synchronous replication, so the commit may not be on any
+        // standby. Report the warning to the client as an error. Match on the routine name, which unlike the message
+        // text is never translated.
         if (activeEntry !== undefined && chunk.subarray(start, end).includes('SyncRepWaitForLSN'))
           activeEntry.replacementError = commitNotReplicatedError();
         else if (activeEntry === undefined ? from.role === 'primary' : !activeEntry.willRetry)
           this.#forwardNotice(activeEntry, chunk, start, end);
         return;
       case BackendMessageType.parameterStatus:
-        // Ignore ParameterStatus from an idle replica. The message results from a configuration reload, which the replica may perform at a different time than the primary.
+        // Ignore ParameterStatus from an idle replica. The message results from a configuration reload, which the
+        // replica may perform at a different time than the primary.
         if (activeEntry === undefined && from.role === 'replica') return;
         // PostgreSQL sends ParameterStatus after the commit and after CommandComplete. To keep that order, pass on the
         // withheld CommandComplete first.
@@ -422,14 +446,15 @@ export class InFlightQueue implements BackendConnectionOwner {
 
   #forwardParameterStatus(entry: InFlightRequest | undefined, chunk: Buffer, start: number, end: number): void {
     const { name, value } = backend.readParameterStatus(chunk, start, end);
-    // After a RESET the backend reports its own default, but the client expects the value from its startup message. `#onReady` sends that value instead.
-    if (entry !== undefined && this.#observer.getResetSettings(entry).has(name.toLowerCase())) return;
+    // After a RESET the backend reports its own default, but the client expects the value from its startup message.
+    // `#onReady` sends that value instead.
+    if (entry !== undefined && this.#observer.getSettingsResetByRequest(entry).has(name.toLowerCase())) return;
     if (name !== 'in_hot_standby' && this.#client.recordReportedParameter(name, value))
       this.#client.addRange(chunk, start, end);
   }
 
   #forwardNotice(entry: InFlightRequest | undefined, chunk: Buffer, start: number, end: number): void {
-    const removedSetting = parseRemovedSetting(chunk, start, end);
+    const removedSetting = parseRemovedSettingWarning(chunk, start, end);
     if (removedSetting !== null && !this.#observer.hasCustomSetting(removedSetting)) return;
     const withClientNames =
       entry === undefined ? null : restoreClientStatementNamesInNotice(chunk, start, end, entry.request.messages);
@@ -439,7 +464,7 @@ export class InFlightQueue implements BackendConnectionOwner {
       this.#sendWithheld(entry);
     if (entry !== undefined && entry.withheldMessages !== null)
       entry.withheldMessages.splice(
-        entry.withheldMessages.length - (hasEarlyRowDescription(entry) ? 1 : 0),
+        entry.withheldMessages.length - (endsWithRowDescriptionOfRunningWrite(entry) ? 1 : 0),
         0,
         withClientNames ?? chunk.subarray(start, end),
       );
@@ -461,8 +486,12 @@ export class InFlightQueue implements BackendConnectionOwner {
     this.#observer.onBackendDrained();
   }
 
-  /** Returns true if a pg_terminate_backend() was probably aimed at another client that used the pooled connection earlier. An operator chooses the backend from pg_stat_activity some time before terminating it, so a statement that has only just started is unlikely to be the target. */
-  #isTerminationMisdirected(from: BackendConnection): boolean {
+  /**
+   * Returns true if a pg_terminate_backend() was probably aimed at another client that used the pooled connection
+   * earlier. An operator chooses the backend from pg_stat_activity some time before terminating it, so a statement that
+   * has only just started is unlikely to be the target.
+   */
+  #isTerminationMeantForOtherClient(from: BackendConnection): boolean {
     const entry = this.#entries.peek();
     const hasState = this.#observer.hasStateOn(from);
     if (entry === undefined) return !hasState;
@@ -476,7 +505,7 @@ export class InFlightQueue implements BackendConnectionOwner {
   }
 
   onLost(from: BackendConnection, cause: Error): void {
-    if (cause instanceof SessionEnded && !this.#isTerminationMisdirected(from)) {
+    if (cause instanceof SessionEnded && !this.#isTerminationMeantForOtherClient(from)) {
       // If the client has received only part of a row, it would read the error as the rest of that row.
       if (!from.isMidRow) this.#client.add(cause.fatalError);
       this.#observer.onSessionEnded();
@@ -491,17 +520,25 @@ export class InFlightQueue implements BackendConnectionOwner {
   }
 }
 
-/** Drops the withheld RowDescription of a failed write that the client sent as a simple Query. The router ran the write through the extended protocol, which describes the columns up front. For a simple Query, PostgreSQL describes them only after the write has run to completion (FillPortalStore in pquery.c). */
+/**
+ * Drops the withheld RowDescription of a failed write that the client sent as a simple Query. The router ran the write
+ * through the extended protocol, which describes the columns up front. For a simple Query, PostgreSQL describes them
+ * only after the write has run to completion (FillPortalStore in pquery.c).
+ */
 function dropRowDescription(entry: InFlightRequest): void {
   if (entry.hasCompletedStatement || entry.withheldMessages === null || entry.request.statements[0]?.kind !== 'write')
     return;
   entry.withheldMessages = entry.withheldMessages.filter(message => message[0] !== BackendMessageType.rowDescription);
 }
 
-/** Returns true if the last withheld message is the RowDescription of a write that is still running, and that the router converted from a simple Query to the extended protocol. For a simple Query, PostgreSQL sends notices from the write's triggers before the RowDescription. */
-function hasEarlyRowDescription(entry: InFlightRequest): boolean {
+/**
+ * Returns true if the last withheld message is the RowDescription of a write that is still running, and that the router
+ * converted from a simple Query to the extended protocol. For a simple Query, PostgreSQL sends notices from the write's
+ * triggers before the RowDescription.
+ */
+function endsWithRowDescriptionOfRunningWrite(entry: InFlightRequest): boolean {
   return (
-    isConvertedToExtended(entry) &&
+    wasConvertedToExtendedProtocol(entry) &&
     !entry.hasCompletedStatement &&
     entry.request.statements[0]?.kind === 'write' &&
     entry.withheldMessages?.at(-1)?.[0] === BackendMessageType.rowDescription
@@ -509,11 +546,13 @@ function hasEarlyRowDescription(entry: InFlightRequest): boolean {
 }
 
 /**
- * When a library is loaded, PostgreSQL removes the unknown settings that have the library's prefix, and warns about each. These settings may come from earlier clients of the connection. Returns the setting's name for such a warning, and null for any other notice.
+ * When a library is loaded, PostgreSQL removes the unknown settings that have the library's prefix, and warns about
+ * each. These settings may come from earlier clients of the connection. Returns the setting's name for such a warning,
+ * and null for any other notice.
  *
  * Source: MarkGUCPrefixReserved in src/backend/utils/misc/guc.c, EmitWarningsOnPlaceholders before PostgreSQL 15
  */
-function parseRemovedSetting(chunk: Buffer, start: number, end: number): string | null {
+function parseRemovedSettingWarning(chunk: Buffer, start: number, end: number): string | null {
   const notice = chunk.subarray(start, end);
   if (!notice.includes('MarkGUCPrefixReserved') && !notice.includes('EmitWarningsOnPlaceholders')) return null;
   return /"([^"]+)"/.exec(readErrorFields(notice).message)?.[1]?.toLowerCase() ?? null;

@@ -11,8 +11,12 @@ import { RECONNECT_DELAY_MS } from './session-startup.ts';
 /** Wrong password, no permission to log in or connect, or no such database. */
 const PERMANENT_LOGIN_ERRORS: ReadonlySet<string> = new Set(['28P01', '28000', '42501', '3D000']);
 
-/** Opens a new connection to the primary for an idle session that has LISTEN channels. Such a client sends nothing that would trigger a checkout, but must still receive notifications. If the server rejects the login permanently, `endSession` is called, so that the client does not miss notifications silently. */
-export function reconnectIdleListener(
+/**
+ * Opens a new connection to the primary for an idle session that has LISTEN channels. Such a client sends nothing that
+ * would trigger a checkout, but must still receive notifications. If the server rejects the login permanently,
+ * `endSession` is called, so that the client does not miss notifications silently.
+ */
+export function reconnectIdleListeningSession(
   { context, state, backends, queue, inFlight }: SessionComponents,
   waiter: RequestWaiter,
   endSession: (error: RouterFailure) => void,

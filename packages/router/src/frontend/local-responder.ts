@@ -10,13 +10,13 @@ import { RouterFailure } from '../errors.ts';
 import {
   type ClientRequest,
   createRequest,
+  getCommitOrRollback,
   skipUnsentMessages,
-  transactionEndKind,
 } from '../requests/client-request.ts';
 import {
   commandTagResult,
   encodeLocalResponse,
-  isResolvedResult,
+  isSynchronousResult,
   type LocalStatementResult,
 } from '../requests/local-response.ts';
 import type { SessionState } from '../state/session-state.ts';
@@ -24,7 +24,11 @@ import type { ClientStream } from './client-stream.ts';
 import { runRouterCommands } from './router-commands.ts';
 import type { SessionContext } from './session-context.ts';
 
-/** Deliberately invalid SQL, used to abort a transaction. A syntax error is used because it is raised before the backend takes a snapshot; on a lagging replica, a snapshot taken now could be stale. The text is written for readers of the server log. */
+/**
+ * Deliberately invalid SQL, used to abort a transaction. A syntax error is used because it is raised before the backend
+ * takes a snapshot; on a lagging replica, a snapshot taken now could be stale. The text is written for readers of the
+ * server log.
+ */
 const INVALID_SQL = 'a statement of this transaction has failed in the router';
 
 /** Sends one client the responses that the router generates itself. */
@@ -40,7 +44,8 @@ export class LocalResponder {
   }
 
   /**
-   * Responds to the request and returns null, or returns a promise if the response is not available yet. The promise resolves to one of:
+   * Responds to the request and returns null, or returns a promise if the response is not available yet. The promise
+   * resolves to one of:
    * - results, which the caller passes to {@link sendResults}
    * - a failure, which the caller passes to {@link failStatement}
    * - null, in which case the caller calls this method again
@@ -53,7 +58,8 @@ export class LocalResponder {
       request.sentMessageCount = request.messages.length;
       return null;
     }
-    // Handle BEGIN before reporting lost session state. Drivers do not wait for the response to BEGIN, so if BEGIN failed, the statements pipelined behind it would run in autocommit mode.
+    // Handle BEGIN before reporting lost session state. Drivers do not wait for the response to BEGIN, so if BEGIN
+    // failed, the statements pipelined behind it would run in autocommit mode.
     if (this.#state.isDeferredTransactionControl(request)) {
       this.sendResults(request, [commandTagResult(this.#state.applyDeferredTransactionControl(request))]);
       return null;
@@ -68,7 +74,7 @@ export class LocalResponder {
     const results = runRouterCommands(request, this.#state, this.#context);
     if (results === 'wait') return freshness.waitForNextProbe(options.freshWaitMs).then(() => null);
     if (results instanceof RouterFailure) return this.abortBackendTransaction(request).then(() => results);
-    if (!results.every(isResolvedResult)) return Promise.all(results);
+    if (!results.every(isSynchronousResult)) return Promise.all(results);
     this.sendResults(request, results);
     return null;
   }
@@ -77,20 +83,29 @@ export class LocalResponder {
     if (this.#state.status === 'I') this.#client.flushNotifications();
     for (const message of encodeLocalResponse(request, results, this.#state.status)) this.#client.add(message);
     for (const { statement } of request.messages) if (statement !== null) statement.state = 'accepted';
-    // The request has no Sync yet, and the messages still to come may be meant for a backend. Reset the request, so that those messages are routed as a new one.
+    // The request has no Sync yet, and the messages still to come may be meant for a backend. Reset the request, so
+    // that those messages are routed as a new one.
     if (!request.complete)
       Object.assign(request, createRequest(request.kind, request.arrivedAtMs), { queuedBytes: request.queuedBytes });
     request.sentMessageCount = request.messages.length;
   }
 
-  /** Puts the open transaction into the failed state on its backend. Call this only when no request is in flight, and send no request until it resolves, because the way a request is sent depends on the transaction status that the backend reports. */
+  /**
+   * Puts the open transaction into the failed state on its backend. Call this only when no request is in flight, and
+   * send no request until it resolves, because the way a request is sent depends on the transaction status that the
+   * backend reports.
+   */
   async abortBackendTransaction(request: ClientRequest): Promise<void> {
     const connection = this.#state.transaction?.connection;
     if (connection?.status === 'T' && request.sentMessageCount === 0)
       await connection.query(INVALID_SQL).catch(() => undefined);
   }
 
-  /** Fails the request. If the backend's transaction is already in the failed state (see {@link abortBackendTransaction}), the failure acts as an ordinary statement error, so the client can still roll back to a savepoint. Otherwise this behaves like {@link fail}. */
+  /**
+   * Fails the request. If the backend's transaction is already in the failed state (see {@link
+   * abortBackendTransaction}), the failure acts as an ordinary statement error, so the client can still roll back to a
+   * savepoint. Otherwise this behaves like {@link fail}.
+   */
   failStatement(request: ClientRequest, failure: RouterFailure): void {
     const { transaction, routerSettingScopes, settings } = this.#state;
     const connection = transaction?.connection ?? null;
@@ -98,7 +113,7 @@ export class LocalResponder {
       connection?.status !== 'E' ||
       connection.isLost ||
       request.sentMessageCount > 0 ||
-      transactionEndKind(request) !== null
+      getCommitOrRollback(request) !== null
     )
       return this.fail(request, failure);
     routerSettingScopes.applyStatements([], true, true);
@@ -113,14 +128,17 @@ export class LocalResponder {
   fail(request: ClientRequest, failure: RouterFailure): void {
     const { status } = this.#state;
     const endKind =
-      status !== 'I' && request.complete && request.sentMessageCount === 0 ? transactionEndKind(request) : null;
+      status !== 'I' && request.complete && request.sentMessageCount === 0 ? getCommitOrRollback(request) : null;
     this.#state.markRequestRejected(request);
     if (endKind === 'rollback' || (endKind === 'commit' && status === 'E')) return void this.respond(request);
     if (endKind === 'commit') this.#state.markLossReported('I');
     this.sendError(request, failure, this.#state.status);
   }
 
-  /** Sends the error and skips the rest of the request. If the failure reverted settings on a backend, pass that backend's ParameterStatus values as `backendParameters`. The values that changed are then sent to the client. */
+  /**
+   * Sends the error and skips the rest of the request. If the failure reverted settings on a backend, pass that
+   * backend's ParameterStatus values as `backendParameters`. The values that changed are then sent to the client.
+   */
   sendError(
     request: ClientRequest,
     failure: RouterFailure,

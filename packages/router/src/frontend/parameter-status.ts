@@ -7,11 +7,17 @@ import type { PoolUser } from '../pool/pool-users.ts';
 const MAX_ENTRIES = 10_000;
 interface CacheEntry {
   readonly parameters: ReportedParameters;
-  /** When the server last loaded its configuration. A reload may change the reported values, so the entry is valid only while this time stays the same. */
+  /**
+   * When the server last loaded its configuration. A reload may change the reported values, so the entry is valid only
+   * while this time stays the same.
+   */
   readonly configLoadTime: string;
 }
 
-/** The ParameterStatus values sent at login, keyed by user, database and startup settings. A client with the same key as an earlier client gets its values from the cache, so clients that connect and stay idle cost the servers nothing. */
+/**
+ * The ParameterStatus values sent at login, keyed by user, database and startup settings. A client with the same key as
+ * an earlier client gets its values from the cache, so clients that connect and stay idle cost the servers nothing.
+ */
 export class ParameterStatusCache {
   readonly #entries = new Map<string, CacheEntry>();
 

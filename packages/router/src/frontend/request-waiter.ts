@@ -62,9 +62,11 @@ export class RequestWaiter {
   }
 
   /**
-   * Blocks the queue until `condition` resolves, for example until a replica has replayed enough WAL. A cancel abandons `condition`, so it must need no cleanup.
+   * Blocks the queue until `condition` resolves, for example until a replica has replayed enough WAL. A cancel abandons
+   * `condition`, so it must need no cleanup.
    *
-   * A cancel from the client fails the request at once. If earlier requests are in flight, the cancel goes to their backend instead.
+   * A cancel from the client fails the request at once. If earlier requests are in flight, the cancel goes to their
+   * backend instead.
    */
   blockOnCancellable(request: ClientRequest, condition: Promise<void>): 'blocked' {
     if (this.#components.inFlight.size > 0) return this.blockOn(condition);
@@ -97,7 +99,10 @@ export class RequestWaiter {
     queue.markDispatched(request);
   }
 
-  /** Waits for a topology change, for at most `maxWaitMs`. Fails the request if too many requests are waiting, or if it arrived more than `holdTimeoutMs` ago (the longest time that a request may wait for a primary). */
+  /**
+   * Waits for a topology change, for at most `maxWaitMs`. Fails the request if too many requests are waiting, or if it
+   * arrived more than `holdTimeoutMs` ago (the longest time that a request may wait for a primary).
+   */
   async waitForTopology(request: ClientRequest, maxWaitMs: number = Number.POSITIVE_INFINITY): Promise<void> {
     const { topologyTracker, options, stats } = this.#components.context;
     const remainingMs = request.arrivedAtMs + options.holdTimeoutMs - performance.now();

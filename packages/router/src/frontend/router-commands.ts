@@ -1,6 +1,8 @@
 // Executes `SET understudy.…` and `SHOW understudy.…`, which the router handles without a backend.
 //
-// One of these variables is `understudy.token`, the consistency token. It encodes a session's floor: the minimum LSN that the session's reads must see. A client gets read-your-writes across sessions by showing the token in one session and setting it in another.
+// One of these variables is `understudy.token`, the consistency token. It encodes a session's floor: the minimum LSN
+// that the session's reads must see. A client gets read-your-writes across sessions by showing the token in one session
+// and setting it in another.
 
 import {
   applyConsistencyToken,
@@ -13,7 +15,7 @@ import {
   inFailedTransactionError,
   RouterFailure,
   routerCommandNotAloneError,
-  standbyClusterConsistencyError,
+  standbyClusterReadLevelError,
 } from '../errors.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
 import { commandTagResult, type LocalStatementResult } from '../requests/local-response.ts';
@@ -27,7 +29,10 @@ const commandError = (sqlState: string, message: string): RouterFailure =>
 /** A command's result. It is a promise if the data must be collected from other workers. */
 type CommandResult = LocalStatementResult | Promise<LocalStatementResult>;
 
-/** Runs a request that consists of router commands. Returns `wait` if the router must first query (probe) the primary for its current WAL position. */
+/**
+ * Runs a request that consists of router commands. Returns `wait` if the router must first query (probe) the primary
+ * for its current WAL position.
+ */
 export function runRouterCommands(
   request: ClientRequest,
   state: SessionState,
@@ -35,7 +40,7 @@ export function runRouterCommands(
 ): readonly CommandResult[] | RouterFailure | 'wait' {
   // A request that only parses and describes still needs the result's columns.
   const statements =
-    request.statements.length > 0 ? request.statements : request.texts.flatMap(t => t.parsed.statements);
+    request.statements.length > 0 ? request.statements : request.texts.flatMap(text => text.parsed.statements);
   const results: CommandResult[] = [];
   for (const statement of statements) {
     if (statement.kind !== 'router') return routerCommandNotAloneError();
@@ -55,14 +60,15 @@ function runRouterCommand(
   switch (command.kind) {
     case 'set': {
       const { setting } = command;
-      if (setting.name === 'token') return applyToken(setting.value ?? '', state, context);
+      if (setting.name === 'token') return setConsistencyToken(setting.value ?? '', state, context);
       state.routerSettingScopes.set(setting, command.scope, state.status === 'I' ? 'outside' : 'inside');
       return commandTagResult('SET');
     }
     case 'show': {
       const sourceCluster = getStandbyClusterSource(context.topologyTracker.topology);
-      // A standby cluster replicates from a source cluster, where the newest commits happen. No WAL position in the standby cluster covers everything that the session may have seen, so no token can be issued.
-      if (command.variable === 'token' && sourceCluster !== null) return standbyClusterConsistencyError(sourceCluster);
+      // A standby cluster replicates from a source cluster, where the newest commits happen. No WAL position in the
+      // standby cluster covers everything that the session may have seen, so no token can be issued.
+      if (command.variable === 'token' && sourceCluster !== null) return standbyClusterReadLevelError(sourceCluster);
       const token = command.variable === 'token' ? formatSessionToken(state, context) : '';
       return token === null
         ? 'wait'
@@ -75,8 +81,11 @@ function runRouterCommand(
   }
 }
 
-/** Executes `SET understudy.token`. Raises this session's floor, so that its reads see everything that the session that issued the token had seen. */
-export function applyToken(
+/**
+ * Executes `SET understudy.token`. Raises this session's floor, so that its reads see everything that the session that
+ * issued the token had seen.
+ */
+export function setConsistencyToken(
   text: string,
   state: SessionState,
   { freshness, topologyTracker }: SessionContext,
@@ -86,13 +95,16 @@ export function applyToken(
     return commandError('57P03', 'the cluster is not known yet, so that a token cannot be read; try again');
   const parsed = parseConsistencyToken(text, freshness.systemIdentifier);
   if (!parsed.ok) return commandError('22023', `invalid value for understudy.token: ${parsed.message}`);
-  applyConsistencyToken(state.causality, parsed.floor, topologyTracker.topology);
+  applyConsistencyToken(state.consistencyState, parsed.floor, topologyTracker.topology);
   return commandTagResult('SET');
 }
 
-/** Returns the session's floor as a token. Returns null if the floor or the cluster's system identifier is still unknown; the next probe of the primary supplies them. */
+/**
+ * Returns the session's floor as a token. Returns null if the floor or the cluster's system identifier is still
+ * unknown; the next probe of the primary supplies them.
+ */
 function formatSessionToken(state: SessionState, { freshness }: SessionContext): string | null {
-  const floor = freshness.sessionFloor(state.causality);
+  const floor = freshness.sessionFloor(state.consistencyState);
   const { systemIdentifier } = freshness;
   return floor === null || systemIdentifier === null ? null : formatConsistencyToken({ systemIdentifier, floor });
 }

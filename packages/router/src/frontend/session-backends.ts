@@ -1,6 +1,8 @@
-// Checks backend connections out of the pools for one session, and returns them, cleaned if necessary, when the session no longer needs them.
+// Checks backend connections out of the pools for one session, and returns them, cleaned if necessary, when the session
+// no longer needs them.
 //
-// This file also has the functions that audit a backend. An audit is a query that finds out which session state, such as settings and temporary tables, the backend holds.
+// This file also has the functions that audit a backend. An audit is a query that finds out which session state, such
+// as settings and temporary tables, the backend holds.
 
 import type { RoutableServer } from '@understudy/core/routing';
 import type { BackendConnection, BackendConnectionOwner } from '../backend/connection.ts';
@@ -25,9 +27,15 @@ export class SessionBackends {
   readonly #context: SessionContext;
   readonly #owner: BackendConnectionOwner;
   readonly #user: PoolUser;
-  /** The credentials and login settings with which the session's connections log in. The same as `#user` until {@link switchLoginSettings} is called. */
+  /**
+   * The credentials and login settings with which the session's connections log in. The same as `#user` until {@link
+   * switchLoginSettings} is called.
+   */
   #loginUser: PoolUser;
-  /** The settings that the session's connections pass to the server at login, taken from the client's startup message. Null if the session uses the ordinary shared connections, which log in without client settings. */
+  /**
+   * The settings that the session's connections pass to the server at login, taken from the client's startup message.
+   * Null if the session uses the ordinary shared connections, which log in without client settings.
+   */
   #loginSettings: SettingsSet | null = null;
   #primary: BackendConnection | null = null;
   #replica: BackendConnection | null = null;
@@ -35,7 +43,10 @@ export class SessionBackends {
   /** Number of requests sent since the last checkout. */
   #requestsSinceCheckout = 0;
   #ended = false;
-  /** The server role (primary or replica) for which the next checkout must open a new connection, because state that other clients left on pooled connections would affect this session. Null if any connection will do. */
+  /**
+   * The server role (primary or replica) for which the next checkout must open a new connection, because state that
+   * other clients left on pooled connections would affect this session. Null if any connection will do.
+   */
   #roleNeedingNewConnection: ServerRole | null = null;
   /**
    * True if a new connection to the primary is preferred, because other clients may still call currval() or lastval()
@@ -51,12 +62,19 @@ export class SessionBackends {
     user.clientCount += 1;
   }
 
-  /** Returns true if the session's connections log in with exactly these settings. The result can change during a session, because the client's startup settings can grow: when a role or database default changes on the server, the old default is added to them. */
+  /**
+   * Returns true if the session's connections log in with exactly these settings. The result can change during a
+   * session, because the client's startup settings can grow: when a role or database default changes on the server, the
+   * old default is added to them.
+   */
   usesLoginSettings(settings: SettingsSet): boolean {
     return this.#loginSettings?.equals(settings) === true;
   }
 
-  /** Switches to connections that log in with these settings. The current connections go back to their pools, so the caller must ensure that they hold no session state. */
+  /**
+   * Switches to connections that log in with these settings. The current connections go back to their pools, so the
+   * caller must ensure that they hold no session state.
+   */
   switchLoginSettings(settings: SettingsSet): void {
     this.forEach(connection => this.release(connection));
     this.#loginUser = derivePoolUserWithSettings(this.#user, settings.values);
@@ -101,10 +119,12 @@ export class SessionBackends {
   }
 
   /**
-   * Like {@link tryAcquire}, for the primary, but takes account of sequence state (the values of currval() and lastval()). In order of preference, it returns:
+   * Like {@link tryAcquire}, for the primary, but takes account of sequence state (the values of currval() and
+   * lastval()). In order of preference, it returns:
    * 1. the connection that holds this session's sequence state
    * 2. a connection that holds no sequence state that another client may need
-   * 3. null if the pool has few connections, so that the caller opens a new one; otherwise a connection that holds another client's sequence state
+   * 3. null if the pool has few connections, so that the caller opens a new one; otherwise a connection that holds
+   *    another client's sequence state
    */
   tryAcquirePrimary(
     server: RoutableServer,
@@ -173,7 +193,10 @@ export class SessionBackends {
     this.#context.pools.release(connection);
   }
 
-  /** Returns the connection to its pool, and makes the next checkout for the same server role use a connection that no client has used. */
+  /**
+   * Returns the connection to its pool, and makes the next checkout for the same server role use a connection that no
+   * client has used.
+   */
   replaceWithNew(connection: BackendConnection): void {
     this.release(connection);
     this.#roleNeedingNewConnection = connection.role;
@@ -184,7 +207,11 @@ export class SessionBackends {
     if (this.#replica === connection) this.#replica = null;
   }
 
-  /** Disposes of the connections after the client has disconnected. A clean connection goes back to its pool. A busy connection is closed, which PostgreSQL handles like any lost client. An idle connection that holds session state is reset and then pooled, or closed if a reset cannot remove the state. */
+  /**
+   * Disposes of the connections after the client has disconnected. A clean connection goes back to its pool. A busy
+   * connection is closed, which PostgreSQL handles like any lost client. An idle connection that holds session state is
+   * reset and then pooled, or closed if a reset cannot remove the state.
+   */
   end(state: SessionState): void {
     if (!this.#ended) this.#user.clientCount -= 1;
     this.#ended = true;
@@ -195,7 +222,8 @@ export class SessionBackends {
     if (replica !== null) this.#context.pools.release(replica);
     if (primary === null) return;
     const isClean = primary.isIdle && !state.pins.isPinned && !state.pins.needsAudit && !state.settings.needsReadBack;
-    // A connection that still needs an audit is also closed: server-side code may have defined custom settings on it, and DISCARD ALL does not remove their names.
+    // A connection that still needs an audit is also closed: server-side code may have defined custom settings on it,
+    // and DISCARD ALL does not remove their names.
     if (isClean || primary.pendingResponses.size > 0 || state.pins.preventsBackendReuse || state.pins.needsAudit) {
       if (isClean) this.#context.pools.release(primary);
       else {
@@ -232,7 +260,10 @@ async function resetAndRelease(connection: BackendConnection, { pools }: Session
  * Queries the connection for the current values of the settings that the session may have changed, and records them in
  * the session.
  */
-export async function readBackSettings(connection: BackendConnection, { settings }: SessionState): Promise<void> {
+export async function refreshSettingsFromBackend(
+  connection: BackendConnection,
+  { settings }: SessionState,
+): Promise<void> {
   const query = settings.takeReadBackQuery();
   if (query === null) return;
   const [row] = await connection.query(query.sql);
@@ -243,14 +274,18 @@ export async function readBackSettings(connection: BackendConnection, { settings
   );
 }
 
-/** Audits the connection, and updates the session's settings and pins. A pin is state, such as a temporary table, that ties the session to this backend. `settingNamesSetByFunctions` lists the custom settings that functions in the database are known to set. */
+/**
+ * Audits the connection, and updates the session's settings and pins. A pin is state, such as a temporary table, that
+ * ties the session to this backend. `settingNamesSetByFunctions` lists the custom settings that functions in the
+ * database are known to set.
+ */
 export async function auditSessionState(
   connection: BackendConnection,
   state: SessionState,
   user: PoolUser,
-  namesSetByCode: ReadonlySet<string>,
+  settingNamesSetByFunctions: ReadonlySet<string>,
 ): Promise<void> {
-  state.pins.applyAudit(await auditSessionSettings(connection, state, user, namesSetByCode));
+  state.pins.applyAudit(await auditSessionSettings(connection, state, user, settingNamesSetByFunctions));
 }
 
 /** Audits the connection and returns the result, but updates only the session's settings, not its pins. */
@@ -258,9 +293,9 @@ export async function auditSessionSettings(
   connection: BackendConnection,
   { settings, customSettingNames }: SessionState,
   user: PoolUser,
-  namesSetByCode: ReadonlySet<string>,
+  settingNamesSetByFunctions: ReadonlySet<string>,
 ): Promise<SessionAuditResult> {
-  const customNames = [...new Set([...settings.customNames, ...namesSetByCode])];
+  const customNames = [...new Set([...settings.customNames, ...settingNamesSetByFunctions])];
   settings.clearChangedNames();
   const [row] = await connection.query(buildSessionAuditQuery(user.identity.user, customNames));
   const result = parseSessionAuditRow(row);
@@ -280,7 +315,9 @@ export async function auditSessionSettings(
     connection.loginSettingNames,
   );
   if (result.pins.includes('temporary objects')) connection.statementCache.hasTempObjects = true;
-  // Server-side functions can run DEALLOCATE ALL. They cannot deallocate a single statement, because the router prepares statements under names of its own. The backend therefore has either all of its prepared statements or none.
+  // Server-side functions can run DEALLOCATE ALL. They cannot deallocate a single statement, because the router
+  // prepares statements under names of its own. The backend therefore has either all of its prepared statements or
+  // none.
   if (!result.hasPreparedStatements) connection.statementCache.forgetAll();
   return result;
 }

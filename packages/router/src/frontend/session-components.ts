@@ -1,4 +1,5 @@
-// The interfaces through which the parts of a session (the dispatcher, the request sender, the outcome handler and session recovery) reach the session's state and main loop without depending on `Session`.
+// The interfaces through which the parts of a session (the dispatcher, the request sender, the outcome handler and
+// session recovery) reach the session's state and main loop without depending on `Session`.
 
 import type { SqlClassifier } from '@understudy/core/sql';
 import type { CatalogCache } from '../catalog/catalog-cache.ts';
@@ -35,7 +36,10 @@ export interface SessionComponents {
   readonly recordRoute: RouteListener;
 }
 
-/** The session's main loop, as seen by the session's components. They call the loop after every event that may let the session make progress. */
+/**
+ * The session's main loop, as seen by the session's components. They call the loop after every event that may let the
+ * session make progress.
+ */
 export interface SessionLoop {
   readonly ended: boolean;
   /** Dispatches queued requests until the queue is empty or the first request must wait. */

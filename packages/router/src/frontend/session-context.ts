@@ -1,6 +1,6 @@
 // The services that all sessions of one router share, and the messages that routers in different workers exchange.
 
-import type { RouterShowTable } from '@understudy/core/sql';
+import type { RouterTableName } from '@understudy/core/sql';
 import type { DatabaseRegistry } from '../catalog/database-registry.ts';
 import type { FreshnessTracker } from '../freshness/freshness-tracker.ts';
 import type { MultiplexedLaneManager } from '../lanes/lane-manager.ts';
@@ -17,16 +17,22 @@ import type { ParameterStatusCache } from './parameter-status.ts';
  * Provides the results of `SHOW understudy.clients` and similar commands, which need data from beyond a single session.
  */
 export interface AdminTableProvider {
-  show(table: RouterShowTable): LocalStatementResult | Promise<LocalStatementResult>;
+  show(table: RouterTableName): LocalStatementResult | Promise<LocalStatementResult>;
 }
 
 /** A message from one router to the routers in the other workers of the same proxy. */
 export type RouterPeerMessage =
   /** DDL has run in the database, so prepared statements and the cached catalog may be stale. */
   | { readonly kind: 'definition-changed'; readonly database: string }
-  /** A transaction was prepared for two-phase commit. Any client may now commit it, which also commits any DDL that the transaction ran. */
+  /**
+   * A transaction was prepared for two-phase commit. Any client may now commit it, which also commits any DDL that the
+   * transaction ran.
+   */
   | { readonly kind: 'prepared'; readonly name: string; readonly hasChangedCatalog: boolean }
-  /** Idle connections must be closed, because a session is about to run a statement, such as DROP DATABASE, that fails if its target database has other connections. */
+  /**
+   * Idle connections must be closed, because a session is about to run a statement, such as DROP DATABASE, that fails
+   * if its target database has other connections.
+   */
   | { readonly kind: 'close-idle' };
 
 /** The services shared by all sessions of one router. */

@@ -33,7 +33,11 @@ export function encodeStartupError(error: Error): Buffer {
   return new RouterFailure({ ...fields, severity: 'FATAL' }).toErrorResponse();
 }
 
-/** Returns the parameters to report to a new session. Tries the cache, then the primary, then the replicas, so that clients can still log in and read while there is no primary. Throws `RouterFailure`, or the error with which a server rejected the login or the settings. */
+/**
+ * Returns the parameters to report to a new session. Tries the cache, then the primary, then the replicas, so that
+ * clients can still log in and read while there is no primary. Throws `RouterFailure`, or the error with which a server
+ * rejected the login or the settings.
+ */
 export async function getInitialParameterStatus(
   context: SessionContext,
   backends: SessionBackends,
@@ -77,7 +81,8 @@ async function fetchInitialParameterStatus(
           await connection.query('');
           return connection.parameters;
         } finally {
-          // Close a replica connection on which the client's settings were applied, instead of pooling it. A replica accepts some settings that make every later query fail, such as a default isolation level of serializable.
+          // Close a replica connection on which the client's settings were applied, instead of pooling it. A replica
+          // accepts some settings that make every later query fail, such as a default isolation level of serializable.
           if (role === 'replica' && settings.values.size > 0) connection.destroy(new Error('used for a greeting only'));
           else if (backends.user.connectionSharing === 'shared') backends.release(connection);
         }

@@ -26,7 +26,7 @@ import { MultiplexedLane, type MultiplexedLaneRead, type MultiplexedReadListener
 /** Maximum number of lanes to one server for the same user, database and settings. */
 const MAX_LANES = 4;
 /** Another lane is opened when the best available lane has this many reads in flight. */
-const EXTRA_LANE_DEPTH = 64;
+const READS_IN_FLIGHT_BEFORE_NEW_LANE = 64;
 /** An idle lane goes back to the pool after this time. */
 const LANE_IDLE_TIMEOUT_MS = 1_000;
 const SWEEP_INTERVAL_MS = 25;
@@ -35,10 +35,10 @@ const SWEEP_INTERVAL_MS = 25;
  * the limits below.
  */
 const MIN_RUNS = 3;
-const MAX_MEAN_MS = 5;
+const MAX_MEAN_DURATION_MS = 5;
 /** Number of CPU cores that a server is assumed to have. Used by {@link estimateDurationOnIdleServerMs}. */
 const ASSUMED_CORES = 2;
-const MAX_MEAN_BYTES = 16 * 1024;
+const MAX_MEAN_RESPONSE_BYTES = 16 * 1024;
 const MAX_REQUEST_BYTES = 8 * 1024;
 const MAX_MESSAGES = 8;
 
@@ -53,7 +53,10 @@ export interface MultiplexedReadSubmission {
   readonly listener: MultiplexedReadListener;
   readonly server: RoutableServer;
   readonly role: ServerRole;
-  /** The election term of the current primary; the number increases with each election. Connections opened to the primary of an earlier term are not used. */
+  /**
+   * The election term of the current primary; the number increases with each election. Connections opened to the
+   * primary of an earlier term are not used.
+   */
   readonly term: number;
   readonly user: PoolUser;
   readonly settings: SettingsSet;
@@ -66,19 +69,22 @@ interface CachedGroup extends Pick<MultiplexedReadSubmission, 'role' | 'term' | 
   readonly group: LaneGroup;
 }
 
-/** Consecutive reads of the current event loop turn that go to the same lane. They are sent in a single socket write. */
+/**
+ * Consecutive reads of the current event loop turn that go to the same lane. They are sent in a single socket write.
+ */
 interface Batch extends Pick<MultiplexedReadSubmission, 'user' | 'settings'> {
   readonly lane: MultiplexedLane;
   readCount: number;
 }
 
 const batchHasCapacity = ({ lane, readCount }: Batch): boolean =>
-  readCount + 1 <= lane.maxBatchSize && lane.depth < EXTRA_LANE_DEPTH;
+  readCount + 1 <= lane.maxBatchSize && lane.inFlightCount < READS_IN_FLIGHT_BEFORE_NEW_LANE;
 
 /** Returns the lane with the fewest reads among those with capacity, or null if none has capacity. */
 function findLeastLoadedLane({ lanes }: LaneGroup, nowMs: number): MultiplexedLane | null {
   let best: MultiplexedLane | null = null;
-  for (const lane of lanes) if (lane.hasCapacity(nowMs) && (best === null || lane.depth < best.depth)) best = lane;
+  for (const lane of lanes)
+    if (lane.hasCapacity(nowMs) && (best === null || lane.inFlightCount < best.inFlightCount)) best = lane;
   return best;
 }
 
@@ -98,7 +104,10 @@ interface PendingLane {
  */
 export type MultiplexedLaneOpenResult = 'open' | 'cancelled' | 'failed';
 
-/** Exchanges the connection for a new one if earlier clients defined custom settings on it. The lane's clients must not see those settings. */
+/**
+ * Exchanges the connection for a new one if earlier clients defined custom settings on it. The lane's clients must not
+ * see those settings.
+ */
 async function replaceIfOtherClientsDefinedSettings(
   connection: BackendConnection,
   { values }: SettingsSet,
@@ -109,7 +118,10 @@ async function replaceIfOtherClientsDefinedSettings(
   return await pool.acquire('new').connection;
 }
 
-/** Applies the lane's settings. If server-side code may have changed settings without the router's knowledge, resets all settings first. */
+/**
+ * Applies the lane's settings. If server-side code may have changed settings without the router's knowledge, resets all
+ * settings first.
+ */
 async function prepareConnection(connection: BackendConnection, settings: SettingsSet): Promise<void> {
   if (connection.mayHaveUntrackedSettings) await resetSettings(connection);
   await applySettings(connection, settings);
@@ -141,8 +153,9 @@ export function canMultiplex(request: ClientRequest, settings: SettingsSet): boo
     request.destination !== 'replica'
   )
     return false;
-  for (const text of request.texts)
-    if (!text.parsed.isMultiplexable || !isQuickAndSmall(text) || readsConnectionAddress(text)) return false;
+  for (const statement of request.texts)
+    if (!statement.parsed.isMultiplexable || !isQuickAndSmall(statement) || readsConnectionAddress(statement))
+      return false;
   for (const name of TIMEOUT_SETTINGS) if (settings.values.has(name)) return false;
   // A client that receives server log messages would see the router's internal names for prepared statements in them.
   if (settings.receivesLogMessages) return false;
@@ -152,13 +165,16 @@ export function canMultiplex(request: ClientRequest, settings: SettingsSet): boo
 function isQuickAndSmall({ runStats }: CachedStatement): boolean {
   return (
     runStats.runCount >= MIN_RUNS &&
-    runStats.meanDurationMs <= MAX_MEAN_MS &&
-    runStats.meanResponseBytes <= MAX_MEAN_BYTES &&
+    runStats.meanDurationMs <= MAX_MEAN_DURATION_MS &&
+    runStats.meanResponseBytes <= MAX_MEAN_RESPONSE_BYTES &&
     !runStats.failedAsReadOnly
   );
 }
 
-/** Returns true if the statement queries the connection's network address. A lane may use a Unix socket, which has no such address. */
+/**
+ * Returns true if the statement queries the connection's network address. A lane may use a Unix socket, which has no
+ * such address.
+ */
 function readsConnectionAddress({ parsed }: CachedStatement): boolean {
   for (const { name } of parsed.functions)
     if (name.startsWith('inet_server_') || name.startsWith('inet_client_')) return true;
@@ -200,8 +216,8 @@ export function estimateDurationOnIdleServerMs(ms: number, busyConnections: numb
  * Records the duration and response size of one execution in the statement's moving averages, which span about eight
  * executions.
  */
-export function recordStatementRunStats(text: CachedStatement, ms: number, bytes: number): void {
-  const { runStats } = text;
+export function recordStatementRunStats(statement: CachedStatement, ms: number, bytes: number): void {
+  const { runStats } = statement;
   runStats.runCount += 1;
   const weight = 1 / Math.min(runStats.runCount, 8);
   runStats.meanDurationMs += (ms - runStats.meanDurationMs) * weight;
@@ -234,7 +250,9 @@ export class MultiplexedLaneManager {
   /**
    * Sends a read on a lane to the given server, and returns the queued read.
    *
-   * If no lane has capacity but one is being opened, returns a promise; the caller sends the read again once it resolves to `open`. The caller must wait, because if reads fell back to dedicated connections meanwhile, a burst of clients would empty the pool before the first lane had a connection.
+   * If no lane has capacity but one is being opened, returns a promise; the caller sends the read again once it
+   * resolves to `open`. The caller must wait, because if reads fell back to dedicated connections meanwhile, a burst of
+   * clients would empty the pool before the first lane had a connection.
    *
    * Returns null if no lane has capacity and none is being opened.
    */
@@ -247,7 +265,7 @@ export class MultiplexedLaneManager {
       batchTarget !== null && group.lanes.includes(batchTarget) && batchTarget.hasCapacity(now)
         ? batchTarget
         : findLeastLoadedLane(group, now);
-    if (best === null || (best.depth >= EXTRA_LANE_DEPTH && group.lanes.length < MAX_LANES)) {
+    if (best === null || (best.inFlightCount >= READS_IN_FLIGHT_BEFORE_NEW_LANE && group.lanes.length < MAX_LANES)) {
       this.#open(group, submission);
     }
     if (best === null) return group.opening?.result ?? null;
@@ -258,14 +276,20 @@ export class MultiplexedLaneManager {
     return read;
   }
 
-  /** Returns the server that the current batch goes to, if the batch has this user and these settings and can take another read. Otherwise returns null. */
+  /**
+   * Returns the server that the current batch goes to, if the batch has this user and these settings and can take
+   * another read. Otherwise returns null.
+   */
   getBatchServer(user: PoolUser, settings: SettingsSet): MemberId | null {
     const batch = this.#batch;
     if (batch === null || batch.user !== user || !batch.settings.equals(settings)) return null;
     return batchHasCapacity(batch) ? batch.lane.connection.member : null;
   }
 
-  /** Returns the read's lane group. Most reads use the same group as the previous read to the same server, so the last group is cached. */
+  /**
+   * Returns the read's lane group. Most reads use the same group as the previous read to the same server, so the last
+   * group is cached.
+   */
   #findGroup(submission: MultiplexedReadSubmission): LaneGroup {
     const last = this.#lastGroup.get(submission.server);
     if (
@@ -324,7 +348,8 @@ export class MultiplexedLaneManager {
         group.lanes.push(this.#createLane(connection, group, sendContext));
         return 'open';
       })
-      // If the lane cannot be opened, the waiting reads fall back to dedicated connections. The error can be dropped here: if it recurs on a dedicated connection, the client receives it then.
+      // If the lane cannot be opened, the waiting reads fall back to dedicated connections. The error can be dropped
+      // here: if it recurs on a dedicated connection, the client receives it then.
       .catch((error: unknown) =>
         error instanceof CheckoutSuperseded || error instanceof RouterFailure ? 'cancelled' : 'failed',
       )
@@ -360,7 +385,8 @@ export class MultiplexedLaneManager {
       for (const lane of group.lanes.slice()) {
         lane.evictQueuedReadsIfStalled(now);
         if (now - lane.connection.openedAtMs > this.#options.serverLifetimeMs) lane.isClosing = true;
-        if (lane.depth > 0 || (now - lane.emptySinceMs < LANE_IDLE_TIMEOUT_MS && !this.#isNeededByPool(lane))) continue;
+        if (lane.inFlightCount > 0 || (now - lane.emptySinceMs < LANE_IDLE_TIMEOUT_MS && !this.#isNeededByPool(lane)))
+          continue;
         this.#drop(lane, group);
         this.#pools.release(lane.connection);
       }
@@ -369,7 +395,10 @@ export class MultiplexedLaneManager {
     if (this.#groups.size === 0) this.#stopSweeper();
   }
 
-  /** Returns true if clients are waiting for a connection from the lane's pool, or for a free connection slot on the lane's server. Checking once per sweep is often enough. */
+  /**
+   * Returns true if clients are waiting for a connection from the lane's pool, or for a free connection slot on the
+   * lane's server. Checking once per sweep is often enough.
+   */
   #isNeededByPool({ connection }: MultiplexedLane): boolean {
     return connection.pool?.isExhausted ?? false;
   }
@@ -379,7 +408,7 @@ export class MultiplexedLaneManager {
       for (const lane of group.lanes.slice()) {
         const { member, role, term } = lane.connection;
         const isServerInRole =
-          role === 'primary' ? term >= topology.term : topology.replicas.some(r => r.id === member);
+          role === 'primary' ? term >= topology.term : topology.replicas.some(replica => replica.id === member);
         if (!isServerInRole) lane.destroy(new Error(`${member} is no ${role} any more`));
       }
     }

@@ -1,6 +1,10 @@
-// A lane is a multiplexed connection: one backend connection on which the quick autocommit reads of many clients are pipelined, each with its own Sync. Batching reads this way saves system calls and backend wake-ups, and needs far fewer connections than one per client.
+// A lane is a multiplexed connection: one backend connection on which the quick autocommit reads of many clients are
+// pipelined, each with its own Sync. Batching reads this way saves system calls and backend wake-ups, and needs far
+// fewer connections than one per client.
 //
-// PostgreSQL responds in order, so a FIFO queue matches responses to reads. Each response is buffered until its ReadyForQuery, so a read can be retried on a dedicated connection without the client noticing. A read is retried when:
+// PostgreSQL responds in order, so a FIFO queue matches responses to reads. Each response is buffered until its
+// ReadyForQuery, so a read can be retried on a dedicated connection without the client noticing. A read is retried
+// when:
 // - the lane's connection is lost
 // - the response is too large to buffer
 // - the read's SQL must be parsed again
@@ -10,7 +14,7 @@ import { performance } from 'node:perf_hooks';
 import { BackendMessageType, type ErrorFields, ProtocolError, readErrorFields } from '@understudy/wire';
 import type { BackendConnection, BackendConnectionOwner } from '../backend/connection.ts';
 import { Deque } from '../backend/deque.ts';
-import type { ResponseStatus } from '../backend/pending-responses.ts';
+import type { ResponseProgress } from '../backend/pending-responses.ts';
 import { restoreClientStatementNamesInError } from '../backend/prepared-statements.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
 import { markForReparse, RESULT_TYPE_CHANGED_ERROR } from '../requests/prepare.ts';
@@ -35,7 +39,8 @@ export interface MultiplexedReadListener {
  * - `lost`: the connection was lost.
  * - `shed`: the read was queued behind a slow read.
  * - `too-large`: the response exceeded the buffer limit.
- * - `anew`: the read failed after the router had answered its Parse message from the cache, so a backend must parse the SQL again.
+ * - `anew`: the read failed after the router had answered its Parse message from the cache, so a backend must parse the
+ *   SQL again.
  */
 export type ReadEvictionReason = 'lost' | 'shed' | 'too-large' | 'anew';
 
@@ -45,10 +50,16 @@ export type ReadEvictionReason = 'lost' | 'shed' | 'too-large' | 'anew';
  */
 export interface MultiplexedLaneRead {
   readonly request: ClientRequest;
-  /** Null once the read has been completed or evicted, or no longer has a client waiting for it. Any further response data is discarded. */
+  /**
+   * Null once the read has been completed or evicted, or no longer has a client waiting for it. Any further response
+   * data is discarded.
+   */
   listener: MultiplexedReadListener | null;
   readonly sentAtMs: number;
-  /** The buffered response, except for the latest range of bytes. That range is kept in `chunk`, `start` and `end`, so that an adjacent message can extend it instead of adding a buffer. */
+  /**
+   * The buffered response, except for the latest range of bytes. That range is kept in `chunk`, `start` and `end`, so
+   * that an adjacent message can extend it instead of adding a buffer.
+   */
   readonly responseBuffers: Buffer[];
   chunk: Buffer | null;
   start: number;
@@ -63,20 +74,30 @@ export interface MultiplexedLaneRead {
  */
 const MAX_RESPONSE_BYTES = 256 * 1024;
 /** Bounds of the in-flight limit, which is the number of reads that a lane may have in flight. */
-const MIN_DEPTH = 4;
-const MAX_DEPTH = 256;
-/** A read should complete within this time, so the in-flight limit is this time divided by the backend's mean service time per read. Queueing time is deliberately ignored: when reads queue because the machine is saturated, moving them to dedicated connections would only lower throughput. */
+const MIN_IN_FLIGHT_LIMIT = 4;
+const MAX_IN_FLIGHT_LIMIT = 256;
+/**
+ * A read should complete within this time, so the in-flight limit is this time divided by the backend's mean service
+ * time per read. Queueing time is deliberately ignored: when reads queue because the machine is saturated, moving them
+ * to dedicated connections would only lower throughput.
+ */
 const TARGET_LATENCY_MS = 50;
 /** Service time assumed before the lane has measured any read. */
 const INITIAL_SERVICE_MS = 1;
 /** Weight of the newest read in the moving average. */
 const SERVICE_TIME_WEIGHT = 1 / 16;
-/** Reads from one turn of the event loop share a lane as long as the backend can finish them within this time. Further reads may go to another lane, so that several backends work in parallel. */
+/**
+ * Reads from one turn of the event loop share a lane as long as the backend can finish them within this time. Further
+ * reads may go to another lane, so that several backends work in parallel.
+ */
 const MAX_BATCH_MS = 4;
 /** When the first read has blocked the lane for this long, the reads behind it are retried elsewhere. */
 const STALL_THRESHOLD_MS = 100;
 
-/** A backend connection shared by the autocommit reads of many clients. If a response cannot be matched to a read, the lane destroys the connection, because it could otherwise deliver one client's rows to another. */
+/**
+ * A backend connection shared by the autocommit reads of many clients. If a response cannot be matched to a read, the
+ * lane destroys the connection, because it could otherwise deliver one client's rows to another.
+ */
 export class MultiplexedLane implements BackendConnectionOwner {
   readonly connection: BackendConnection;
   readonly #sendContext: SendContext;
@@ -103,12 +124,12 @@ export class MultiplexedLane implements BackendConnectionOwner {
     connection.owner = this;
   }
 
-  get depth(): number {
+  get inFlightCount(): number {
     return this.#reads.size;
   }
 
   hasCapacity(nowMs: number): boolean {
-    if (this.isClosing || this.connection.isLost || this.#reads.size >= computeMaxDepth(this.#meanServiceMs))
+    if (this.isClosing || this.connection.isLost || this.#reads.size >= computeInFlightLimit(this.#meanServiceMs))
       return false;
     // A client is waiting for a dedicated connection. Let the lane drain, so that its connection can be handed over.
     if (this.connection.pool?.lanesMustReleaseConnection) return false;
@@ -156,7 +177,7 @@ export class MultiplexedLane implements BackendConnectionOwner {
 
   onResponse(
     _from: BackendConnection,
-    progress: ResponseStatus,
+    progress: ResponseProgress,
     type: number,
     chunk: Buffer,
     start: number,
@@ -187,7 +208,7 @@ export class MultiplexedLane implements BackendConnectionOwner {
       read.end = end;
       return;
     }
-    appendPendingRange(read);
+    moveLatestRangeToBuffers(read);
     read.chunk = chunk;
     read.start = start;
     read.end = end;
@@ -214,7 +235,7 @@ export class MultiplexedLane implements BackendConnectionOwner {
     const now = performance.now();
     const serviceMs = now - this.#headSinceMs;
     this.#buffer(read, chunk, start, end);
-    appendPendingRange(read);
+    moveLatestRangeToBuffers(read);
     this.#reads.shift();
     this.#headSinceMs = now;
     this.#meanServiceMs += (serviceMs - this.#meanServiceMs) * SERVICE_TIME_WEIGHT;
@@ -244,11 +265,11 @@ export class MultiplexedLane implements BackendConnectionOwner {
 }
 
 /** Returns how many reads with this service time complete within the target latency. */
-function computeMaxDepth(serviceMs: number): number {
-  return Math.min(MAX_DEPTH, Math.max(MIN_DEPTH, TARGET_LATENCY_MS / serviceMs));
+function computeInFlightLimit(serviceMs: number): number {
+  return Math.min(MAX_IN_FLIGHT_LIMIT, Math.max(MIN_IN_FLIGHT_LIMIT, TARGET_LATENCY_MS / serviceMs));
 }
 
-function appendPendingRange(read: MultiplexedLaneRead): void {
+function moveLatestRangeToBuffers(read: MultiplexedLaneRead): void {
   const { chunk, start, end } = read;
   if (chunk === null) return;
   read.responseBuffers.push(start === 0 && end === chunk.length ? chunk : chunk.subarray(start, end));

@@ -12,14 +12,19 @@ const DATABASE_OID_SQL =
 const ROLE_SETTINGS_SQL = `SELECT * FROM pg_catalog.pg_db_role_setting AS s
   WHERE s.setdatabase OPERATOR(pg_catalog.=) ANY (ARRAY[0, ${DATABASE_OID_SQL}])
     AND s.setrole OPERATOR(pg_catalog.=) ANY (ARRAY[0, (SELECT r.oid FROM pg_catalog.pg_roles AS r WHERE r.rolname OPERATOR(pg_catalog.=) SESSION_USER)])`;
-/** Selects a hash of the `ROLE_SETTINGS_SQL` rows, which serves as the version of the defaults. Also selects the database's OID, and the columns that {@link recordConnectionInfo} parses. */
+/**
+ * Selects a hash of the `ROLE_SETTINGS_SQL` rows, which serves as the version of the defaults. Also selects the
+ * database's OID, and the columns that {@link recordConnectionInfo} parses.
+ */
 const DEFAULTS_VERSION_SQL = `SELECT pg_catalog.hashtextextended(pg_catalog.json_agg(s ORDER BY s.setdatabase, s.setrole)::pg_catalog.text, 0), ${DATABASE_OID_SQL}, ${CONNECTION_INFO_COLUMNS}
   FROM (${ROLE_SETTINGS_SQL}) AS s`;
 /**
- * Selects the login default of every setting that a user may change, and whether that default comes from ALTER ROLE or ALTER DATABASE rather than from the configuration file.
+ * Selects the login default of every setting that a user may change, and whether that default comes from ALTER ROLE or
+ * ALTER DATABASE rather than from the configuration file.
  *
  * - Per-transaction settings and the like are excluded, because they have no default of their own.
- * - `role` and custom settings are added separately, because pg_settings does not list them. If a custom setting has several entries, the last one wins.
+ * - `role` and custom settings are added separately, because pg_settings does not list them. If a custom setting has
+ *   several entries, the last one wins.
  * - Settings of an extension that is not loaded yet are excluded, because they may be superuser-only.
  */
 const DEFAULT_VALUES_SQL = `SELECT pg_catalog.json_object_agg(name, pg_catalog.json_build_array(value, is_given, is_custom) ORDER BY of_role, of_database) FROM (
@@ -53,9 +58,11 @@ interface DefaultsSnapshot {
 }
 
 /**
- * Remembers the default settings found on the first connection of a pool user (a group of clients with equivalent logins), and computes the overrides that restore them.
+ * Remembers the default settings found on the first connection of a pool user (a group of clients with equivalent
+ * logins), and computes the overrides that restore them.
  *
- * A client connected directly to PostgreSQL keeps its defaults after ALTER ROLE … SET or ALTER DATABASE … SET. Pooled connections opened after such a change have the new defaults, so they need the overrides to behave the same way.
+ * A client connected directly to PostgreSQL keeps its defaults after ALTER ROLE … SET or ALTER DATABASE … SET. Pooled
+ * connections opened after such a change have the new defaults, so they need the overrides to behave the same way.
  */
 export class LoginDefaults {
   #original: DefaultsSnapshot | null = null;
@@ -65,7 +72,11 @@ export class LoginDefaults {
   /** True if a connection of a derived pool (see the constructor) had defaults that differ from the original ones. */
   #changedInDerivedPool = false;
 
-  /** @param parent Passed only for a derived pool, which is a pool whose connections log in with one client's own settings. `parent` holds the defaults of that client's original login, and is notified when the derived pool finds that the defaults have changed. */
+  /**
+   * @param parent Passed only for a derived pool, which is a pool whose connections log in with one client's own
+   *   settings. `parent` holds the defaults of that client's original login, and is notified when the derived pool
+   *   finds that the defaults have changed.
+   */
   constructor(parent: LoginDefaults | null = null) {
     this.#parent = parent;
   }
@@ -75,7 +86,10 @@ export class LoginDefaults {
     return this.#overrides;
   }
 
-  /** True if some connections have defaults that differ from those of the first connection. `overrides` cannot undo every such difference. */
+  /**
+   * True if some connections have defaults that differ from those of the first connection. `overrides` cannot undo
+   * every such difference.
+   */
   get haveChanged(): boolean {
     return this.#changedInDerivedPool || this.#latest?.version !== this.#original?.version;
   }
@@ -92,7 +106,8 @@ export class LoginDefaults {
       connection.end();
       throw new DatabaseReplacedError();
     }
-    // Record the connection's network path (direct, or through a proxy or NAT) right away. If the connection is lost during its first commit, the router uses the path to decide whether all of the backend's output has arrived.
+    // Record the connection's network path (direct, or through a proxy or NAT) right away. If the connection is lost
+    // during its first commit, the router uses the path to decide whether all of the backend's output has arrived.
     recordConnectionInfo(connection, connectionInfo);
     const knownSnapshot = [this.#original, this.#latest].find(snapshot => snapshot?.version === version);
     const { values } = knownSnapshot ?? (await this.#loadSnapshot(connection, version));
@@ -107,14 +122,16 @@ export class LoginDefaults {
     this.#original ??= this.#latest;
     // Keep the earlier overrides, because connections opened between two changes may still exist.
     this.#overrides = this.#overrides.with(diffLoginDefaults(this.#original.values, values));
-    if (this.#parent !== null) this.#parent.#onDerivedSnapshot(this.#latest);
+    if (this.#parent !== null) this.#parent.#onDerivedPoolSnapshot(this.#latest);
     return this.#latest;
   }
 
-  #onDerivedSnapshot({ version, values }: DefaultsSnapshot): void {
+  #onDerivedPoolSnapshot({ version, values }: DefaultsSnapshot): void {
     if (this.#original === null || this.#original.version === version) return;
     this.#changedInDerivedPool = true;
-    // Always treat DateStyle as explicitly set. DateStyle has two components, the output format and the field order, and the client may have specified only one. The other then comes from the role's or database's default, although pg_settings.source does not show that.
+    // Always treat DateStyle as explicitly set. DateStyle has two components, the output format and the field order,
+    // and the client may have specified only one. The other then comes from the role's or database's default, although
+    // pg_settings.source does not show that.
     const current: DefaultValues = { ...values, datestyle: [values['datestyle']?.[0] ?? null, true] };
     this.#overrides = this.#overrides.with(diffLoginDefaults(this.#original.values, current));
   }

@@ -3,7 +3,11 @@
 
 /** The server-side properties of a login, as opposed to the parameters that the client sends. */
 export interface LoginProfile {
-  /** A hash that stays the same as long as a login produces an equivalent session. It covers the role and database OIDs, the ALTER ROLE … SET and ALTER DATABASE … SET entries, the preloaded libraries and the right to connect. A connection opened before the hash changed must not serve a client that logged in after the change. */
+  /**
+   * A hash that stays the same as long as a login produces an equivalent session. It covers the role and database OIDs,
+   * the ALTER ROLE … SET and ALTER DATABASE … SET entries, the preloaded libraries and the right to connect. A
+   * connection opened before the hash changed must not serve a client that logged in after the change.
+   */
   readonly signature: string;
   /** OID of the role. The OID changes when a role is dropped and recreated. */
   readonly roleOid: string;
@@ -18,7 +22,10 @@ export interface LoginProfile {
    * sends in ParameterStatus messages at login.
    */
   readonly configLoadTime: string;
-  /** Number of the server's reserved connection slots (superuser_reserved_connections and reserved_connections) that this role may use. */
+  /**
+   * Number of the server's reserved connection slots (superuser_reserved_connections and reserved_connections) that
+   * this role may use.
+   */
   readonly reservedSlots: number;
   /**
    * The `understudy.…` settings from ALTER ROLE … SET and ALTER DATABASE … SET, as `name=value` without the prefix.
@@ -27,7 +34,10 @@ export interface LoginProfile {
   readonly routerSettings: readonly string[];
 }
 
-/** Used if the role or database does not exist, or if no server was queried. A missing role or database is then reported by the server when the backend connection logs in. */
+/**
+ * Used if the role or database does not exist, or if no server was queried. A missing role or database is then reported
+ * by the server when the backend connection logs in.
+ */
 export const UNKNOWN_LOGIN_PROFILE: LoginProfile = {
   signature: '',
   roleOid: '',
@@ -43,9 +53,11 @@ export const UNKNOWN_LOGIN_PROFILE: LoginProfile = {
 const COLUMN_COUNT = 8;
 
 /**
- * The select list that {@link parseLoginProfile} parses. In the enclosing query, `r` must be a pg_roles row and `d` a pg_database row, possibly null. The columns need no special privileges.
+ * The select list that {@link parseLoginProfile} parses. In the enclosing query, `r` must be a pg_roles row and `d` a
+ * pg_database row, possibly null. The columns need no special privileges.
  *
- * The hash leaves out role membership, most role attributes and the configuration file. Changes to those also reach running sessions, so they need no new connection.
+ * The hash leaves out role membership, most role attributes and the configuration file. Changes to those also reach
+ * running sessions, so they need no new connection.
  */
 export const LOGIN_PROFILE_COLUMNS = `
   pg_catalog.hashtextextended(pg_catalog.concat_ws(' ', r.oid, r.rolsuper, r.rolcanlogin, d.oid, d.datallowconn,

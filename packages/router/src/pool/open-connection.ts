@@ -8,7 +8,10 @@ import type { PoolUser } from './pool-users.ts';
 
 export type ServerRole = 'primary' | 'replica';
 
-/** Identifies a pool. All backends of a pool are on one server and differ only in what SET can change. `term` is a number that increases with each change of primary. */
+/**
+ * Identifies a pool. All backends of a pool are on one server and differ only in what SET can change. `term` is a
+ * number that increases with each change of primary.
+ */
 export interface PoolKey {
   readonly server: RoutableServer;
   readonly role: ServerRole;
@@ -16,7 +19,10 @@ export interface PoolKey {
   readonly user: PoolUser;
 }
 
-/** Waits until the replica `member` has replayed every commit made before `barrier` was created. Resolves to true when it has, or to false on timeout. */
+/**
+ * Waits until the replica `member` has replayed every commit made before `barrier` was created. Resolves to true when
+ * it has, or to false on timeout.
+ */
 export type WaitForReplicaReplay = (member: string, barrier: ReadBarrier) => Promise<boolean>;
 
 /** Thrown when a pool checkout is canceled or the topology has changed. The caller must route its request again. */
@@ -24,7 +30,10 @@ export class CheckoutSuperseded extends Error {
   override readonly name: string = 'CheckoutSuperseded';
 }
 
-/** Thrown when a replica may not yet have replayed a recent change to the role or the role's settings. Logging in to the replica could then give a different session than logging in to the primary. */
+/**
+ * Thrown when a replica may not yet have replayed a recent change to the role or the role's settings. Logging in to the
+ * replica could then give a different session than logging in to the primary.
+ */
 export class ReplicaLacksRoleChangesError extends CheckoutSuperseded {
   constructor(member: string) {
     super(`${member} has not replayed yet what a login finds on the primary`);
@@ -32,7 +41,9 @@ export class ReplicaLacksRoleChangesError extends CheckoutSuperseded {
 }
 
 /**
- * Opens a connection that any client of the pool can use. Before connecting to a replica, waits until the replica has replayed recent changes to the role and the role's settings. After connecting, records how the connection's default settings differ from those of the pool's other connections.
+ * Opens a connection that any client of the pool can use. Before connecting to a replica, waits until the replica has
+ * replayed recent changes to the role and the role's settings. After connecting, records how the connection's default
+ * settings differ from those of the pool's other connections.
  *
  * Rejects with ReplicaLacksRoleChangesError, DatabaseReplacedError, or any error of {@link BackendConnection.open}.
  */
@@ -62,7 +73,10 @@ export async function openPooledConnection(
   return connection;
 }
 
-/** Reads the default settings of a new connection. The read counts as part of connecting, so the connection is destroyed if the pool closes or the connect timeout expires. */
+/**
+ * Reads the default settings of a new connection. The read counts as part of connecting, so the connection is destroyed
+ * if the pool closes or the connect timeout expires.
+ */
 async function readLoginDefaults(
   connection: BackendConnection,
   user: PoolUser,
@@ -76,7 +90,8 @@ async function readLoginDefaults(
   try {
     await user.defaults.readFromConnection(connection, user.profile.databaseOid);
   } catch (error) {
-    // A restricted role may not be allowed to run these queries. Its clients then get whatever defaults the connection has.
+    // A restricted role may not be allowed to run these queries. Its clients then get whatever defaults the connection
+    // has.
     if (!(error instanceof StatementRefused)) throw error;
   } finally {
     clearTimeout(timer);

@@ -19,9 +19,12 @@ export interface PoolStatsRow {
   readonly waiting: number;
 }
 
-/** After a failover, the router opens this many connections to the new primary in advance for each pool that the old primary had, up to `MAX_PREWARMED_POOLS` pools. Other pools connect on demand. */
-const WARM_CONNECTIONS = 2;
-const WARM_POOLS = 16;
+/**
+ * After a failover, the router opens this many connections to the new primary in advance for each pool that the old
+ * primary had, up to `MAX_PREWARMED_POOLS` pools. Other pools connect on demand.
+ */
+const PREWARM_CONNECTIONS_PER_POOL = 2;
+const MAX_PREWARMED_POOLS = 16;
 
 /**
  * The pools of all servers. They are keyed by server, role, pool user (a group of clients with equivalent logins) and,
@@ -32,8 +35,11 @@ export class PoolManager {
   readonly #pools = new Map<string, BackendPool>();
   readonly #budgets = new Map<string, ServerConnectionBudget>();
   readonly #waitForReplay: WaitForReplicaReplay;
-  /** Users that had a pool on the previous primary. Connections for them are opened to the next primary before that server accepts writes. */
-  readonly #usersToWarm = new Map<string, PoolUser>();
+  /**
+   * Users that had a pool on the previous primary. Connections for them are opened to the next primary before that
+   * server accepts writes.
+   */
+  readonly #usersToPrewarm = new Map<string, PoolUser>();
   #idleSweepTimer: NodeJS.Timeout;
 
   constructor(options: RouterOptions, waitForReplay: WaitForReplicaReplay) {
@@ -57,7 +63,8 @@ export class PoolManager {
     const key = `${server.id} ${server.host} ${server.port} ${role} ${role === 'primary' ? term : 0} ${user.signature}`;
     let pool = this.#pools.get(key);
     if (pool === undefined) {
-      // A new pool often means that a role's settings have changed, and that new clients no longer use the role's old pool. Close the idle connections that the old pool no longer needs.
+      // A new pool often means that a role's settings have changed, and that new clients no longer use the role's old
+      // pool. Close the idle connections that the old pool no longer needs.
       for (const other of this.#pools.values()) other.closeSurplusIdle();
       pool = new BackendPool({ server, role, term, user }, this.#options, this.#getBudget(server), this.#waitForReplay);
       this.#pools.set(key, pool);
@@ -82,23 +89,25 @@ export class PoolManager {
       const isCurrent =
         role === 'primary'
           ? term >= topology.term
-          : topology.replicas.some(r => r.id === server.id && r.host === server.host && r.port === server.port);
+          : topology.replicas.some(
+              replica => replica.id === server.id && replica.host === server.host && replica.port === server.port,
+            );
       if (isCurrent) continue;
       this.#pools.delete(key);
       pool.close();
-      if (role === 'primary' && user.connectionSharing === 'shared' && this.#usersToWarm.size < WARM_POOLS)
-        this.#usersToWarm.set(user.signature, user);
+      if (role === 'primary' && user.connectionSharing === 'shared' && this.#usersToPrewarm.size < MAX_PREWARMED_POOLS)
+        this.#usersToPrewarm.set(user.signature, user);
     }
     const { primary, term } = topology;
     const nextPrimary = primary.kind === 'absent' ? primary.next : primary.server;
-    if (nextPrimary !== undefined) this.#warm(nextPrimary, term);
+    if (nextPrimary !== undefined) this.#prewarm(nextPrimary, term);
   }
 
   /** Opening a connection takes longer than a write, so connect to the new primary while it is still being promoted. */
-  #warm(server: RoutableServer, term: number): void {
-    for (const user of this.#usersToWarm.values())
-      this.getPool(server, 'primary', term, user).openInAdvance(WARM_CONNECTIONS);
-    this.#usersToWarm.clear();
+  #prewarm(server: RoutableServer, term: number): void {
+    for (const user of this.#usersToPrewarm.values())
+      this.getPool(server, 'primary', term, user).openInAdvance(PREWARM_CONNECTIONS_PER_POOL);
+    this.#usersToPrewarm.clear();
   }
 
   /** Returns all open pooled connections to a server. */
@@ -115,7 +124,10 @@ export class PoolManager {
   /**
    * Closes all idle connections, and marks the others to be closed when they return to their pool.
    *
-   * PostgreSQL drops, renames, moves or copies a database only if no other session is connected to it, and waits five seconds for such sessions to leave (CountOtherDBBackends in procarray.c). The router's unused connections must not block these statements. Busy connections are marked because some become unused a moment later, such as those shared by multiplexed reads and those being cleaned after their client left.
+   * PostgreSQL drops, renames, moves or copies a database only if no other session is connected to it, and waits five
+   * seconds for such sessions to leave (CountOtherDBBackends in procarray.c). The router's unused connections must not
+   * block these statements. Busy connections are marked because some become unused a moment later, such as those shared
+   * by multiplexed reads and those being cleaned after their client left.
    */
   invalidateAllConnections(): void {
     for (const pool of this.#pools.values()) pool.invalidateConnections();

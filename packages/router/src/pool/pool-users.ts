@@ -12,7 +12,10 @@ export interface ClientIdentity {
   readonly keys: ScramClientKeys;
 }
 
-/** A role with its most recently verified SCRAM keys. After a password change, the new keys are also used to open connections for clients that logged in earlier. */
+/**
+ * A role with its most recently verified SCRAM keys. After a password change, the new keys are also used to open
+ * connections for clients that logged in earlier.
+ */
 interface RoleIdentity {
   readonly user: string;
   keys: ScramClientKeys;
@@ -31,18 +34,27 @@ export interface PoolUser {
    * was opened for it, and no other client uses it.
    */
   readonly connectionSharing: 'shared' | 'dedicated';
-  /** Marks the primary's WAL position at the time when the router first saw this login. A replica that has not replayed that far may still apply outdated role settings at login. Null disables the check. */
+  /**
+   * Marks the primary's WAL position at the time when the router first saw this login. A replica that has not replayed
+   * that far may still apply outdated role settings at login. Null disables the check.
+   */
   readonly loginBarrier: ReadBarrier | null;
   /** The profile seen by the most recent login. */
   profile: LoginProfile;
   readonly defaults: LoginDefaults;
-  /** False once new clients with the same login get a different `PoolUser`, for example after ALTER ROLE … SET. From then on, this instance serves only the clients that were already connected. */
+  /**
+   * False once new clients with the same login get a different `PoolUser`, for example after ALTER ROLE … SET. From
+   * then on, this instance serves only the clients that were already connected.
+   */
   isCurrent: boolean;
   /** Number of connected sessions. */
   clientCount: number;
 }
 
-/** Returns a derived pool user, which has pools of its own. Their connections log in with `settings` as their defaults. The fields that are not overridden are inherited from `user` through the prototype, so they reflect later changes. */
+/**
+ * Returns a derived pool user, which has pools of its own. Their connections log in with `settings` as their defaults.
+ * The fields that are not overridden are inherited from `user` through the prototype, so they reflect later changes.
+ */
 export function derivePoolUserWithSettings(user: PoolUser, settings: ReadonlyMap<string, string>): PoolUser {
   const overrides: Partial<PoolUser> = {
     startupParameters: new Map([...settings, ...user.startupParameters]),
@@ -52,7 +64,10 @@ export function derivePoolUserWithSettings(user: PoolUser, settings: ReadonlyMap
   return Object.assign(Object.create(user) as PoolUser, overrides);
 }
 
-/** Maximum size of each map in the registry. Beyond it, the oldest entry is evicted. An evicted login gets a new `PoolUser` the next time, which only costs memory. */
+/**
+ * Maximum size of each map in the registry. Beyond it, the oldest entry is evicted. An evicted login gets a new
+ * `PoolUser` the next time, which only costs memory.
+ */
 const MAX_ENTRIES = 10_000;
 
 /** Interns pool users, so that thousands of clients of one application share one instance and one copy of its keys. */
@@ -64,7 +79,11 @@ export class PoolUserRegistry {
   readonly #onNewLogin: () => ReadBarrier | null;
   #lastId = 0;
 
-  /** @param onNewLogin Called for a login that differs from all earlier ones. The cause may be a change to the role that has not reached the replicas yet. The callback therefore returns a barrier: the WAL position that a replica must reach before it serves this login. */
+  /**
+   * @param onNewLogin Called for a login that differs from all earlier ones. The cause may be a change to the role that
+   *   has not reached the replicas yet. The callback therefore returns a barrier: the WAL position that a replica must
+   *   reach before it serves this login.
+   */
   constructor(onNewLogin: () => ReadBarrier | null) {
     this.#onNewLogin = onNewLogin;
   }
@@ -98,7 +117,9 @@ export class PoolUserRegistry {
     }
     const signature = `${profile.signature} ${loginKey}`;
     let user = this.#bySignature.get(signature);
-    // Also create a new pool user if the defaults have changed. This covers a role change that was later reverted: the signature is the same as before, but connections opened in between have the changed defaults and must not serve new clients.
+    // Also create a new pool user if the defaults have changed. This covers a role change that was later reverted: the
+    // signature is the same as before, but connections opened in between have the changed defaults and must not serve
+    // new clients.
     if (user === undefined || user.defaults.haveChanged) {
       this.#lastId += 1;
       user = {
@@ -107,29 +128,30 @@ export class PoolUserRegistry {
         connectionSharing: 'shared',
         loginBarrier: this.#onNewLogin(),
       };
-      setBounded(this.#bySignature, signature, user);
+      setWithEviction(this.#bySignature, signature, user);
     }
     const previous = this.#latestByLogin.get(loginKey);
     if (previous !== user) {
       if (previous !== undefined) previous.isCurrent = false;
       user.isCurrent = true;
-      setBounded(this.#latestByLogin, loginKey, user);
+      setWithEviction(this.#latestByLogin, loginKey, user);
     }
     user.profile = profile;
     return user;
   }
 
   #getRoleIdentity({ user, keys }: ClientIdentity, profile: LoginProfile): ClientIdentity {
-    // A role that was dropped and recreated has a new OID. Including the OID keeps clients of the old role from using the new role's password.
+    // A role that was dropped and recreated has a new OID. Including the OID keeps clients of the old role from using
+    // the new role's password.
     const roleKey = `${profile.roleOid} ${user}`;
     let role = this.#roles.get(roleKey);
-    if (role === undefined) setBounded(this.#roles, roleKey, (role = { user, keys }));
+    if (role === undefined) setWithEviction(this.#roles, roleKey, (role = { user, keys }));
     role.keys = keys;
     return role;
   }
 }
 
-function setBounded<T>(map: Map<string, T>, key: string, value: T): void {
+function setWithEviction<T>(map: Map<string, T>, key: string, value: T): void {
   if (map.size >= MAX_ENTRIES) map.delete(map.keys().next().value as string);
   map.set(key, value);
 }

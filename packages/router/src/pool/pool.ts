@@ -3,7 +3,7 @@
 // sessions, and by lanes, which multiplex the reads of many clients on one connection.
 
 import { performance } from 'node:perf_hooks';
-import type { BackendConnection, ConnectionOwningPool, SequenceUsingSession } from '../backend/connection.ts';
+import type { BackendConnection, BackendConnectionPool, SequenceStateOwner } from '../backend/connection.ts';
 import { Deque } from '../backend/deque.ts';
 import { LoginRefused } from '../backend/login.ts';
 import type { SettingsSet } from '../backend/settings-set.ts';
@@ -21,7 +21,10 @@ import { type CheckoutMode, PoolWaiter } from './waiter.ts';
 /** A pending checkout of a connection. */
 export interface PendingCheckout {
   readonly connection: Promise<BackendConnection>;
-  /** Removes the checkout from the queue. If a connection is already being opened for the checkout, that connection goes to the pool. */
+  /**
+   * Removes the checkout from the queue. If a connection is already being opened for the checkout, that connection goes
+   * to the pool.
+   */
   readonly cancel: () => void;
 }
 
@@ -31,21 +34,35 @@ export interface ServerConnectionBudget {
   readonly pools: Set<BackendPool>;
 }
 
-/** Maximum number of connections being opened at once. Each costs the server a new process, and the first few are usually enough to serve a burst of waiters. The limit does not slow down growth of the pool, because the next connection is opened as soon as an earlier one is ready. */
+/**
+ * Maximum number of connections being opened at once. Each costs the server a new process, and the first few are
+ * usually enough to serve a burst of waiters. The limit does not slow down growth of the pool, because the next
+ * connection is opened as soon as an earlier one is ready.
+ */
 const MAX_CONCURRENT_OPENS = 4;
 /**
  * Up to this pool size, each writing session gets the same connection every time, so that an application with few
  * clients can use currval() and lastval() as on a direct connection.
  */
-const DEFAULT_AFFINITY_CONNECTIONS = 8;
-/** When a session has waited this long, lanes give up a connection if they hold more than 1/`POOL_CONNECTIONS_PER_LANE` of the pool. */
+const DEFAULT_AFFINITY_LIMIT = 8;
+/**
+ * When a session has waited this long, lanes give up a connection if they hold more than 1/`POOL_CONNECTIONS_PER_LANE`
+ * of the pool.
+ */
 const LANE_YIELD_AFTER_MS = 250;
-const CONNECTIONS_PER_LANE = 8;
+const POOL_CONNECTIONS_PER_LANE = 8;
 /** After a server reports too many connections, no new one is opened for this long. */
 const REFUSAL_BACKOFF_MS = 500;
-/** After closing a connection to make room, the pool waits this long before it opens another, because the closed connection counts against the server's limits until its backend has exited. */
-const BACKEND_EXIT_MS = 20;
-/** If a client's role can no longer log in, no new connection can be opened for that client. The client then waits this long for an existing connection. The wait is limited because the sessions that hold those connections may never return them. */
+/**
+ * After closing a connection to make room, the pool waits this long before it opens another, because the closed
+ * connection counts against the server's limits until its backend has exited.
+ */
+const BACKEND_EXIT_WAIT_MS = 20;
+/**
+ * If a client's role can no longer log in, no new connection can be opened for that client. The client then waits this
+ * long for an existing connection. The wait is limited because the sessions that hold those connections may never
+ * return them.
+ */
 const REVOKED_LOGIN_WAIT_MS = 1_000;
 const TOO_MANY_CONNECTIONS = '53300';
 /**
@@ -60,7 +77,7 @@ const acceptAny = (): boolean => true;
  * The connections of one user to one database on one server. Sessions check them out for a request or transaction, and
  * waiters are served in FIFO order.
  */
-export class BackendPool implements ConnectionOwningPool {
+export class BackendPool implements BackendConnectionPool {
   readonly key: PoolKey;
   /** All open connections, idle or checked out. */
   readonly connections: Set<BackendConnection> = new Set();
@@ -116,16 +133,18 @@ export class BackendPool implements ConnectionOwningPool {
   /**
    * True if a lane must give its connection back to the pool for the sake of waiting sessions. This is the case if:
    * - lanes hold more than half of the pool, or
-   * - lanes hold more than 1/`POOL_CONNECTIONS_PER_LANE` of the pool, and a session has waited for `LANE_YIELD_AFTER_MS`.
+   * - lanes hold more than 1/`POOL_CONNECTIONS_PER_LANE` of the pool, and a session has waited for
+   *   `LANE_YIELD_AFTER_MS`.
    *
-   * Otherwise lanes keep their connections: a short queue clears quickly, and closing a lane would add all of its reads to the queue.
+   * Otherwise lanes keep their connections: a short queue clears quickly, and closing a lane would add all of its reads
+   * to the queue.
    */
   get lanesMustReleaseConnection(): boolean {
     const firstWaiter = this.#waiters.peek();
     if (firstWaiter === undefined) return false;
     if (this.#laneCount * 2 > this.#size) return true;
     return (
-      this.#laneCount * CONNECTIONS_PER_LANE > this.#size &&
+      this.#laneCount * POOL_CONNECTIONS_PER_LANE > this.#size &&
       performance.now() - firstWaiter.queuedAtMs > LANE_YIELD_AFTER_MS
     );
   }
@@ -134,7 +153,10 @@ export class BackendPool implements ConnectionOwningPool {
     this.#laneCount += change;
   }
 
-  /** True if clients are waiting in this pool. Also true if the server's connection limit is reached and clients are waiting in another pool of that server. */
+  /**
+   * True if clients are waiting in this pool. Also true if the server's connection limit is reached and clients are
+   * waiting in another pool of that server.
+   */
   get isExhausted(): boolean {
     if (this.#waiters.size > 0) return true;
     if (this.#budget.connectionCount < this.#options.maxServerConnections) return false;
@@ -146,13 +168,21 @@ export class BackendPool implements ConnectionOwningPool {
     return this.#size === 0 && this.#waiters.size === 0;
   }
 
-  /** True if a connection can be given to a lane without starving sessions that need a connection of their own. Even if sessions are waiting, a small share of the pool may go to lanes, because each lane takes many reads out of the queue. */
+  /**
+   * True if a connection can be given to a lane without starving sessions that need a connection of their own. Even if
+   * sessions are waiting, a small share of the pool may go to lanes, because each lane takes many reads out of the
+   * queue.
+   */
   get canSpareForLane(): boolean {
-    if (this.#waiters.size > 0) return (this.#laneCount + 1) * CONNECTIONS_PER_LANE <= this.#size;
+    if (this.#waiters.size > 0) return (this.#laneCount + 1) * POOL_CONNECTIONS_PER_LANE <= this.#size;
     return this.#idle.length > 0 || this.#size < this.#options.poolSize / 2;
   }
 
-  /** Checks out an idle connection without waiting. Prefers a connection that satisfies `isSuitable` and already has these settings, then one that only satisfies `isSuitable`, then any idle connection. Returns null if the caller must queue. */
+  /**
+   * Checks out an idle connection without waiting. Prefers a connection that satisfies `isSuitable` and already has
+   * these settings, then one that only satisfies `isSuitable`, then any idle connection. Returns null if the caller
+   * must queue.
+   */
   tryAcquire(
     settings: SettingsSet,
     isSuitable: (connection: BackendConnection) => boolean = acceptAny,
@@ -165,9 +195,14 @@ export class BackendPool implements ConnectionOwningPool {
     );
   }
 
-  /** Like {@link tryAcquire}, for a session that uses sequences. The values of currval() and lastval() are stored per backend, so the first choice is the session's previous connection. The second choice is a connection that holds no such values for any session that is still connected. If there is neither and the pool is small, returns null even if there are idle connections, so that a new one is opened. */
+  /**
+   * Like {@link tryAcquire}, for a session that uses sequences. The values of currval() and lastval() are stored per
+   * backend, so the first choice is the session's previous connection. The second choice is a connection that holds no
+   * such values for any session that is still connected. If there is neither and the pool is small, returns null even
+   * if there are idle connections, so that a new one is opened.
+   */
   tryAcquireWithAffinity(
-    session: SequenceUsingSession,
+    session: SequenceStateOwner,
     settings: SettingsSet,
     isSuitable: (connection: BackendConnection) => boolean,
   ): BackendConnection | null {
@@ -178,10 +213,12 @@ export class BackendPool implements ConnectionOwningPool {
       sequenceOwner === null || sequenceOwner.hasEnded;
     const found =
       this.#takeIdle('tcp', null, wasLastUsedBySession) ??
-      this.#takeIdle('tcp', settings, c => hasNoSequenceOwner(c) && isSuitable(c)) ??
+      this.#takeIdle('tcp', settings, connection => hasNoSequenceOwner(connection) && isSuitable(connection)) ??
       this.#takeIdle('tcp', null, hasNoSequenceOwner);
     if (found !== null || this.#size < this.#affinityLimit) return found;
-    // Every suitable idle connection holds another session's sequence values, which this session may overwrite. Sessions read those values soon after writing, so the connection that has been idle the longest is the safest choice.
+    // Every suitable idle connection holds another session's sequence values, which this session may overwrite.
+    // Sessions read those values soon after writing, so the connection that has been idle the longest is the safest
+    // choice.
     const index = this.#hasSequenceAffinity ? this.#idle.findIndex(({ address }) => address.socket === undefined) : -1;
     return index < 0 ? this.tryAcquire(settings, isSuitable) : (this.#idle.splice(index, 1)[0] ?? null);
   }
@@ -190,7 +227,7 @@ export class BackendPool implements ConnectionOwningPool {
   get #affinityLimit(): number {
     const { poolSize, maxServerConnections } = this.#options;
     const halfOfLimit = Math.floor(Math.min(poolSize, maxServerConnections) / 2);
-    return this.#hasSequenceAffinity ? halfOfLimit : Math.min(halfOfLimit, DEFAULT_AFFINITY_CONNECTIONS);
+    return this.#hasSequenceAffinity ? halfOfLimit : Math.min(halfOfLimit, DEFAULT_AFFINITY_LIMIT);
   }
 
   enableSequenceAffinity(): void {
@@ -254,7 +291,8 @@ export class BackendPool implements ConnectionOwningPool {
       connection.end();
       return;
     }
-    // A replica connection on which user-defined code has run is closed rather than reset. This is rare, because such code runs on a replica only if the client explicitly routes it there.
+    // A replica connection on which user-defined code has run is closed rather than reset. This is rare, because such
+    // code runs on a replica only if the client explicitly routes it there.
     const isUnusable =
       !this.#reusableConnections.has(connection) ||
       !connection.isIdle ||
@@ -294,8 +332,8 @@ export class BackendPool implements ConnectionOwningPool {
       this.#waiters.shift();
       return true;
     }
-    const isFull = this.#budget.connectionCount >= this.#options.maxServerConnections;
-    if (waiter.mode === 'prefer-new' && (isFull || !this.#hasRoom())) waiter.mode = 'tcp';
+    const isServerFull = this.#budget.connectionCount >= this.#options.maxServerConnections;
+    if (waiter.mode === 'prefer-new' && (isServerFull || !this.#hasRoom())) waiter.mode = 'tcp';
     const idleConnection = this.#takeIdleForMode(waiter.mode);
     if (
       idleConnection === null &&
@@ -334,7 +372,10 @@ export class BackendPool implements ConnectionOwningPool {
     this.serveWaiters();
   }
 
-  /** True if the pool may keep `count` idle connections. If the role has changed and new clients use another pool, this pool keeps at most one idle connection per remaining client. */
+  /**
+   * True if the pool may keep `count` idle connections. If the role has changed and new clients use another pool, this
+   * pool keeps at most one idle connection per remaining client.
+   */
   #mayKeepIdle(count: number): boolean {
     const { isCurrent, clientCount } = this.key.user;
     return isCurrent || count <= clientCount;
@@ -394,7 +435,10 @@ export class BackendPool implements ConnectionOwningPool {
     return this.#budget.connectionCount < maxServerConnections + reservedSlots;
   }
 
-  /** Closes an idle connection of another pool with the same role or database, because such connections count against PostgreSQL's per-role and per-database connection limits. Returns false if there is none. */
+  /**
+   * Closes an idle connection of another pool with the same role or database, because such connections count against
+   * PostgreSQL's per-role and per-database connection limits. Returns false if there is none.
+   */
   #evictFromRelatedPool(): boolean {
     const { identity, database } = this.key.user;
     for (const other of this.#budget.pools) {
@@ -427,7 +471,10 @@ export class BackendPool implements ConnectionOwningPool {
     }
   }
 
-  /** Handles a failure to open a connection. The waiter is queued again if an existing connection may serve it later, or if closing another pool's connection has made room. Otherwise the waiter fails with the error. */
+  /**
+   * Handles a failure to open a connection. The waiter is queued again if an existing connection may serve it later, or
+   * if closing another pool's connection has made room. Otherwise the waiter fails with the error.
+   */
   #onOpenFailed(waiter: PoolWaiter, error: Error): void {
     if (waiter.mode === 'prefer-new' && !this.#closed && this.#size > this.#laneCount) {
       waiter.mode = 'tcp';
@@ -441,20 +488,25 @@ export class BackendPool implements ConnectionOwningPool {
       LOGIN_REVOKED_CODES.has(code) &&
       this.#size > this.#laneCount &&
       performance.now() - waiter.queuedAtMs < REVOKED_LOGIN_WAIT_MS;
-    const isFull = code === TOO_MANY_CONNECTIONS || waitsForExisting;
-    const hasMadeRoom = isFull && !this.#closed && this.#evictFromRelatedPool();
+    const mustWaitForRoom = code === TOO_MANY_CONNECTIONS || waitsForExisting;
+    const hasMadeRoom = mustWaitForRoom && !this.#closed && this.#evictFromRelatedPool();
     if (this.#closed) waiter.fail(new CheckoutSuperseded());
-    else if (isFull && (hasMadeRoom || this.#size > 0)) {
-      const pauseMs = hasMadeRoom ? BACKEND_EXIT_MS : REFUSAL_BACKOFF_MS;
+    else if (mustWaitForRoom && (hasMadeRoom || this.#size > 0)) {
+      const pauseMs = hasMadeRoom ? BACKEND_EXIT_WAIT_MS : REFUSAL_BACKOFF_MS;
       this.#openBackoffUntilMs = performance.now() + pauseMs;
-      // Add a millisecond, because a timer can fire that much early. If it did, the backoff would still apply, and no later event would serve the waiters.
+      // Add a millisecond, because a timer can fire that much early. If it did, the backoff would still apply, and no
+      // later event would serve the waiters.
       setTimeout(() => this.serveWaiters(), pauseMs + 1).unref();
       this.#waiters.unshiftAll([waiter]);
     } else waiter.fail(error);
     this.serveWaiters();
   }
 
-  /** Ensures that no currently open connection is handed out again. Used, among other cases, when a connection closes unexpectedly: the backends of a dying server exit one by one, so a request sent to one that is still running would be lost too. Only a new connection proves that the server is alive. */
+  /**
+   * Ensures that no currently open connection is handed out again. Used, among other cases, when a connection closes
+   * unexpectedly: the backends of a dying server exit one by one, so a request sent to one that is still running would
+   * be lost too. Only a new connection proves that the server is alive.
+   */
   invalidateConnections(): void {
     this.#reusableConnections = new WeakSet();
     this.closeIdle(Number.POSITIVE_INFINITY);

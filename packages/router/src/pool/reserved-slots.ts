@@ -6,7 +6,10 @@ import { performance } from 'node:perf_hooks';
 const UNLOCK_AFTER_MS = 2_000;
 const UNLOCKED_FOR_MS = 10_000;
 
-/** Decides when a pool may use its role's reserved connection slots. The slots stay unused as long as ordinary connections return to the pool quickly. */
+/**
+ * Decides when a pool may use its role's reserved connection slots. The slots stay unused as long as ordinary
+ * connections return to the pool quickly.
+ */
 export class ReservedConnectionSlots {
   /** Called when the reserved slots may have become available, so that the pool tries to serve its waiters again. */
   readonly #onUnlock: () => void;
@@ -18,19 +21,22 @@ export class ReservedConnectionSlots {
     this.#onUnlock = onUnlock;
   }
 
-  /** Returns how many of the `count` reserved slots may be used now. `queuedAtMs` is the time at which the pool's first waiter was queued. */
-  availableSlots(sinceMs: number, count: number): number {
+  /**
+   * Returns how many of the `count` reserved slots may be used now. `queuedAtMs` is the time at which the pool's first
+   * waiter was queued.
+   */
+  availableSlots(queuedAtMs: number, count: number): number {
     if (count === 0) return 0;
     const now = performance.now();
-    const leftMs = sinceMs + UNLOCK_AFTER_MS - now;
-    if (leftMs <= 0) this.#unlockedUntilMs = now + UNLOCKED_FOR_MS;
+    const remainingMs = queuedAtMs + UNLOCK_AFTER_MS - now;
+    if (remainingMs <= 0) this.#unlockedUntilMs = now + UNLOCKED_FOR_MS;
     if (now < this.#unlockedUntilMs) return count;
     if (this.#timer === null) {
       const onTimer = (): void => {
         this.#timer = null;
         this.#onUnlock();
       };
-      this.#timer = setTimeout(onTimer, leftMs + 1).unref();
+      this.#timer = setTimeout(onTimer, remainingMs + 1).unref();
     }
     return 0;
   }

@@ -8,7 +8,8 @@ import { poolQueueTimeoutError } from '../errors.ts';
  * The kind of connection that a checkout asks for.
  *
  * - `tcp`: a TCP connection.
- * - `unix-socket`: a Unix socket connection if possible. Such a connection is cheaper for both ends, but inet_server_port() and similar functions return null on it, so it is used only for multiplexed reads.
+ * - `unix-socket`: a Unix socket connection if possible. Such a connection is cheaper for both ends, but
+ *   inet_server_port() and similar functions return null on it, so it is used only for multiplexed reads.
  * - `new`: a TCP connection that has never been used.
  * - `prefer-new`: like `new` if there is room for another connection, otherwise like `tcp`.
  */

@@ -1,8 +1,16 @@
-// Resolves in-doubt commits: the connection to the primary was lost after a commit was sent and before it was confirmed.
+// Resolves in-doubt commits: the connection to the primary was lost after a commit was sent and before it was
+// confirmed.
 //
-// The router obtains the transaction ID before the commit (see `trackCommit`). After losing the connection, it waits for a primary and calls pg_xact_status() on that primary. The call alone is not safe: if the transaction's WAL never reached the new primary, or was not flushed before a restart, the same ID may since have been assigned to another transaction. Each promotion and restart therefore records a transaction ID boundary, which is the next ID to be assigned at that moment. If the lost transaction's ID is at or above the boundary, the transaction was rolled back. If the ID is below the boundary, pg_xact_status() can be trusted. Without a usable boundary the status is unknown.
+// The router obtains the transaction ID before the commit (see `trackCommit`). After losing the connection, it waits
+// for a primary and calls pg_xact_status() on that primary. The call alone is not safe: if the transaction's WAL never
+// reached the new primary, or was not flushed before a restart, the same ID may since have been assigned to another
+// transaction. Each promotion and restart therefore records a transaction ID boundary, which is the next ID to be
+// assigned at that moment. If the lost transaction's ID is at or above the boundary, the transaction was rolled back.
+// If the ID is below the boundary, pg_xact_status() can be trusted. Without a usable boundary the status is unknown.
 //
-// If the same server is still running and only the connection was lost, the commit may be visible but not yet replicated. Before it reports success, the router then makes a synchronous commit of its own, which ensures that the standbys have the earlier commit too.
+// If the same server is still running and only the connection was lost, the commit may be visible but not yet
+// replicated. Before it reports success, the router then makes a synchronous commit of its own, which ensures that the
+// standbys have the earlier commit too.
 
 import { performance } from 'node:perf_hooks';
 import {
@@ -26,7 +34,10 @@ const COMMITTED: CommitStatus = { kind: 'committed' };
 export const ROLLED_BACK_STATUS: CommitStatus = { kind: 'rolled-back' };
 const unknownStatus = (reason: string): CommitStatus => ({ kind: 'unknown', reason });
 
-/** Determines whether a lost commit took effect, by querying the new primary, or the old primary once it is reachable again. Retries until `deadlineAtMs` (monotonic clock), and then returns `unknown`. */
+/**
+ * Determines whether a lost commit took effect, by querying the new primary, or the old primary once it is reachable
+ * again. Retries until `deadlineAtMs` (monotonic clock), and then returns `unknown`.
+ */
 export async function resolveCommitStatus(
   commit: LostCommit,
   { context, backends, state }: SessionComponents,
@@ -75,8 +86,11 @@ async function queryPrimary(
     : await queryOnSamePrimary(commit, connection, topology);
 }
 
-/** Commits a transaction that writes a WAL record, and so waits for the synchronous standbys. The statement sets synchronous_commit itself, because another client may have changed that setting on the connection. */
-const WAIT_FOR_REPLICAS_SQL = `SELECT pg_catalog.set_config('synchronous_commit', 'on', true), pg_catalog.pg_logical_emit_message(true, 'understudy', '')`;
+/**
+ * Commits a transaction that writes a WAL record, and so waits for the synchronous standbys. The statement sets
+ * synchronous_commit itself, because another client may have changed that setting on the connection.
+ */
+const SYNCHRONOUS_COMMIT_SQL = `SELECT pg_catalog.set_config('synchronous_commit', 'on', true), pg_catalog.pg_logical_emit_message(true, 'understudy', '')`;
 
 /**
  * Queries the status when the primary has not changed: the server restarted, or only the connection was lost. Returns
@@ -89,19 +103,21 @@ async function queryOnSamePrimary(
 ): Promise<CommitStatus | null> {
   requestConnectionInfo(connection);
   await connection.query('SELECT 1');
-  const plan = planCommitStatusCheckOnSamePrimary(commit, connection.serverIncarnation, restart);
+  const plan = planCommitStatusCheckOnSamePrimary(commit, connection.serverRunId, restart);
   if (plan.kind === 'rolled-back' || plan.kind === 'unknown') return plan;
   if (plan.kind === 'wait') return null;
   const status = await queryXactStatus(commit.xid, connection);
-  // The server has not restarted, so the lost commit may be visible locally but not yet replicated. Make a second, synchronous commit. WAL is replicated in order, so once the standbys acknowledge the second commit, they have the first too.
-  if (status?.kind === 'committed' && connection.serverIncarnation?.startedAtMs === commit.serverRun?.startedAtMs)
-    await connection.query(WAIT_FOR_REPLICAS_SQL);
+  // The server has not restarted, so the lost commit may be visible locally but not yet replicated. Make a second,
+  // synchronous commit. WAL is replicated in order, so once the standbys acknowledge the second commit, they have the
+  // first too.
+  if (status?.kind === 'committed' && connection.serverRunId?.startedAtMs === commit.serverRun?.startedAtMs)
+    await connection.query(SYNCHRONOUS_COMMIT_SQL);
   return status;
 }
 
 /** Returns null while the transaction is still in progress. */
-async function queryXactStatus(id: string, connection: BackendConnection): Promise<CommitStatus | null> {
-  const [row] = await connection.query(`SELECT pg_catalog.pg_xact_status('${id}')`);
+async function queryXactStatus(xid: string, connection: BackendConnection): Promise<CommitStatus | null> {
+  const [row] = await connection.query(`SELECT pg_catalog.pg_xact_status('${xid}')`);
   switch (row?.[0]) {
     case 'committed':
       return COMMITTED;

@@ -1,8 +1,15 @@
-// Decides what a client receives for requests that were in flight on a lost server. Used when the router can neither replay the transaction nor look up whether it committed. A request is retried, reported as rolled back (57P01), or reported as having an unknown outcome (08007).
+// Decides what a client receives for requests that were in flight on a lost server. Used when the router can neither
+// replay the transaction nor look up whether it committed. A request is retried, reported as rolled back (57P01), or
+// reported as having an unknown outcome (08007).
 
 import { isEndOfTransaction } from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
-import { commitOutcomeUnknownError, type RouterFailure, readInterruptedError, rolledBackError } from '../errors.ts';
+import {
+  commitOutcomeUnknownError,
+  primaryLostRollbackError,
+  type RouterFailure,
+  readInterruptedError,
+} from '../errors.ts';
 import {
   type ClientRequest,
   mayCommit,
@@ -31,7 +38,9 @@ export type LostRequestOutcome =
   | { readonly kind: 'failed'; readonly failure: RouterFailure; readonly status: TransactionStatus };
 
 /**
- * Returns one outcome for each request that was in flight on a lost server, in order. The requests are classified together: if any of them may commit, the outcome of all is unknown, because the server may have run them all before it failed.
+ * Returns one outcome for each request that was in flight on a lost server, in order. The requests are classified
+ * together: if any of them may commit, the outcome of all is unknown, because the server may have run them all before
+ * it failed.
  *
  * @param status transaction status before the first request
  * @param transactionHasWritten whether the open transaction may have written before these requests
@@ -45,13 +54,19 @@ export function classifyLostRequests(
   role: 'primary' | 'replica' = 'primary',
   reason: string = 'a statement was under way',
 ): LostRequestOutcome[] {
-  if (status === 'I' && lost.every(l => isSafeToRetry(l.request, role))) {
-    return lost.map(l =>
-      l.responseStarted ? { kind: 'failed', failure: readInterruptedError(), status: 'I' } : { kind: 'retry' },
+  if (status === 'I' && lost.every(lostRequest => isSafeToRetry(lostRequest.request, role))) {
+    return lost.map(lostRequest =>
+      lostRequest.responseStarted
+        ? { kind: 'failed', failure: readInterruptedError(), status: 'I' }
+        : { kind: 'retry' },
     );
   }
   // A read-only transaction that has returned nothing yet restarts on another server.
-  if (role === 'replica' && status === 'I' && lost.every(l => !l.responseStarted && l.request.complete))
+  if (
+    role === 'replica' &&
+    status === 'I' &&
+    lost.every(lostRequest => !lostRequest.responseStarted && lostRequest.request.complete)
+  )
     return lost.map(() => ({ kind: 'retry' }));
   let statusBefore = status;
   let isOutcomeUnknown = false;
@@ -67,14 +82,18 @@ export function classifyLostRequests(
     const failure = isOutcomeUnknown
       ? commitOutcomeUnknownError(reason)
       : inTransaction || currentStatus !== 'I' || !isRead(request)
-        ? rolledBackError(reason)
+        ? primaryLostRollbackError(reason)
         : readInterruptedError();
     return { kind: 'failed', failure, status: currentStatus === 'I' ? 'I' : 'E' };
   });
 }
 
-/** Returns true if the first request opens a transaction and no request ends it. This happens when a driver pipelines BEGIN with the first statement. There is no recorded transaction to replay yet, so the requests are simply resent, provided that they have no effects outside the database (see `SessionRecovery.verifyLostBegin`). */
-export function isSingleNewTransaction(lost: readonly LostRequest[]): boolean {
+/**
+ * Returns true if the first request opens a transaction and no request ends it. This happens when a driver pipelines
+ * BEGIN with the first statement. There is no recorded transaction to replay yet, so the requests are simply resent,
+ * provided that they have no effects outside the database (see `SessionRecovery.verifyLostBegin`).
+ */
+export function areAllInOneNewTransaction(lost: readonly LostRequest[]): boolean {
   const [first] = lost;
   return (
     first !== undefined &&
@@ -83,7 +102,10 @@ export function isSingleNewTransaction(lost: readonly LostRequest[]): boolean {
   );
 }
 
-/** Returns true for a request outside a transaction that only reads, prepares statements or changes settings. Such a request has the same result on any server. */
+/**
+ * Returns true for a request outside a transaction that only reads, prepares statements or changes settings. Such a
+ * request has the same result on any server.
+ */
 function isSafeToRetry(request: ClientRequest, role: 'primary' | 'replica'): boolean {
   if (role === 'replica' && isRead(request)) return true;
   return (

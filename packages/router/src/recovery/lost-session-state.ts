@@ -1,4 +1,6 @@
-// Determines what requests may have done on a server that was lost and can no longer be queried. The requests are classified again using the catalog of the next primary, which has the definitions of the functions and views that the requests use.
+// Determines what requests may have done on a server that was lost and can no longer be queried. The requests are
+// classified again using the catalog of the next primary, which has the definitions of the functions and views that the
+// requests use.
 
 import { performance } from 'node:perf_hooks';
 import type { SessionComponents } from '../frontend/session-components.ts';
@@ -7,7 +9,7 @@ import {
   getIndirectSessionEffects,
   getUnresolvedCatalogNames,
   mayWrite,
-  mayWriteUndetected,
+  mayWriteDespiteClassification,
   reclassifyRequest,
 } from '../requests/client-request.ts';
 
@@ -31,15 +33,23 @@ export const lostRequestMayHaveWritten = (
   lostRequest: ClientRequest,
   components: CatalogComponents,
 ): Promise<boolean> =>
-  anyMatchesWithCurrentCatalog([lostRequest], request => mayWrite(request) || mayWriteUndetected(request), components);
+  anyMatchesWithCurrentCatalog(
+    [lostRequest],
+    request => mayWrite(request) || mayWriteDespiteClassification(request),
+    components,
+  );
 
-/** Resolves to true if any request satisfies `predicate` when classified with an up-to-date catalog. Waits for the catalog if necessary. If the catalog is not available within `holdTimeoutMs`, assumes the worst and resolves to true. */
+/**
+ * Resolves to true if any request satisfies `predicate` when classified with an up-to-date catalog. Waits for the
+ * catalog if necessary. If the catalog is not available within `holdTimeoutMs`, assumes the worst and resolves to true.
+ */
 async function anyMatchesWithCurrentCatalog(
   requests: readonly ClientRequest[],
   predicate: (request: ClientRequest) => boolean,
   { classifier, catalog, context }: CatalogComponents,
 ): Promise<boolean> {
-  // A statement that uses names unknown to the catalog cache is assumed to have every possible effect, so it satisfies `predicate`. Keep trying until those names have been looked up on a primary.
+  // A statement that uses names unknown to the catalog cache is assumed to have every possible effect, so it satisfies
+  // `predicate`. Keep trying until those names have been looked up on a primary.
   const deadlineAtMs = performance.now() + context.options.holdTimeoutMs;
   for (;;) {
     for (const request of requests) {

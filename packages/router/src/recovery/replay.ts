@@ -1,19 +1,24 @@
-// Transaction replay: continues an open transaction on another server, after a failover or when a read-only transaction must leave its replica.
+// Transaction replay: continues an open transaction on another server, after a failover or when a read-only transaction
+// must leave its replica.
 //
-// `OpenTransaction` records each request with a digest of the response that the client received. Replay begins a new transaction, pipelines the recorded requests and compares the digests. If all digests match, the new transaction has returned exactly what the client already saw, so the client can continue and notices only a pause. If a digest differs, the caller discards the connection and the client gets a serialization failure (40001).
+// `OpenTransaction` records each request with a digest of the response that the client received. Replay begins a new
+// transaction, pipelines the recorded requests and compares the digests. If all digests match, the new transaction has
+// returned exactly what the client already saw, so the client can continue and notices only a pause. If a digest
+// differs, the caller discards the connection and the client gets a serialization failure (40001).
 //
-// Two adjustments avoid needless mismatches. First, INSERTs reuse their original sequence values. Second, at READ COMMITTED, plain reads before the first write are skipped, because each had its own snapshot.
+// Two adjustments avoid needless mismatches. First, INSERTs reuse their original sequence values. Second, at READ
+// COMMITTED, plain reads before the first write are skipped, because each had its own snapshot.
 //
 // Before a replay, the caller must check that the transaction had no effects outside the database.
 
 import { onlyReadsCommittedRows, type SqlClassifier, type Statement } from '@understudy/core/sql';
 import { BackendMessageType } from '@understudy/wire';
 import type { BackendConnection, BackendConnectionOwner } from '../backend/connection.ts';
-import type { ResponseStatus } from '../backend/pending-responses.ts';
+import type { ResponseProgress } from '../backend/pending-responses.ts';
 import {
   type ClientRequest,
   isReplayable,
-  leavesPortalInUse,
+  mayFetchFromPortalLater,
   mayWrite,
   reclassifyRequest,
 } from '../requests/client-request.ts';
@@ -30,7 +35,7 @@ export async function forceTransactionIntoFailedState(connection: BackendConnect
 }
 
 /** Returns true if, according to the current catalog, none of the requests has effects that survive a rollback. */
-export function areAllReplayable(
+export function areAllRequestsReplayable(
   recorded: readonly Pick<RecordedRequest, 'request'>[],
   classifier: SqlClassifier,
 ): boolean {
@@ -49,10 +54,13 @@ export type ReplayOutcome =
   | { readonly kind: 'lost'; readonly cause: Error };
 
 /**
- * Replays the recorded requests on an idle connection, and compares the responses with those that the client received. The connection's owner is restored afterwards. Unless the outcome is `same`, the caller must discard the connection, because a partly replayed transaction may be open on it.
+ * Replays the recorded requests on an idle connection, and compares the responses with those that the client received.
+ * The connection's owner is restored afterwards. Unless the outcome is `same`, the caller must discard the connection,
+ * because a partly replayed transaction may be open on it.
  *
  * @param sequenceMode whether inserted rows reuse the sequence values that the client has seen
- * @param purpose `end` if a read-only transaction is replayed only so that the client can commit it or roll it back. The transaction's plain reads are then skipped.
+ * @param purpose `end` if a read-only transaction is replayed only so that the client can commit it or roll it back.
+ *   The transaction's plain reads are then skipped.
  */
 export async function replayTransaction(
   transaction: OpenTransaction,
@@ -61,46 +69,50 @@ export async function replayTransaction(
   sequenceMode: 'reuse' | 'regenerate',
   purpose: 'continue' | 'end' = 'continue',
 ): Promise<ReplayOutcome> {
-  let { recorded } = transaction;
+  let { recordedRequests } = transaction;
   let rewritten: ReadonlyMap<RecordedRequest, ClientRequest> = new Map();
   try {
-    if (sequenceMode === 'reuse') rewritten = await rewriteInsertsToReuseSequenceValues(recorded, connection);
+    if (sequenceMode === 'reuse') rewritten = await rewriteInsertsToReuseSequenceValues(recordedRequests, connection);
     transaction.hasReusedSequenceValues = rewritten.size > 0;
     if (transaction.modes !== null) {
-      queueBegin(transaction, connection);
-      const mayChangeModes = recorded.some(({ request }) => request.statements.some(setsTransactionModes));
-      // After a transaction's first query, PostgreSQL rejects changes to the transaction modes (such as the isolation level). If the original transaction had run a query, read the isolation level with SELECT, which counts as a query, rather than with SHOW. Mode changes are then rejected even if the original query is not replayed.
-      const hasRunQuery = !mayChangeModes && recorded.some(({ request }) => request.destination === 'replica');
+      prependBeginToNextRequest(transaction, connection);
+      const mayChangeModes = recordedRequests.some(({ request }) => request.statements.some(setsTransactionModes));
+      // After a transaction's first query, PostgreSQL rejects changes to the transaction modes (such as the isolation
+      // level). If the original transaction had run a query, read the isolation level with SELECT, which counts as a
+      // query, rather than with SHOW. Mode changes are then rejected even if the original query is not replayed.
+      const hasRunQuery = !mayChangeModes && recordedRequests.some(({ request }) => request.destination === 'replica');
       const [isolation] = await connection.query(
         hasRunQuery ? `SELECT pg_catalog.current_setting('transaction_isolation')` : 'SHOW transaction_isolation',
       );
       if (purpose === 'end' || (isolation?.[0] === 'read committed' && !mayChangeModes))
-        recorded = dropLeadingReads(recorded);
+        recordedRequests = dropLeadingReads(recordedRequests);
     }
   } catch (error) {
     return { kind: 'lost', cause: error as Error };
   }
-  if (recorded.length === 0) return { kind: 'same' };
-  const requests = recorded.map(each => rewritten.get(each) ?? each.request);
-  // If the first request contains the BEGIN, send that request alone. Otherwise, if it failed before opening the transaction, the requests pipelined behind it would run in autocommit mode.
+  if (recordedRequests.length === 0) return { kind: 'same' };
+  const requests = recordedRequests.map(recordedRequest => rewritten.get(recordedRequest) ?? recordedRequest.request);
+  // If the first request contains the BEGIN, send that request alone. Otherwise, if it failed before opening the
+  // transaction, the requests pipelined behind it would run in autocommit mode.
   const lastUnbatchedIndex = transaction.modes === null ? 1 : 0;
-  const batchStarts = recorded.flatMap(({ followsFailure }, i) =>
-    i <= lastUnbatchedIndex || followsFailure ? [i] : [],
+  const batchStarts = recordedRequests.flatMap(({ ranInFailedTransaction }, i) =>
+    i <= lastUnbatchedIndex || ranInFailedTransaction ? [i] : [],
   );
   for (const [i, batchStart] of batchStarts.entries()) {
     const batchEnd = batchStarts[i + 1];
-    if (recorded[batchStart]?.followsFailure && !connection.isLost) await forceTransactionIntoFailedState(connection);
+    if (recordedRequests[batchStart]?.ranInFailedTransaction && !connection.isLost)
+      await forceTransactionIntoFailedState(connection);
     if (connection.isLost) break;
     const outcome = await replayBatch(
       requests.slice(batchStart, batchEnd),
-      recorded.slice(batchStart, batchEnd),
+      recordedRequests.slice(batchStart, batchEnd),
       connection,
       sendContext,
     );
     if (outcome.kind === 'differs')
       return {
         kind: 'differs',
-        index: transaction.recorded.indexOf(recorded[batchStart + outcome.index] as RecordedRequest),
+        index: transaction.recordedRequests.indexOf(recordedRequests[batchStart + outcome.index] as RecordedRequest),
       };
     if (outcome.kind === 'lost') return outcome;
   }
@@ -121,12 +133,12 @@ function setsTransactionModes(statement: Statement): boolean {
  * and no later statement shares their snapshot.
  */
 function dropLeadingReads(recorded: readonly RecordedRequest[]): readonly RecordedRequest[] {
-  const firstWrite = recorded.findIndex(({ request }) => mayWrite(request));
+  const firstWriteIndex = recorded.findIndex(({ request }) => mayWrite(request));
   return recorded.filter(
     ({ request }, i) =>
-      (firstWrite >= 0 && i >= firstWrite) ||
+      (firstWriteIndex >= 0 && i >= firstWriteIndex) ||
       !request.texts.every(text => onlyReadsCommittedRows(text.parsed)) ||
-      leavesPortalInUse(request),
+      mayFetchFromPortalLater(request),
   );
 }
 
@@ -167,7 +179,7 @@ class ReplayVerifier implements BackendConnectionOwner {
 
   onResponse(
     _from: BackendConnection,
-    progress: ResponseStatus,
+    progress: ResponseProgress,
     type: number,
     chunk: Buffer,
     start: number,
@@ -199,6 +211,6 @@ class ReplayVerifier implements BackendConnectionOwner {
  * Queues the transaction's BEGIN under the same Sync as the next request, so that the request cannot run if BEGIN
  * fails.
  */
-export function queueBegin({ beginStatements }: OpenTransaction, connection: BackendConnection): void {
+export function prependBeginToNextRequest({ beginStatements }: OpenTransaction, connection: BackendConnection): void {
   for (const statement of beginStatements) connection.prependStatement(statement);
 }

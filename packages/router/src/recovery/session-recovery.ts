@@ -1,4 +1,7 @@
-// The asynchronous steps of recovering a session after its server was lost. `RequestOutcomeHandler` marks and requeues the affected requests. When such a request reaches the head of the queue, the dispatcher calls a method of `SessionRecovery` to find out whether the request committed, to check that it may be retried, or to replay its transaction.
+// The asynchronous steps of recovering a session after its server was lost. `RequestOutcomeHandler` marks and requeues
+// the affected requests. When such a request reaches the head of the queue, the dispatcher calls a method of
+// `SessionRecovery` to find out whether the request committed, to check that it may be retried, or to replay its
+// transaction.
 
 import { performance } from 'node:perf_hooks';
 import { isEndOfTransaction } from '@understudy/core/sql';
@@ -8,7 +11,7 @@ import { didBackendCrash } from '../backend/crash-detection.ts';
 import {
   backendCrashedError,
   commitOutcomeUnknownError,
-  rolledBackError,
+  primaryLostRollbackError,
   transactionReplayFailedError,
 } from '../errors.ts';
 import { MAX_REQUEST_ATTEMPTS } from '../frontend/in-flight-queue.ts';
@@ -21,7 +24,7 @@ import type { OpenTransaction, RecordedRequest } from '../state/open-transaction
 import { formatStatementFingerprint } from '../stats/statement-sampler.ts';
 import { type CommitStatus, ROLLED_BACK_STATUS, resolveCommitStatus } from './commit-status.ts';
 import { lostRequestMayHaveWritten, mayHaveChangedSessionState } from './lost-session-state.ts';
-import { areAllReplayable, forceTransactionIntoFailedState, replayTransaction } from './replay.ts';
+import { areAllRequestsReplayable, forceTransactionIntoFailedState, replayTransaction } from './replay.ts';
 
 /**
  * Polling interval while waiting for a new primary's catalog. The catalog is needed to rule out that a statement had
@@ -29,7 +32,10 @@ import { areAllReplayable, forceTransactionIntoFailedState, replayTransaction } 
  */
 const CATALOG_POLL_MS = 200;
 
-/** Recovers the request at the head of a session's queue after the loss of the server that was running the request or its transaction. */
+/**
+ * Recovers the request at the head of a session's queue after the loss of the server that was running the request or
+ * its transaction.
+ */
 export class SessionRecovery {
   readonly #components: SessionComponents;
   readonly #waiter: RequestWaiter;
@@ -39,7 +45,10 @@ export class SessionRecovery {
     this.#waiter = waiter;
   }
 
-  /** Fails the request if its backend crashed while running it. Without this check, a query that exhausts memory, for example, would be retried and would crash one server after another. */
+  /**
+   * Fails the request if its backend crashed while running it. Without this check, a query that exhausts memory, for
+   * example, would be retried and would crash one server after another.
+   */
   async failIfCausedCrash(
     request: ClientRequest,
     { server, atMs, primaryTerm }: NonNullable<ClientRequest['crashSuspicion']>,
@@ -62,7 +71,7 @@ export class SessionRecovery {
   async resolveLostCommit(request: ClientRequest, commit: LostCommit): Promise<void> {
     const { context, state, client, responder, queue } = this.#components;
     const status = commit.isRolledBack ? ROLLED_BACK_STATUS : await this.#resolveStatus(request, commit);
-    const hasSideEffects =
+    const mayHaveChangedState =
       status.kind === 'committed' &&
       (await mayHaveChangedSessionState([...(state.transaction?.unauditedRequests ?? []), request], this.#components));
     if (queue.head !== request) return;
@@ -73,8 +82,8 @@ export class SessionRecovery {
     const noRetryReason = status.kind === 'rolled-back' ? await this.#findNoRetryReason(request) : '';
     if (noRetryReason === null) return;
     if (status.kind === 'committed') {
-      context.freshness.recordCommit(state.causality);
-      state.applyResolvedCommit(request, hasSideEffects);
+      context.freshness.recordCommit(state.consistencyState);
+      state.applyResolvedCommit(request, mayHaveChangedState);
       if (state.pins.revertUncommittedChannels()) this.#discardPrimaryConnection();
       if (commit.response === null) responder.sendResults(request, [commandTagResult('COMMIT')]);
       else for (const message of [...commit.response, backend.READY_FOR_QUERY.I]) client.add(message);
@@ -82,14 +91,17 @@ export class SessionRecovery {
       state.markLossReported('I');
       responder.sendError(
         request,
-        status.kind === 'unknown' ? commitOutcomeUnknownError(status.reason) : rolledBackError(noRetryReason),
+        status.kind === 'unknown' ? commitOutcomeUnknownError(status.reason) : primaryLostRollbackError(noRetryReason),
         'I',
       );
     }
     queue.markDispatched(request);
   }
 
-  /** Closes the connection that was used to query the commit status. That connection listens on the wrong channels: it was set up before the session's uncommitted LISTEN and UNLISTEN commands were reverted. */
+  /**
+   * Closes the connection that was used to query the commit status. That connection listens on the wrong channels: it
+   * was set up before the session's uncommitted LISTEN and UNLISTEN commands were reverted.
+   */
   #discardPrimaryConnection(): void {
     const { backends } = this.#components;
     const { primary } = backends;
@@ -99,29 +111,40 @@ export class SessionRecovery {
     primary.destroy(new Error('it listens on other channels than its session'));
   }
 
-  /** Resolves the commit status, allowing for writes outside the database. A write to a foreign table, for example, gets no local transaction ID, and the remote server commits it before the local transaction commits. If such a write is possible, the status is unknown when the transaction has no ID or was rolled back locally. */
+  /**
+   * Resolves the commit status, allowing for writes outside the database. A write to a foreign table, for example, gets
+   * no local transaction ID, and the remote server commits it before the local transaction commits. If such a write is
+   * possible, the status is unknown when the transaction has no ID or was rolled back locally.
+   */
   async #resolveStatus(request: ClientRequest, commit: LostCommit): Promise<CommitStatus> {
     const { state, catalog } = this.#components;
     const { transaction } = state;
-    const deadlineAtMs = this.#waitDeadlineMs(request);
+    const deadlineAtMs = this.#getRecoveryDeadlineMs(request);
     const status = await resolveCommitStatus(commit, this.#components, deadlineAtMs);
     if (commit.xid !== null && status.kind !== 'rolled-back') return status;
     const externalEffectReason =
       transaction?.replayDisabledReason ??
-      (await this.#findExternalEffectReason([...(transaction?.recorded ?? []), { request }], deadlineAtMs));
+      (await this.#findExternalEffectReason([...(transaction?.recordedRequests ?? []), { request }], deadlineAtMs));
     return externalEffectReason === null || (commit.xid !== null && catalog.facts.snapshot?.hasForeignTables === false)
       ? status
       : { kind: 'unknown', reason: externalEffectReason };
   }
 
-  /** Checks whether completed requests called functions that may have changed settings on the lost server. The router can no longer query that server for the new values. If settings may have changed, the client's next request fails, so that it does not run with the wrong settings. */
+  /**
+   * Checks whether completed requests called functions that may have changed settings on the lost server. The router
+   * can no longer query that server for the new values. If settings may have changed, the client's next request fails,
+   * so that it does not run with the wrong settings.
+   */
   async checkUnauditedRequests(): Promise<void> {
     const { state } = this.#components;
     if (await mayHaveChangedSessionState(state.unauditedRequests.splice(0), this.#components))
       state.recordSettingsLost();
   }
 
-  /** Checks that a lost request that looked like a read did not write, using the next primary's catalog. If the request may have written, it fails with an unknown outcome. */
+  /**
+   * Checks that a lost request that looked like a read did not write, using the next primary's catalog. If the request
+   * may have written, it fails with an unknown outcome.
+   */
   async verifyLostRead(request: ClientRequest): Promise<void> {
     const mayHaveWritten = await lostRequestMayHaveWritten(request, this.#components);
     request.isUnverifiedRead = false;
@@ -129,28 +152,34 @@ export class SessionRecovery {
       this.#waiter.fail(request, commitOutcomeUnknownError('it may have written by way of a view or a function'));
   }
 
-  /** Handles a transaction whose requests, including its BEGIN, were all in flight when the primary was lost. The requests are resent only if they have no effects outside the database. Otherwise the request with the BEGIN fails. */
+  /**
+   * Handles a transaction whose requests, including its BEGIN, were all in flight when the primary was lost. The
+   * requests are resent only if they have no effects outside the database. Otherwise the request with the BEGIN fails.
+   */
   async verifyLostBegin(begin: ClientRequest): Promise<void> {
     const { context, queue } = this.#components;
     const sentRequests = [...queue]
       .filter(request => request === begin || request.attempts > 0)
       .map(request => ({ request }));
-    const noRetryReason = await this.#findExternalEffectReason(sentRequests, this.#waitDeadlineMs(begin));
-    begin.isLostBegin = false;
+    const noRetryReason = await this.#findExternalEffectReason(sentRequests, this.#getRecoveryDeadlineMs(begin));
+    begin.isUnverifiedBegin = false;
     if (noRetryReason === null) return;
     context.stats.countRetry('given-up');
-    this.#waiter.fail(begin, rolledBackError(noRetryReason));
+    this.#waiter.fail(begin, primaryLostRollbackError(noRetryReason));
   }
 
   /**
    * Returns the time (monotonic clock) until which recovery may wait on behalf of the request. This is the same limit
    * as for waiting for a primary.
    */
-  #waitDeadlineMs(request: ClientRequest): number {
+  #getRecoveryDeadlineMs(request: ClientRequest): number {
     return request.arrivedAtMs + this.#components.context.options.holdTimeoutMs;
   }
 
-  /** For a request that was rolled back when the primary was lost, returns why it cannot be retried, or null if it can be. */
+  /**
+   * For a request that was rolled back when the primary was lost, returns why it cannot be retried, or null if it can
+   * be.
+   */
   async #findNoRetryReason(request: ClientRequest): Promise<string | null> {
     const { transaction, hasUnresolvedLoss, routerSettings } = this.#components.state;
     if (routerSettings.continuity !== 'on') return `understudy.continuity is ${routerSettings.continuity}`;
@@ -158,8 +187,8 @@ export class SessionRecovery {
     if (transaction !== null && transaction.replayDisabledReason !== null) return transaction.replayDisabledReason;
     if (request.attempts >= MAX_REQUEST_ATTEMPTS) return 'it was lost with several servers';
     return await this.#findExternalEffectReason(
-      [...(transaction?.recorded ?? []), { request }],
-      this.#waitDeadlineMs(request),
+      [...(transaction?.recordedRequests ?? []), { request }],
+      this.#getRecoveryDeadlineMs(request),
     );
   }
 
@@ -175,7 +204,7 @@ export class SessionRecovery {
     // The cached catalog may lack DDL that the server had already applied when the requests ran.
     const usedStaleCatalog =
       catalog.facts.snapshot !== null && requests.some(({ request }) => request.usedStaleCatalog);
-    while (!areAllReplayable(requests, classifier) || (usedStaleCatalog && catalog.isStale)) {
+    while (!areAllRequestsReplayable(requests, classifier) || (usedStaleCatalog && catalog.isStale)) {
       const unknownNames = requests.flatMap(({ request }) => getUnresolvedCatalogNames(request));
       if (catalog.areKnownMissing(unknownNames) && !catalog.isStale)
         return 'it may have done what reaches beyond the database';
@@ -195,22 +224,32 @@ export class SessionRecovery {
     }
   }
 
-  /** Replays the transaction on `connection`. If every response matches what the client received, the transaction continues on that connection. Otherwise the request fails. */
-  async replayOn(request: ClientRequest, transaction: OpenTransaction, connection: BackendConnection): Promise<void> {
+  /**
+   * Replays the transaction on `connection`. If every response matches what the client received, the transaction
+   * continues on that connection. Otherwise the request fails.
+   */
+  async replayOnConnection(
+    request: ClientRequest,
+    transaction: OpenTransaction,
+    connection: BackendConnection,
+  ): Promise<void> {
     const { sendContext, backends, state, catalog, queue } = this.#components;
     // Also check the requests that were sent but not answered, because the lost server may have executed them.
-    const sentRequests = [...queue].filter(each => each.attempts > 0 && (each === request || each.inTransaction));
-    const toReplay = [...transaction.recorded, ...sentRequests.map(each => ({ request: each }))];
+    const sentRequests = [...queue].filter(
+      queued => queued.attempts > 0 && (queued === request || queued.inTransaction),
+    );
+    const toReplay = [...transaction.recordedRequests, ...sentRequests.map(queued => ({ request: queued }))];
     const noRetryReason = transaction.hasBeenOnPrimary
-      ? await this.#findExternalEffectReason(toReplay, this.#waitDeadlineMs(request))
+      ? await this.#findExternalEffectReason(toReplay, this.#getRecoveryDeadlineMs(request))
       : null;
     if (noRetryReason !== null) {
       this.#components.context.stats.countRetry('given-up');
-      return this.#waiter.fail(request, rolledBackError(noRetryReason));
+      return this.#waiter.fail(request, primaryLostRollbackError(noRetryReason));
     }
-    if (transaction.recorded.some(({ returnedRows }) => returnedRows.length > 0))
-      await this.#awaitCatalog(this.#waitDeadlineMs(request));
-    // If the session ended during the waits above, its connection was returned to the pool and may belong to another client by now.
+    if (transaction.recordedRequests.some(({ returnedRows }) => returnedRows.length > 0))
+      await this.#awaitCatalog(this.#getRecoveryDeadlineMs(request));
+    // If the session ended during the waits above, its connection was returned to the pool and may belong to another
+    // client by now.
     if (backends.hasEnded || connection.isLost) return;
     // Reusing the original sequence values is safe only if no function in the database calls currval() or lastval().
     // Such a function would get a value that differs from the one in the replayed row.
@@ -235,14 +274,14 @@ export class SessionRecovery {
       case 'same':
         if (connection.isLost) return;
         transaction.connection = connection;
-        for (const effect of transaction.recorded.flatMap(recorded => recorded.request.effects))
+        for (const effect of transaction.recordedRequests.flatMap(recorded => recorded.request.effects))
           if (effect.kind === 'listen' || effect.kind === 'unlisten') state.pins.applyEffect(effect);
         connection.sequenceOwner = transaction.hasReusedSequenceValues ? null : backends;
         this.#components.context.stats.countRetry('carried-over');
         return;
       case 'differs': {
         this.#components.context.stats.countRetry('differs');
-        const text = transaction.recorded[outcome.index]?.request.texts[0];
+        const text = transaction.recordedRequests[outcome.index]?.request.texts[0];
         connection.destroy(new Error('a transaction was answered otherwise than before'));
         this.#waiter.fail(
           request,

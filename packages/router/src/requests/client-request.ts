@@ -5,6 +5,7 @@ import type { ReadBarrier } from '@understudy/core/routing';
 import {
   type CachedStatement,
   getTransactionEndCommand,
+  predictStatusAfterStatements,
   type QueryDestination,
   isQueryReplayable as repeats,
   type SessionEffect,
@@ -13,7 +14,6 @@ import {
   type Statement,
   statementsMayCommitWrite,
   statementsMayWrite,
-  transactionStateAfter,
 } from '@understudy/core/sql';
 import { FrontendMessageType, frontend, type TransactionStatus } from '@understudy/wire';
 import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
@@ -39,9 +39,12 @@ export interface ClientMessage {
 }
 
 /**
- * The messages that PostgreSQL treats as one implicit transaction: a simple Query, a function call, or extended-protocol messages up to a Sync. A request runs on one server.
+ * The messages that PostgreSQL treats as one implicit transaction: a simple Query, a function call, or
+ * extended-protocol messages up to a Sync. A request runs on one server.
  *
- * An extended-protocol request is incomplete until its Sync arrives, but a client may ask for responses earlier with Flush. The messages up to the Flush become a request of their own if they only prepare statements, or if the session is in a transaction on a replica.
+ * An extended-protocol request is incomplete until its Sync arrives, but a client may ask for responses earlier with
+ * Flush. The messages up to the Flush become a request of their own if they only prepare statements, or if the session
+ * is in a transaction on a replica.
  */
 export interface ClientRequest {
   readonly kind: 'query' | 'extended' | 'function';
@@ -54,11 +57,17 @@ export interface ClientRequest {
    * ReadyForQuery, because the client's own Sync is still to come.
    */
   endsInFlush: boolean;
-  /** If the preceding messages were split off at a Flush, the request that holds them. Null once that request's outcome is known. */
+  /**
+   * If the preceding messages were split off at a Flush, the request that holds them. Null once that request's outcome
+   * is known.
+   */
   previousPart: ClientRequest | null;
   /** Number of messages already sent to a backend. */
   sentMessageCount: number;
-  /** The classified SQL texts that the request refers to, in order, whether it executes them or only prepares them. One text may contain several statements. */
+  /**
+   * The classified SQL texts that the request refers to, in order, whether it executes them or only prepares them. One
+   * text may contain several statements.
+   */
   readonly texts: CachedStatement[];
   /** The subset of `texts` that the request executes. */
   readonly executedTexts: CachedStatement[];
@@ -93,29 +102,57 @@ export interface ClientRequest {
   primaryWaitStartMs: number;
   /** Bytes of this request that count toward the size of the session's queue. */
   queuedBytes: number;
-  /** Number of times that the request was sent to a server. If one server failure causes several lost attempts, they count as one. */
+  /**
+   * Number of times that the request was sent to a server. If one server failure causes several lost attempts, they
+   * count as one.
+   */
   attempts: number;
   /** Number of failed attempts to get a connection for the request. */
   connectFailures: number;
-  /** The server on which the request's connection was last lost, and the time of the first loss in that failure (monotonic clock). */
+  /**
+   * The server on which the request's connection was last lost, and the time of the first loss in that failure
+   * (monotonic clock).
+   */
   lastConnectionLoss: { readonly member: string; readonly atMs: number } | null;
   /** The request must not be multiplexed again. */
   needsDedicatedConnection: boolean;
-  /** Set if the connection closed without an error message while the request was running, which suggests that the request crashed the server. `primaryTerm` is the primary's election term at that time, or null if the server was a replica. */
+  /**
+   * Set if the connection closed without an error message while the request was running, which suggests that the
+   * request crashed the server. `primaryTerm` is the primary's election term at that time, or null if the server was a
+   * replica.
+   */
   crashSuspicion: { readonly server: ServerAddress; readonly atMs: number; readonly primaryTerm: number | null } | null;
-  /** Set if the server was lost before it confirmed the request's commit. The router must find out whether the commit succeeded before it does anything else with the request. */
+  /**
+   * Set if the server was lost before it confirmed the request's commit. The router must find out whether the commit
+   * succeeded before it does anything else with the request.
+   */
   lostCommit: LostCommit | null;
-  /** The request looks like a read, and was in flight when the primary was lost. Before a retry, the catalog must confirm that the request writes nothing. */
+  /**
+   * The request looks like a read, and was in flight when the primary was lost. Before a retry, the catalog must
+   * confirm that the request writes nothing.
+   */
   isUnverifiedRead: boolean;
-  /** The request begins a transaction, and was in flight when the primary was lost. Before a retry, the router must check that the transaction had no effects outside the database. */
-  isLostBegin: boolean;
-  /** A function that returns the router's own commands to run right after a given statement of the request. Null if the request needs no such commands. */
-  injectedCommands: ((statement: Statement) => readonly string[]) | null;
+  /**
+   * The request begins a transaction, and was in flight when the primary was lost. Before a retry, the router must
+   * check that the transaction had no effects outside the database.
+   */
+  isUnverifiedBegin: boolean;
+  /**
+   * A function that returns the router's own commands to run right after a given statement of the request. Null if the
+   * request needs no such commands.
+   */
+  internalCommands: ((statement: Statement) => readonly string[]) | null;
   /** The request was sent inside a transaction, where a failed statement cannot be retried. */
   inTransaction: boolean;
-  /** The backend must parse the SQL texts even if it already has them prepared, because their meaning may have just changed. */
+  /**
+   * The backend must parse the SQL texts even if it already has them prepared, because their meaning may have just
+   * changed.
+   */
   mustReparse: boolean;
-  /** On the backend that received the request, one of the statements has result columns that differ from those described to the client. */
+  /**
+   * On the backend that received the request, one of the statements has result columns that differ from those described
+   * to the client.
+   */
   resultTypeChanged: boolean;
   /**
    * The first prepared statement that can no longer run as described to the client, with its error. Determined just
@@ -135,7 +172,10 @@ export interface ClientRequest {
   hasWaitedForCatalog: boolean;
   /** The request cannot be replayed, because COPY data or part of a long batch was discarded after it was sent. */
   isTruncated: boolean;
-  /** The request is DDL and has already waited once for the router to protect the reads running on replicas, which the router does by taking their locks on the primary. */
+  /**
+   * The request is DDL and has already waited once for the router to protect the reads running on replicas, which the
+   * router does by taking their locks on the primary.
+   */
   hasWaitedForReplicaReads: boolean;
 }
 
@@ -170,8 +210,8 @@ export function createRequest(kind: ClientRequest['kind'], arrivedAtMs: number):
     crashSuspicion: null,
     lostCommit: null,
     isUnverifiedRead: false,
-    isLostBegin: false,
-    injectedCommands: null,
+    isUnverifiedBegin: false,
+    internalCommands: null,
     inTransaction: false,
     mustReparse: false,
     resultTypeChanged: false,
@@ -183,7 +223,10 @@ export function createRequest(kind: ClientRequest['kind'], arrivedAtMs: number):
   };
 }
 
-/** Returns true if the request so far contains only Parse and statement Describe messages, and none has been sent. Statements can be prepared again on any backend, so the later messages that execute them may go to another server. */
+/**
+ * Returns true if the request so far contains only Parse and statement Describe messages, and none has been sent.
+ * Statements can be prepared again on any backend, so the later messages that execute them may go to another server.
+ */
 export function onlyPreparesStatements({ messages, sentMessageCount }: ClientRequest): boolean {
   return (
     sentMessageCount === 0 &&
@@ -200,7 +243,10 @@ export function onlyPreparesStatements({ messages, sentMessageCount }: ClientReq
  */
 const SAME_FAILURE_WINDOW_MS = 1000;
 
-/** Records that the request's connection was lost. A repeated loss in the same server failure does not count as an attempt. Attempts are limited because a request that is running each time a server fails may be causing the failures. */
+/**
+ * Records that the request's connection was lost. A repeated loss in the same server failure does not count as an
+ * attempt. Attempts are limited because a request that is running each time a server fails may be causing the failures.
+ */
 export function recordConnectionLoss(request: ClientRequest, member: string, nowMs: number): void {
   const { lastConnectionLoss } = request;
   if (lastConnectionLoss?.member === member && nowMs - lastConnectionLoss.atMs < SAME_FAILURE_WINDOW_MS)
@@ -224,13 +270,13 @@ export function stricterDestination(a: QueryDestination, b: QueryDestination): Q
 }
 
 /** Adds a text to the request. `isExecuted` is false if the text is only prepared. */
-export function addStatementText(request: ClientRequest, text: CachedStatement, isExecuted: boolean): void {
+export function addSqlTextToRequest(request: ClientRequest, text: CachedStatement, isExecuted: boolean): void {
   const parsed = text.parsed;
-  if (request.executedTexts.length >= BATCH_THRESHOLD && isRepetition(request, text)) return;
+  if (request.executedTexts.length >= BATCH_THRESHOLD && wasRecentlyExecuted(request, text)) return;
   if (!request.runsUnknownSql)
     request.destination =
       request.texts.length === 0 ? parsed.destination : mergeDestinations(request.destination, parsed.destination);
-  if (request.texts.length === 0) request.classifierGeneration = text.factsGeneration;
+  if (request.texts.length === 0) request.classifierGeneration = text.catalogGeneration;
   request.texts.push(text);
   if (!isExecuted) return;
   request.executedTexts.push(text);
@@ -241,8 +287,11 @@ export function addStatementText(request: ClientRequest, text: CachedStatement, 
 /** A request with this many executions counts as a batch, which may have millions of rows. */
 const BATCH_THRESHOLD = 64;
 
-/** Returns true if the request executed the same text recently, and nothing since then affected the session or the transaction. Recording the text again would add no information. */
-function isRepetition({ executedTexts }: ClientRequest, text: CachedStatement): boolean {
+/**
+ * Returns true if the request executed the same text recently, and nothing since then affected the session or the
+ * transaction. Recording the text again would add no information.
+ */
+function wasRecentlyExecuted({ executedTexts }: ClientRequest, text: CachedStatement): boolean {
   for (let i = executedTexts.length - 1; i >= executedTexts.length - BATCH_THRESHOLD; i--) {
     const { effects, statements } = (executedTexts[i] as CachedStatement).parsed;
     if (effects.length > 0 || statements.some(({ kind }) => kind !== 'read' && kind !== 'write')) return false;
@@ -251,8 +300,11 @@ function isRepetition({ executedTexts }: ClientRequest, text: CachedStatement): 
   return false;
 }
 
-/** Frees the sent messages, except the first, of a batch that is too large to keep for replay. Call this only after the client has seen part of the response, when a retry is impossible anyway. */
-export function dropSentMessages(request: ClientRequest): void {
+/**
+ * Frees the sent messages, except the first, of a batch that is too large to keep for replay. Call this only after the
+ * client has seen part of the response, when a retry is impossible anyway.
+ */
+export function truncateOversizedBatch(request: ClientRequest): void {
   if (request.bytes <= MAX_RETAINED_BYTES) return;
   request.messages.splice(1, request.sentMessageCount - 1);
   request.sentMessageCount = 1;
@@ -269,7 +321,7 @@ export function reclassifyRequest(request: ClientRequest, classifier: SqlClassif
     classifier.reclassifyIfStale(text);
     const isExecuted = executedTexts[0] === text;
     if (isExecuted) executedTexts.shift();
-    addStatementText(request, text, isExecuted);
+    addSqlTextToRequest(request, text, isExecuted);
   }
 }
 
@@ -289,17 +341,24 @@ export function containsDeallocateAll(text: CachedStatement): boolean {
 export const isDeallocateAllEffect = (effect: SessionEffect): boolean =>
   (effect.kind === 'deallocate' && effect.name === null) || (effect.kind === 'discard' && effect.target === 'all');
 
-/** Returns true if the request may write although it is not classified as a write: it ran with a stale catalog, uses cursors, or counts as a read only because of a routing hint. Later reads must treat such a request as a write and wait for it. */
-export function mayWriteUndetected(request: ClientRequest): boolean {
+/**
+ * Returns true if the request may write although it is not classified as a write: it ran with a stale catalog, uses
+ * cursors, or counts as a read only because of a routing hint. Later reads must treat such a request as a write and
+ * wait for it.
+ */
+export function mayWriteDespiteClassification(request: ClientRequest): boolean {
   if (request.usedStaleCatalog) return true;
   return request.texts.some(
     text =>
       text.parsed.reason.code === 'hint-replica' ||
-      text.parsed.effects.some(e => e.kind === 'fetch-cursor' || e.kind === 'declare-cursor'),
+      text.parsed.effects.some(effect => effect.kind === 'fetch-cursor' || effect.kind === 'declare-cursor'),
   );
 }
 
-/** Returns true if the request's SQL contains only read statements. The request may still write through the functions and views that it uses. */
+/**
+ * Returns true if the request's SQL contains only read statements. The request may still write through the functions
+ * and views that it uses.
+ */
 export function isSyntacticallyRead({ complete, texts }: ClientRequest): boolean {
   const isRead = ({ kind, reason }: Statement): boolean =>
     kind === 'read' || (kind === 'copy' && reason.code !== 'copy-in');
@@ -310,7 +369,10 @@ export function isSyntacticallyRead({ complete, texts }: ClientRequest): boolean
   );
 }
 
-/** Returns the names of the functions and relations that the request uses and that the catalog cache has not resolved yet. */
+/**
+ * Returns the names of the functions and relations that the request uses and that the catalog cache has not resolved
+ * yet.
+ */
 export function getUnresolvedCatalogNames(request: ClientRequest): readonly string[] {
   if (request.texts.every(({ parsed }) => parsed.unknownRelations.length === 0 && parsed.unknownFunctions.length === 0))
     return NO_NAMES;
@@ -322,7 +384,11 @@ export function getUnresolvedCatalogNames(request: ClientRequest): readonly stri
 
 const NO_NAMES: readonly string[] = [];
 
-/** Returns true if the statement is a DO block or a CALL, or if the catalog shows that it reaches user code through a function or relation (its classification `reason.code` then ends in `-leads`). Apart from triggers, only such statements can have arbitrary effects. */
+/**
+ * Returns true if the statement is a DO block or a CALL, or if the catalog shows that it reaches user code through a
+ * function or relation (its classification `reason.code` then ends in `-leads`). Apart from triggers, only such
+ * statements can have arbitrary effects.
+ */
 export function runsUserCode({ reason }: Statement): boolean {
   return reason.code === 'do-block' || reason.code === 'call' || reason.code.endsWith('-leads');
 }
@@ -337,7 +403,10 @@ export function getIndirectSessionEffects(request: ClientRequest): SideEffectLev
   return runsUnseenCode || request.texts.some(text => text.parsed.sideEffects === 'state') ? 'state' : 'nothing';
 }
 
-/** Returns true if the request may change data. Returns false only if all its statements are known to be reads, session commands or transaction control. */
+/**
+ * Returns true if the request may change data. Returns false only if all its statements are known to be reads, session
+ * commands or transaction control.
+ */
 export function mayWrite(request: ClientRequest): boolean {
   return request.kind === 'function' || request.runsUnknownSql || statementsMayWrite(request);
 }
@@ -346,14 +415,17 @@ const SET_OR_RESET_EFFECTS: ReadonlySet<SessionEffect['kind']> = new Set(['set',
 
 /** Returns true if the request consists only of SET, RESET, SHOW and empty texts. */
 export function isOnlySetOrShow({ complete, texts }: ClientRequest): boolean {
-  const isSetOrShow = (each: Statement): boolean =>
-    each.kind === 'session'
-      ? SET_OR_RESET_EFFECTS.has(each.effect.kind)
-      : each.kind === 'utility' && each.reason.code === 'show';
+  const isSetOrShow = (statement: Statement): boolean =>
+    statement.kind === 'session'
+      ? SET_OR_RESET_EFFECTS.has(statement.effect.kind)
+      : statement.kind === 'utility' && statement.reason.code === 'show';
   return complete && texts.length > 0 && texts.every(text => text.parsed.statements.every(isSetOrShow));
 }
 
-/** Returns true if the request may commit a write. If the connection is lost after such a request was sent, the outcome is in doubt. */
+/**
+ * Returns true if the request may commit a write. If the connection is lost after such a request was sent, the outcome
+ * is in doubt.
+ */
 export function mayCommit(request: ClientRequest, statusBefore: TransactionStatus, wroteBefore: boolean): boolean {
   // A routing hint makes a statement count as a read, but the statement can still write if it runs on the primary.
   const hasReplicaHint = request.texts.some(text => text.parsed.reason.code === 'hint-replica');
@@ -383,10 +455,13 @@ export function mayCommitInternally({ statements }: ClientRequest): boolean {
 
 /** Returns the transaction status after the request, if nothing in it fails. */
 export function predictTransactionStatus(request: ClientRequest, statusBefore: TransactionStatus): TransactionStatus {
-  return transactionStateAfter(request.statements, statusBefore);
+  return predictStatusAfterStatements(request.statements, statusBefore);
 }
 
-/** Returns true if the request only fetches from existing portals. Such a request takes no new snapshot, because each portal took its own when it was bound. */
+/**
+ * Returns true if the request only fetches from existing portals. Such a request takes no new snapshot, because each
+ * portal took its own when it was bound.
+ */
 export function onlyFetchesFromPortals({ kind, messages }: ClientRequest): boolean {
   return (
     kind === 'extended' &&
@@ -408,8 +483,11 @@ export function referencedStatements({ texts }: ClientRequest): readonly Stateme
   return texts.flatMap(text => text.parsed.statements);
 }
 
-/** Returns true if the client may fetch from one of the request's portals later, because the portal is named or was not read to the end. */
-export function leavesPortalInUse({ messages }: ClientRequest): boolean {
+/**
+ * Returns true if the client may fetch from one of the request's portals later, because the portal is named or was not
+ * read to the end.
+ */
+export function mayFetchFromPortalLater({ messages }: ClientRequest): boolean {
   let hasUnexecutedBind = false;
   return messages.some(({ type, chunk, start, end, targetsPortal }) => {
     if (type === FrontendMessageType.flush) return hasUnexecutedBind;
@@ -438,7 +516,10 @@ export function mayHaveExternalEffects(request: ClientRequest): boolean {
   return mayWrite(request) && !isReplayable(request);
 }
 
-/** Returns true if the request sets transaction modes or imports a snapshot. PostgreSQL rejects both once the transaction has taken a snapshot, which even a DISCARD or a Parse does. */
+/**
+ * Returns true if the request sets transaction modes or imports a snapshot. PostgreSQL rejects both once the
+ * transaction has taken a snapshot, which even a DISCARD or a Parse does.
+ */
 export const mustRunBeforeFirstSnapshot = ({ effects, statements: [first] }: ClientRequest): boolean =>
   (first?.kind === 'transaction' && first.control.kind === 'begin') ||
   effects.some(({ kind }) => kind === 'import-snapshot' || kind === 'set-transaction');
@@ -472,6 +553,6 @@ const MAX_RETAINED_BYTES = 1024 * 1024;
  * Returns `commit` or `rollback` if the request consists of just that command, and null otherwise. Only such a request
  * can end a transaction that was lost.
  */
-export function transactionEndKind(request: ClientRequest): 'commit' | 'rollback' | null {
+export function getCommitOrRollback(request: ClientRequest): 'commit' | 'rollback' | null {
   return getTransactionEndCommand(request.statements);
 }

@@ -10,7 +10,7 @@ export interface LocalStatementResult {
   readonly tag: string;
 }
 
-export const isResolvedResult = (
+export const isSynchronousResult = (
   result: LocalStatementResult | Promise<LocalStatementResult>,
 ): result is LocalStatementResult => !(result instanceof Promise);
 
@@ -28,7 +28,7 @@ export function encodeLocalResponse(
   const out: Buffer[] = [];
   if (request.kind !== 'extended') {
     for (const result of results) {
-      if (result.columns.length > 0) out.push(backend.rowDescription(result.columns));
+      if (result.columns.length > 0) out.push(backend.encodeRowDescription(result.columns));
       pushRows(out, result);
     }
     out.push(backend.READY_FOR_QUERY[status]);
@@ -48,8 +48,8 @@ export function encodeLocalResponse(
         out.push(backend.CLOSE_COMPLETE);
         break;
       case FrontendMessageType.describe:
-        if (!message.targetsPortal) out.push(backend.parameterDescription([]));
-        out.push(result.columns.length > 0 ? backend.rowDescription(result.columns) : backend.NO_DATA);
+        if (!message.targetsPortal) out.push(backend.encodeParameterDescription([]));
+        out.push(result.columns.length > 0 ? backend.encodeRowDescription(result.columns) : backend.NO_DATA);
         break;
       case FrontendMessageType.execute:
         pushRows(out, result);
@@ -64,6 +64,6 @@ export function encodeLocalResponse(
 }
 
 function pushRows(out: Buffer[], result: LocalStatementResult): void {
-  for (const row of result.rows) out.push(backend.dataRow(row));
-  out.push(backend.commandComplete(result.tag));
+  for (const row of result.rows) out.push(backend.encodeDataRow(row));
+  out.push(backend.encodeCommandComplete(result.tag));
 }

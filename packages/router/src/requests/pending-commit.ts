@@ -1,4 +1,5 @@
-// The data that the router keeps about a commit in flight. If the primary is lost, the router uses this data to find out whether the transaction committed.
+// The data that the router keeps about a commit in flight. If the primary is lost, the router uses this data to find
+// out whether the transaction committed.
 
 import type { ServerRunId } from '@understudy/core/routing';
 
@@ -9,7 +10,10 @@ export interface PendingCommit {
    * responded.
    */
   xid: string | null | undefined;
-  /** When the transaction ID is queried: `before-commit` in an explicit transaction, and `after-statement` for an autocommit statement. In the second case, the statement's result arrives before the ID. */
+  /**
+   * When the transaction ID is queried: `before-commit` in an explicit transaction, and `after-statement` for an
+   * autocommit statement. In the second case, the statement's result arrives before the ID.
+   */
   readonly idQueryTiming: 'before-commit' | 'after-statement';
   /** True if COMMIT will run the query of a WITH HOLD cursor. That query may be the transaction's first write. */
   readonly mayWriteAtCommit?: boolean;

@@ -11,7 +11,7 @@
 
 import { performance } from 'node:perf_hooks';
 import type { CachedStatement, Statement } from '@understudy/core/sql';
-import { type ErrorFields, errorResponse, FrontendMessageType, frontend } from '@understudy/wire';
+import { type ErrorFields, encodeErrorResponse, FrontendMessageType, frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { toQueryError } from '../backend/errors.ts';
 import {
@@ -26,7 +26,7 @@ import {
   type QueryTextCache,
   STATEMENT_NAME_PREFIX,
 } from '../backend/query-text-cache.ts';
-import { createDescribeResponseHandler, type StatementDescription } from '../backend/statement-description.ts';
+import { createPendingDescribeResponse, type StatementDescription } from '../backend/statement-description.ts';
 import type { ClientMessage, ClientRequest } from './client-request.ts';
 
 /** A request and the connection on which it is being sent. */
@@ -51,18 +51,21 @@ export const RESULT_TYPE_CHANGED_ERROR: ErrorFields = {
     [0x52, 'RevalidateCachedQuery'],
   ]),
 };
-export const RESULT_TYPE_CHANGED_FRAME: Buffer = errorResponse(RESULT_TYPE_CHANGED_ERROR);
+export const RESULT_TYPE_CHANGED_FRAME: Buffer = encodeErrorResponse(RESULT_TYPE_CHANGED_ERROR);
 
-/** The description used for all utility commands. At Parse time they have no parameters and no columns, because PostgreSQL only stores their text (stmt_requires_parse_analysis in analyze.c). */
+/**
+ * The description used for all utility commands. At Parse time they have no parameters and no columns, because
+ * PostgreSQL only stores their text (stmt_requires_parse_analysis in analyze.c).
+ */
 const EMPTY_DESCRIPTION: StatementDescription = { parameterTypes: Buffer.alloc(2), resultColumnsHash: '' };
-const ANALYZED_KINDS: ReadonlySet<string> = new Set(['read', 'write', 'unknown']);
+const KINDS_ANALYZED_AT_PARSE: ReadonlySet<string> = new Set(['read', 'write', 'unknown']);
 
 /**
  * Returns true if PostgreSQL analyzes the statement at Parse time. That includes DECLARE and EXPLAIN, because they
  * contain a query.
  */
 const needsParseAnalysis = (statement: Statement): boolean =>
-  ANALYZED_KINDS.has(statement.kind) ||
+  KINDS_ANALYZED_AT_PARSE.has(statement.kind) ||
   statement.reason.code === 'explain-write' ||
   (statement.kind === 'session' && statement.effect.kind === 'declare-cursor');
 
@@ -82,9 +85,9 @@ export function sendParse(message: ClientMessage, statement: ClientPreparedState
   const isShareable =
     connection.status !== 'E' &&
     statementCache.canShareStatements &&
-    !statementCache.mustParse &&
+    !statementCache.mustSendNextParse &&
     textCache.isReusable(text);
-  statementCache.mustParse = false;
+  statementCache.mustSendNextParse = false;
   const atMs = performance.now();
   if (
     isShareable &&
@@ -113,19 +116,19 @@ export function sendParse(message: ClientMessage, statement: ClientPreparedState
     skipHandler === null ? PENDING_RESPONSE_BY_KIND.parse : { ...PENDING_RESPONSE_BY_KIND.parse, ...skipHandler };
   statement.parsedFromCache = false;
   statement.state = 'pending';
-  const parseScope = connection.appliedSettings.parseSettingsKey;
+  const parserSettingsKey = connection.appliedSettings.parserSettingsKey;
   const parseContext = isShareable
     ? { nameResolutionKey: connection.nameResolutionKey, catalogVersion: textCache.catalogVersion, atMs }
     : null;
   const recordDescription = (description: StatementDescription): BackendPreparedStatement => {
     statement.state = 'accepted';
-    return (statement.backendStatement = textCache.recordParse(text, description, parseScope, parseContext));
+    return (statement.backendStatement = textCache.recordParse(text, description, parserSettingsKey, parseContext));
   };
   const usesSharedStatement =
     isShareable &&
     (statement.clientName !== '' || (isWorthPreparing(text) && !connection.appliedSettings.receivesLogMessages));
   const predicted = usesSharedStatement
-    ? textCache.predictStatement(text, parseScope, connection.nameResolutionKey)
+    ? textCache.predictStatement(text, parserSettingsKey, connection.nameResolutionKey)
     : null;
   if (predicted !== null && !statementCache.has(predicted)) {
     const recordOutcome = statementCache.add(predicted);
@@ -153,12 +156,18 @@ export function sendParse(message: ClientMessage, statement: ClientPreparedState
   });
 }
 
-/** Returns true if the request can be retried without the client noticing. Only such a request may rely on a cached Parse result, because the result columns may turn out to have changed. */
+/**
+ * Returns true if the request can be retried without the client noticing. Only such a request may rely on a cached
+ * Parse result, because the result columns may turn out to have changed.
+ */
 function isRetryable(request: ClientRequest): boolean {
   return request.complete && !request.inTransaction;
 }
 
-/** Call this after a request has failed. If one of its Parse messages was answered from the cache, marks the request so that a retry sends the Parse to the backend, and returns true. Returns false if the request was already marked. */
+/**
+ * Call this after a request has failed. If one of its Parse messages was answered from the cache, marks the request so
+ * that a retry sends the Parse to the backend, and returns true. Returns false if the request was already marked.
+ */
 export function markForReparse(request: ClientRequest): boolean {
   if (
     request.mustReparse ||
@@ -171,7 +180,7 @@ export function markForReparse(request: ClientRequest): boolean {
   return true;
 }
 
-const DESCRIBE_UNNAMED: Buffer = frontend.describe({ kind: 'statement', name: '' });
+const DESCRIBE_UNNAMED: Buffer = frontend.encodeDescribe({ kind: 'statement', name: '' });
 
 function markRejected(statement: ClientPreparedStatement): void {
   if (statement.state === 'pending') statement.state = 'refused';
@@ -194,10 +203,13 @@ function expectParseAndDescribe(
   }
   connection.expectResponse(parseResponse);
   connection.writeBuffer.add(describe);
-  connection.expectResponse(createDescribeResponseHandler(parseResponse, onDescription));
+  connection.expectResponse(createPendingDescribeResponse(parseResponse, onDescription));
 }
 
-/** Closes the statement on the backend. Called before preparing the statement, because an earlier attempt may have left the name in use. */
+/**
+ * Closes the statement on the backend. Called before preparing the statement, because an earlier attempt may have left
+ * the name in use.
+ */
 function closeBackendStatement(statement: BackendPreparedStatement, connection: BackendConnection): void {
   connection.writeBuffer.add(statement.closeMessage);
   connection.expectResponse(HIDDEN_CLOSE_RESPONSE);
@@ -211,7 +223,8 @@ export function ensurePrepared(statement: ClientPreparedStatement, target: SendT
     return backendStatement.backendStatementName;
   if (connection.statementCache.hasUnnamed(statement)) return '';
   if (backendStatement !== null) return ensurePreparedWithName(statement, target).backendStatementName;
-  // The client parsed this statement earlier in the request, as the backend's unnamed statement. A later Parse has replaced the unnamed statement, so parse the text again.
+  // The client parsed this statement earlier in the request, as the backend's unnamed statement. A later Parse has
+  // replaced the unnamed statement, so parse the text again.
   connection.writeBuffer.add(frontend.encodeParseWithName('', statement.text.textAndParameterTypes));
   connection.expectResponse({ ...HIDDEN_PARSE_RESPONSE, onDone: connection.statementCache.setUnnamed(statement) });
   return '';
@@ -240,7 +253,7 @@ export function getOrCreateBackendStatement(
 ): BackendPreparedStatement {
   statement.backendStatement ??= textCache.createUnsharedStatement(
     statement.text,
-    connection.appliedSettings.parseSettingsKey,
+    connection.appliedSettings.parserSettingsKey,
   );
   return statement.backendStatement;
 }
@@ -257,15 +270,15 @@ function resolveBackendStatement(
 ): BackendPreparedStatement {
   const { backendStatement } = statement;
   if (backendStatement !== null && connection.statementCache.has(backendStatement)) return backendStatement;
-  const parseScope = connection.appliedSettings.parseSettingsKey;
+  const parserSettingsKey = connection.appliedSettings.parserSettingsKey;
   if (
     backendStatement === null ||
     connection.statementCache.hasUnknownSettings ||
-    backendStatement.parseSettingsKey !== parseScope
+    backendStatement.parserSettingsKey !== parserSettingsKey
   ) {
     statement.backendStatement = textCache.createUnsharedStatement(
       statement.text,
-      parseScope,
+      parserSettingsKey,
       backendStatement?.description ?? null,
     );
     return statement.backendStatement;
@@ -319,7 +332,7 @@ export function sendDeallocateParse(
   };
   statement.backendStatement = textCache.createUnsharedStatement(
     renamed,
-    connection.appliedSettings.parseSettingsKey,
+    connection.appliedSettings.parserSettingsKey,
     EMPTY_DESCRIPTION,
   );
   prepareOnBackend(statement.backendStatement, PENDING_RESPONSE_BY_KIND.parse, connection, outcome => {
@@ -327,7 +340,11 @@ export function sendDeallocateParse(
   });
 }
 
-/** Returns the request's statements that are not prepared on this backend and whose result columns were already described to the client. Before sending a request that may write, the caller must check that those columns are unchanged. */
+/**
+ * Returns the request's statements that are not prepared on this backend and whose result columns were already
+ * described to the client. Before sending a request that may write, the caller must check that those columns are
+ * unchanged.
+ */
 export function findStatementsToValidate(
   { messages, invalidStatement }: ClientRequest,
   connection: BackendConnection,
@@ -353,7 +370,10 @@ export function findStatementsToValidate(
 
 const NO_STATEMENTS: readonly ClientPreparedStatement[] = [];
 
-/** Prepares the statements on an idle connection. Returns the first statement that PostgreSQL would refuse to run, or null if all are valid. Rejects with `StatementRefused` if preparing aborted the open transaction or was cancelled. */
+/**
+ * Prepares the statements on an idle connection. Returns the first statement that PostgreSQL would refuse to run, or
+ * null if all are valid. Rejects with `StatementRefused` if preparing aborted the open transaction or was cancelled.
+ */
 export async function validateStatements(
   statements: readonly ClientPreparedStatement[],
   connection: BackendConnection,
@@ -378,9 +398,10 @@ export async function validateStatements(
   });
   if (firstInvalid === null) return null;
   const error = firstInvalid.outcome === 'mismatched' || rejection === null ? RESULT_TYPE_CHANGED_ERROR : rejection;
-  // Throw in two cases that concern the whole request rather than one statement: the error aborted the open transaction, or its SQLSTATE is of class 57 (such as a cancel).
+  // Throw in two cases that concern the whole request rather than one statement: the error aborted the open
+  // transaction, or its SQLSTATE is of class 57 (such as a cancel).
   if (connection.status === 'E' || error.code.startsWith('57')) throw toQueryError(error);
-  return { statement: firstInvalid.statement, error: errorResponse(error), connection };
+  return { statement: firstInvalid.statement, error: encodeErrorResponse(error), connection };
 }
 
 /**
@@ -393,7 +414,7 @@ export function sendFailingParse(error: Buffer, connection: BackendConnection): 
 }
 
 /** Deliberately invalid SQL. The wording is for readers of the server log. */
-const FAILING_PARSE: Buffer = frontend.parse(
+const FAILING_PARSE: Buffer = frontend.encodeParse(
   `${STATEMENT_NAME_PREFIX}none`,
   'this prepared statement is no longer valid',
 );

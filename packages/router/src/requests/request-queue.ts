@@ -1,4 +1,5 @@
-// The queue of a session's requests that have not been sent yet. The queue's size in bytes drives backpressure on the client.
+// The queue of a session's requests that have not been sent yet. The queue's size in bytes drives backpressure on the
+// client.
 
 import { Deque } from '../backend/deque.ts';
 import type { ClientRequest } from './client-request.ts';

@@ -6,7 +6,7 @@ import { FRAME_HEADER_BYTES, type FrameHandler, FrontendMessageType, frontend, P
 import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
 import type { CachedQueryText, QueryTextCache } from '../backend/query-text-cache.ts';
 import {
-  addStatementText,
+  addSqlTextToRequest,
   type ClientMessage,
   type ClientRequest,
   containsDeallocateAll,
@@ -27,7 +27,10 @@ const MESSAGES_PER_EXECUTION = 6;
 
 /** The consumer of a client's requests, implemented by the session. */
 export interface RequestReceiver {
-  /** Called when a request is complete. Also called for each part of an incomplete request that must be dispatched early, either after a Flush or because the request is large. */
+  /**
+   * Called when a request is complete. Also called for each part of an incomplete request that must be dispatched
+   * early, either after a Flush or because the request is large.
+   */
   onRequest(request: ClientRequest): void;
   /** CopyData, CopyDone or CopyFail for the running statement. */
   onCopy(message: ClientMessage): void;
@@ -37,9 +40,15 @@ export interface RequestReceiver {
    */
   consumeLoneSync(message: ClientMessage): boolean;
   onTerminate(): void;
-  /** Returns true if all requests before `request` have completed. If `request` is null, checks all requests received so far. */
-  isDrainedBefore(request: ClientRequest | null): boolean;
-  /** Returns true if all earlier requests have completed, and `request` belongs to a transaction that is running on a replica or may start on a replica. */
+  /**
+   * Returns true if all requests before `request` have completed. If `request` is null, checks all requests received so
+   * far.
+   */
+  areEarlierRequestsDone(request: ClientRequest | null): boolean;
+  /**
+   * Returns true if all earlier requests have completed, and `request` belongs to a transaction that is running on a
+   * replica or may start on a replica.
+   */
   isInReplicaTransaction(request: ClientRequest): boolean;
   /**
    * Returns true if the classifier tokenizes this SQL text as the server does, given the client's encoding and
@@ -96,7 +105,7 @@ export class RequestReader implements FrameHandler {
 
   /** True if the deferred messages can be processed now. */
   get canResume(): boolean {
-    return this.#deferredMessages.length > 0 && this.#receiver.isDrainedBefore(this.#openRequest);
+    return this.#deferredMessages.length > 0 && this.#receiver.areEarlierRequestsDone(this.#openRequest);
   }
 
   /** Processes the deferred messages. Throws as {@link onFrame} does. */
@@ -151,17 +160,20 @@ export class RequestReader implements FrameHandler {
     this.onFrame(type, chunk, start, end);
   }
 
-  /** Handles a COPY message. If the COPY statement has not been sent yet, the message is queued behind the statement. */
+  /**
+   * Handles a COPY message. If the COPY statement has not been sent yet, the message is queued behind the statement.
+   */
   #handleCopy(clientMessage: ClientMessage): void {
     const request = this.#openRequest;
-    if (request !== null && request.sentMessageCount < request.messages.length) this.#add(request, clientMessage);
+    if (request !== null && request.sentMessageCount < request.messages.length)
+      this.#addMessage(request, clientMessage);
     else this.#receiver.onCopy(clientMessage);
   }
 
   /** Returns true if the name's meaning depends on the outcome of an earlier request. */
   #mustWaitForName(name: string): boolean {
     if (!this.#statementNames.isPending(name, this.#openRequest)) return false;
-    if (!this.#receiver.isDrainedBefore(this.#openRequest)) return true;
+    if (!this.#receiver.areEarlierRequestsDone(this.#openRequest)) return true;
     this.#statementNames.confirmPending(this.#openRequest);
     return false;
   }
@@ -195,7 +207,7 @@ export class RequestReader implements FrameHandler {
     this.#openRequest = null;
     request.complete = true;
     if (sql === null) markRunsUnknownSql(request);
-    else addStatementText(request, sql, true);
+    else addSqlTextToRequest(request, sql, true);
     this.#receiver.onRequest(appendMessage(request, clientMessage));
   }
 
@@ -226,14 +238,16 @@ export class RequestReader implements FrameHandler {
     if (textEnd < 0 || textEnd >= end) throw new ProtocolError('a Parse message has no end');
     const name = chunk.toString('latin1', start + FRAME_HEADER_BYTES, nameEnd);
     if (name !== '' && (this.#mustWaitForName(name) || this.#hasTooManyPendingNames())) return false;
-    const cacheMethod = this.#receiver.canScanSql(chunk, nameEnd + 1, textEnd) ? 'getOrCreate' : 'createUndecodable';
+    const cacheMethod = this.#receiver.canScanSql(chunk, nameEnd + 1, textEnd)
+      ? 'getOrCreate'
+      : 'createUndecodableEntry';
     const text = this.#textCache[cacheMethod](chunk, nameEnd + 1, textEnd, end);
     const deallocatedStatementName = getDeallocatedName(text.classification);
     if (deallocatedStatementName !== null && this.#mustWaitForName(deallocatedStatementName)) return false;
     const request = this.#currentRequest();
     const { statement, change } = this.#registerStatement(name, text, deallocatedStatementName, request);
-    addStatementText(request, text.classification, false);
-    this.#add(request, createMessage(FrontendMessageType.parse, chunk, start, end, statement, change));
+    addSqlTextToRequest(request, text.classification, false);
+    this.#addMessage(request, createMessage(FrontendMessageType.parse, chunk, start, end, statement, change));
     return true;
   }
 
@@ -242,7 +256,10 @@ export class RequestReader implements FrameHandler {
    * statements without waiting for responses.
    */
   #hasTooManyPendingNames(): boolean {
-    if (this.#statementNames.pendingCount < MAX_PENDING_NAMES || !this.#receiver.isDrainedBefore(this.#openRequest))
+    if (
+      this.#statementNames.pendingCount < MAX_PENDING_NAMES ||
+      !this.#receiver.areEarlierRequestsDone(this.#openRequest)
+    )
       return this.#statementNames.pendingCount >= MAX_PENDING_NAMES;
     this.#statementNames.confirmPending(this.#openRequest);
     return false;
@@ -278,11 +295,12 @@ export class RequestReader implements FrameHandler {
     if (this.#mustWaitForName(target.statement)) return false;
     const statement = this.#statementNames.get(target.statement);
     this.#portals.set(target.portal, statement);
-    // A portal ends with its transaction, but this class does not see transactions end. To bound the map, evict the oldest portal. Eviction is safe, because an Execute of an unknown portal goes to the primary.
+    // A portal ends with its transaction, but this class does not see transactions end. To bound the map, evict the
+    // oldest portal. Eviction is safe, because an Execute of an unknown portal goes to the primary.
     if (this.#portals.size > MAX_PORTALS) this.#portals.delete(this.#portals.keys().next().value as string);
     const request = this.#currentRequest();
-    if (statement !== null) this.#addPrepared(request, statement, false);
-    this.#add(request, createMessage(FrontendMessageType.bind, chunk, start, end, statement));
+    if (statement !== null) this.#addPreparedText(request, statement, false);
+    this.#addMessage(request, createMessage(FrontendMessageType.bind, chunk, start, end, statement));
     return true;
   }
 
@@ -296,8 +314,8 @@ export class RequestReader implements FrameHandler {
     if (type === FrontendMessageType.close) {
       if (targetsPortal) this.#portals.delete(target.name);
       else if (statement !== null) nameChange = this.#statementNames.remove([target.name], request);
-    } else if (statement !== null) this.#addPrepared(request, statement, false);
-    this.#add(request, { type, chunk, start, end, statement, targetsPortal, nameChange });
+    } else if (statement !== null) this.#addPreparedText(request, statement, false);
+    this.#addMessage(request, { type, chunk, start, end, statement, targetsPortal, nameChange });
     return true;
   }
 
@@ -308,11 +326,11 @@ export class RequestReader implements FrameHandler {
     const clientMessage = createMessage(FrontendMessageType.execute, chunk, start, end, statement);
     if (statement === null) {
       markRunsUnknownSql(request);
-      return this.#add(request, clientMessage);
+      return this.#addMessage(request, clientMessage);
     }
-    this.#addPrepared(request, statement, true);
+    this.#addPreparedText(request, statement, true);
     const nameChange = this.#applyDeallocations(statement.classification, statement.deallocates, request);
-    this.#add(request, nameChange === null ? clientMessage : { ...clientMessage, nameChange });
+    this.#addMessage(request, nameChange === null ? clientMessage : { ...clientMessage, nameChange });
   }
 
   #handleSync(chunk: Buffer, start: number, end: number): void {
@@ -328,12 +346,14 @@ export class RequestReader implements FrameHandler {
     const request = this.#openRequest;
     // The request is empty right after it was split at a previous Flush, so there is nothing to flush.
     if (request === null || request.messages.length === 0) return;
-    // In a replica transaction, split the request at each Flush. The router can then check for each part whether the replica is fresh enough and is able to run the part.
+    // In a replica transaction, split the request at each Flush. The router can then check for each part whether the
+    // replica is fresh enough and is able to run the part.
     const canSplitOnReplica =
       request.sentMessageCount === 0 &&
       (request === this.#replicaContinuation || this.#receiver.isInReplicaTransaction(request)) &&
-      canEndWithSync(request);
-    // Also split a request that only prepares statements. The exception is when more messages follow in the same chunk, because the client is then not waiting for the responses.
+      canInsertSync(request);
+    // Also split a request that only prepares statements. The exception is when more messages follow in the same chunk,
+    // because the client is then not waiting for the responses.
     if (canSplitOnReplica || (onlyPreparesStatements(request) && end === chunk.length)) {
       request.endsInFlush = true;
       request.complete = true;
@@ -348,14 +368,14 @@ export class RequestReader implements FrameHandler {
    * Adds a prepared statement's text to the request. The text is reclassified first, because the catalog may have
    * changed since it was prepared.
    */
-  #addPrepared(request: ClientRequest, { classification }: ClientPreparedStatement, isExecuted: boolean): void {
+  #addPreparedText(request: ClientRequest, { classification }: ClientPreparedStatement, isExecuted: boolean): void {
     this.#classifier.reclassifyIfStale(classification);
-    addStatementText(request, classification, isExecuted);
+    addSqlTextToRequest(request, classification, isExecuted);
   }
 
   #currentRequest(kind: ClientRequest['kind'] = 'extended'): ClientRequest {
     if (this.#openRequest === null) {
-      if (this.#statementNames.pendingCount > 0 && this.#receiver.isDrainedBefore(null))
+      if (this.#statementNames.pendingCount > 0 && this.#receiver.areEarlierRequestsDone(null))
         this.#statementNames.confirmPending(null);
       this.#messagesPastPartLimit = 0;
       this.#openRequest = createRequest(kind, this.#receiver.nowMs());
@@ -363,7 +383,7 @@ export class RequestReader implements FrameHandler {
     return this.#openRequest;
   }
 
-  #add(request: ClientRequest, message: ClientMessage): void {
+  #addMessage(request: ClientRequest, message: ClientMessage): void {
     const fullParts = Math.floor(request.bytes / this.#maxPartBytes);
     appendMessage(request, message);
     if (this.#messagesPastPartLimit === 0 && request.bytes < (fullParts + 1) * this.#maxPartBytes) return;
@@ -375,14 +395,21 @@ export class RequestReader implements FrameHandler {
   }
 }
 
-/** For a request in an open transaction, returns true if the router can insert a Sync at this point without changing the outcome. Returns false during a COPY, because the backend would ignore the Sync. Also returns false if further messages follow the statement that ends the transaction. */
-function canEndWithSync({ statements, messages }: ClientRequest): boolean {
+/**
+ * For a request in an open transaction, returns true if the router can insert a Sync at this point without changing the
+ * outcome. Returns false during a COPY, because the backend would ignore the Sync. Also returns false if further
+ * messages follow the statement that ends the transaction.
+ */
+function canInsertSync({ statements, messages }: ClientRequest): boolean {
   if (statements.some(({ reason }) => reason.code === 'copy-in')) return false;
   const endIndex = statements.findIndex(isEndOfTransaction);
   return endIndex < 0 || (endIndex === statements.length - 1 && messages.at(-1)?.type === FrontendMessageType.execute);
 }
 
-/** Returns the statement name if the text is a single `DEALLOCATE name`, and null otherwise. The name must be translated, because the statement may have a different name on the backend. */
+/**
+ * Returns the statement name if the text is a single `DEALLOCATE name`, and null otherwise. The name must be
+ * translated, because the statement may have a different name on the backend.
+ */
 function getDeallocatedName({ parsed }: CachedStatement): string | null {
   const effect = parsed.statements.length === 1 ? parsed.effects[0] : undefined;
   return effect?.kind === 'deallocate' ? effect.name : null;

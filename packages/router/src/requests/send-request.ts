@@ -25,7 +25,7 @@ import {
   containsDeallocateAll,
   getIndirectSessionEffects,
 } from './client-request.ts';
-import { injectExtendedCommand, sendQueryWithInjections } from './injected-commands.ts';
+import { sendInternalExtendedCommand, sendQueryWithInternalCommands } from './internal-commands.ts';
 import {
   ensurePrepared,
   getOrCreateBackendStatement,
@@ -45,9 +45,12 @@ export interface SendContext {
 }
 
 /**
- * Writes the request's unsent messages to a backend, using the backend's names for prepared statements, and registers the expected responses. Statements that the backend lacks are prepared first.
+ * Writes the request's unsent messages to a backend, using the backend's names for prepared statements, and registers
+ * the expected responses. Statements that the backend lacks are prepared first.
  *
- * `beforeSync` may add internal messages just before the Sync. If `beforeSync` is given, a simple Query is converted to the extended protocol, because the Query would otherwise commit before the internal messages run. Such a Query must be a single statement without parameters.
+ * `beforeSync` may add internal messages just before the Sync. If `beforeSync` is given, a simple Query is converted to
+ * the extended protocol, because the Query would otherwise commit before the internal messages run. Such a Query must
+ * be a single statement without parameters.
  */
 export function sendRequest(
   request: ClientRequest,
@@ -59,7 +62,7 @@ export function sendRequest(
   if (request.sentMessageCount === 0) request.resultTypeChanged = false;
   if (request.invalidStatement?.connection !== connection) request.invalidStatement = null;
   applyEffectsToConnection(request, connection);
-  if (requestMayCacheUnshareablePlans(request, context.databaseFacts)) connection.hasStalePlans = true;
+  if (mayCacheClientSpecificPlans(request, context.databaseFacts)) connection.hasStalePlans = true;
   if (getIndirectSessionEffects(request) !== 'nothing') connection.statementCache.forgetXidQuery();
   const target: SendTarget = { request, connection, textCache: context.textCache };
   if (beforeSync !== null && request.kind === 'query') {
@@ -73,7 +76,8 @@ export function sendRequest(
   }
   request.sentMessageCount = request.messages.length;
   request.invalidStatement = null;
-  // After DEALLOCATE ALL or DISCARD ALL, forget the backend's prepared statements as soon as the command is sent. Requests pipelined behind the command will then prepare their statements again.
+  // After DEALLOCATE ALL or DISCARD ALL, forget the backend's prepared statements as soon as the command is sent.
+  // Requests pipelined behind the command will then prepare their statements again.
   if (request.effects.length > 0 && request.texts.some(containsDeallocateAll)) connection.statementCache.forgetAll();
 }
 
@@ -81,7 +85,7 @@ export function sendRequest(
  * Returns true if functions run by the request may cache plans that another client must not use, for example plans made
  * under a different role.
  */
-export function requestMayCacheUnshareablePlans({ texts }: ClientRequest, { snapshot }: LatestCatalogFacts): boolean {
+export function mayCacheClientSpecificPlans({ texts }: ClientRequest, { snapshot }: LatestCatalogFacts): boolean {
   return texts.some(
     ({ parsed }) =>
       parsed.sideEffects !== 'nothing' &&
@@ -89,7 +93,10 @@ export function requestMayCacheUnshareablePlans({ texts }: ClientRequest, { snap
   );
 }
 
-/** The catalog has no information about the body of a DO block, so the router must assume that the block changes the role or other settings. */
+/**
+ * The catalog has no information about the body of a DO block, so the router must assume that the block changes the
+ * role or other settings.
+ */
 const isDoBlock = ({ reason }: Statement): boolean => reason.code === 'do-block';
 
 /**
@@ -132,7 +139,10 @@ function changesRole(effect: SessionEffect): boolean {
   );
 }
 
-/** Returns true if the effect may change a setting that influences parsing, so that the router's record of the backend's parser settings is no longer reliable. */
+/**
+ * Returns true if the effect may change a setting that influences parsing, so that the router's record of the backend's
+ * parser settings is no longer reliable.
+ */
 function changesParsing(effect: SessionEffect): boolean {
   switch (effect.kind) {
     case 'set':
@@ -197,14 +207,17 @@ function sendExecute(message: ClientMessage, target: SendTarget): void {
   const { statement } = message;
   const { request, connection } = target;
   if (statement !== null && statement.deallocates !== null) prepareForDeallocate(statement.deallocates, target);
-  // If a row limit suspends the portal, the rows that the portal has changed become visible only when the backend handles the next Parse (exec_parse_message in postgres.c). The next Parse must therefore not be answered from the cache.
-  connection.statementCache.mustParse = hasRowLimit(message);
+  // If a row limit suspends the portal, the rows that the portal has changed become visible only when the backend
+  // handles the next Parse (exec_parse_message in postgres.c). The next Parse must therefore not be answered from the
+  // cache.
+  connection.statementCache.mustSendNextParse = hasRowLimit(message);
   forwardUnchanged(message, connection, withNameChange(PENDING_RESPONSE_BY_KIND.execute, message));
-  // DEALLOCATE ALL drops the backend's statements, so later messages of the same request must prepare their statements again.
+  // DEALLOCATE ALL drops the backend's statements, so later messages of the same request must prepare their statements
+  // again.
   if (statement !== null && containsDeallocateAll(statement.classification)) connection.statementCache.forgetAll();
-  if (request.injectedCommands === null || statement === null) return;
-  for (const command of statement.classification.parsed.statements.flatMap(request.injectedCommands))
-    injectExtendedCommand(command, connection);
+  if (request.internalCommands === null || statement === null) return;
+  for (const command of statement.classification.parsed.statements.flatMap(request.internalCommands))
+    sendInternalExtendedCommand(command, connection);
 }
 
 /** The row limit is the last field of an Execute. Zero means all rows. */
@@ -230,13 +243,15 @@ function sendParseMessage(message: ClientMessage, target: SendTarget): void {
     else sendDeallocateParse(statement, deallocates, target);
     return;
   }
-  // The client is preparing a statement under a name that is already in use. To get the duplicate-name error at the right position in the pipeline, make the backend raise the error: first prepare an empty text under a new backend name, then send the client's text under that same name. An empty text is accepted even in a failed transaction.
+  // The client is preparing a statement under a name that is already in use. To get the duplicate-name error at the
+  // right position in the pipeline, make the backend raise the error: first prepare an empty text under a new backend
+  // name, then send the client's text under that same name. An empty text is accepted even in a failed transaction.
   statement.backendStatement = target.textCache.createUnsharedStatement(
     statement.text,
-    connection.appliedSettings.parseSettingsKey,
+    connection.appliedSettings.parserSettingsKey,
   );
   const recordOutcome = connection.statementCache.add(statement.backendStatement);
-  connection.writeBuffer.add(frontend.parse(statement.backendStatement.backendStatementName, ''));
+  connection.writeBuffer.add(frontend.encodeParse(statement.backendStatement.backendStatementName, ''));
   connection.expectResponse({ ...HIDDEN_PARSE_RESPONSE, onDone: ok => recordOutcome(ok ? 'mismatched' : 'absent') });
   connection.writeBuffer.add(
     frontend.encodeParseWithName(statement.backendStatement.backendStatementName, statement.text.textAndParameterTypes),
@@ -268,9 +283,9 @@ function sendAsExtended(
 /** The bytes that follow the text: an empty list of parameter types, then Bind, Describe and Execute. */
 const RUN_UNNAMED_STATEMENT: Buffer = Buffer.concat([
   Buffer.alloc(2),
-  frontend.bind('', ''),
-  frontend.describe({ kind: 'portal', name: '' }),
-  frontend.execute(),
+  frontend.encodeBind('', ''),
+  frontend.encodeDescribe({ kind: 'portal', name: '' }),
+  frontend.encodeExecute(),
 ]);
 
 /**
@@ -284,27 +299,33 @@ function sendQuery(message: ClientMessage, target: SendTarget): void {
   connection.statementCache.dropUnnamed();
   connection.statementCache.endSyncGroup();
   const expected = withNameChange(PENDING_RESPONSE_BY_KIND.query, message);
-  if (request.injectedCommands !== null) {
-    // A Query is always the last message of its request, so the Query's text is the last of `executedTexts`. No internal command is added after a lone DISCARD, because PostgreSQL rejects DISCARD ALL in a Query with several statements.
+  if (request.internalCommands !== null) {
+    // A Query is always the last message of its request, so the Query's text is the last of `executedTexts`. No
+    // internal command is added after a lone DISCARD, because PostgreSQL rejects DISCARD ALL in a Query with several
+    // statements.
     const { statements = [], effects = [] } = request.executedTexts.at(-1)?.parsed ?? {};
-    const commands = statements.map(request.injectedCommands);
+    const commands = statements.map(request.internalCommands);
     const isLoneDiscard = statements.length === 1 && effects[0]?.kind === 'discard';
     if (commands.some(({ length }) => length > 0) && !isLoneDiscard)
-      return sendQueryWithInjections(message, commands, expected, connection);
+      return sendQueryWithInternalCommands(message, commands, expected, connection);
   }
   if (deallocates === null) return forwardUnchanged(message, connection, expected);
-  connection.writeBuffer.add(frontend.query(`DEALLOCATE "${prepareForDeallocate(deallocates, target)}"`));
+  connection.writeBuffer.add(frontend.encodeQuery(`DEALLOCATE "${prepareForDeallocate(deallocates, target)}"`));
   connection.expectResponse(expected);
 }
 
-/** Ensures that the statement that a DEALLOCATE is about to drop exists on the backend. Returns the backend's name for the statement. */
+/**
+ * Ensures that the statement that a DEALLOCATE is about to drop exists on the backend. Returns the backend's name for
+ * the statement.
+ */
 function prepareForDeallocate(statement: ClientPreparedStatement, { connection, textCache }: SendTarget): string {
   const dropped = getOrCreateBackendStatement(statement, connection, textCache);
   if (connection.status !== 'E' && !connection.statementCache.has(dropped)) {
-    // Prepare an empty text under the statement's name. The real text could fail to parse if it refers to dropped objects, and after that error the backend would skip the DEALLOCATE.
+    // Prepare an empty text under the statement's name. The real text could fail to parse if it refers to dropped
+    // objects, and after that error the backend would skip the DEALLOCATE.
     connection.writeBuffer.add(dropped.closeMessage);
     connection.expectResponse(HIDDEN_CLOSE_RESPONSE);
-    connection.writeBuffer.add(frontend.parse(dropped.backendStatementName, ''));
+    connection.writeBuffer.add(frontend.encodeParse(dropped.backendStatementName, ''));
     connection.expectResponse(HIDDEN_PARSE_RESPONSE);
   }
   connection.statementCache.forget(dropped);
@@ -350,31 +371,37 @@ function sendDescribe(message: ClientMessage, target: SendTarget): void {
   if (isMissingStatement(statement)) return sendForMissingStatement(message, connection);
   if (statement === target.request.invalidStatement?.statement)
     return sendFailingParse(target.request.invalidStatement.error, connection);
-  connection.writeBuffer.add(frontend.describe({ kind: 'statement', name: ensurePrepared(statement, target) }));
+  connection.writeBuffer.add(frontend.encodeDescribe({ kind: 'statement', name: ensurePrepared(statement, target) }));
   connection.expectResponse(PENDING_RESPONSE_BY_KIND.describe);
 }
 
-/** Closes the backend's unnamed statement. Used when a client that has no unnamed statement refers to one. The client must get an error, and not run another client's statement. */
+/**
+ * Closes the backend's unnamed statement. Used when a client that has no unnamed statement refers to one. The client
+ * must get an error, and not run another client's statement.
+ */
 function closeUnnamed(connection: BackendConnection): void {
   connection.statementCache.dropUnnamed();
   connection.writeBuffer.add(CLOSE_UNNAMED);
   connection.expectResponse(HIDDEN_CLOSE_RESPONSE);
 }
 
-const CLOSE_UNNAMED: Buffer = frontend.close({ kind: 'statement', name: '' });
+const CLOSE_UNNAMED: Buffer = frontend.encodeClose({ kind: 'statement', name: '' });
 
 function sendForMissingStatement(message: ClientMessage, connection: BackendConnection): void {
   const { name } = frontend.readDescribeOrCloseTarget(message.chunk, message.start, message.end);
   if (name === '') closeUnnamed(connection);
   const target = { kind: 'statement', name: escapeReservedStatementName(name) } as const;
-  if (message.type === FrontendMessageType.describe) connection.writeBuffer.add(frontend.describe(target));
-  else connection.writeBuffer.add(frontend.close(target));
+  if (message.type === FrontendMessageType.describe) connection.writeBuffer.add(frontend.encodeDescribe(target));
+  else connection.writeBuffer.add(frontend.encodeClose(target));
   connection.expectResponse(
     message.type === FrontendMessageType.describe ? PENDING_RESPONSE_BY_KIND.describe : PENDING_RESPONSE_BY_KIND.close,
   );
 }
 
-/** Handles the client's Close. A prepared statement is not really closed, because other clients may share it. The backend gets a no-op Close instead, and keeps the statement until the statement cache evicts it. */
+/**
+ * Handles the client's Close. A prepared statement is not really closed, because other clients may share it. The
+ * backend gets a no-op Close instead, and keeps the statement until the statement cache evicts it.
+ */
 function sendClose(message: ClientMessage, connection: BackendConnection): void {
   if (message.targetsPortal) return forwardUnchanged(message, connection, PENDING_RESPONSE_BY_KIND.close);
   if (message.statement === null) return sendForMissingStatement(message, connection);

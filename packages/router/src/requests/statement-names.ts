@@ -1,4 +1,6 @@
-// Maps a client's prepared statement names to statements. Pipelined messages are read before earlier ones have completed, so each change to the map is applied optimistically. A change is reverted if the message that made it fails or is skipped.
+// Maps a client's prepared statement names to statements. Pipelined messages are read before earlier ones have
+// completed, so each change to the map is applied optimistically. A change is reverted if the message that made it
+// fails or is skipped.
 
 import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
 
@@ -35,12 +37,18 @@ class NameBinding implements StatementNameChange {
 /** A client that never waits for responses can rebind a name indefinitely, so the chain is cut at this length. */
 const MAX_BINDING_CHAIN_LENGTH = 100;
 
-/** The prepared statement names of one client. A name is pending ({@link isPending}) while its binding depends on the outcome of an earlier request. A pending name cannot be resolved until that request has completed. */
+/**
+ * The prepared statement names of one client. A name is pending ({@link isPending}) while its binding depends on the
+ * outcome of an earlier request. A pending name cannot be resolved until that request has completed.
+ */
 export class PreparedStatementNames {
   readonly #bindings = new Map<string, NameBinding>();
   /** Maps each pending name to the last request that changed it. That request may not have completed yet. */
   readonly #pending = new Map<string, RequestIdentity>();
-  /** Like `#pending`, for the unnamed statement. This is a separate field because the unnamed statement changes with almost every request, which would make the map rehash constantly. */
+  /**
+   * Like `#pending`, for the unnamed statement. This is a separate field because the unnamed statement changes with
+   * almost every request, which would make the map rehash constantly.
+   */
   #unnamedChangedBy: RequestIdentity | undefined;
 
   get size(): number {

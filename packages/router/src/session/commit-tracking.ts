@@ -68,7 +68,11 @@ export function trackCommit(
     : null;
 }
 
-/** Queries the ID of the open transaction as soon as the transaction has written, so that the ID is known long before the commit. The ID query accompanies the next request and costs no round trip. If that request is the COMMIT, the backend sends the ID before committing. */
+/**
+ * Queries the ID of the open transaction as soon as the transaction has written, so that the ID is known long before
+ * the commit. The ID query accompanies the next request and costs no round trip. If that request is the COMMIT, the
+ * backend sends the ID before committing.
+ */
 export function trackTransactionId(
   { state, inFlight }: SessionComponents,
   request: ClientRequest,
@@ -88,7 +92,8 @@ export function trackTransactionId(
   )
     return;
   if (connection.status !== 'T' || inFlight.size > 0) return;
-  // The ID query takes a snapshot. A transaction that has only run LOCK has no snapshot yet, and must not get one early. Therefore send the ID query only before a statement that takes a snapshot anyway.
+  // The ID query takes a snapshot. A transaction that has only run LOCK has no snapshot yet, and must not get one
+  // early. Therefore send the ID query only before a statement that takes a snapshot anyway.
   const [first] = request.statements;
   if (first === undefined || !isQueryOrDml(first)) return;
   transaction.isIdRequested = true;
@@ -115,7 +120,11 @@ function isSingleWriteWithoutParameters(request: ClientRequest): boolean {
 
 const DOLLAR = 0x24;
 
-/** Returns true if the request may call statement_timestamp(). For an autocommit statement in a simple Query, the function returns the transaction's start time. In the extended protocol it returns a later time, so the client could notice the conversion. */
+/**
+ * Returns true if the request may call statement_timestamp(). For an autocommit statement in a simple Query, the
+ * function returns the transaction's start time. In the extended protocol it returns a later time, so the client could
+ * notice the conversion.
+ */
 function readsStatementTimestamp({ texts }: ClientRequest, catalog: CatalogSnapshot | null): boolean {
   return (
     catalog?.readsStatementTime !== false ||

@@ -1,6 +1,11 @@
-// Sends the request at the head of a session's queue to a server. The dispatcher runs any pending recovery step, gets the route from `decideRoute`, and checks out either a dedicated connection or a lane (a connection on which the reads of many clients are multiplexed). The dispatcher then makes the connection's state match the session, and `RequestSender` writes the request. A session that has state such as temporary tables on its primary connection is pinned: it keeps that connection.
+// Sends the request at the head of a session's queue to a server. The dispatcher runs any pending recovery step, gets
+// the route from `decideRoute`, and checks out either a dedicated connection or a lane (a connection on which the reads
+// of many clients are multiplexed). The dispatcher then makes the connection's state match the session, and
+// `RequestSender` writes the request. A session that has state such as temporary tables on its primary connection is
+// pinned: it keeps that connection.
 //
-// A step that must wait returns `blocked`. The session later calls `dispatch` again, which starts over from the current state, so no decision is carried across a wait.
+// A step that must wait returns `blocked`. The session later calls `dispatch` again, which starts over from the current
+// state, so no decision is carried across a wait.
 
 import { performance } from 'node:perf_hooks';
 import {
@@ -12,7 +17,7 @@ import {
   type RouteReason,
 } from '@understudy/core/routing';
 import { needsDiskSpace, type Statement } from '@understudy/core/sql';
-import { applySettings, discardPlans, resetSettings, restoreSettings } from '../backend/apply-settings.ts';
+import { applySettings, discardPlans, reapplySettings, resetSettings } from '../backend/apply-settings.ts';
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
 import { LoginRefused } from '../backend/login.ts';
@@ -21,7 +26,7 @@ import {
   diskFullError,
   noServerAvailableError,
   RouterFailure,
-  standbyClusterConsistencyError,
+  standbyClusterReadLevelError,
   standbyClusterWriteError,
 } from '../errors.ts';
 import { MAX_REQUEST_ATTEMPTS } from '../frontend/in-flight-queue.ts';
@@ -45,14 +50,14 @@ import {
   hasOtherClientsSettingNames,
   mayReadCustomSettings,
 } from '../state/custom-setting-names.ts';
-import { functionsMayResetStartupSettings, mayLackPrivilegeToRestoreSettings } from '../state/resets.ts';
+import { mayLackPrivilegeToRestoreSettings, mayResetStartupSettingsIndirectly } from '../state/resets.ts';
 import type { MultiplexedReader } from './multiplexed-read.ts';
 import type { RequestOutcomeHandler } from './outcome-handler.ts';
 import { PipelineGate } from './pipelining.ts';
 import { ReplicaTransactionDispatcher } from './replica-transaction.ts';
 import { type DispatchResult, RequestSender } from './request-sender.ts';
 import { decideRoute } from './route.ts';
-import { getEarlySetTransactionSql } from './transaction-modes.ts';
+import { getPreSnapshotSetTransactionSql } from './transaction-modes.ts';
 
 const changesTables = ({ reason }: Statement): boolean =>
   reason.code === 'ddl' || reason.code === 'maintenance' || reason.code === 'lock-table';
@@ -115,24 +120,24 @@ export class RequestDispatcher {
         : this.#waiter.blockOn(this.#recovery.resolveLostCommit(request, request.lostCommit));
     if (request.isUnverifiedRead)
       return inFlight.size > 0 ? 'blocked' : this.#waiter.blockOn(this.#recovery.verifyLostRead(request));
-    if (request.isLostBegin)
+    if (request.isUnverifiedBegin)
       return inFlight.size > 0 ? 'blocked' : this.#waiter.blockOn(this.#recovery.verifyLostBegin(request));
     const previous = inFlight.last;
     if (request.sentMessageCount === 0 && previous?.connection.pendingResponses.isMidCopy === true)
       return this.#sender.send(request, previous.connection, 'behind a COPY');
     if (request.sentMessageCount === 0 && this.#pipelineGate.mustWait(request, previous, state.settings))
       return 'blocked';
-    if (request.sentMessageCount === 0 && previous === undefined) this.#switchLoginSettingsIfResetPossible(request);
+    if (request.sentMessageCount === 0 && previous === undefined) this.#switchLoginSettingsIfRequestMayReset(request);
     if (
       request.sentMessageCount === 0 &&
       previous !== undefined &&
       this.#maySeeOtherClientsState(request, previous.connection)
     )
       return 'blocked';
-    const isStandby = getStandbyClusterSource(context.topologyTracker.topology) !== null;
+    const isStandbyCluster = getStandbyClusterSource(context.topologyTracker.topology) !== null;
     const status = this.#sender.predictedStatus;
     const connection = status === 'I' ? null : (inFlight.last?.connection ?? state.transaction?.connection ?? null);
-    const clusterMode = isStandby ? 'standby' : 'read-write';
+    const clusterMode = isStandbyCluster ? 'standby' : 'read-write';
     const route = decideRoute(request, state, {
       hasInFlight: inFlight.size > 0,
       status,
@@ -158,13 +163,13 @@ export class RequestDispatcher {
           ? 'blocked'
           : this.#replicaTransaction.moveToPrimary(request, connection as BackendConnection, route.reason);
       case 'primary': {
-        const locksWait = this.#awaitLocksForReplicaReads(request);
-        return locksWait === null
+        const protectionWait = this.#protectReplicaReadsFromDdl(request);
+        return protectionWait === null
           ? this.#sendToPrimary(request, route.reason)
-          : this.#waiter.blockOnCancellable(request, locksWait);
+          : this.#waiter.blockOnCancellable(request, protectionWait);
       }
       case 'read':
-        if (request.usedStaleCatalog && !isStandby)
+        if (request.usedStaleCatalog && !isStandbyCluster)
           return this.#sendToPrimary(request, 'the definitions of the database have just changed');
         return this.#dispatchRead(request, route.level);
       default:
@@ -196,8 +201,12 @@ export class RequestDispatcher {
     );
   }
 
-  /** Switches the session to connections that pass the client's startup settings at login. This is needed if the request may run a RESET after which the router could not restore those settings. On a shared connection, such a RESET would leave the server's defaults in place (see resets.ts). */
-  #switchLoginSettingsIfResetPossible(request: ClientRequest): void {
+  /**
+   * Switches the session to connections that pass the client's startup settings at login. This is needed if the request
+   * may run a RESET after which the router could not restore those settings. On a shared connection, such a RESET would
+   * leave the server's defaults in place (see resets.ts).
+   */
+  #switchLoginSettingsIfRequestMayReset(request: ClientRequest): void {
     const { catalog, backends, state } = this.#components;
     const { startupSettings } = state.settings;
     if (
@@ -209,7 +218,7 @@ export class RequestDispatcher {
       return;
     if (
       mayLackPrivilegeToRestoreSettings(request, state.settings) ||
-      functionsMayResetStartupSettings(
+      mayResetStartupSettingsIndirectly(
         request,
         state.status,
         catalog.facts.snapshot?.resetSettingNames,
@@ -242,8 +251,11 @@ export class RequestDispatcher {
     return catalog.mayLoadWithin(freshWaitMs) ? catalog.waitForLoad(freshWaitMs) : null;
   }
 
-  /** Makes DDL wait for reads running on replicas, as it would on a single server. Otherwise the replicas would cancel those reads while replaying the DDL. Returns null if there is nothing to wait for. */
-  #awaitLocksForReplicaReads(request: ClientRequest): Promise<void> | null {
+  /**
+   * Makes DDL wait for reads running on replicas, as it would on a single server. Otherwise the replicas would cancel
+   * those reads while replaying the DDL. Returns null if there is nothing to wait for.
+   */
+  #protectReplicaReadsFromDdl(request: ClientRequest): Promise<void> | null {
     const { context, inFlight } = this.#components;
     if (request.hasWaitedForReplicaReads || inFlight.size > 0 || !request.statements.some(changesTables)) return null;
     request.hasWaitedForReplicaReads = true;
@@ -316,9 +328,11 @@ export class RequestDispatcher {
     const { state, backends } = this.#components;
     const { settings } = state;
     // currval() and lastval() must not return values that another client generated.
-    const modeStatements =
-      state.status !== 'E' && connection.sequenceOwner !== backends ? getEarlySetTransactionSql(request, state) : null;
-    if (modeStatements !== null) {
+    const setTransactionSql =
+      state.status !== 'E' && connection.sequenceOwner !== backends
+        ? getPreSnapshotSetTransactionSql(request, state)
+        : null;
+    if (setTransactionSql !== null) {
       const readsSequences = this.#readsSequenceState(request);
       if (readsSequences) connection.pool?.enableSequenceAffinity();
       const sequenceOwner = connection.sequenceOwner;
@@ -327,7 +341,7 @@ export class RequestDispatcher {
         (sequenceOwner !== null &&
           (sequenceOwner.hasEnded || connection.pool?.hasSequenceAffinity === true || mayRunDynamicSql(request)))
       ) {
-        const discard = modeStatements === '' ? 'DISCARD SEQUENCES' : `${modeStatements}; DISCARD SEQUENCES`;
+        const discard = setTransactionSql === '' ? 'DISCARD SEQUENCES' : `${setTransactionSql}; DISCARD SEQUENCES`;
         return connection.query(discard).then(() => void (connection.sequenceOwner = backends));
       }
     }
@@ -340,7 +354,9 @@ export class RequestDispatcher {
       return Promise.resolve();
     }
     if (this.#hasOtherClientsPlans(connection)) return this.#discardPlans(connection);
-    // The request may commit without the router learning its transaction ID. If the connection were then lost, the outcome would be unknown. To reduce that risk, first check that the connection did not die while idle in the pool.
+    // The request may commit without the router learning its transaction ID. If the connection were then lost, the
+    // outcome would be unknown. To reduce that risk, first check that the connection did not die while idle in the
+    // pool.
     if (!connection.isConfirmedAlive && mayCommitWithoutTracking(request)) {
       connection.isConfirmedAlive = true;
       return connection.query('').then(() => undefined);
@@ -354,7 +370,10 @@ export class RequestDispatcher {
     return defineMissingSettingNames(connection, state);
   }
 
-  /** Returns true if server-side functions may have cached plans on this connection while running for another client. Such plans may embed values that were valid only for that client. */
+  /**
+   * Returns true if server-side functions may have cached plans on this connection while running for another client.
+   * Such plans may embed values that were valid only for that client.
+   */
   #hasOtherClientsPlans(connection: BackendConnection): boolean {
     const { catalog, backends } = this.#components;
     if (connection.lastSession === null || connection.lastSession === backends) return false;
@@ -366,7 +385,11 @@ export class RequestDispatcher {
     connection.lastSession = this.#components.backends;
   }
 
-  /** Returns true if functions on this connection first ran under a search path that differs from the session's. PL/pgSQL resolves the table types of variables once per connection, so those types could refer to tables in the wrong schema. */
+  /**
+   * Returns true if functions on this connection first ran under a search path that differs from the session's.
+   * PL/pgSQL resolves the table types of variables once per connection, so those types could refer to tables in the
+   * wrong schema.
+   */
   #hasRowTypesFromOtherSearchPath({ functionSearchPath, lastSession, onlySession }: BackendConnection): boolean {
     const { catalog, backends, state } = this.#components;
     const isExclusiveToSession = onlySession === backends || (lastSession === backends && state.pins.isPinned);
@@ -397,12 +420,16 @@ export class RequestDispatcher {
     return mayReadCustomSettings(request, state.status !== 'I', catalog.facts.snapshot?.readsSettings ?? false);
   }
 
-  /** Applies the session's settings to the connection. On a connection that still has another client's settings, this can fail, for example because the session's role may not reset those settings. The connection is then discarded and another one is used. */
+  /**
+   * Applies the session's settings to the connection. On a connection that still has another client's settings, this
+   * can fail, for example because the session's role may not reset those settings. The connection is then discarded and
+   * another one is used.
+   */
   async #applySessionSettings(connection: BackendConnection): Promise<void> {
     const { backends, state } = this.#components;
-    const isPinnedHere = connection.lastSession === backends && state.pins.requiresReadsOnPrimary;
+    const isPinnedToConnection = connection.lastSession === backends && state.pins.requiresReadsOnPrimary;
     try {
-      await (isPinnedHere ? restoreSettings : applySettings)(connection, state.settings.current);
+      await (isPinnedToConnection ? reapplySettings : applySettings)(connection, state.settings.current);
     } catch (error) {
       if (connection.isLost) throw error;
       if (error instanceof StatementRefused && error.fields.code === '42602' && !connection.isNew) {
@@ -437,7 +464,7 @@ export class RequestDispatcher {
   #dispatchRead(request: ClientRequest, requestedLevel: ConsistencyLevel | null): DispatchResult {
     const { context, state, backends, inFlight } = this.#components;
     const { freshness } = context;
-    const { routerSettings, causality, settings } = state;
+    const { routerSettings, consistencyState, settings } = state;
     request.barrier ??= freshness.createBarrier();
     const level = requestedLevel ?? state.consistencyLevelFor(request);
     const last = inFlight.last;
@@ -457,14 +484,14 @@ export class RequestDispatcher {
         last.connection.role === 'replica' &&
         !last.isSplit &&
         last.connection.appliedSettings.equals(settings.current) &&
-        freshness.canPipelineOn(last.connection.member, level, request.barrier, causality);
+        freshness.canPipelineOn(last.connection.member, level, request.barrier, consistencyState);
       if (canPipeline) return this.#sender.send(request, last.connection, describeRouteReason('fresh-replica'));
       const isBarrierPending =
         level.kind === 'strong' && last.connection.role === 'replica' && freshness.isBarrierPending(request.barrier);
       return isBarrierPending ? this.#waiter.blockOn(freshness.waitForBarrier(request.barrier)) : 'blocked';
     }
     const { replica } = backends;
-    if (replica !== null && freshness.canPipelineOn(replica.member, level, request.barrier, causality)) {
+    if (replica !== null && freshness.canPipelineOn(replica.member, level, request.barrier, consistencyState)) {
       return this.#sendOnReplicaConnection(request, replica, describeRouteReason('fresh-replica'));
     }
     if (replica !== null) backends.release(replica);
@@ -478,7 +505,9 @@ export class RequestDispatcher {
       waitedMs: now - request.replicaWaitStartMs,
       batchReplicaId,
     };
-    const speculation = canUseLane ? freshness.planSpeculativeRead(routeQuery, request.barrier, causality) : null;
+    const speculation = canUseLane
+      ? freshness.planSpeculativeRead(routeQuery, request.barrier, consistencyState)
+      : null;
     if (speculation !== null) {
       const sendResult = this.#multiplexedReader.send(
         request,
@@ -490,7 +519,7 @@ export class RequestDispatcher {
       if (sendResult === 'sent') return 'dispatched';
       if (sendResult !== 'no-capacity') return this.#waiter.blockOn(sendResult);
     }
-    return this.#applyRouteDecision(request, freshness.routeRead(routeQuery, request.barrier, causality));
+    return this.#applyRouteDecision(request, freshness.routeRead(routeQuery, request.barrier, consistencyState));
   }
 
   #applyRouteDecision(request: ClientRequest, decision: RouteDecision): DispatchResult {
@@ -514,7 +543,7 @@ export class RequestDispatcher {
   #createRouteError(reason: RouteReason): RouterFailure {
     const sourceCluster = getStandbyClusterSource(this.#components.context.topologyTracker.topology);
     if (sourceCluster === null) return noServerAvailableError(describeRouteReason(reason));
-    if (reason === 'standby-level') return standbyClusterConsistencyError(sourceCluster);
+    if (reason === 'standby-level') return standbyClusterReadLevelError(sourceCluster);
     return reason === 'standby-cluster'
       ? standbyClusterWriteError(sourceCluster)
       : noServerAvailableError(describeRouteReason(reason));
@@ -598,7 +627,8 @@ export class RequestDispatcher {
       await applySettings(connection, state.settings.current);
     } catch (error) {
       request.primaryReason = `${connection.member} does not take the session's settings: ${(error as Error).message}`;
-      // If the connection had no settings applied, the replica itself rejects the session's settings, so keep later reads on the primary too. Otherwise another client's settings may be the cause, so discard the connection.
+      // If the connection had no settings applied, the replica itself rejects the session's settings, so keep later
+      // reads on the primary too. Otherwise another client's settings may be the cause, so discard the connection.
       if (connection.isLost) return;
       if (connection.appliedSettings === SettingsSet.EMPTY) state.settingsRejectedByReplicas = state.settings.current;
       else connection.destroy(error as Error);
@@ -618,6 +648,9 @@ function rethrowUnlessLost(connection: BackendConnection, error: Error): void {
   if (!connection.isLost) throw error;
 }
 
-/** Returns true if the request calls code with session side effects. Such code may run SQL that the router has not seen, including currval() and lastval(). */
+/**
+ * Returns true if the request calls code with session side effects. Such code may run SQL that the router has not seen,
+ * including currval() and lastval().
+ */
 const mayRunDynamicSql = ({ texts }: ClientRequest): boolean =>
   texts.some(({ parsed }) => parsed.sideEffects === 'state' || parsed.sideEffects === 'unknown');

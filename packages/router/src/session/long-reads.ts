@@ -1,4 +1,6 @@
-// Finds long-running reads on replicas, and starts a shadow query for each. A shadow query is a copy of the read that takes the same locks on the primary and then sleeps. Operators can thus see and cancel these reads on the primary, and DDL waits for the reads as it would on a single server.
+// Finds long-running reads on replicas, and starts a shadow query for each. A shadow query is a copy of the read that
+// takes the same locks on the primary and then sleeps. Operators can thus see and cancel these reads on the primary,
+// and DDL waits for the reads as it would on a single server.
 
 import { performance } from 'node:perf_hooks';
 import { applySettings } from '../backend/apply-settings.ts';
@@ -7,7 +9,12 @@ import { LONG_READ_THRESHOLD_MS } from '../frontend/in-flight-queue.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import type { SessionContext } from '../frontend/session-context.ts';
 import type { InFlightRequest } from '../state/in-flight-request.ts';
-import { buildShadowMessages, getSettingsInTransaction, ShadowQuery, shadowQuerySettings } from './shadow-query.ts';
+import {
+  buildShadowMessages,
+  getEffectiveTransactionSettings,
+  ShadowQuery,
+  shadowQuerySettings,
+} from './shadow-query.ts';
 
 /** The parts of a session that the monitor needs. */
 export interface MonitoredSession {
@@ -19,7 +26,10 @@ export interface MonitoredSession {
 const SWEEP_INTERVAL_MS = 250;
 /** Each shadow query uses one connection to the primary. */
 const MAX_SHADOW_QUERIES = 20;
-/** Before DDL, only reads that have run for at least this long get a shadow query. A quicker read needs none: WAL replay on the replica waits for a while before cancelling a conflicting read, and the read finishes during that wait. */
+/**
+ * Before DDL, only reads that have run for at least this long get a shadow query. A quicker read needs none: WAL replay
+ * on the replica waits for a while before cancelling a conflicting read, and the read finishes during that wait.
+ */
 const MIN_READ_AGE_FOR_DDL_MS = 20;
 /** Maximum time that DDL waits for shadow queries to start. Protecting reads is not worth a long delay of the DDL. */
 const DDL_WAIT_TIMEOUT_MS = 500;
@@ -52,7 +62,10 @@ export class LongReadMonitor {
     this.#shadowedReads.clear();
   }
 
-  /** Starts shadow queries for the running replica reads, so that their tables are locked on the primary too. Call this before DDL. Returns null if there are no such reads. */
+  /**
+   * Starts shadow queries for the running replica reads, so that their tables are locked on the primary too. Call this
+   * before DDL. Returns null if there are no such reads.
+   */
   protectReadsFromDdl(): Promise<void> | null {
     const started = this.#shadowLongReads(MIN_READ_AGE_FOR_DDL_MS).map(
       entry => this.#shadowedReads.get(entry)?.started,
@@ -105,7 +118,7 @@ export class LongReadMonitor {
     try {
       await applySettings(
         connection,
-        shadowQuerySettings(connection, getSettingsInTransaction(transaction?.recorded ?? [], settings)),
+        shadowQuerySettings(connection, getEffectiveTransactionSettings(transaction?.recordedRequests ?? [], settings)),
       );
     } catch (error) {
       connection.destroy(error as Error);

@@ -1,6 +1,11 @@
-// The session's side of multiplexed reads. A quick autocommit read is sent on a lane, a connection shared with other clients, and its response arrives fully buffered. A session has at most one such read in flight.
+// The session's side of multiplexed reads. A quick autocommit read is sent on a lane, a connection shared with other
+// clients, and its response arrives fully buffered. A session has at most one such read in flight.
 //
-// A read may be speculative. A read at the `strong` consistency level must see every commit acknowledged before the read began. To learn that WAL position, the router sends a probe query to the primary. To avoid two round trips in sequence, the read goes to a replica while the probe is still in flight. The response is withheld until the probe shows that the replica was fresh enough. If the replica was behind, the response is discarded and the read is routed again.
+// A read may be speculative. A read at the `strong` consistency level must see every commit acknowledged before the
+// read began. To learn that WAL position, the router sends a probe query to the primary. To avoid two round trips in
+// sequence, the read goes to a replica while the probe is still in flight. The response is withheld until the probe
+// shows that the replica was fresh enough. If the replica was behind, the response is discarded and the read is routed
+// again.
 
 import { performance } from 'node:perf_hooks';
 import type { RoutableServer } from '@understudy/core/routing';
@@ -13,7 +18,7 @@ import type { MultiplexedLaneRead, MultiplexedReadListener, ReadEvictionReason }
 import { canMultiplex, type MultiplexedLaneOpenResult, recordStatementRunStats } from '../lanes/lane-manager.ts';
 import type { ServerRole } from '../pool/open-connection.ts';
 import { type ClientRequest, recordConnectionLoss } from '../requests/client-request.ts';
-import { requestMayCacheUnshareablePlans } from '../requests/send-request.ts';
+import { mayCacheClientSpecificPlans } from '../requests/send-request.ts';
 import { hasResetCustomSettings, mayReadCustomSettings } from '../state/custom-setting-names.ts';
 import { toStatementSample } from '../state/in-flight-request.ts';
 import { recordReplicaRefusal } from './replica-refusal.ts';
@@ -44,7 +49,9 @@ export class MultiplexedReader implements MultiplexedReadListener {
     return this.#read !== null;
   }
 
-  /** Records the arrival of a request. `isPipelined` is true if the request arrived before the previous one completed. */
+  /**
+   * Records the arrival of a request. `isPipelined` is true if the request arrived before the previous one completed.
+   */
   recordArrival(isPipelined: boolean): void {
     if (isPipelined) this.#pipeliningCountdown = PIPELINING_WINDOW;
     else if (this.#pipeliningCountdown > 0) this.#pipeliningCountdown -= 1;
@@ -59,16 +66,21 @@ export class MultiplexedReader implements MultiplexedReadListener {
     const { status, settings } = state;
     if (status !== 'I' || this.#pipeliningCountdown !== 0 || !canMultiplex(request, settings.current)) return false;
     const { hasSessionDependentPlans = false, hasAmbiguousDeclarations = false } = catalog.facts.snapshot ?? {};
-    if (hasSessionDependentPlans || hasAmbiguousDeclarations || requestMayCacheUnshareablePlans(request, catalog.facts))
+    if (hasSessionDependentPlans || hasAmbiguousDeclarations || mayCacheClientSpecificPlans(request, catalog.facts))
       return false;
-    // A lane's connection defines only the custom setting names that currently have a value. On a lane, a setting that this client has set and then reset would therefore read as NULL instead of ''.
+    // A lane's connection defines only the custom setting names that currently have a value. On a lane, a setting that
+    // this client has set and then reset would therefore read as NULL instead of ''.
     return (
       !hasResetCustomSettings(state) ||
       !mayReadCustomSettings(request, false, catalog.facts.snapshot?.readsSettings ?? false)
     );
   }
 
-  /** Sends the read on a lane. Returns a promise if a lane is still being opened; the caller must dispatch the request again when the promise resolves. With `speculativeRead`, the response is withheld until the replica is known to have been fresh enough. */
+  /**
+   * Sends the read on a lane. Returns a promise if a lane is still being opened; the caller must dispatch the request
+   * again when the promise resolves. With `speculativeRead`, the response is withheld until the replica is known to
+   * have been fresh enough.
+   */
   send(
     request: ClientRequest,
     server: RoutableServer,
@@ -118,7 +130,10 @@ export class MultiplexedReader implements MultiplexedReadListener {
     request.connectFailures += 1;
   }
 
-  /** Abandons the read in flight, so that its response is discarded. Returns the read's request, or null if no read is in flight. */
+  /**
+   * Abandons the read in flight, so that its response is discarded. Returns the read's request, or null if no read is
+   * in flight.
+   */
   abandon(): ClientRequest | null {
     const read = this.#read;
     if (read === null) return null;
@@ -171,8 +186,8 @@ export class MultiplexedReader implements MultiplexedReadListener {
     const tookMs = now - read.sentAtMs;
     freshness.onReadFinished(connection.member, tookMs);
     stats.recordResponseTime(connection.member, tookMs);
-    if (connection.role === 'replica') freshness.recordReplicaRead(connection.member, state.causality);
-    else freshness.recordPrimaryRead(state.causality);
+    if (connection.role === 'replica') freshness.recordReplicaRead(connection.member, state.consistencyState);
+    else freshness.recordPrimaryRead(state.consistencyState);
     const [text] = read.request.texts;
     if (text !== undefined) recordStatementRunStats(text, serviceMs, read.bytes);
     for (const buffer of read.responseBuffers) client.add(buffer);

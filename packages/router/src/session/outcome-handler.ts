@@ -1,8 +1,12 @@
-// Handles the outcome of a session's in-flight requests. When a request completes, the handler updates the session state, the statistics and the minimum LSN that later reads must see. After a transaction that may have changed session state, the handler audits the backend. An audit queries the session's settings and its pins (state such as temporary tables that ties the session to the backend).
+// Handles the outcome of a session's in-flight requests. When a request completes, the handler updates the session
+// state, the statistics and the minimum LSN that later reads must see. After a transaction that may have changed
+// session state, the handler audits the backend. An audit queries the session's settings and its pins (state such as
+// temporary tables that ties the session to the backend).
 //
 // When a connection is lost, there are three cases:
 // 1. Nothing can have committed and the transaction can be replayed: the requests are requeued.
-// 2. The status of every in-doubt commit can be looked up: the requests are requeued with a marker for `SessionRecovery`.
+// 2. The status of every in-doubt commit can be looked up: the requests are requeued with a marker for
+//    `SessionRecovery`.
 // 3. Otherwise, `classifyLostRequests` decides which requests are retried and which fail.
 
 import { performance } from 'node:perf_hooks';
@@ -14,10 +18,10 @@ import { SettingsSet } from '../backend/settings-set.ts';
 import { noServerAvailableError } from '../errors.ts';
 import { type InFlightObserver, MAX_REQUEST_ATTEMPTS } from '../frontend/in-flight-queue.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
-import { auditSessionSettings, auditSessionState, readBackSettings } from '../frontend/session-backends.ts';
+import { auditSessionSettings, auditSessionState, refreshSettingsFromBackend } from '../frontend/session-backends.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
 import { estimateDurationOnIdleServerMs, recordStatementRunStats } from '../lanes/lane-manager.ts';
-import { classifyLostRequests, isSingleNewTransaction } from '../recovery/lost-requests.ts';
+import { areAllInOneNewTransaction, classifyLostRequests } from '../recovery/lost-requests.ts';
 import { mayHaveChangedSessionState } from '../recovery/lost-session-state.ts';
 import {
   type ClientRequest,
@@ -39,14 +43,17 @@ import { getAttemptedSessionEffects, getCommittedDiscardEffects } from '../state
 import { customSettingNamesDefinedBy } from '../state/custom-setting-names.ts';
 import { type InFlightRequest, toStatementSample } from '../state/in-flight-request.ts';
 import {
-  findResetStartupSettings,
   findResetsStillInEffect,
   findSettingsPossiblyAtServerDefault,
-  type ResetStartupSettings,
+  findStartupSettingResets,
+  type StartupSettingResets,
 } from '../state/resets.ts';
 import { recordReplicaRefusal } from './replica-refusal.ts';
 
-/** Maximum number of unaudited requests that are remembered. If the connection is lost before the audit, these requests are classified again to determine whether any session state was lost. */
+/**
+ * Maximum number of unaudited requests that are remembered. If the connection is lost before the audit, these requests
+ * are classified again to determine whether any session state was lost.
+ */
 const MAX_UNAUDITED_REQUESTS = 100;
 
 /**
@@ -68,11 +75,17 @@ export class RequestOutcomeHandler implements InFlightObserver {
    * been audited yet.
    */
   #finishedUnauditedCount = 0;
-  /** True if a finished transaction may have changed settings and the new values have not been read back yet. Reading back is postponed while further requests are in flight on the backend. */
+  /**
+   * True if a finished transaction may have changed settings and the new values have not been read back yet. Reading
+   * back is postponed while further requests are in flight on the backend.
+   */
   #needsSettingsReadBack = false;
   /** True if the requests being retried need a connection that no client has used. */
   #needsNewConnection = false;
-  /** Number of connections lost so far. The session loop compares the count before and after a dispatch to detect a loss. */
+  /**
+   * Number of connections lost so far. The session loop compares the count before and after a dispatch to detect a
+   * loss.
+   */
   lostConnectionCount = 0;
   /** True if the open transaction has run DDL. Other sessions see the change when the transaction commits. */
   #hasChangedCatalog = false;
@@ -84,13 +97,13 @@ export class RequestOutcomeHandler implements InFlightObserver {
   }
 
   onCommitSeen(): void {
-    this.#components.context.freshness.recordCommit(this.#components.state.causality);
+    this.#components.context.freshness.recordCommit(this.#components.state.consistencyState);
   }
 
-  onNotification(): 'notify' | 'notifyLater' {
+  onNotification(): 'forwardNotification' | 'deferNotification' {
     const { context, state } = this.#components;
-    context.freshness.recordPrimaryRead(state.causality);
-    return state.status === 'I' ? 'notify' : 'notifyLater';
+    context.freshness.recordPrimaryRead(state.consistencyState);
+    return state.status === 'I' ? 'forwardNotification' : 'deferNotification';
   }
 
   onResponseComplete(entry: InFlightRequest, status: TransactionStatus): void {
@@ -131,7 +144,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     const { context, state } = this.#components;
     const { request, connection } = entry;
     recordRequestExecution(entry, durationMs);
-    context.freshness.recordReplicaRead(connection.member, state.causality);
+    context.freshness.recordReplicaRead(connection.member, state.consistencyState);
     const inTransaction =
       entry.statusBefore !== 'I' || status !== 'I' || (request.effects.length > 0 && isOnlySetOrShow(request));
     if (inTransaction && state.applyReplicaCompletion(entry, status) === 'dirty')
@@ -166,16 +179,20 @@ export class RequestOutcomeHandler implements InFlightObserver {
       databases.onSchemaChange(database);
       peers.broadcast({ kind: 'definition-changed', database });
     }
-    if (state.applyPrimaryCompletion(entry, status, sideEffects)) freshness.recordCommit(state.causality);
-    else if (status === 'I' && !isOnlySetOrShow(request)) freshness.recordPrimaryRead(state.causality);
+    if (state.applyPrimaryCompletion(entry, status, sideEffects)) freshness.recordCommit(state.consistencyState);
+    else if (status === 'I' && !isOnlySetOrShow(request)) freshness.recordPrimaryRead(state.consistencyState);
   }
 
-  /** Records whether a prepared transaction ran DDL. COMMIT PREPARED counts as a catalog change only in that case, because counting every COMMIT PREPARED would invalidate the catalog cache too often. */
+  /**
+   * Records whether a prepared transaction ran DDL. COMMIT PREPARED counts as a catalog change only in that case,
+   * because counting every COMMIT PREPARED would invalidate the catalog cache too often.
+   */
   #trackTwoPhaseCommit(control: TransactionControl, { failed }: InFlightRequest): void {
     const { databases, peers } = this.#components.context;
     if (control.kind === 'commit-prepared')
       this.#hasChangedCatalog ||= databases.preparedTransactionHasDdl(control.name);
-    // The name of a prepared transaction can be reused. If PREPARE TRANSACTION failed, the name may still belong to an earlier transaction. Do not clear the record that the earlier transaction ran DDL.
+    // The name of a prepared transaction can be reused. If PREPARE TRANSACTION failed, the name may still belong to an
+    // earlier transaction. Do not clear the record that the earlier transaction ran DDL.
     if (control.kind !== 'prepare-transaction' || (failed && !this.#hasChangedCatalog)) return;
     if (databases.recordPreparedTransaction(control.name, this.#hasChangedCatalog))
       peers.broadcast({ kind: 'prepared', name: control.name, hasChangedCatalog: this.#hasChangedCatalog });
@@ -218,7 +235,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
       await this.#runAudit(() =>
         state.pins.needsAudit
           ? auditSessionState(primary, state, backends.user, catalog.customSettingNames)
-          : readBackSettings(primary, state),
+          : refreshSettingsFromBackend(primary, state),
       );
     } finally {
       this.isAuditingPrimary = false;
@@ -245,7 +262,10 @@ export class RequestOutcomeHandler implements InFlightObserver {
     }
   }
 
-  /** Rolls back the transaction that is open on this connection. Used when the session gives up the connection in the middle of a transaction, for example to replay the transaction on the primary. */
+  /**
+   * Rolls back the transaction that is open on this connection. Used when the session gives up the connection in the
+   * middle of a transaction, for example to replay the transaction on the primary.
+   */
   rollBackAbandonedTransaction(connection: BackendConnection): void {
     connection.statementCache.onTransactionEnd();
     const work = connection
@@ -254,7 +274,10 @@ export class RequestOutcomeHandler implements InFlightObserver {
     this.#waiter.blockOn(work.catch((error: unknown) => connection.destroy(error as Error)));
   }
 
-  /** After a read-only transaction on a replica, queries the replica for any session settings that the transaction changed. */
+  /**
+   * After a read-only transaction on a replica, queries the replica for any session settings that the transaction
+   * changed.
+   */
   #afterReplicaTransaction(replica: BackendConnection): void {
     const { state, backends, catalog } = this.#components;
     const { settings } = state;
@@ -269,7 +292,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     const audit = this.#runAudit(() =>
       needsAudit
         ? auditSessionSettings(replica, state, backends.user, catalog.customSettingNames)
-        : readBackSettings(replica, state),
+        : refreshSettingsFromBackend(replica, state),
     );
     this.#waiter.blockOn(audit.then(discardIfDirty));
   }
@@ -278,7 +301,10 @@ export class RequestOutcomeHandler implements InFlightObserver {
     recordReplicaRefusal(this.#components, request, connection, cause);
   }
 
-  /** Called when a library that another client loaded on this connection has reserved the prefix of one of the session's settings. The request is retried on a new connection, and the session is pinned to the new connection. */
+  /**
+   * Called when a library that another client loaded on this connection has reserved the prefix of one of the session's
+   * settings. The request is retried on a new connection, and the session is pinned to the new connection.
+   */
   onDirtyConnection(): void {
     this.#components.state.pins.add('loaded libraries');
     this.#needsNewConnection = true;
@@ -288,7 +314,8 @@ export class RequestOutcomeHandler implements InFlightObserver {
     const { context, state, queue, backends } = this.#components;
     for (let i = 0; i < requests.length; i++) context.freshness.onReadAbandoned(from.member);
     if (state.transaction?.connection === from) state.transaction.connection = null;
-    // Only the first request failed, so this attempt does not count against the later requests. They are classified again, because the failure may have revealed that a statement which they also use is a write.
+    // Only the first request failed, so this attempt does not count against the later requests. They are classified
+    // again, because the failure may have revealed that a statement which they also use is a write.
     for (const laterRequest of requests.slice(1)) {
       laterRequest.attempts -= 1;
       laterRequest.classifierGeneration = -1;
@@ -365,7 +392,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
         from.role === 'primary' && mayCommit(request, statusBefore, transactionHasWritten || statusBefore !== 'I'),
     );
     if (committingRequest !== undefined && !isRolledBack) return explainUnknownCommit(committingRequest, lost.length);
-    if (transaction === null ? !isSingleNewTransaction(lost) : transaction.connection !== from)
+    if (transaction === null ? !areAllInOneNewTransaction(lost) : transaction.connection !== from)
       return explainNoRetry(lost, routerSettings.continuity);
     if (transaction !== null && transaction.replayDisabledReason !== null) return transaction.replayDisabledReason;
     if (lost.some(({ request, responseStarted, isSplit }) => !request.complete || responseStarted || isSplit))
@@ -373,7 +400,8 @@ export class RequestOutcomeHandler implements InFlightObserver {
     if (lost.some(({ request }) => request.attempts >= MAX_REQUEST_ATTEMPTS))
       return 'its statement was lost with several servers';
     if (from.role === 'replica') return null;
-    // Requests that follow the end of the transaction would simply be resent, without the checks that a replay makes. Resending is safe only if those requests have no effects outside the database.
+    // Requests that follow the end of the transaction would simply be resent, without the checks that a replay makes.
+    // Resending is safe only if those requests have no effects outside the database.
     const transactionEndIndex = lost.findIndex(({ statusAfter }) => statusAfter === 'I');
     if (
       !isRolledBack &&
@@ -385,7 +413,11 @@ export class RequestOutcomeHandler implements InFlightObserver {
     return pins.hasBackendState ? `the session held ${pins.description} there` : null;
   }
 
-  /** Requeues the requests, so that the status of their commits is looked up in order as soon as there is a primary. If session state was lost with the backend, the client gets an error about the lost state after these requests have completed. */
+  /**
+   * Requeues the requests, so that the status of their commits is looked up in order as soon as there is a primary. If
+   * session state was lost with the backend, the client gets an error about the lost state after these requests have
+   * completed.
+   */
   #requeueForResolution(
     from: BackendConnection,
     toResolve: readonly RequestToResolve[],
@@ -407,7 +439,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
   #requeueForReplay(lost: readonly InFlightRequest[], retrying: readonly ClientRequest[]): void {
     const { context, state, queue } = this.#components;
     if (state.transaction !== null) state.transaction.connection = null;
-    else if (lost[0]?.connection.role === 'primary') lost[0].request.isLostBegin = true;
+    else if (lost[0]?.connection.role === 'primary') lost[0].request.isUnverifiedBegin = true;
     for (const { request, connection } of lost) {
       context.freshness.onReadFailed(connection.member, 'started');
       recordConnectionLoss(request, connection.member, performance.now());
@@ -436,8 +468,9 @@ export class RequestOutcomeHandler implements InFlightObserver {
       if (outcome === undefined) return;
       context.freshness.onReadFailed(connection.member, 'started');
       recordConnectionLoss(request, connection.member, performance.now());
-      // Retry an aborted request only if all later requests are retried too. Otherwise the errors for the later requests, which are sent now, would reach the client before this request's response.
-      const isAborted = lost.slice(i).every(each => wasAbortedByServer(each, cause));
+      // Retry an aborted request only if all later requests are retried too. Otherwise the errors for the later
+      // requests, which are sent now, would reach the client before this request's response.
+      const isAborted = lost.slice(i).every(lostEntry => wasAbortedByServer(lostEntry, cause));
       if (!entry.willRetry && !isAborted && outcome.kind === 'failed')
         responder.sendError(request, entry.replacementError ?? outcome.failure, outcome.status);
       else if (request.attempts >= MAX_REQUEST_ATTEMPTS)
@@ -472,17 +505,19 @@ export class RequestOutcomeHandler implements InFlightObserver {
     return this.#components.state.settings.customNames.includes(name);
   }
 
-  getResetSettings(entry: InFlightRequest): ResetStartupSettings {
+  getSettingsResetByRequest(entry: InFlightRequest): StartupSettingResets {
     const { backends, state } = this.#components;
     const startupSettings = backends.usesLoginSettings(state.settings.startupSettings)
       ? SettingsSet.EMPTY
       : state.settings.startupSettings;
-    if (entry.failed) return findResetStartupSettings(getCommittedDiscardEffects(entry), startupSettings);
-    // If the router restored the startup settings right after the RESET and the request also ran functions, the functions may have changed the settings again. The backend's ParameterStatus is then correct, and must be forwarded.
-    const trustsBackendReport =
-      entry.request.injectedCommands !== null &&
+    if (entry.failed) return findStartupSettingResets(getCommittedDiscardEffects(entry), startupSettings);
+    // If the router restored the startup settings right after the RESET and the request also ran functions, the
+    // functions may have changed the settings again. The backend's ParameterStatus is then correct, and must be
+    // forwarded.
+    const forwardsParameterStatus =
+      entry.request.internalCommands !== null &&
       entry.request.executedTexts.some(text => text.parsed.sideEffects !== 'nothing');
-    return findResetsStillInEffect(entry.request, trustsBackendReport ? SettingsSet.EMPTY : startupSettings);
+    return findResetsStillInEffect(entry.request, forwardsParameterStatus ? SettingsSet.EMPTY : startupSettings);
   }
 
   flushClient(): void {
@@ -490,7 +525,10 @@ export class RequestOutcomeHandler implements InFlightObserver {
   }
 }
 
-/** Returns a human-readable reason why lost requests cannot be replayed, for requests outside a transaction that was recorded for replay. The caller has already determined that replay is impossible. */
+/**
+ * Returns a human-readable reason why lost requests cannot be replayed, for requests outside a transaction that was
+ * recorded for replay. The caller has already determined that replay is impossible.
+ */
 function explainNoRetry(lost: readonly InFlightRequest[], continuity: string): string {
   if (continuity !== 'on') return `understudy.continuity is ${continuity}`;
   if (lost.length > 1) return 'several statements had been sent at once';
@@ -498,7 +536,10 @@ function explainNoRetry(lost: readonly InFlightRequest[], continuity: string): s
   return 'it may have done what reaches beyond the database';
 }
 
-/** Returns a human-readable reason why the status of a lost commit cannot be resolved. This function only words the reason; the caller decides whether it applies. */
+/**
+ * Returns a human-readable reason why the status of a lost commit cannot be resolved. This function only words the
+ * reason; the caller decides whether it applies.
+ */
 function explainUnknownCommit({ commit, responseStarted }: InFlightRequest, lostCount: number): string {
   if (lostCount > 1) return 'several statements had been sent at once';
   if (commit === null) return 'it was not known in time which transaction it was';
@@ -507,13 +548,20 @@ function explainUnknownCommit({ commit, responseStarted }: InFlightRequest, lost
     : 'the server had not told yet which transaction it was';
 }
 
-/** A lost request and its in-doubt commit, which must be resolved before the request is completed or retried. `lostCommit` is null if the request has no such commit. */
+/**
+ * A lost request and its in-doubt commit, which must be resolved before the request is completed or retried.
+ * `lostCommit` is null if the request has no such commit.
+ */
 interface RequestToResolve {
   readonly request: ClientRequest;
   readonly lostCommit: LostCommit | null;
 }
 
-/** Pairs each lost request with its in-doubt commit. Every request must be an autocommit transaction, except that the first may be the COMMIT of an explicit transaction. Returns null if the outcome of any request cannot be determined, or if no request can have committed. */
+/**
+ * Pairs each lost request with its in-doubt commit. Every request must be an autocommit transaction, except that the
+ * first may be the COMMIT of an explicit transaction. Returns null if the outcome of any request cannot be determined,
+ * or if no request can have committed.
+ */
 function planCommitResolution(lost: readonly InFlightRequest[]): readonly RequestToResolve[] | null {
   const toResolve: RequestToResolve[] = [];
   // Once a request is known not to have committed, the backend has not reached the later ones either.
@@ -546,7 +594,10 @@ function planCommitResolution(lost: readonly InFlightRequest[]): readonly Reques
 const mayAutocommit = (request: ClientRequest): boolean =>
   mayCommit(request, 'I', false) || (request.usedStaleCatalog && isSyntacticallyRead(request));
 
-/** Returns true for a request that is treated as a write only because the functions or relations that it names are not in the catalog cache yet. */
+/**
+ * Returns true for a request that is treated as a write only because the functions or relations that it names are not
+ * in the catalog cache yet.
+ */
 const isReadWithUnknownNames = (request: ClientRequest): boolean =>
   isSyntacticallyRead(request) &&
   getUnresolvedCatalogNames(request).length > 0 &&
@@ -561,10 +612,14 @@ function createLostCommit(
     pending.idQueryTiming === 'after-statement'
       ? [...(withheldMessages ?? []), ...(withheldCommandComplete === null ? [] : [withheldCommandComplete])]
       : null;
-  return { ...pending, xid, response, serverRun: connection.serverIncarnation, isRolledBack };
+  return { ...pending, xid, response, serverRun: connection.serverRunId, isRolledBack };
 }
 
-/** Returns true if the backend committed nothing of the request and did not start any later request. There are two kinds of evidence: (1) the backend reported that it aborted the statement, or (2) the backend exited without sending the transaction ID, which is always sent before the commit. */
+/**
+ * Returns true if the backend committed nothing of the request and did not start any later request. There are two kinds
+ * of evidence: (1) the backend reported that it aborted the statement, or (2) the backend exited without sending the
+ * transaction ID, which is always sent before the commit.
+ */
 function isKnownNotCommitted({ abortedByFatal, responseStarted, commit, connection }: InFlightRequest): boolean {
   return (
     !responseStarted &&
@@ -572,7 +627,12 @@ function isKnownNotCommitted({ abortedByFatal, responseStarted, commit, connecti
   );
 }
 
-/** Returns true if the server ended the session before the first statement of a transaction completed, so that the request can be retried. This happens at shutdown, or when an operator terminates a connection that this client has only just checked out. A backend that has committed never sends only the termination error. Such a backend either reports the commit first or sends nothing (ProcessInterrupts in postgres.c, SyncRepWaitForLSN in syncrep.c). */
+/**
+ * Returns true if the server ended the session before the first statement of a transaction completed, so that the
+ * request can be retried. This happens at shutdown, or when an operator terminates a connection that this client has
+ * only just checked out. A backend that has committed never sends only the termination error. Such a backend either
+ * reports the commit first or sends nothing (ProcessInterrupts in postgres.c, SyncRepWaitForLSN in syncrep.c).
+ */
 function wasAbortedByServer(entry: InFlightRequest, cause: Error): boolean {
   const { request, abortedByFatal, responseStarted, statusBefore, hasCompletedStatement } = entry;
   if (hasCompletedStatement || mayCommitInternally(request)) return false;
@@ -594,7 +654,10 @@ function mayChangeCatalog({ reason }: Statement): boolean {
   return reason.code === 'ddl' || reason.code === 'do-block';
 }
 
-/** Records the duration and response size of a single-statement request. These measurements decide whether the statement may later be multiplexed with other clients' reads on one connection. */
+/**
+ * Records the duration and response size of a single-statement request. These measurements decide whether the statement
+ * may later be multiplexed with other clients' reads on one connection.
+ */
 function recordRequestExecution({ request, connection, bytes }: InFlightRequest, durationMs: number): void {
   const [text] = request.texts;
   if (text !== undefined && request.statements.length === 1)

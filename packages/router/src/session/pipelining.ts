@@ -4,7 +4,7 @@
 import type { SessionEffect } from '@understudy/core/sql';
 import type { ClientRequest } from '../requests/client-request.ts';
 import type { InFlightRequest } from '../state/in-flight-request.ts';
-import { findResetStartupSettings } from '../state/resets.ts';
+import { findStartupSettingResets } from '../state/resets.ts';
 import type { SessionSettings } from '../state/session-settings.ts';
 
 /** Decides whether a session's next request may be pipelined, or must wait for the outstanding responses. */
@@ -12,7 +12,10 @@ export class PipelineGate {
   /** True if an in-flight request changes a session setting. */
   #hasPendingSet = false;
 
-  /** Returns true if the request must wait. Call this before sending each request. `previous` is the preceding request, or undefined if no request is in flight. */
+  /**
+   * Returns true if the request must wait. Call this before sending each request. `previous` is the preceding request,
+   * or undefined if no request is in flight.
+   */
   mustWait(request: ClientRequest, previous: InFlightRequest | undefined, settings: SessionSettings): boolean {
     this.#hasPendingSet =
       previous !== undefined && (this.#hasPendingSet || previous.request.effects.some(changesSessionSetting));
@@ -20,9 +23,10 @@ export class PipelineGate {
     // Wait if the previous request will be retried, so that responses stay in order. An incomplete request also waits
     // behind a replica read: if the read had to be retried on the primary, this request could not be resent with it.
     if (previous.willRetry || (!request.complete && previous.connection.role === 'replica')) return true;
-    // Wait until changed settings have been read back from the backend, which happens only while nothing is in flight. Otherwise, if the server failed, the new values would be lost and this request would be retried without them.
+    // Wait until changed settings have been read back from the backend, which happens only while nothing is in flight.
+    // Otherwise, if the server failed, the new values would be lost and this request would be retried without them.
     if (previous.statusAfter === 'I' && (this.#hasPendingSet || settings.needsReadBack)) return true;
-    return findResetStartupSettings(previous.request.effects, settings.startupSettings).size > 0;
+    return findStartupSettingResets(previous.request.effects, settings.startupSettings).size > 0;
   }
 }
 

@@ -1,8 +1,10 @@
-// Keeps work that began on a replica on that replica, as long as the replica is fresh enough for each statement. Otherwise the work moves to the primary. `RequestDispatcher` calls this module for each request of a read-only transaction, and for each continuation of a partly sent request.
+// Keeps work that began on a replica on that replica, as long as the replica is fresh enough for each statement.
+// Otherwise the work moves to the primary. `RequestDispatcher` calls this module for each request of a read-only
+// transaction, and for each continuation of a partly sent request.
 
 import { performance } from 'node:perf_hooks';
 import { getStandbyClusterSource } from '@understudy/core/routing';
-import { exitsFailedTransactionAndContinues, isEndOfTransaction, takesSnapshot } from '@understudy/core/sql';
+import { continuesAfterFailedTransaction, isEndOfTransaction, takesSnapshot } from '@understudy/core/sql';
 import { FrontendMessageType } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { transactionReplayFailedError } from '../errors.ts';
@@ -10,7 +12,7 @@ import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import {
   type ClientRequest,
-  leavesPortalInUse,
+  mayFetchFromPortalLater,
   onlyFetchesFromPortals,
   referencedStatements,
 } from '../requests/client-request.ts';
@@ -38,13 +40,17 @@ export class ReplicaTransactionDispatcher {
     this.#outcomeHandler = outcomeHandler;
   }
 
-  /** Dispatches a request of the transaction that is open on the replica `connection`. Freshness is checked per request, because at READ COMMITTED each statement must see everything that was committed before the statement began. */
+  /**
+   * Dispatches a request of the transaction that is open on the replica `connection`. Freshness is checked per request,
+   * because at READ COMMITTED each statement must see everything that was committed before the statement began.
+   */
   dispatchInTransaction(request: ClientRequest, connection: BackendConnection): DispatchResult {
     const { context, state, inFlight } = this.#components;
     if (!this.#takesNewSnapshot(request) || this.#isReplicaFreshEnough(request, connection))
       return this.#sender.send(request, connection, 'in a read-only transaction');
     if (inFlight.size > 0) return 'blocked';
-    // Wait briefly for the replica to catch up, and then move to the primary. If the transaction cannot be replayed on the primary, moving would fail it, so wait longer in that case.
+    // Wait briefly for the replica to catch up, and then move to the primary. If the transaction cannot be replayed on
+    // the primary, moving would fail it, so wait longer in that case.
     const { freshWaitMs, holdTimeoutMs } = context.options;
     const waitResult = this.#waitForWalReplay(
       request,
@@ -80,7 +86,7 @@ export class ReplicaTransactionDispatcher {
     const { freshWaitMs, holdTimeoutMs } = context.options;
     const waitResult =
       this.#waitForWalReplay(request, freshWaitMs) ??
-      (leavesPortalInUse(request) ? this.#waitForWalReplay(request, holdTimeoutMs) : null);
+      (mayFetchFromPortalLater(request) ? this.#waitForWalReplay(request, holdTimeoutMs) : null);
     return waitResult ?? this.#sender.splitRequest(request, entry, `${entry.connection.member} is behind`);
   }
 
@@ -102,7 +108,10 @@ export class ReplicaTransactionDispatcher {
     return 'blocked';
   }
 
-  /** Rolls the transaction back on the replica, so that the next dispatch replays the transaction on the primary. Fails the request if the transaction cannot be replayed. */
+  /**
+   * Rolls the transaction back on the replica, so that the next dispatch replays the transaction on the primary. Fails
+   * the request if the transaction cannot be replayed.
+   */
   moveToPrimary(request: ClientRequest, from: BackendConnection, reason: string): DispatchResult {
     const { context, state, responder } = this.#components;
     const { transaction } = state;
@@ -125,7 +134,7 @@ export class ReplicaTransactionDispatcher {
   #takesNewSnapshot(request: ClientRequest): boolean {
     const statements = referencedStatements(request);
     if (onlyFetchesFromPortals(request)) return false;
-    if (this.#sender.predictedStatus === 'E' && !exitsFailedTransactionAndContinues(statements)) return false;
+    if (this.#sender.predictedStatus === 'E' && !continuesAfterFailedTransaction(statements)) return false;
     const { state, inFlight } = this.#components;
     const isSameTransaction = [...inFlight].every(entry => !entry.request.statements.some(isEndOfTransaction));
     if (!state.hasRepeatableReadSnapshot || !isSameTransaction) return statements.some(takesSnapshot);
@@ -141,7 +150,7 @@ export class ReplicaTransactionDispatcher {
       connection.member,
       state.consistencyLevelFor(request),
       request.barrier,
-      state.causality,
+      state.consistencyState,
     );
   }
 

@@ -1,4 +1,6 @@
-// The last step of dispatch: writes a request to the chosen connection. Where necessary, the sender first begins or replays the transaction and validates prepared statements. Before a commit, the sender adds a query for the transaction ID.
+// The last step of dispatch: writes a request to the chosen connection. Where necessary, the sender first begins or
+// replays the transaction and validates prepared statements. Before a commit, the sender adds a query for the
+// transaction ID.
 
 import { performance } from 'node:perf_hooks';
 import { recordDuration } from '@understudy/core/routing';
@@ -11,25 +13,25 @@ import { requestConnectionInfo, requestTransactionId } from '../backend/transact
 import { RouterFailure, readInterruptedError } from '../errors.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
-import { queueBegin } from '../recovery/replay.ts';
+import { prependBeginToNextRequest } from '../recovery/replay.ts';
 import type { SessionRecovery } from '../recovery/session-recovery.ts';
 import {
   type ClientRequest,
-  dropSentMessages,
   mayWrite,
-  mayWriteUndetected,
+  mayWriteDespiteClassification,
   mustRunBeforeFirstSnapshot,
   predictTransactionStatus,
+  truncateOversizedBatch,
 } from '../requests/client-request.ts';
 import type { PendingCommit } from '../requests/pending-commit.ts';
 import { findStatementsToValidate, validateStatements } from '../requests/prepare.ts';
 import { sendRequest } from '../requests/send-request.ts';
 import { createInFlightRequest, type InFlightRequest } from '../state/in-flight-request.ts';
 import type { OpenTransaction } from '../state/open-transaction.ts';
-import { createSettingRestoreCommands } from '../state/resets.ts';
+import { createStartupSettingsRestorer } from '../state/resets.ts';
 import { trackCommit, trackTransactionId } from './commit-tracking.ts';
 import { describeDestinationReason } from './route.ts';
-import { getEarlySetTransactionSql } from './transaction-modes.ts';
+import { getPreSnapshotSetTransactionSql } from './transaction-modes.ts';
 
 /**
  * `dispatched` if the request at the head of the queue was sent to a backend or answered by the router, `blocked` if it
@@ -56,13 +58,19 @@ export class RequestSender {
     return this.#components.inFlight.last?.statusAfter ?? this.#components.state.status;
   }
 
-  /** Returns true if the open transaction has lost or left the backend on which it ran, so that it must be replayed before this request is sent. */
+  /**
+   * Returns true if the open transaction has lost or left the backend on which it ran, so that it must be replayed
+   * before this request is sent.
+   */
   needsReplay(request: ClientRequest): boolean {
     const { transaction } = this.#components.state;
-    return transaction?.connection === null && (transaction.recorded.length > 0 || request.attempts > 0);
+    return transaction?.connection === null && (transaction.recordedRequests.length > 0 || request.attempts > 0);
   }
 
-  /** Sends the request. If the request is already partly sent, sends the messages that have arrived since. Returns `blocked` if a replay or a validation must finish first. */
+  /**
+   * Sends the request. If the request is already partly sent, sends the messages that have arrived since. Returns
+   * `blocked` if a replay or a validation must finish first.
+   */
   send(request: ClientRequest, connection: BackendConnection, reason: string): DispatchResult {
     const { context, sendContext, recordRoute, state, backends, inFlight } = this.#components;
     let commit: PendingCommit | null = null;
@@ -70,7 +78,7 @@ export class RequestSender {
       const { transaction } = state;
       const isTransactionWithoutBackend = transaction?.connection === null;
       if (isTransactionWithoutBackend && this.needsReplay(request))
-        return this.#waiter.blockOn(this.#recovery.replayOn(request, transaction, connection));
+        return this.#waiter.blockOn(this.#recovery.replayOnConnection(request, transaction, connection));
       const statusBefore = this.predictedStatus;
       if (
         connection.status !== 'E' &&
@@ -80,7 +88,9 @@ export class RequestSender {
         const toValidate = findStatementsToValidate(request, connection);
         if (toValidate.length > 0 && inFlight.size > 0) return 'blocked';
         if (toValidate.length > 0) {
-          // If validation rejects a statement, the error must abort the client's transaction, so open the transaction first. The exception is a request that sets transaction modes: validation takes a snapshot, after which PostgreSQL would reject the new modes.
+          // If validation rejects a statement, the error must abort the client's transaction, so open the transaction
+          // first. The exception is a request that sets transaction modes: validation takes a snapshot, after which
+          // PostgreSQL would reject the new modes.
           if (isTransactionWithoutBackend && !mustRunBeforeFirstSnapshot(request))
             beginTransactionOn(transaction, connection);
           return this.#waiter.blockOn(this.#validateThenResume(request, toValidate, connection));
@@ -103,7 +113,7 @@ export class RequestSender {
       context.freshness.onReadStarted(connection.member);
       request.attempts += 1;
       recordRoute(request, { member: connection.member, reason });
-      if (request.statements.some(s => s.reason.code === 'whole-database')) {
+      if (request.statements.some(statement => statement.reason.code === 'whole-database')) {
         context.pools.invalidateAllConnections();
         context.databases.closeCatalogConnections();
         context.peers.broadcast({ kind: 'close-idle' });
@@ -120,13 +130,13 @@ export class RequestSender {
       connection.functionSearchPath = 'several';
     if (
       connection.role === 'primary' &&
-      (mayWrite(request) || mayWriteUndetected(request)) &&
+      (mayWrite(request) || mayWriteDespiteClassification(request)) &&
       state.transaction?.hasReusedSequenceValues !== true
     )
       connection.sequenceOwner = backends;
     backends.countRequest();
     if (!backends.usesLoginSettings(state.settings.startupSettings))
-      request.injectedCommands = createSettingRestoreCommands(
+      request.internalCommands = createStartupSettingsRestorer(
         request,
         this.predictedStatus,
         state.settings.startupSettings,
@@ -143,7 +153,10 @@ export class RequestSender {
     return 'dispatched';
   }
 
-  /** Checks that the request's prepared statements still have the result types that were described to the client. The check must precede the request, because a write cannot be undone by discarding its response. */
+  /**
+   * Checks that the request's prepared statements still have the result types that were described to the client. The
+   * check must precede the request, because a write cannot be undone by discarding its response.
+   */
   async #validateThenResume(
     request: ClientRequest,
     statements: readonly ClientPreparedStatement[],
@@ -151,8 +164,8 @@ export class RequestSender {
   ): Promise<void> {
     const { context, responder, queue, sendContext, state } = this.#components;
     try {
-      const modeStatements = getEarlySetTransactionSql(request, state);
-      if (modeStatements !== null && modeStatements !== '') await connection.query(modeStatements);
+      const setTransactionSql = getPreSnapshotSetTransactionSql(request, state);
+      if (setTransactionSql !== null && setTransactionSql !== '') await connection.query(setTransactionSql);
       request.invalidStatement = await this.#waiter.awaitOrInterruptOnCancel(
         validateStatements(statements, connection, sendContext.textCache),
         () => void connection.cancel(context.options.connectTimeoutMs),
@@ -187,7 +200,7 @@ export class RequestSender {
       !entry.failed
     )
       return this.splitRequest(request, entry, describeDestinationReason(request));
-    if (entry.responseStarted && entry.connection.role === 'primary') dropSentMessages(request);
+    if (entry.responseStarted && entry.connection.role === 'primary') truncateOversizedBatch(request);
     entry.statusAfter = predictTransactionStatus(request, entry.statusBefore);
     return this.send(request, entry.connection, '');
   }
@@ -228,6 +241,6 @@ const isDiscardableRead = ({ destination, messages }: ClientRequest): boolean =>
   destination === 'replica' && messages.every(({ nameChange }) => nameChange === null);
 
 function beginTransactionOn(transaction: OpenTransaction, connection: BackendConnection): void {
-  queueBegin(transaction, connection);
+  prependBeginToNextRequest(transaction, connection);
   transaction.connection = connection;
 }

@@ -1,9 +1,11 @@
-// The routing decision for a request, as a pure function of the request, the session and the current context. The decision is only the kind of destination. The dispatcher then selects the server from the topology and the replicas' freshness.
+// The routing decision for a request, as a pure function of the request, the session and the current context. The
+// decision is only the kind of destination. The dispatcher then selects the server from the topology and the replicas'
+// freshness.
 
 import { type ConsistencyLevel, EVENTUAL_CONSISTENCY } from '@understudy/core/routing';
 import {
+  continuesAfterFailedTransaction,
   describeClassificationReason,
-  exitsFailedTransactionAndContinues,
   isReplicaSafeInTransaction,
 } from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
@@ -37,7 +39,10 @@ export interface RouteContext {
   readonly hasInFlight: boolean;
   /** The transaction status after the in-flight requests, if all succeed. */
   readonly status: TransactionStatus;
-  /** Role of the server on which a transaction will be open after the in-flight requests. Null if no transaction will be open on a server. */
+  /**
+   * Role of the server on which a transaction will be open after the in-flight requests. Null if no transaction will be
+   * open on a server.
+   */
   readonly transactionServerRole: 'primary' | 'replica' | null;
   /** Whether the cluster accepts writes, or is a standby of another cluster. */
   readonly clusterMode: 'read-write' | 'standby';
@@ -57,7 +62,9 @@ export function decideRoute(request: ClientRequest, state: SessionState, context
   if (status !== 'I') return routeInTransaction(request, state, context);
   const reason = state.findPrimaryReason(request);
   if (reason !== null) return { kind: 'primary', reason };
-  // The request is incomplete, and its later messages may need the primary. Start the request on the primary if the later messages would have to share state with the earlier ones: settings changed by functions, or a transaction-wide snapshot.
+  // The request is incomplete, and its later messages may need the primary. Start the request on the primary if the
+  // later messages would have to share state with the earlier ones: settings changed by functions, or a
+  // transaction-wide snapshot.
   if (
     !request.complete &&
     (state.usesTransactionSnapshot || request.texts.some(text => text.parsed.sideEffects !== 'nothing'))
@@ -79,8 +86,9 @@ function routeInTransaction(
 ): Route {
   const { transaction } = state;
   // In a failed transaction, every server returns the same error.
-  const willBeRejected = status === 'E' && !exitsFailedTransactionAndContinues(referencedStatements(request));
-  // A transaction cannot leave its replica in the middle of a request, and the rest of an incomplete request may need the primary. Therefore move the transaction now, unless moving would lose its REPEATABLE READ snapshot.
+  const willBeRejected = status === 'E' && !continuesAfterFailedTransaction(referencedStatements(request));
+  // A transaction cannot leave its replica in the middle of a request, and the rest of an incomplete request may need
+  // the primary. Therefore move the transaction now, unless moving would lose its REPEATABLE READ snapshot.
   const mayGetStuckOnReplica =
     !request.complete && transaction?.replayDisabledReason === null && !state.runsUnderExistingSnapshot(request);
   const canRunOnReplica =
@@ -88,7 +96,8 @@ function routeInTransaction(
     willBeRejected ||
     (request.primaryReason === null && !mayGetStuckOnReplica && canRunInReplicaTransaction(request));
   if (transactionServerRole === 'replica') {
-    // This transaction was started by AND CHAIN from a read-only transaction on this replica, but is not read-only itself.
+    // This transaction was started by AND CHAIN from a read-only transaction on this replica, but is not read-only
+    // itself.
     if (
       status === 'T' &&
       transaction !== null &&
@@ -104,7 +113,7 @@ function routeInTransaction(
   if (transactionServerRole === 'primary' || transaction === null)
     return { kind: 'primary', reason: 'in a transaction' };
   const mayBeginOnReplica =
-    transaction.recorded.every(({ request: recordedRequest }) => canRunInReplicaTransaction(recordedRequest)) &&
+    transaction.recordedRequests.every(({ request: recordedRequest }) => canRunInReplicaTransaction(recordedRequest)) &&
     state.mayRunOnReplica(transaction, clusterMode);
   if (!canRunOnReplica || !mayBeginOnReplica) return { kind: 'primary', reason: 'in a transaction' };
   const reason = state.findPrimaryReason(request);
@@ -120,8 +129,11 @@ export function canRunInReplicaTransaction(request: ClientRequest): boolean {
   );
 }
 
-/** Returns a human-readable explanation of the request's `destination`, for example why the request needs the primary. */
+/**
+ * Returns a human-readable explanation of the request's `destination`, for example why the request needs the primary.
+ */
 export function describeDestinationReason(request: ClientRequest): string {
-  const text = request.texts.find(t => t.parsed.destination === request.destination) ?? request.texts[0];
+  const text =
+    request.texts.find(candidate => candidate.parsed.destination === request.destination) ?? request.texts[0];
   return describeClassificationReason(text?.parsed.reason ?? { code: 'empty', detail: '' });
 }

@@ -1,4 +1,5 @@
-// One client's session and its main loop. The session parses the client's messages into requests, queues them, and has the dispatcher send them in order. The session also handles cancellation, topology changes and backpressure.
+// One client's session and its main loop. The session parses the client's messages into requests, queues them, and has
+// the dispatcher send them in order. The session also handles cancellation, topology changes and backpressure.
 
 import { performance } from 'node:perf_hooks';
 import type { SessionConsistencyState } from '@understudy/core/routing';
@@ -10,10 +11,10 @@ import { type ClientSocket, ClientStream } from '../frontend/client-stream.ts';
 import type { ClientActivity, ClientWithTimeouts } from '../frontend/client-timeouts.ts';
 import { enableDirectSocketRead } from '../frontend/direct-read.ts';
 import { InFlightQueue } from '../frontend/in-flight-queue.ts';
-import { reconnectIdleListener } from '../frontend/listen.ts';
+import { reconnectIdleListeningSession } from '../frontend/listen.ts';
 import { LocalResponder } from '../frontend/local-responder.ts';
 import { RequestWaiter } from '../frontend/request-waiter.ts';
-import { applyToken } from '../frontend/router-commands.ts';
+import { setConsistencyToken } from '../frontend/router-commands.ts';
 import { SessionBackends } from '../frontend/session-backends.ts';
 import type { RouteListener, SessionComponents, SessionLoop } from '../frontend/session-components.ts';
 import type { SessionContext } from '../frontend/session-context.ts';
@@ -33,10 +34,13 @@ import { RequestOutcomeHandler } from './outcome-handler.ts';
 const STREAMED_MESSAGE_TYPES: ReadonlySet<number> = new Set([FrontendMessageType.copyData]);
 /** After the session has ended, the client has this long to close its side of the socket before it is disconnected. */
 const LINGER_MS = 5_000;
-/** After a primary change, maximum time that a connection to the former primary stays open to receive the transaction ID of a commit in flight. */
+/**
+ * After a primary change, maximum time that a connection to the former primary stays open to receive the transaction ID
+ * of a commit in flight.
+ */
 const TRANSACTION_ID_TIMEOUT_MS = 5_000;
 /** Output from a server on the same machine arrives within this time, even under load. */
-const LOCAL_DELIVERY_MS = 200;
+const MAX_LOCAL_DELIVERY_MS = 200;
 
 const hasBackpressure = (connection: BackendConnection | null): boolean =>
   connection !== null && connection.socket.writableNeedDrain;
@@ -55,13 +59,20 @@ export interface SessionOptions {
   readonly onEnd: () => void;
 }
 
-/** One client's session, from the first ReadyForQuery on. Requests are dispatched strictly in order, and are pipelined only on the connection that is running the previous request. Every event that may unblock the queue calls {@link processQueue}, which decides from the current state. */
+/**
+ * One client's session, from the first ReadyForQuery on. Requests are dispatched strictly in order, and are pipelined
+ * only on the connection that is running the previous request. Every event that may unblock the queue calls {@link
+ * processQueue}, which decides from the current state.
+ */
 export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts, MonitoredSession {
   readonly #socket: ClientSocket;
   readonly #components: SessionComponents;
   readonly #scanner: FrameScanner;
   readonly #reader: RequestReader;
-  /** The latest election term in which this session saw a writable primary, and the time at which it first saw that primary writable. */
+  /**
+   * The latest election term in which this session saw a writable primary, and the time at which it first saw that
+   * primary writable.
+   */
   #writablePrimarySince = { term: 0, atMs: 0 };
   readonly #waiter: RequestWaiter;
   readonly #multiplexedReader: MultiplexedReader;
@@ -137,7 +148,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     this.#socket.on('close', () => this.end());
     this.#socket.on('error', () => this.end());
     if (this.#token !== null) {
-      const result = applyToken(this.#token, state, context);
+      const result = setConsistencyToken(this.#token, state, context);
       if (result instanceof RouterFailure) throw new RouterFailure({ ...result.fields, severity: 'FATAL' });
     }
     client.syncParameters(
@@ -194,7 +205,8 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     const queued = queue.last;
     const entry = inFlight.last;
     if (queued !== undefined && queued.sentMessageCount === 0) {
-      // The COPY statement is still queued, so append the data to its request. The data is then sent right behind the statement.
+      // The COPY statement is still queued, so append the data to its request. The data is then sent right behind the
+      // statement.
       queued.messages.push(message);
       queued.bytes += message.end - message.start;
       queue.enqueue(queued);
@@ -213,7 +225,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     const { pendingResponses } = entry.connection;
     if (!pendingResponses.isCopyingIn && pendingResponses.endsWithReadyForQuery) return false;
     entry.connection.writeBuffer.addRange(message.chunk, message.start, message.end);
-    pendingResponses.expectIgnoredSync();
+    pendingResponses.expectReplacementSync();
     return true;
   }
 
@@ -221,7 +233,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     this.end();
   }
 
-  isDrainedBefore(request: ClientRequest | null): boolean {
+  areEarlierRequestsDone(request: ClientRequest | null): boolean {
     const { queue, inFlight } = this.#components;
     if (this.#multiplexedReader.isInFlight || queue.size > (queue.last === request ? 1 : 0)) return false;
     const { last } = inFlight;
@@ -235,7 +247,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   }
 
   isInReplicaTransaction(request: ClientRequest): boolean {
-    return this.#components.state.isOrMayBeReplicaTransaction && this.isDrainedBefore(request);
+    return this.#components.state.isTransactionOnOrEligibleForReplica && this.areEarlierRequestsDone(request);
   }
 
   canScanSql(chunk: Buffer, start: number, end: number): boolean {
@@ -249,7 +261,8 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   // ---- Main loop
 
   processQueue(): void {
-    // If a connection breaks during a send, this method is called recursively. The outer call's loop handles the remaining work.
+    // If a connection breaks during a send, this method is called recursively. The outer call's loop handles the
+    // remaining work.
     if (this.#isProcessingQueue) return;
     this.#isProcessingQueue = true;
     try {
@@ -260,7 +273,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     this.#isProcessingQueue = false;
     this.#releaseIdleConnections();
     if (this.#components.state.pins.channels.size > 0)
-      reconnectIdleListener(this.#components, this.#waiter, cause => this.fail(cause));
+      reconnectIdleListeningSession(this.#components, this.#waiter, cause => this.fail(cause));
     this.#updateBackpressure();
   }
 
@@ -289,7 +302,10 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     return request.complete;
   }
 
-  /** Returns true if the pipeline must pause, so that the in-flight requests can complete and the connection can go to a waiting client. */
+  /**
+   * Returns true if the pipeline must pause, so that the in-flight requests can complete and the connection can go to a
+   * waiting client.
+   */
   #mustYieldConnection(): boolean {
     const { inFlight, backends } = this.#components;
     const last = inFlight.last;
@@ -308,16 +324,20 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     if (backends.primary === null && backends.replica === null) return;
     this.flushClient();
     const { primary, replica } = backends;
-    const withAbandonedTransaction = [replica, primary].find(
-      each => each !== null && each.status !== 'I' && state.transaction?.connection !== each,
+    const connectionToRollBack = [replica, primary].find(
+      connection => connection !== null && connection.status !== 'I' && state.transaction?.connection !== connection,
     );
-    if (withAbandonedTransaction) return this.#outcomeHandler.rollBackAbandonedTransaction(withAbandonedTransaction);
+    if (connectionToRollBack) return this.#outcomeHandler.rollBackAbandonedTransaction(connectionToRollBack);
     if (replica !== null && replica.isIdle) backends.release(replica);
     if (primary !== null && primary.isIdle && !state.hasBackendTransaction && !this.#keepOrDiscardPrimary(primary))
       backends.release(primary);
   }
 
-  /** Returns false if the caller may return the idle primary connection to its pool. Returns true in two cases: the session keeps the connection, or this method closed the connection because it held session state that the pool mode does not preserve. */
+  /**
+   * Returns false if the caller may return the idle primary connection to its pool. Returns true in two cases: the
+   * session keeps the connection, or this method closed the connection because it held session state that the pool mode
+   * does not preserve.
+   */
   #keepOrDiscardPrimary(primary: BackendConnection): boolean {
     const { context, backends, state } = this.#components;
     if (backends.user.connectionSharing === 'dedicated') return true;
@@ -354,17 +374,20 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
       if (connection.role === 'primary') {
         if (connection.term < topology.term)
           this.#abandonOldPrimary(connection, new Error(`term ${topology.term} has begun`));
-      } else if (!topology.replicas.some(r => r.id === connection.member)) {
+      } else if (!topology.replicas.some(replica => replica.id === connection.member)) {
         connection.destroy(new Error(`${connection.member} is no replica any more`));
       }
     });
-    reconnectIdleListener(this.#components, this.#waiter, cause => this.fail(cause));
+    reconnectIdleListeningSession(this.#components, this.#waiter, cause => this.fail(cause));
   }
 
   /**
-   * Closes a connection to a former primary. If a commit in flight has not received its transaction ID yet, waits for the ID first, because the commit's outcome cannot be looked up without it.
+   * Closes a connection to a former primary. If a commit in flight has not received its transaction ID yet, waits for
+   * the ID first, because the commit's outcome cannot be looked up without it.
    *
-   * The wait is short. A hung primary is either killed by its agent soon, or resumes only after the new primary has started to accept writes. The backend sends the ID before committing. If no ID has arrived when the new primary accepts writes, the new primary therefore cannot have the commit.
+   * The wait is short. A hung primary is either killed by its agent soon, or resumes only after the new primary has
+   * started to accept writes. The backend sends the ID before committing. If no ID has arrived when the new primary
+   * accepts writes, the new primary therefore cannot have the commit.
    */
   #abandonOldPrimary(connection: BackendConnection, cause: Error): void {
     const { head } = this.#components.inFlight;
@@ -372,14 +395,15 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
       head?.connection === connection && head.commit !== null && head.commit.xid === undefined;
     if (!awaitsTransactionId) return connection.destroy(cause);
     const { isFormerLost, primary } = this.#components.context.topologyTracker.topology;
-    // If the former primary's machine is lost, no more data will arrive. Let the event loop read the data that has already arrived, and then close the connection.
+    // If the former primary's machine is lost, no more data will arrive. Let the event loop read the data that has
+    // already arrived, and then close the connection.
     if (isFormerLost && primary.kind === 'open' && connection.closeReason.networkPath !== 'same-machine')
       setImmediate(() => setImmediate(() => connection.isLost || connection.destroy(cause)));
     connection.abandonWithin(
       cause,
       TRANSACTION_ID_TIMEOUT_MS,
       () =>
-        performance.now() - this.#writablePrimarySince.atMs > LOCAL_DELIVERY_MS &&
+        performance.now() - this.#writablePrimarySince.atMs > MAX_LOCAL_DELIVERY_MS &&
         this.#writablePrimarySince.term > connection.term,
     );
   }
@@ -403,7 +427,10 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     return this.#components.state.pins.isPinned;
   }
 
-  /** True if a later user of this client connection would inherit an open transaction, state on the backend, or changed router settings. PostgreSQL settings are not considered. */
+  /**
+   * True if a later user of this client connection would inherit an open transaction, state on the backend, or changed
+   * router settings. PostgreSQL settings are not considered.
+   */
   get hasSessionState(): boolean {
     const { status, pins, routerSettingScopes } = this.#components.state;
     return status !== 'I' || pins.isPinned || !routerSettingScopes.isUnchanged;
@@ -415,9 +442,12 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     return state.status === 'I' ? 'idle' : 'in-transaction';
   }
 
-  /** Replaces the record of the WAL positions that the session has written and read. The session's next reads must see at least those positions. Used when one connection serves several logical sessions. */
+  /**
+   * Replaces the record of the WAL positions that the session has written and read. The session's next reads must see
+   * at least those positions. Used when one connection serves several logical sessions.
+   */
   setCausality(causality: SessionConsistencyState): void {
-    this.#components.state.causality = causality;
+    this.#components.state.consistencyState = causality;
   }
 
   /**

@@ -5,13 +5,16 @@ import { rewriteToAcceptOffset, type SessionEffect } from '@understudy/core/sql'
 import { type ErrorFields, FRAME_HEADER_BYTES, FrontendMessageType, frontend, readErrorFields } from '@understudy/wire';
 import type { BackendConnection, BackendConnectionOwner } from '../backend/connection.ts';
 import { SessionEnded } from '../backend/errors.ts';
-import type { ResponseStatus } from '../backend/pending-responses.ts';
+import type { ResponseProgress } from '../backend/pending-responses.ts';
 import { affectsNameResolution, type SettingsSet } from '../backend/settings-set.ts';
 import type { ClientMessage, ClientRequest } from '../requests/client-request.ts';
 import type { RecordedRequest } from '../state/open-transaction.ts';
 import type { SessionSettings } from '../state/session-settings.ts';
 
-/** Appended to the read. OFFSET is evaluated before the first row is fetched, so the statement sleeps just before it would start to read. The sleep lasts a day, which is longer than any client waits for a statement. */
+/**
+ * Appended to the read. OFFSET is evaluated before the first row is fetched, so the statement sleeps just before it
+ * would start to read. The sleep lasts a day, which is longer than any client waits for a statement.
+ */
 const SLEEP_CLAUSE = Buffer.from('\nOFFSET (SELECT 0 FROM pg_catalog.pg_sleep(86400))');
 const ZERO_BYTES = Buffer.alloc(3);
 const QUERY_CANCELED = '57014';
@@ -22,7 +25,12 @@ export interface ShadowQueryObserver {
   onTerminate(cause: ErrorFields): void;
 }
 
-/** The sleeping copy of a replica read. It runs on the primary, as the same user as the read. An operator who connects through the router finds the shadow query in pg_stat_activity, and can cancel or terminate it by process ID. The shadow query holds the locks and snapshot that the read would hold on the primary, so neither DDL nor vacuum forces the replica to cancel the read. */
+/**
+ * The sleeping copy of a replica read. It runs on the primary, as the same user as the read. An operator who connects
+ * through the router finds the shadow query in pg_stat_activity, and can cancel or terminate it by process ID. The
+ * shadow query holds the locks and snapshot that the read would hold on the primary, so neither DDL nor vacuum forces
+ * the replica to cancel the read.
+ */
 export class ShadowQuery implements BackendConnectionOwner {
   readonly isSession = true;
   readonly #connection: BackendConnection;
@@ -79,7 +87,7 @@ export class ShadowQuery implements BackendConnectionOwner {
 
   onResponse(
     _from: BackendConnection,
-    progress: ResponseStatus,
+    progress: ResponseProgress,
     _type: number,
     chunk: Buffer,
     start: number,
@@ -107,7 +115,11 @@ export class ShadowQuery implements BackendConnectionOwner {
 /** The first PostgreSQL major version with transaction_timeout. */
 const TRANSACTION_TIMEOUT_VERSION = 17;
 
-/** Returns the client's settings with statement and transaction timeouts disabled. A timeout of the shadow query would be mistaken for an operator's cancel, and would cancel the real read. The real read is still subject to its own timeouts, which may be longer if its transaction changed them. */
+/**
+ * Returns the client's settings with statement and transaction timeouts disabled. A timeout of the shadow query would
+ * be mistaken for an operator's cancel, and would cancel the real read. The real read is still subject to its own
+ * timeouts, which may be longer if its transaction changed them.
+ */
 export function shadowQuerySettings({ parameters }: BackendConnection, clientSettings: SettingsSet): SettingsSet {
   const version = Number.parseInt(parameters.get('server_version') ?? '0', 10);
   return clientSettings.with([
@@ -118,8 +130,11 @@ export function shadowQuerySettings({ parameters }: BackendConnection, clientSet
   ]);
 }
 
-/** Returns the session's settings, overlaid with any search path and role that the open transaction has set. Those two settings determine which tables a query refers to. */
-export function getSettingsInTransaction(
+/**
+ * Returns the session's settings, overlaid with any search path and role that the open transaction has set. Those two
+ * settings determine which tables a query refers to.
+ */
+export function getEffectiveTransactionSettings(
   recorded: readonly RecordedRequest[],
   { startupSettings, current }: SessionSettings,
 ): SettingsSet {
@@ -168,9 +183,9 @@ export function buildShadowMessages(request: ClientRequest): readonly Buffer[] |
     const [{ chunk, start, end }] = request.messages as [ClientMessage];
     return [
       buildSleepingParse(chunk.subarray(start + FRAME_HEADER_BYTES, end - 1), ZERO_BYTES.subarray(1)),
-      frontend.bind('', ''),
+      frontend.encodeBind('', ''),
       frontend.FLUSH,
-      frontend.execute(),
+      frontend.encodeExecute(),
       frontend.SYNC,
     ];
   }
@@ -184,7 +199,7 @@ export function buildShadowMessages(request: ClientRequest): readonly Buffer[] |
     frontend.encodeRenamedBindPrefix(bind.chunk, bind.start, bind.end, ''),
     bind.chunk.subarray(frontend.findBindParametersOffset(bind.chunk, bind.start, bind.end), bind.end),
     frontend.FLUSH,
-    frontend.execute(portal),
+    frontend.encodeExecute(portal),
     frontend.SYNC,
   ];
 }

@@ -1,22 +1,27 @@
 // Keeps the router's internal queries from breaking a client's SET TRANSACTION, which PostgreSQL rejects once the
 // transaction has taken a snapshot.
 
-import { buildPreSnapshotSetTransaction } from '@understudy/core/sql';
+import { buildEarlySetTransactionSql } from '@understudy/core/sql';
 import { FrontendMessageType } from '@understudy/wire';
 import { type ClientRequest, mustRunBeforeFirstSnapshot } from '../requests/client-request.ts';
 import type { SessionState } from '../state/session-state.ts';
 
-/** Call this before an internal query that takes a snapshot. If the request sets transaction modes, returns a SET TRANSACTION to run before the internal query. The client's own statement then changes nothing, so PostgreSQL still accepts it. Returns '' if no such SQL is needed, and null if setting the modes in advance would not help. */
-export function getEarlySetTransactionSql(
+/**
+ * Call this before an internal query that takes a snapshot. If the request sets transaction modes, returns a SET
+ * TRANSACTION to run before the internal query. The client's own statement then changes nothing, so PostgreSQL still
+ * accepts it. Returns '' if no such SQL is needed, and null if setting the modes in advance would not help.
+ */
+export function getPreSnapshotSetTransactionSql(
   request: ClientRequest,
   { hasBackendTransaction, transaction }: SessionState,
 ): string | null {
   if (!hasBackendTransaction || transaction?.hasRunQuery === true || !mustRunBeforeFirstSnapshot(request)) return '';
-  // If the request first parses or binds another statement, that statement takes a snapshot. The client's SET TRANSACTION must then fail, as it would on a plain server.
+  // If the request first parses or binds another statement, that statement takes a snapshot. The client's SET
+  // TRANSACTION must then fail, as it would on a plain server.
   const executeIndex = request.messages.findIndex(({ type }) => type === FrontendMessageType.execute);
   const executed = request.messages[executeIndex]?.statement;
   const isFirstStatementToRun =
     executeIndex < 0 ||
     request.messages.slice(0, executeIndex).every(({ statement }) => statement === null || statement === executed);
-  return isFirstStatementToRun ? buildPreSnapshotSetTransaction(request.statements) : null;
+  return isFirstStatementToRun ? buildEarlySetTransactionSql(request.statements) : null;
 }

@@ -1,4 +1,5 @@
-// Works out which of a request's session effects (such as SET, PREPARE or taking an advisory lock) actually took place when one of the request's statements failed.
+// Works out which of a request's session effects (such as SET, PREPARE or taking an advisory lock) actually took place
+// when one of the request's statements failed.
 
 import type { SessionEffect, Statement } from '@understudy/core/sql';
 import { mayCommitInternally } from '../requests/client-request.ts';
@@ -13,7 +14,8 @@ const NON_TRANSACTIONAL_EFFECTS: ReadonlySet<SessionEffect['kind']> = new Set<Se
   'load',
   'random-seed',
   'pin-backend',
-  // A client that has read sequence state, as currval() does, is likely to do so again. The client therefore stays on the backend that holds the state.
+  // A client that has read sequence state, as currval() does, is likely to do so again. The client therefore stays on
+  // the backend that holds the state.
   'read-sequence-state',
 ]);
 
@@ -23,11 +25,15 @@ const NON_TRANSACTIONAL_EFFECTS: ReadonlySet<SessionEffect['kind']> = new Set<Se
 export function getAppliedSessionEffects(entry: InFlightRequest): readonly SessionEffect[] {
   const { statements, effects } = entry.request;
   if (!entry.failed || effects.length === 0) return effects;
-  // The request may have committed some effects before the error, and committed effects persist. Assume that all effects were committed. The router later queries the backend for the actual state.
+  // The request may have committed some effects before the error, and committed effects persist. Assume that all
+  // effects were committed. The router later queries the backend for the actual state.
   if (statements.some(({ kind }) => kind === 'transaction') || mayCommitInternally(entry.request)) {
-    // The exception is a DISCARD that did not run. If the router treated the DISCARD as applied, it would forget session state that the later query cannot detect.
+    // The exception is a DISCARD that did not run. If the router treated the DISCARD as applied, it would forget
+    // session state that the later query cannot detect.
     const notExecuted = new Set(
-      statements.slice(entry.completedCount).flatMap(each => (each.kind === 'session' ? [each.effect] : [])),
+      statements
+        .slice(entry.commandCompleteCount)
+        .flatMap(statement => (statement.kind === 'session' ? [statement.effect] : [])),
     );
     return effects.filter(effect => effect.kind !== 'discard' || !notExecuted.has(effect));
   }
@@ -35,7 +41,10 @@ export function getAppliedSessionEffects(entry: InFlightRequest): readonly Sessi
   return [...getCommittedDiscardEffects(entry), ...effects.filter(({ kind }) => NON_TRANSACTIONAL_EFFECTS.has(kind))];
 }
 
-/** Returns the effect of a completed DISCARD ALL at the start of the request. DISCARD ALL commits immediately, so a later error does not undo it (PreventInTransactionBlock in xact.c). */
+/**
+ * Returns the effect of a completed DISCARD ALL at the start of the request. DISCARD ALL commits immediately, so a
+ * later error does not undo it (PreventInTransactionBlock in xact.c).
+ */
 export function getCommittedDiscardEffects({
   request,
   hasCompletedStatement,
@@ -62,18 +71,20 @@ export function getAttemptedSessionEffects({
   request,
   failed,
   statusBefore,
-  bindCount,
-  completedCount,
+  bindCompleteCount,
+  commandCompleteCount,
 }: InFlightRequest): readonly SessionEffect[] {
   if (!failed || request.effects.length === 0) return request.effects;
-  if (statusBefore === 'E' && completedCount === 0) return [];
+  if (statusBefore === 'E' && commandCompleteCount === 0) return [];
   if (request.kind === 'extended')
-    return request.executedTexts.slice(0, Math.max(bindCount, completedCount)).flatMap(text => text.parsed.effects);
+    return request.executedTexts
+      .slice(0, Math.max(bindCompleteCount, commandCompleteCount))
+      .flatMap(text => text.parsed.effects);
   // Include the failing statement's effects, because a query (or a cursor's query) may have called set_config() before
   // it failed. A failed SET or similar command has no effect.
-  const failing = request.statements[completedCount];
+  const failing = request.statements[commandCompleteCount];
   const notExecuted = failing?.kind === 'session' ? failing.effect : null;
   return request.executedTexts
-    .flatMap(text => text.parsed.effectsByStatement.slice(0, completedCount + 1).flat())
+    .flatMap(text => text.parsed.effectsByStatement.slice(0, commandCompleteCount + 1).flat())
     .filter(effect => effect !== notExecuted);
 }

@@ -1,6 +1,8 @@
 // Keeps custom setting names (such as `app.tenant`) from leaking between clients that share a connection.
 //
-// Once a custom setting has been set, even for one transaction, the name stays defined until the backend exits. Reading the setting then returns '' instead of NULL or an error (add_placeholder_variable in src/backend/utils/misc/guc.c). The router therefore tracks the names that each session and each connection has defined.
+// Once a custom setting has been set, even for one transaction, the name stays defined until the backend exits. Reading
+// the setting then returns '' instead of NULL or an error (add_placeholder_variable in src/backend/utils/misc/guc.c).
+// The router therefore tracks the names that each session and each connection has defined.
 
 import type { SessionEffect } from '@understudy/core/sql';
 import type { BackendConnection } from '../backend/connection.ts';
@@ -22,7 +24,11 @@ export function customSettingNamesDefinedBy(effects: readonly SessionEffect[]): 
 
 const NO_NAMES: readonly string[] = [];
 
-/** Returns true if the request may reveal which custom setting names are defined. That includes any request that keeps the session on this connection (through a transaction, a temporary table or similar), because later statements could then read the settings. `codeReadsSettings` is true if any function in the database reads settings. */
+/**
+ * Returns true if the request may reveal which custom setting names are defined. That includes any request that keeps
+ * the session on this connection (through a transaction, a temporary table or similar), because later statements could
+ * then read the settings. `codeReadsSettings` is true if any function in the database reads settings.
+ */
 export function mayReadCustomSettings(
   { texts, statements, effects }: ClientRequest,
   inTransaction: boolean,

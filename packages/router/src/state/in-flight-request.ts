@@ -1,4 +1,5 @@
-// The record of a request that was sent to a backend and is not complete yet. The record tracks how much of the response the client has received, because that determines whether the request can still be retried.
+// The record of a request that was sent to a backend and is not complete yet. The record tracks how much of the
+// response the client has received, because that determines whether the request can still be retried.
 
 import { BackendMessageType, type TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
@@ -20,7 +21,10 @@ export interface InFlightRequest {
   readonly statusBefore: TransactionStatus;
   /** Expected transaction status after the request, if nothing fails. */
   statusAfter: TransactionStatus;
-  /** Response messages withheld from the client while the request could still be retried. Null when messages are no longer withheld. */
+  /**
+   * Response messages withheld from the client while the request could still be retried. Null when messages are no
+   * longer withheld.
+   */
   withheldMessages: Buffer[] | null;
   /** An error that the client receives instead of the rest of the response. */
   replacementError: RouterFailure | null;
@@ -44,16 +48,22 @@ export interface InFlightRequest {
   /** At least one statement has completed, and may have committed by itself. */
   hasCompletedStatement: boolean;
   /** Number of BindComplete messages received. */
-  bindCount: number;
+  bindCompleteCount: number;
   /** Number of CommandComplete messages received. */
-  completedCount: number;
-  /** The CommandComplete of a simple Query that was converted to the extended protocol. The router withholds this message until the commit, because the sender of a simple Query treats CommandComplete as proof of the commit. */
+  commandCompleteCount: number;
+  /**
+   * The CommandComplete of a simple Query that was converted to the extended protocol. The router withholds this
+   * message until the commit, because the sender of a simple Query treats CommandComplete as proof of the commit.
+   */
   withheldCommandComplete: Buffer | null;
   /** The backend sent a FATAL error instead of a result, so the statement certainly did not take effect. */
   abortedByFatal: boolean;
   /** The rest of the client's request goes to another server. The router ends this part with a Sync of its own. */
   isSplit: boolean;
-  /** Set if the request ends in a commit whose outcome the router can look up if the connection is lost. In that case the router withholds a short response until all of it has arrived. */
+  /**
+   * Set if the request ends in a commit whose outcome the router can look up if the connection is lost. In that case
+   * the router withholds a short response until all of it has arrived.
+   */
   readonly commit: PendingCommit | null;
 }
 
@@ -84,8 +94,8 @@ export function createInFlightRequest(
     digest: isAutocommit ? null : new ResponseDigest(),
     returnedRows: !isAutocommit && mayReturnSequenceValues(request) ? [] : null,
     hasCompletedStatement: false,
-    bindCount: 0,
-    completedCount: 0,
+    bindCompleteCount: 0,
+    commandCompleteCount: 0,
     withheldCommandComplete: null,
     abortedByFatal: false,
     isSplit: false,
@@ -94,11 +104,14 @@ export function createInFlightRequest(
 }
 
 /** Returns true for a simple Query that was sent as extended-protocol messages; see `sendRequest`. */
-export function isConvertedToExtended({ request, commit }: InFlightRequest): boolean {
+export function wasConvertedToExtendedProtocol({ request, commit }: InFlightRequest): boolean {
   return commit?.idQueryTiming === 'after-statement' && request.kind === 'query';
 }
 
-/** Returns true for the message types that precede any result: acknowledgements and descriptions. A request can be retried on another server as long as only such messages have arrived. */
+/**
+ * Returns true for the message types that precede any result: acknowledgements and descriptions. A request can be
+ * retried on another server as long as only such messages have arrived.
+ */
 export function isPreResultMessage(type: number): boolean {
   switch (type) {
     case BackendMessageType.parseComplete:
@@ -113,7 +126,10 @@ export function isPreResultMessage(type: number): boolean {
   }
 }
 
-/** Returns true if the request may have committed a write, even if another transaction is open afterwards. `wroteBefore` means that an earlier request of the same transaction may have written. */
+/**
+ * Returns true if the request may have committed a write, even if another transaction is open afterwards. `wroteBefore`
+ * means that an earlier request of the same transaction may have written.
+ */
 export function mayHaveCommitted(
   { connection, statusAfter, statusBefore, request }: InFlightRequest,
   wroteBefore: boolean,

@@ -32,13 +32,24 @@ export interface RecordedRequest {
   readonly digest: string;
   /** Rows returned by an INSERT, if they were kept; see sequence-values.ts. */
   readonly returnedRows: readonly Buffer[];
-  /** True if the transaction had already failed before this request. The failure may have a cause that a replay does not repeat, such as a router error or a skipped read. The router must therefore put the replayed transaction into the failed state explicitly. */
-  readonly followsFailure: boolean;
+  /**
+   * True if the transaction had already failed before this request. The failure may have a cause that a replay does not
+   * repeat, such as a router error or a skipped read. The router must therefore put the replayed transaction into the
+   * failed state explicitly.
+   */
+  readonly ranInFailedTransaction: boolean;
 }
 
-/** A client's open transaction. The router defers BEGIN until the first statement arrives, because that statement determines which server is needed. The transaction can move to another server as long as all its requests are recorded. */
+/**
+ * A client's open transaction. The router defers BEGIN until the first statement arrives, because that statement
+ * determines which server is needed. The transaction can move to another server as long as all its requests are
+ * recorded.
+ */
 export class OpenTransaction {
-  /** The modes that the client declared. Null if BEGIN arrived in one request with other statements; that request is then the first recorded request. */
+  /**
+   * The modes that the client declared. Null if BEGIN arrived in one request with other statements; that request is
+   * then the first recorded request.
+   */
   #modes: TransactionModes | null;
   /** Routing hints from the SQL text that began the transaction. */
   readonly hints: RoutingHints;
@@ -51,16 +62,22 @@ export class OpenTransaction {
   #hasBeenOnPrimary = false;
   #hasRunQuery = false;
   #isolationOverride: TransactionModes['isolation'] = null;
-  readonly #recorded: RecordedRequest[] = [];
-  #bytes = 0;
+  readonly #recordedRequests: RecordedRequest[] = [];
+  #recordedBytes = 0;
   #replayDisabledReason: string | null = null;
   /** Transaction ID on the current backend (xid8, in decimal). Null if the backend has not reported one. */
   id: string | null = null;
   /** True if the router has sent the current backend a query for the transaction ID. */
   isIdRequested = false;
-  /** True if a replay reused sequence values that another server generated. currval() on the current backend does not return those values. */
+  /**
+   * True if a replay reused sequence values that another server generated. currval() on the current backend does not
+   * return those values.
+   */
   hasReusedSequenceValues = false;
-  /** Requests of this transaction that may have changed session state, and whose changes the router has not read back from the backend. Set only if the connection was lost during the commit. */
+  /**
+   * Requests of this transaction that may have changed session state, and whose changes the router has not read back
+   * from the backend. Set only if the connection was lost during the commit.
+   */
   unauditedRequests: readonly ClientRequest[] = [];
 
   constructor(
@@ -108,8 +125,8 @@ export class OpenTransaction {
       : buildBeginStatements(this.#modes, this.inheritedModes ?? UNSPECIFIED_TRANSACTION_MODES);
   }
 
-  get recorded(): readonly RecordedRequest[] {
-    return this.#recorded;
+  get recordedRequests(): readonly RecordedRequest[] {
+    return this.#recordedRequests;
   }
 
   /** True if the transaction has run a query. SET, SHOW and similar commands do not count. */
@@ -132,22 +149,28 @@ export class OpenTransaction {
     request: ClientRequest,
     digest: string | null,
     returnedRows: readonly Buffer[] = [],
-    followsFailure: boolean = false,
+    ranInFailedTransaction: boolean = false,
   ): void {
     if (this.#replayDisabledReason !== null) return;
     if (digest === null) return this.disableReplay('one of its answers was too long');
-    this.#bytes += returnedRows.reduce((sum, { length }) => sum + length, request.bytes);
-    if (this.#recorded.length >= MAX_RECORDED_REQUESTS || this.#bytes > MAX_RECORDED_BYTES)
+    this.#recordedBytes += returnedRows.reduce((sum, { length }) => sum + length, request.bytes);
+    if (this.#recordedRequests.length >= MAX_RECORDED_REQUESTS || this.#recordedBytes > MAX_RECORDED_BYTES)
       return this.disableReplay('it has done too much');
-    this.#recorded.push({ request, digest, returnedRows, followsFailure });
+    this.#recordedRequests.push({ request, digest, returnedRows, ranInFailedTransaction });
   }
 
-  /** Records whether these statements took a snapshot or set the isolation level. When uncertain, this method assumes that the transaction has no fixed snapshot. That is safe, because the router then checks before each read that the replica is fresh enough. */
+  /**
+   * Records whether these statements took a snapshot or set the isolation level. When uncertain, this method assumes
+   * that the transaction has no fixed snapshot. That is safe, because the router then checks before each read that the
+   * replica is fresh enough.
+   */
   trackSnapshot(statements: readonly Statement[], outcome: 'done' | 'failed'): void {
-    // If the statements include the end of a transaction, a read among them may have belonged to the transaction that ended.
+    // If the statements include the end of a transaction, a read among them may have belonged to the transaction that
+    // ended.
     this.#hasRunQuery ||= outcome === 'done' && statements.some(takesSnapshot) && !statements.some(isEndOfTransaction);
-    for (const each of statements) {
-      const command = each.kind === 'transaction' ? each.control : each.kind === 'session' ? each.effect : null;
+    for (const statement of statements) {
+      const command =
+        statement.kind === 'transaction' ? statement.control : statement.kind === 'session' ? statement.effect : null;
       const level = command?.kind === 'begin' || command?.kind === 'set-transaction' ? command.modes.isolation : null;
       if (level !== null && (outcome === 'done' || level !== 'repeatable read')) this.#isolationOverride = level;
     }
@@ -156,6 +179,6 @@ export class OpenTransaction {
   /** Drops the record. The transaction can no longer move to another server. */
   disableReplay(reason: string): void {
     this.#replayDisabledReason ??= reason;
-    this.#recorded.length = 0;
+    this.#recordedRequests.length = 0;
   }
 }

@@ -1,8 +1,13 @@
-// Tracks pins. A pin is state that ties a session to its backend on the primary, such as a temporary table, an advisory lock or a LISTEN. A pinned session keeps its connection between transactions. The router infers pins from the SQL and confirms them with an audit, which is a query for the session state that the backend holds.
+// Tracks pins. A pin is state that ties a session to its backend on the primary, such as a temporary table, an advisory
+// lock or a LISTEN. A pinned session keeps its connection between transactions. The router infers pins from the SQL and
+// confirms them with an audit, which is a query for the session state that the backend holds.
 
 import type { SessionEffect } from '@understudy/core/sql';
 
-/** A kind of session state that lives on the session's backend and cannot be recreated elsewhere. Such state is lost when the primary fails. These strings are shown to the client in error messages. */
+/**
+ * A kind of session state that lives on the session's backend and cannot be recreated elsewhere. Such state is lost
+ * when the primary fails. These strings are shown to the client in error messages.
+ */
 export type BackendPinReason =
   | 'temporary objects'
   | 'advisory locks'
@@ -46,7 +51,10 @@ const UNAUDITABLE_PINS: ReadonlySet<BackendPinReason> = new Set<BackendPinReason
   ...PERMANENT_PINS,
 ]);
 
-/** The pins of one session. A statement that may create or drop a pin sets `needsAudit`. The audit at the end of the transaction then finds the actual state, which accounts for rollbacks and for changes made inside functions. */
+/**
+ * The pins of one session. A statement that may create or drop a pin sets `needsAudit`. The audit at the end of the
+ * transaction then finds the actual state, which accounts for rollbacks and for changes made inside functions.
+ */
 export class BackendPins {
   readonly #pins = new Set<BackendPinReason>();
   /** Channels that the session listens on. They can be restored on a new primary. */
@@ -105,14 +113,20 @@ export class BackendPins {
     this.needsAudit = false;
   }
 
-  /** Records the end of a transaction. If the outcome is unknown, the session keeps both the old and the new LISTEN channels until the next audit, because extra notifications are safer than missed ones. */
+  /**
+   * Records the end of a transaction. If the outcome is unknown, the session keeps both the old and the new LISTEN
+   * channels until the next audit, because extra notifications are safer than missed ones.
+   */
   recordTransactionEnd(outcome: 'committed' | 'unknown'): void {
     if (this.#channels === this.#channelsAtTransactionStart) return;
     this.#channelsAtTransactionStart =
       outcome === 'committed' ? this.#channels : new Set([...this.#channelsAtTransactionStart, ...this.#channels]);
   }
 
-  /** Reverts every LISTEN and UNLISTEN of the open transaction, for example because the transaction was lost. Returns true if there was anything to revert. */
+  /**
+   * Reverts every LISTEN and UNLISTEN of the open transaction, for example because the transaction was lost. Returns
+   * true if there was anything to revert.
+   */
   revertUncommittedChannels(): boolean {
     const hadChanges = this.#channels !== this.#channelsAtTransactionStart;
     this.#channels = this.#channelsAtTransactionStart;

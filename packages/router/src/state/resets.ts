@@ -18,9 +18,9 @@ import type { InFlightRequest } from './in-flight-request.ts';
 import type { SessionSettings } from './session-settings.ts';
 
 /** The startup settings that were reset, by name, each with the scope of the reset. */
-export type ResetStartupSettings = ReadonlyMap<string, 'session' | 'transaction'>;
+export type StartupSettingResets = ReadonlyMap<string, 'session' | 'transaction'>;
 
-const NO_RESETS: ResetStartupSettings = new Map();
+const NO_RESETS: StartupSettingResets = new Map();
 
 /** RESET ALL does not affect these settings (GUC_NO_RESET_ALL in guc_tables.c). */
 const IDENTITY_SETTINGS: ReadonlySet<string> = new Set(['session_authorization', 'role']);
@@ -38,10 +38,10 @@ function namesResetBy(effect: SessionEffect, startupSettings: SettingsSet): read
 }
 
 /** Returns the startup settings that these effects reset and do not set again afterwards. */
-export function findResetStartupSettings(
+export function findStartupSettingResets(
   effects: readonly SessionEffect[],
   startupSettings: SettingsSet,
-): ResetStartupSettings {
+): StartupSettingResets {
   if (effects.length === 0 || startupSettings.values.size === 0) return NO_RESETS;
   const resets = new Map<string, 'session' | 'transaction'>();
   for (const effect of effects) {
@@ -59,30 +59,33 @@ export function findResetStartupSettings(
 export function findResetsStillInEffect(
   { effects, statements }: ClientRequest,
   startupSettings: SettingsSet,
-): ResetStartupSettings {
-  const allResets = findResetStartupSettings(effects, startupSettings);
+): StartupSettingResets {
+  const allResets = findStartupSettingResets(effects, startupSettings);
   if (allResets.size === 0) return NO_RESETS;
-  const resetsAfterLast = (isBoundary: (statement: Statement) => boolean): ResetStartupSettings =>
-    findResetStartupSettings(
+  const resetsAfterLast = (isBoundary: (statement: Statement) => boolean): StartupSettingResets =>
+    findStartupSettingResets(
       statements
         .slice(statements.findLastIndex(isBoundary) + 1)
-        .flatMap(each => (each.kind === 'session' ? [each.effect] : [])),
+        .flatMap(statement => (statement.kind === 'session' ? [statement.effect] : [])),
       startupSettings,
     );
   return new Map(
     [...allResets].filter(([name, scope]) =>
-      resetsAfterLast(each => isRollback(each) || (scope === 'transaction' && isCommit(each))).has(name),
+      resetsAfterLast(statement => isRollback(statement) || (scope === 'transaction' && isCommit(statement))).has(name),
     ),
   );
 }
 
-/** Returns true if the request resets a startup setting and may do further work after that RESET, including work in messages that have not arrived yet. */
+/**
+ * Returns true if the request resets a startup setting and may do further work after that RESET, including work in
+ * messages that have not arrived yet.
+ */
 function continuesAfterReset(
   { statements, texts, executedTexts, complete }: ClientRequest,
   startupSettings: SettingsSet,
 ): boolean {
   const resetIndex = statements.findIndex(
-    each => each.kind === 'session' && namesResetBy(each.effect, startupSettings).length > 0,
+    statement => statement.kind === 'session' && namesResetBy(statement.effect, startupSettings).length > 0,
   );
   if (resetIndex === -1) return false;
   // A statement may be parsed after the RESET without being executed. A write counts even if it precedes the RESET,
@@ -90,7 +93,7 @@ function continuesAfterReset(
   return (
     !complete ||
     texts.at(-1) !== executedTexts.at(-1) ||
-    statements.some((each, i) => each.kind === 'write' || (i > resetIndex && usesSettings(each)))
+    statements.some((statement, i) => statement.kind === 'write' || (i > resetIndex && usesSettings(statement)))
   );
 }
 
@@ -101,17 +104,20 @@ function usesSettings(statement: Statement): boolean {
   );
 }
 
-/** Returns true if a function or DO block may reset one of the startup settings during the request or its transaction. `namesResetByFunctions` lists the settings that are reset by any function in the database. */
-export function functionsMayResetStartupSettings(
+/**
+ * Returns true if a function or DO block may reset one of the startup settings during the request or its transaction.
+ * `namesResetByFunctions` lists the settings that are reset by any function in the database.
+ */
+export function mayResetStartupSettingsIndirectly(
   request: ClientRequest,
   status: TransactionStatus,
-  resetByCode: ReadonlySet<string> | undefined,
+  namesResetByFunctions: ReadonlySet<string> | undefined,
   { values }: SettingsSet,
 ): boolean {
   const resetsAny =
-    resetByCode?.has('all') === true ||
+    namesResetByFunctions?.has('all') === true ||
     (request.statements.some(isDoBlock) && getIndirectSessionEffects(request) === 'unknown');
-  if (!resetsAny && !resetByCode?.size) return false;
+  if (!resetsAny && !namesResetByFunctions?.size) return false;
   if (
     status === 'I' &&
     predictTransactionStatus(request, status) === 'I' &&
@@ -119,30 +125,33 @@ export function functionsMayResetStartupSettings(
   )
     return false;
   for (const name of values.keys())
-    if (!PER_PROCESS_SETTINGS.has(name) && (resetsAny || resetByCode?.has(name))) return true;
+    if (!PER_PROCESS_SETTINGS.has(name) && (resetsAny || namesResetByFunctions?.has(name))) return true;
   return false;
 }
 
-/** Returns the startup settings that a completed request may have left at the server's default. `namesResetByFunctions` lists the settings that are reset by any function in the database. */
+/**
+ * Returns the startup settings that a completed request may have left at the server's default. `namesResetByFunctions`
+ * lists the settings that are reset by any function in the database.
+ */
 export function findSettingsPossiblyAtServerDefault(
-  entry: InFlightRequest,
-  resetByCode: ReadonlySet<string> | undefined,
+  inFlight: InFlightRequest,
+  namesResetByFunctions: ReadonlySet<string> | undefined,
   startupSettings: SettingsSet,
 ): readonly string[] {
-  const { request } = entry;
+  const { request } = inFlight;
   const sideEffects = getIndirectSessionEffects(request);
-  const applied = getAppliedSessionEffects(entry);
-  const resets = request.injectedCommands === null ? findResetStartupSettings(applied, startupSettings) : NO_RESETS;
-  const resetsAny = sideEffects === 'unknown' || resetByCode?.has('all') === true;
+  const applied = getAppliedSessionEffects(inFlight);
+  const resets = request.internalCommands === null ? findStartupSettingResets(applied, startupSettings) : NO_RESETS;
+  const resetsAny = sideEffects === 'unknown' || namesResetByFunctions?.has('all') === true;
   // The classifier reports only custom settings among the effects of a DO block, so assume that the block may have
   // reset the role or the session user.
-  const mayBeResetByText = (name: string): boolean =>
+  const mayBeResetByStatement = (name: string): boolean =>
     (IDENTITY_SETTINGS.has(name) && sideEffects !== 'nothing' && request.statements.some(isDoBlock)) ||
     applied.some(effect => effect.kind === 'set-config' && effect.name === name && effect.resets === true);
-  const mayBeResetByCode = (name: string): boolean =>
-    sideEffects !== 'nothing' && (resetsAny || resetByCode?.has(name) === true);
+  const mayBeResetByFunction = (name: string): boolean =>
+    sideEffects !== 'nothing' && (resetsAny || namesResetByFunctions?.has(name) === true);
   return [...startupSettings.values.keys()].filter(
-    name => resets.get(name) === 'session' || mayBeResetByText(name) || mayBeResetByCode(name),
+    name => resets.get(name) === 'session' || mayBeResetByStatement(name) || mayBeResetByFunction(name),
   );
 }
 
@@ -152,7 +161,7 @@ export function mayLackPrivilegeToRestoreSettings(
   { startupSettings, current }: SessionSettings,
 ): boolean {
   if (effects.length === 0 || ![...IDENTITY_SETTINGS].some(name => current.values.has(name))) return false;
-  return [...findResetStartupSettings(effects, startupSettings).keys()].some(name => !UNPRIVILEGED_SETTINGS.has(name));
+  return [...findStartupSettingResets(effects, startupSettings).keys()].some(name => !UNPRIVILEGED_SETTINGS.has(name));
 }
 
 const UNPRIVILEGED_SETTINGS: ReadonlySet<string> = new Set([
@@ -167,24 +176,30 @@ const UNPRIVILEGED_SETTINGS: ReadonlySet<string> = new Set([
 
 const isDoBlock = ({ reason }: Statement): boolean => reason.code === 'do-block';
 
-/** Settings that typically differ for each application process. The router does not open separate connections to protect these settings from a RESET, because every process would then get its own pool. */
+/**
+ * Settings that typically differ for each application process. The router does not open separate connections to protect
+ * these settings from a RESET, because every process would then get its own pool.
+ */
 const PER_PROCESS_SETTINGS: ReadonlySet<string> = new Set(['application_name']);
 
 /**
- * Returns a function that takes a statement and, if it is a RESET, returns the SET commands that restore the client's startup settings. The caller uses the function as {@link ClientRequest.injectedCommands}. `statusAfter` is the transaction status after the request.
+ * Returns a function that takes a statement and, if it is a RESET, returns the SET commands that restore the client's
+ * startup settings. The caller uses the function as {@link ClientRequest.internalCommands}. `statusAfter` is the
+ * transaction status after the request.
  *
- * Returns null if nothing in the transaction runs after a RESET. In that case the router corrects the settings before the backend's next request.
+ * Returns null if nothing in the transaction runs after a RESET. In that case the router corrects the settings before
+ * the backend's next request.
  */
-export function createSettingRestoreCommands(
+export function createStartupSettingsRestorer(
   request: ClientRequest,
   statusAfter: TransactionStatus,
   startupSettings: SettingsSet,
-): ClientRequest['injectedCommands'] {
+): ClientRequest['internalCommands'] {
   if (request.effects.length === 0 || (statusAfter === 'I' && !continuesAfterReset(request, startupSettings)))
     return null;
   return statement => {
     if (statement.kind !== 'session') return [];
-    const setStatements = [...findResetStartupSettings([statement.effect], startupSettings)].map(([name, scope]) =>
+    const setStatements = [...findStartupSettingResets([statement.effect], startupSettings)].map(([name, scope]) =>
       buildSetStatement(name, startupSettings.values.get(name)!, scope),
     );
     // DISCARD ALL commits by itself. Commit the restored settings too, so that a later rollback does not undo them.
@@ -197,7 +212,10 @@ export function createSettingRestoreCommands(
 /** SET takes the elements of these settings as separate values (GUC_LIST_QUOTE). */
 const LIST_SETTINGS: ReadonlySet<string> = new Set(['search_path', 'temp_tablespaces']);
 
-/** Builds a SET statement. SELECT set_config() is not used, because a query would take the transaction's snapshot too early. */
+/**
+ * Builds a SET statement. SELECT set_config() is not used, because a query would take the transaction's snapshot too
+ * early.
+ */
 function buildSetStatement(name: string, value: string, scope: 'session' | 'transaction'): string {
   const elements = LIST_SETTINGS.has(name) ? value.match(/"(?:[^"]|"")*"|[^\s,]+/g)?.map(unquoteIdentifier) : null;
   return `SET ${scope === 'transaction' ? 'LOCAL ' : ''}${quoteSettingName(name)} TO ${(elements ?? [value]).map(quoteAsciiLiteral).join(', ')}`;

@@ -28,7 +28,9 @@ export class ResponseDigest {
     this.#end = end;
   }
 
-  /** The digest: the length and the CRC-32. Equal responses have equal digests, and different responses almost never do. */
+  /**
+   * The digest: the length and the CRC-32. Equal responses have equal digests, and different responses almost never do.
+   */
   get value(): string {
     this.#flushRange();
     return `${this.#bytes}:${this.#crc}`;

@@ -8,7 +8,7 @@ import {
   ROUTER_SETTING_PREFIX,
   type RoutePreference,
   type RouterSetting,
-  type RouterShowVariable,
+  type RouterVariableName,
   type TransactionRecoveryMode,
 } from '@understudy/core/sql';
 import type { LocalStatementResult } from '../requests/local-response.ts';
@@ -27,7 +27,9 @@ export interface LastRoute {
   readonly reason: string;
 }
 
-/** Returns the settings that result from a SET or RESET of one router setting. `understudy.token` is not handled here. */
+/**
+ * Returns the settings that result from a SET or RESET of one router setting. `understudy.token` is not handled here.
+ */
 export function applyRouterSetting(
   routerSettings: RouterSettings,
   setting: Exclude<RouterSetting, { name: 'token' }>,
@@ -49,9 +51,12 @@ export function toConsistencyLevel(consistency: ConsistencyLevelName, maxLagMs: 
   return consistency === 'bounded' ? { kind: 'bounded', maxLagMs } : { kind: consistency };
 }
 
-/** Returns the result of `SHOW understudy.…`. `token` is the session's read-your-writes token, which encodes the minimum LSN that the session's reads must see. */
+/**
+ * Returns the result of `SHOW understudy.…`. `token` is the session's read-your-writes token, which encodes the minimum
+ * LSN that the session's reads must see.
+ */
 export function showRouterVariable(
-  variable: RouterShowVariable,
+  variable: RouterVariableName,
   routerSettings: RouterSettings,
   token: string,
   lastRoute: LastRoute | null,
@@ -61,7 +66,7 @@ export function showRouterVariable(
 }
 
 function formatVariable(
-  variable: RouterShowVariable,
+  variable: RouterVariableName,
   routerSettings: RouterSettings,
   token: string,
   lastRoute: LastRoute | null,
@@ -126,9 +131,13 @@ export function resolveLoginSettings(
     continuity: defaults.continuity,
     maxLagMs: defaults.maxLagMs,
   };
-  for (const each of storedSettings) {
-    const equalsIndex = each.indexOf('=');
-    const command = parseRouterSet(each.slice(0, equalsIndex), [each.slice(equalsIndex + 1)], 'session');
+  for (const storedSetting of storedSettings) {
+    const equalsIndex = storedSetting.indexOf('=');
+    const command = parseRouterSet(
+      storedSetting.slice(0, equalsIndex),
+      [storedSetting.slice(equalsIndex + 1)],
+      'session',
+    );
     if (command.kind === 'set' && command.setting.name !== 'token')
       routerSettings = applyRouterSetting(routerSettings, command.setting, routerSettings);
   }

@@ -1,4 +1,7 @@
-// Preserves sequence values across a transaction replay (the re-execution of an open transaction on another server after a failover). An INSERT … RETURNING has shown the client the IDs of the new rows, but on another server the sequence would generate different IDs. The router therefore rewrites the INSERT to use the original values. As for every replayed statement, the router then compares checksums to verify that the response is the same.
+// Preserves sequence values across a transaction replay (the re-execution of an open transaction on another server
+// after a failover). An INSERT … RETURNING has shown the client the IDs of the new rows, but on another server the
+// sequence would generate different IDs. The router therefore rewrites the INSERT to use the original values. As for
+// every replayed statement, the router then compares checksums to verify that the response is the same.
 
 import { rewriteInsertWithGeneratedValues } from '@understudy/core/sql';
 import {
@@ -19,7 +22,10 @@ import { HIDDEN_PARSE_RESPONSE } from '../requests/prepare.ts';
 import { changesNameResolution } from '../requests/send-request.ts';
 import type { RecordedRequest } from './open-transaction.ts';
 
-/** Returns true if the request is exactly one INSERT, in which case the caller should keep the returned rows. A leading BEGIN is allowed, because drivers send BEGIN together with the first statement. */
+/**
+ * Returns true if the request is exactly one INSERT, in which case the caller should keep the returned rows. A leading
+ * BEGIN is allowed, because drivers send BEGIN together with the first statement.
+ */
 export function mayReturnSequenceValues({
   complete,
   executedTexts,
@@ -45,17 +51,19 @@ export function mayReturnSequenceValues({
  * lost.
  */
 export async function rewriteInsertsToReuseSequenceValues(
-  recorded: readonly RecordedRequest[],
+  recordedRequests: readonly RecordedRequest[],
   connection: BackendConnection,
 ): Promise<ReadonlyMap<RecordedRequest, ClientRequest>> {
   const rewritten = new Map<RecordedRequest, ClientRequest>();
-  // The INSERTs are described (with a Describe message) before the replayed transaction begins. If the transaction changed the search path or the role, a table name could resolve to the wrong table at this point, so rewrite nothing.
-  if (recorded.some(({ request }) => request.effects.some(changesNameResolution))) return rewritten;
-  for (const each of recorded) {
-    if (each.returnedRows.length === 0) continue;
+  // The INSERTs are described (with a Describe message) before the replayed transaction begins. If the transaction
+  // changed the search path or the role, a table name could resolve to the wrong table at this point, so rewrite
+  // nothing.
+  if (recordedRequests.some(({ request }) => request.effects.some(changesNameResolution))) return rewritten;
+  for (const recordedRequest of recordedRequests) {
+    if (recordedRequest.returnedRows.length === 0) continue;
     try {
-      const request = await rewriteInsert(each, connection);
-      if (request !== null) rewritten.set(each, request);
+      const request = await rewriteInsert(recordedRequest, connection);
+      if (request !== null) rewritten.set(recordedRequest, request);
     } catch (error) {
       if (!(error instanceof StatementRefused)) throw error;
     }
@@ -87,13 +95,20 @@ async function rewriteInsert(
       : rewriteInsertWithGeneratedValues(text.textAndParameterTypes.subarray(0, text.textBytes - 1), generated);
   return sql === null
     ? null
-    : withText(request, Buffer.concat([sql, text.textAndParameterTypes.subarray(text.textBytes - 1)]), sql.length + 1);
+    : withStatementText(
+        request,
+        Buffer.concat([sql, text.textAndParameterTypes.subarray(text.textBytes - 1)]),
+        sql.length + 1,
+      );
 }
 
 /**
- * Returns true if the sequence will not hand out `values` to another session. Usually the sequence has already advanced past them. If the new primary never received the sequence's latest position, this function calls nextval() until it reaches the highest of `values`.
+ * Returns true if the sequence will not hand out `values` to another session. Usually the sequence has already advanced
+ * past them. If the new primary never received the sequence's latest position, this function calls nextval() until it
+ * reaches the highest of `values`.
  *
- * An advisory lock serializes the sessions that call this function. An earlier session may advance the sequence past a later session's values. That is safe, because the earlier session discards the values that it did not need.
+ * An advisory lock serializes the sessions that call this function. An earlier session may advance the sequence past a
+ * later session's values. That is safe, because the earlier session discards the values that it did not need.
  */
 async function reserveSequenceValues(
   values: readonly string[],
@@ -119,7 +134,10 @@ const MAX_NEXTVAL_CALLS = 1_000;
 /** First key of the advisory lock: `usdy` in ASCII, which applications are unlikely to use. */
 const ADVISORY_LOCK_KEY = 0x75_73_64_79;
 
-/** Builds the query for a table's uniquely indexed columns. Each row also names the sequence owned by the column, if there is one. */
+/**
+ * Builds the query for a table's uniquely indexed columns. Each row also names the sequence owned by the column, if
+ * there is one.
+ */
 const buildSequenceColumnsQuery = (table: number): string => `SELECT a.attnum, a.attname,
     pg_catalog.pg_get_serial_sequence(a.attrelid::pg_catalog.regclass::pg_catalog.text, a.attname::pg_catalog.text)
   FROM pg_catalog.pg_attribute AS a
@@ -158,7 +176,7 @@ function describeColumns(
     connection.statementCache.dropUnnamed();
     connection.writeBuffer.add(frontend.encodeParseWithName('', textAndParameterTypes));
     connection.expectResponse({ ...HIDDEN_PARSE_RESPONSE, onError });
-    connection.writeBuffer.add(frontend.describe({ kind: 'statement', name: '' }));
+    connection.writeBuffer.add(frontend.encodeDescribe({ kind: 'statement', name: '' }));
     connection.expectResponse({
       ...PENDING_RESPONSE_BY_KIND.describe,
       isInternal: true,
@@ -208,7 +226,7 @@ function readIntegerColumn(row: Buffer, columnIndex: number): string | null {
 }
 
 /** Returns a copy of the request with its statement text replaced. */
-function withText(request: ClientRequest, textAndParameterTypes: Buffer, textBytes: number): ClientRequest {
+function withStatementText(request: ClientRequest, textAndParameterTypes: Buffer, textBytes: number): ClientRequest {
   if (request.kind !== 'extended') {
     const chunk = Buffer.concat([
       Buffer.from([FrontendMessageType.query, 0, 0, 0, 0]),

@@ -18,7 +18,11 @@ export interface BackendSetting {
   readonly isSetInSession: boolean;
 }
 
-/** The settings of a client's session. The router does not interpret SET. It records the names of the settings that a statement may change, and reads their values back from the backend after the transaction. Rollbacks, savepoints and changes made by functions therefore need no special handling. */
+/**
+ * The settings of a client's session. The router does not interpret SET. It records the names of the settings that a
+ * statement may change, and reads their values back from the backend after the transaction. Rollbacks, savepoints and
+ * changes made by functions therefore need no special handling.
+ */
 export class SessionSettings {
   /** The client's startup settings, to which RESET returns. */
   #startupSettings: SettingsSet;
@@ -27,7 +31,10 @@ export class SessionSettings {
   readonly #user: string;
   #current: SettingsSet;
   #changedNames: Set<string> | null = null;
-  /** True if a changed setting may have been reset. The read-back must then query each setting's source as well as its value. */
+  /**
+   * True if a changed setting may have been reset. The read-back must then query each setting's source as well as its
+   * value.
+   */
   #mayBeReset = false;
   /** Startup settings that the backend may have reverted to the server's default. */
   #namesPossiblyAtServerDefault: Set<string> | null = null;
@@ -43,7 +50,11 @@ export class SessionSettings {
     return this.#startupSettings;
   }
 
-  /** Preserves the role and database defaults that applied at the client's login. When those defaults are changed on the server, new connections get the new values. This method adds the old values to the client's startup settings, so that the session keeps them. */
+  /**
+   * Preserves the role and database defaults that applied at the client's login. When those defaults are changed on the
+   * server, new connections get the new values. This method adds the old values to the client's startup settings, so
+   * that the session keeps them.
+   */
   preserveLoginDefaults(defaults: SettingsSet): void {
     if (defaults === this.#preservedDefaults) return;
     this.#preservedDefaults = defaults;
@@ -59,7 +70,10 @@ export class SessionSettings {
     return this.#changedNames !== null;
   }
 
-  /** Returns the query that reads back the settings that may have changed, and clears the list of changed settings. Returns null if the list is empty. */
+  /**
+   * Returns the query that reads back the settings that may have changed, and clears the list of changed settings.
+   * Returns null if the list is empty.
+   */
   takeReadBackQuery(): { readonly names: readonly string[]; readonly sql: string } | null {
     if (this.#changedNames === null) return null;
     const names = [...this.#changedNames];
@@ -86,16 +100,23 @@ export class SessionSettings {
     for (const name of names) (this.#namesPossiblyAtServerDefault ??= new Set()).add(name);
   }
 
-  /** Returns true if the session deliberately set `role` to `none` or a custom setting to '', overriding a default. The backend shows the same values when these settings are simply unset, so the value counts as deliberate only if a default would otherwise apply. `namesWithDefault` lists the settings for which the backend has a default. */
-  #isExplicitlyCleared(name: string, value: string | null, loginDefaults: ReadonlySet<string>): boolean {
+  /**
+   * Returns true if the session deliberately set `role` to `none` or a custom setting to '', overriding a default. The
+   * backend shows the same values when these settings are simply unset, so the value counts as deliberate only if a
+   * default would otherwise apply. `namesWithDefault` lists the settings for which the backend has a default.
+   */
+  #isExplicitlyCleared(name: string, value: string | null, namesWithDefault: ReadonlySet<string>): boolean {
     if (name === 'role' ? value !== 'none' : value !== '' || !isCustom(name)) return false;
     return (
-      loginDefaults.has(name) ||
+      namesWithDefault.has(name) ||
       (this.#startupSettings.values.has(name) && this.#namesPossiblyAtServerDefault?.has(name) !== true)
     );
   }
 
-  /** Records the settings that an effect may change. Returns false if the effect changes a setting whose name cannot be determined. */
+  /**
+   * Records the settings that an effect may change. Returns false if the effect changes a setting whose name cannot be
+   * determined.
+   */
   applyEffect(effect: SessionEffect): boolean {
     switch (effect.kind) {
       case 'set':
@@ -117,7 +138,8 @@ export class SessionSettings {
         else this.#markChanged([effect.name]);
         return true;
       case 'set-characteristics':
-        // The command may change only some of the three settings. Have the read-back check pg_settings.source, so that the unchanged settings do not count as set in the session.
+        // The command may change only some of the three settings. Have the read-back check pg_settings.source, so that
+        // the unchanged settings do not count as set in the session.
         this.#markPossiblyReset(SESSION_CHARACTERISTICS);
         return true;
       case 'reset-all':
@@ -140,7 +162,10 @@ export class SessionSettings {
     this.#markChanged(names);
   }
 
-  /** Applies the values read back from a backend, and returns the settings now in effect on that backend. The result differs from the session's settings if a RESET restored the server's default instead of the client's startup value. */
+  /**
+   * Applies the values read back from a backend, and returns the settings now in effect on that backend. The result
+   * differs from the session's settings if a RESET restored the server's default instead of the client's startup value.
+   */
   applyReadBack(
     reported: readonly BackendSetting[],
     backendSettings: SettingsSet,
@@ -197,7 +222,10 @@ export class SessionSettings {
   }
 }
 
-/** Patterns for the two parts of DateStyle, the output format and the field order (see check_datestyle in variable.c). `German` matches both, because that format implies an order. */
+/**
+ * Patterns for the two parts of DateStyle, the output format and the field order (see check_datestyle in variable.c).
+ * `German` matches both, because that format implies an order.
+ */
 const DATESTYLE_PARTS = [
   /\b(?:iso|sql|postgres|german|default)/i,
   /\b(?:ymd|dmy|mdy|euro|noneuro|us|german|default)/i,
@@ -231,7 +259,10 @@ function buildSettingsAndSourcesQuery(names: readonly string[], user: string): s
 
 const valueSql = (name: string): string => `pg_catalog.current_setting(${quoteAsciiLiteral(name)}, true)`;
 
-/** Builds an SQL expression that is true if the session has set `name`. pg_settings does not list role and session_authorization, but their values show whether they were set. */
+/**
+ * Builds an SQL expression that is true if the session has set `name`. pg_settings does not list role and
+ * session_authorization, but their values show whether they were set.
+ */
 function isSetInSessionSql(name: string, user: string): string {
   if (name === 'role') return `${valueSql(name)} OPERATOR(pg_catalog.<>) 'none'`;
   if (name === 'session_authorization') return `${valueSql(name)} OPERATOR(pg_catalog.<>) ${quoteAsciiLiteral(user)}`;
@@ -240,7 +271,10 @@ function isSetInSessionSql(name: string, user: string): string {
   return hasSessionSourceSql(name);
 }
 
-/** Returns true for a custom setting: a name with a dot, defined by an extension or by the application. pg_settings does not list settings defined by the application. */
+/**
+ * Returns true for a custom setting: a name with a dot, defined by an extension or by the application. pg_settings does
+ * not list settings defined by the application.
+ */
 const isCustom = (name: string): boolean => name.includes('.');
 
 const pgSettingsRowSql = (name: string): string =>

@@ -1,4 +1,5 @@
-// The part of a client's session that is independent of any connection. Because the router keeps this state, a session can change backends between transactions and survive a failover. The state consists of:
+// The part of a client's session that is independent of any connection. Because the router keeps this state, a session
+// can change backends between transactions and survive a failover. The state consists of:
 //
 // - the session's settings;
 // - its pins (state such as temporary tables that ties the session to one backend);
@@ -7,8 +8,8 @@
 
 import {
   type ConsistencyLevel,
-  newSessionConsistencyState,
-  PRIMARY_ROUTE_SETTING_DESCRIPTION,
+  createSessionConsistencyState,
+  FORCED_PRIMARY_ROUTE_DESCRIPTION,
   type SessionConsistencyState,
 } from '@understudy/core/routing';
 import {
@@ -29,16 +30,21 @@ import { FrontendMessageType, type TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { PARSE_RESULT_TTL_MS } from '../backend/query-text-cache.ts';
 import type { SettingsSet } from '../backend/settings-set.ts';
-import { inFailedTransactionError, type RouterFailure, rolledBackError, sessionStateLostError } from '../errors.ts';
+import {
+  inFailedTransactionError,
+  primaryLostRollbackError,
+  type RouterFailure,
+  sessionStateLostError,
+} from '../errors.ts';
 import {
   type ClientMessage,
   type ClientRequest,
+  getCommitOrRollback,
   isCommit,
   mayWrite,
-  mayWriteUndetected,
+  mayWriteDespiteClassification,
   opensTransaction,
   runsUserCode,
-  transactionEndKind,
 } from '../requests/client-request.ts';
 import { getAppliedSessionEffects, isRollback } from './applied-effects.ts';
 import type { InFlightRequest } from './in-flight-request.ts';
@@ -74,11 +80,17 @@ const CONNECTION_BOUND_EFFECTS: ReadonlySet<SessionEffect['kind']> = new Set<Ses
 export class SessionState {
   readonly settings: SessionSettings;
   readonly pins: BackendPins = new BackendPins();
-  /** Names of the custom settings that the client has used. On a direct connection to PostgreSQL, these settings would stay defined for the rest of the session. */
+  /**
+   * Names of the custom settings that the client has used. On a direct connection to PostgreSQL, these settings would
+   * stay defined for the rest of the session.
+   */
   readonly customSettingNames: Set<string> = new Set();
-  /** Completed requests that may have changed session state. Their server was lost before the router could read the changes back. */
+  /**
+   * Completed requests that may have changed session state. Their server was lost before the router could read the
+   * changes back.
+   */
   readonly unauditedRequests: ClientRequest[] = [];
-  causality: SessionConsistencyState = newSessionConsistencyState();
+  consistencyState: SessionConsistencyState = createSessionConsistencyState();
   readonly routerSettingScopes: RouterSettingScopes;
   lastRoute: LastRoute | null = null;
   /** Settings that a replica rejected. Reads stay on the primary as long as the session has exactly these settings. */
@@ -93,20 +105,26 @@ export class SessionState {
   /** The open transaction. Null if there is none, or if it was lost. */
   transaction: OpenTransaction | null = null;
   /** True if the open transaction has left state on its replica connection that no other session may see. */
-  #dirtiesReplica = false;
+  #isReplicaConnectionDirty = false;
   /** When the session last ran user code, which may have included DDL (monotonic clock). */
-  #ranCodeAtMs = Number.NEGATIVE_INFINITY;
+  #lastPossibleDdlAtMs = Number.NEGATIVE_INFINITY;
   /** The open transaction may have written. */
   transactionHasWritten = false;
   /** The open transaction may have written although no statement is classified as a write. */
   #mayHaveWrittenUndetected = false;
-  /** Null unless the client's open transaction was lost with its connection. Otherwise the value shows whether the client has received the error yet. */
+  /**
+   * Null unless the client's open transaction was lost with its connection. Otherwise the value shows whether the
+   * client has received the error yet.
+   */
   #lostTransaction: 'unreported' | 'reported' | null = null;
   /** The modes that the next transaction gets if the client ends the lost one with AND CHAIN. */
   #modesAfterLostTransaction: TransactionModes = UNSPECIFIED_TRANSACTION_MODES;
   /** Human-readable reason why the lost transaction was not replayed. */
   #noReplayReason = '';
-  /** Human-readable list of lost session state, other than the transaction, that has not been reported to the client yet. */
+  /**
+   * Human-readable list of lost session state, other than the transaction, that has not been reported to the client
+   * yet.
+   */
   #unreportedLostState = '';
 
   constructor(routerSettings: RouterSettings, settings: SessionSettings) {
@@ -119,18 +137,21 @@ export class SessionState {
   }
 
   recordPossibleDdl(nowMs: number): void {
-    this.#ranCodeAtMs = nowMs;
+    this.#lastPossibleDdlAtMs = nowMs;
   }
 
-  /** Returns true if cached parse results must not be used, because the session recently ran code that may have included DDL. */
+  /**
+   * Returns true if cached parse results must not be used, because the session recently ran code that may have included
+   * DDL.
+   */
   mustReparse(nowMs: number): boolean {
-    return nowMs - this.#ranCodeAtMs < PARSE_RESULT_TTL_MS;
+    return nowMs - this.#lastPossibleDdlAtMs < PARSE_RESULT_TTL_MS;
   }
 
   /** Returns why a request must go to the primary, or null if a replica may run it. */
   findPrimaryReason(request: ClientRequest): string | null {
     if (request.primaryReason !== null) return request.primaryReason;
-    if (this.routerSettings.route === 'primary') return PRIMARY_ROUTE_SETTING_DESCRIPTION;
+    if (this.routerSettings.route === 'primary') return FORCED_PRIMARY_ROUTE_DESCRIPTION;
     if (this.settingsRejectedByReplicas === this.settings.current)
       return 'replicas do not take the settings of the session';
     if (this.pins.requiresReadsOnPrimary) return 'the session has state on the primary that reads can see';
@@ -140,7 +161,11 @@ export class SessionState {
     return null;
   }
 
-  /** Returns true if the open transaction may run on a replica. The transaction must be read-only, and the session must have no state on the primary. In a standby cluster, sessions have no state on a primary, and every transaction is read-only unless it is declared READ WRITE. */
+  /**
+   * Returns true if the open transaction may run on a replica. The transaction must be read-only, and the session must
+   * have no state on the primary. In a standby cluster, sessions have no state on a primary, and every transaction is
+   * read-only unless it is declared READ WRITE.
+   */
   mayRunOnReplica({ modes, hints }: OpenTransaction, clusterMode: 'read-write' | 'standby'): boolean {
     if (modes === null || hints.route === 'primary') return false;
     const { readOnly, ...defaults } = getDefaultTransactionModes(this.settings.current.values);
@@ -163,7 +188,7 @@ export class SessionState {
   }
 
   /** True if the open transaction is on a replica, or is on no server yet and may start on a replica. */
-  get isOrMayBeReplicaTransaction(): boolean {
+  get isTransactionOnOrEligibleForReplica(): boolean {
     const { status, transaction } = this;
     if (status !== 'T' || transaction === null) return false;
     return (
@@ -196,7 +221,9 @@ export class SessionState {
     return this.transaction?.connection?.role === 'replica';
   }
 
-  /** True if a transaction is open on a backend. A BEGIN that the router has not yet sent to a backend does not count. */
+  /**
+   * True if a transaction is open on a backend. A BEGIN that the router has not yet sent to a backend does not count.
+   */
   get hasBackendTransaction(): boolean {
     return this.status !== 'I' && this.transaction?.connection !== null;
   }
@@ -205,23 +232,27 @@ export class SessionState {
    * Updates the session after a request of a transaction has completed on a replica. Returns `dirty` if the connection
    * must not serve another client.
    */
-  applyReplicaCompletion(entry: InFlightRequest, status: TransactionStatus): 'clean' | 'dirty' {
-    for (const effect of this.#applyCompletedRequest(entry, status))
-      this.#dirtiesReplica ||= CONNECTION_BOUND_EFFECTS.has(effect.kind);
+  applyReplicaCompletion(inFlight: InFlightRequest, status: TransactionStatus): 'clean' | 'dirty' {
+    for (const effect of this.#applyCompletedRequest(inFlight, status))
+      this.#isReplicaConnectionDirty ||= CONNECTION_BOUND_EFFECTS.has(effect.kind);
     if (status !== 'I') return 'clean';
-    const isDirty = this.#dirtiesReplica;
-    this.#dirtiesReplica = false;
+    const isDirty = this.#isReplicaConnectionDirty;
+    this.#isReplicaConnectionDirty = false;
     return isDirty ? 'dirty' : 'clean';
   }
 
-  /** Updates the session after a request has completed on the primary. Returns true if the request committed a transaction that may have written. */
-  applyPrimaryCompletion(entry: InFlightRequest, status: TransactionStatus, sideEffects: SideEffectLevel): boolean {
-    const { request } = entry;
-    for (const effect of this.#applyCompletedRequest(entry, status)) this.pins.applyEffect(effect);
+  /**
+   * Updates the session after a request has completed on the primary. Returns true if the request committed a
+   * transaction that may have written.
+   */
+  applyPrimaryCompletion(inFlight: InFlightRequest, status: TransactionStatus, sideEffects: SideEffectLevel): boolean {
+    const { request } = inFlight;
+    for (const effect of this.#applyCompletedRequest(inFlight, status)) this.pins.applyEffect(effect);
     this.transactionHasWritten ||= mayWrite(request);
-    this.#mayHaveWrittenUndetected ||= mayWriteUndetected(request);
+    this.#mayHaveWrittenUndetected ||= mayWriteDespiteClassification(request);
     if (sideEffects === 'unknown') this.pins.add('settings that cannot be known');
-    // Query the backend's session state after the transaction if functions may have changed that state. Also query it if a pinned session may have lost its pin: DDL can drop temporary objects, and user code can release locks.
+    // Query the backend's session state after the transaction if functions may have changed that state. Also query it
+    // if a pinned session may have lost its pin: DDL can drop temporary objects, and user code can release locks.
     this.pins.needsAudit ||=
       sideEffects !== 'nothing' ||
       (this.pins.isPinned && request.statements.some(s => s.reason.code === 'ddl' || runsUserCode(s)));
@@ -232,21 +263,21 @@ export class SessionState {
       (status === 'I' || request.statements.some(isCommit));
     // Statements after the COMMIT may have written in the next transaction.
     this.transactionHasWritten = status !== 'I' && mayWrite(request);
-    this.#mayHaveWrittenUndetected = status !== 'I' && mayWriteUndetected(request);
+    this.#mayHaveWrittenUndetected = status !== 'I' && mayWriteDespiteClassification(request);
     return committed;
   }
 
   /** Updates the session after a request has completed on any server. Returns the request's effects on the session. */
-  #applyCompletedRequest(entry: InFlightRequest, status: TransactionStatus): readonly SessionEffect[] {
-    const { request, failed } = entry;
+  #applyCompletedRequest(inFlight: InFlightRequest, status: TransactionStatus): readonly SessionEffect[] {
+    const { request, failed } = inFlight;
     const mayHaveRolledBack = failed || this.status === 'E' || request.statements.some(isRollback);
-    this.#updateTransaction(entry, status);
+    this.#updateTransaction(inFlight, status);
     this.status = status;
     // The statements before the failing one did run.
     if (failed)
-      this.routerSettingScopes.applyStatements(request.statements.slice(0, entry.completedCount), false, true);
+      this.routerSettingScopes.applyStatements(request.statements.slice(0, inFlight.commandCompleteCount), false, true);
     this.routerSettingScopes.applyStatements(request.statements, failed, status !== 'I');
-    const effects = getAppliedSessionEffects(entry);
+    const effects = getAppliedSessionEffects(inFlight);
     for (const effect of effects)
       if (!this.settings.applyEffect(effect)) this.pins.add('settings that cannot be known');
     if (mayHaveRolledBack) this.settings.markPossiblyRolledBack();
@@ -262,7 +293,9 @@ export class SessionState {
       this.transaction = null;
       return;
     }
-    // The request may have ended one transaction and begun the next. The router reads session state back only when no transaction is open, so changes made before the new transaction are not known yet, and a replay on another server would lack them. The new transaction is therefore replayable only if the session state is unchanged.
+    // The request may have ended one transaction and begun the next. The router reads session state back only when no
+    // transaction is open, so changes made before the new transaction are not known yet, and a replay on another server
+    // would lack them. The new transaction is therefore replayable only if the session state is unchanged.
     const isStateUnchanged = !this.settings.needsReadBack && !this.pins.needsAudit && request.effects.length === 0;
     const next = isStateUnchanged ? (this.#chainedTransaction(request) ?? this.#newlyBegunTransaction(request)) : null;
     if (next !== null) {
@@ -270,7 +303,8 @@ export class SessionState {
       next.connection = connection;
       return;
     }
-    // If the request ended a transaction and left another open, disable replay, because replaying the request would repeat work that is already committed. This applies even if no transaction was open before the request.
+    // If the request ended a transaction and left another open, disable replay, because replaying the request would
+    // repeat work that is already committed. This applies even if no transaction was open before the request.
     const followsEndedTransaction = request.statements.some(isEndOfTransaction);
     if (this.transaction === null || followsEndedTransaction) {
       this.transaction = new OpenTransaction(
@@ -285,7 +319,10 @@ export class SessionState {
     this.transaction.trackSnapshot(request.statements, failed ? 'failed' : 'done');
   }
 
-  /** Returns the transaction begun by COMMIT AND CHAIN or ROLLBACK AND CHAIN, which inherits the previous transaction's modes. Returns null if those modes are unknown. */
+  /**
+   * Returns the transaction begun by COMMIT AND CHAIN or ROLLBACK AND CHAIN, which inherits the previous transaction's
+   * modes. Returns null if those modes are unknown.
+   */
   #chainedTransaction(request: ClientRequest): OpenTransaction | null {
     const previous = this.transaction;
     if (previous === null || request.statements.length !== 1 || !request.statements.every(isEndOfTransaction))
@@ -296,13 +333,16 @@ export class SessionState {
         ? null
         : new OpenTransaction(previous.inheritedModes, previous.hints, previous.inheritedModes);
     if (previous.modes === null || previous.replayDisabledReason !== null) return null;
-    const mayHaveOtherModes = previous.recorded.some(({ request: recordedRequest }) =>
+    const mayHaveOtherModes = previous.recordedRequests.some(({ request: recordedRequest }) =>
       recordedRequest.effects.some(({ kind }) => kind === 'set-transaction' || kind === 'set-config'),
     );
     return mayHaveOtherModes ? null : new OpenTransaction(previous.modes, previous.hints, previous.modes);
   }
 
-  /** If the request ends with a BEGIN that is outside any other transaction, returns the new transaction. Otherwise returns null. */
+  /**
+   * If the request ends with a BEGIN that is outside any other transaction, returns the new transaction. Otherwise
+   * returns null.
+   */
   #newlyBegunTransaction(request: ClientRequest): OpenTransaction | null {
     const last = request.statements.at(-1);
     if (last?.kind !== 'transaction' || last.control.kind !== 'begin') return null;
@@ -328,7 +368,11 @@ export class SessionState {
       return false;
     if (this.status === 'I')
       return request.texts.every(text => getSoleTransactionControl(text.parsed)?.kind === 'begin');
-    if (this.transaction === null || this.transaction.connection !== null || this.transaction.recorded.length > 0)
+    if (
+      this.transaction === null ||
+      this.transaction.connection !== null ||
+      this.transaction.recordedRequests.length > 0
+    )
       return false;
     return request.texts.every(
       text =>
@@ -362,14 +406,14 @@ export class SessionState {
    * Records the loss of a connection and of the transaction open on it. `hadInFlight` means that requests were in
    * flight, which get their own errors. `reason` explains why the transaction is not replayed.
    */
-  recordConnectionLost(from: BackendConnection, hadInFlight: boolean, reason: string = ''): void {
+  recordConnectionLost(lostConnection: BackendConnection, hadInFlight: boolean, reason: string = ''): void {
     this.#noReplayReason = reason;
-    if (from.role === 'primary')
+    if (lostConnection.role === 'primary')
       this.#unreportedLostState = [this.#unreportedLostState, this.pins.clearAndDescribeLostState()]
         .filter(Boolean)
         .join(', ');
-    else this.#dirtiesReplica = false;
-    if (!hadInFlight && this.transaction?.connection === from) this.#lostTransaction = 'unreported';
+    else this.#isReplicaConnectionDirty = false;
+    if (!hadInFlight && this.transaction?.connection === lostConnection) this.#lostTransaction = 'unreported';
   }
 
   /** Records that the server was lost before the last transaction's settings were read back. */
@@ -380,7 +424,11 @@ export class SessionState {
     this.settings.clearChangedNames();
   }
 
-  /** Updates the session after a commit that succeeded although the server was lost before it could send the confirmation. The first argument is the transaction's last request. `hasSideEffects` means that the transaction's code may have changed session state on the lost server. */
+  /**
+   * Updates the session after a commit that succeeded although the server was lost before it could send the
+   * confirmation. The first argument is the transaction's last request. `hasSideEffects` means that the transaction's
+   * code may have changed session state on the lost server.
+   */
   applyResolvedCommit({ statements, effects }: ClientRequest, hasSideEffects: boolean): void {
     for (const effect of effects) {
       if (!this.settings.applyEffect(effect)) this.pins.add('settings that cannot be known');
@@ -392,7 +440,7 @@ export class SessionState {
     const isFullyCommitted =
       transaction === null ||
       (transaction.replayDisabledReason === null &&
-        !transaction.recorded.some(({ request }) => request.statements.some(isRollback)));
+        !transaction.recordedRequests.some(({ request }) => request.statements.some(isRollback)));
     this.pins.recordTransactionEnd(isFullyCommitted ? 'committed' : 'unknown');
     this.#unreportedLostState = [this.#unreportedLostState, this.pins.clearAndDescribeLostState()]
       .filter(Boolean)
@@ -405,12 +453,18 @@ export class SessionState {
     this.#mayHaveWrittenUndetected = false;
   }
 
-  /** Records that the router rejected a request. As in PostgreSQL, the error fails the transaction that the request belongs to or begins. Otherwise the statements pipelined behind the request would autocommit. */
+  /**
+   * Records that the router rejected a request. As in PostgreSQL, the error fails the transaction that the request
+   * belongs to or begins. Otherwise the statements pipelined behind the request would autocommit.
+   */
   markRequestRejected(request: ClientRequest): void {
     if (this.status !== 'I' || opensTransaction(request)) this.markLossReported('E');
   }
 
-  /** Records that the client has received the error for a lost request. `status` is the transaction status that the client now assumes. */
+  /**
+   * Records that the client has received the error for a lost request. `status` is the transaction status that the
+   * client now assumes.
+   */
   markLossReported(status: TransactionStatus): void {
     this.status = status;
     this.#lostTransaction = status === 'I' ? null : 'reported';
@@ -441,12 +495,12 @@ export class SessionState {
       const lostState = this.#unreportedLostState;
       this.#unreportedLostState = '';
       this.markRequestRejected(request);
-      if (this.status === 'E' && transactionEndKind(request) !== null && !opensTransaction(request))
+      if (this.status === 'E' && getCommitOrRollback(request) !== null && !opensTransaction(request))
         this.markLossReported('I');
       return { failure: sessionStateLostError(lostState), status: this.status };
     }
     const wasReported = this.#lostTransaction === 'reported';
-    const endKind = transactionEndKind(request);
+    const endKind = getCommitOrRollback(request);
     // A client that has seen no error expects the modes that it set.
     const modes = wasReported
       ? this.#modesAfterLostTransaction
@@ -461,7 +515,7 @@ export class SessionState {
       return { failure: null, status: this.status };
     }
     return {
-      failure: wasReported ? inFailedTransactionError() : rolledBackError(this.#noReplayReason),
+      failure: wasReported ? inFailedTransactionError() : primaryLostRollbackError(this.#noReplayReason),
       status: this.status,
     };
   }
@@ -476,7 +530,10 @@ const isChained = (statement: Statement): boolean =>
 
 const getHints = (request: ClientRequest): RoutingHints => request.texts[0]?.parsed.hints ?? NO_HINTS;
 
-/** Returns true if the message cannot fail because of a missing or duplicate statement name, and is not a DEALLOCATE. Other messages must go to a backend, which produces the right response. */
+/**
+ * Returns true if the message cannot fail because of a missing or duplicate statement name, and is not a DEALLOCATE.
+ * Other messages must go to a backend, which produces the right response.
+ */
 function hasValidStatementName({ type, statement, targetsPortal }: ClientMessage): boolean {
   if (statement === null)
     return type !== FrontendMessageType.bind && (type !== FrontendMessageType.describe || targetsPortal);

@@ -21,7 +21,10 @@ interface TransactionScope {
 export class RouterSettingScopes {
   readonly #defaults: RouterSettings;
   #sessionValues: RouterSettings;
-  /** The values inside the open transaction. Null if the transaction has not changed a router setting. Until the commit, `#sessionValues` keeps the values from before the transaction. */
+  /**
+   * The values inside the open transaction. Null if the transaction has not changed a router setting. Until the commit,
+   * `#sessionValues` keeps the values from before the transaction.
+   */
   #transactionScope: TransactionScope | null = null;
   #failed = false;
   #savepoints: { readonly name: string; readonly scope: TransactionScope }[] = [];
@@ -58,7 +61,10 @@ export class RouterSettingScopes {
     };
   }
 
-  /** Applies executed statements that may end a transaction, use savepoints or reset settings. `failed` means that one of the statements failed. `isInTransaction` means that a transaction block is open afterwards. */
+  /**
+   * Applies executed statements that may end a transaction, use savepoints or reset settings. `failed` means that one
+   * of the statements failed. `isInTransaction` means that a transaction block is open afterwards.
+   */
   applyStatements(statements: readonly Statement[], failed: boolean, isInTransaction: boolean): void {
     if (failed) this.#failed = true;
     else {

@@ -1,4 +1,5 @@
-// Extracts the settings from a client's startup message and divides them into two groups: settings that can be applied to a shared backend with SET, and settings that must be passed when a backend starts.
+// Extracts the settings from a client's startup message and divides them into two groups: settings that can be applied
+// to a shared backend with SET, and settings that must be passed when a backend starts.
 
 import { normalizeSettingName } from '@understudy/core/sql';
 import { SettingsSet } from '../backend/settings-set.ts';
@@ -8,7 +9,10 @@ import type { LoginProfile } from '../pool/login-profile.ts';
 export interface StartupSettings {
   /** Settings that can be changed with SET. The router applies them to whichever backend serves the client. */
   readonly settings: SettingsSet;
-  /** Settings that must be passed when a backend starts. Clients with different values for these settings never share a backend. */
+  /**
+   * Settings that must be passed when a backend starts. Clients with different values for these settings never share a
+   * backend.
+   */
   readonly startupOnly: ReadonlyMap<string, string>;
 }
 
@@ -45,15 +49,19 @@ export function parseStartupSettings(parameters: ReadonlyMap<string, string>): S
   return { settings: SettingsSet.of(settings), startupOnly };
 }
 
-/** Moves a setting into `startupOnly` if applying it with SET after login would have a different effect from passing it at login. */
-export function moveLoginSensitiveSettings(
+/**
+ * Moves a setting into `startupOnly` if applying it with SET after login would have a different effect from passing it
+ * at login.
+ */
+export function markLoginSensitiveSettingsStartupOnly(
   { settings, startupOnly }: StartupSettings,
   { hasLoginTrigger, hasDateStyle }: LoginProfile,
 ): StartupSettings {
   // A login event trigger may read any setting, so all must be passed at login.
   if (hasLoginTrigger)
     return { settings: SettingsSet.EMPTY, startupOnly: new Map([...settings.values, ...startupOnly]) };
-  // DateStyle has two parts, a format and a field order. If the client gives only one part (such as `ISO`), a login takes the missing part from the server configuration, whereas SET takes it from the role or database default.
+  // DateStyle has two parts, a format and a field order. If the client gives only one part (such as `ISO`), a login
+  // takes the missing part from the server configuration, whereas SET takes it from the role or database default.
   const style = settings.values.get('datestyle');
   if (!hasDateStyle || style === undefined) return { settings, startupOnly };
   return {
@@ -63,7 +71,8 @@ export function moveLoginSensitiveSettings(
 }
 
 /**
- * Parses backend command-line options that are settings (`-c name=value`, `--name=value`). Returns null if there is any other option. A backslash escapes the next character.
+ * Parses backend command-line options that are settings (`-c name=value`, `--name=value`). Returns null if there is any
+ * other option. A backslash escapes the next character.
  *
  * Source: pg_split_opts in src/backend/utils/init/postinit.c
  */

@@ -1,8 +1,11 @@
 // The router's counters and histograms, shown by `SHOW understudy.stats` and in the metrics.
 
-import { type Histogram, histogramCount, newHistogram, recordDuration } from '@understudy/core/routing';
+import { createHistogram, type Histogram, histogramCount, recordDuration } from '@understudy/core/routing';
 
-/** Why a statement failed while waiting for a primary: no server became available in time (`timed-out`), or too many statements were already waiting (`full`). */
+/**
+ * Why a statement failed while waiting for a primary: no server became available in time (`timed-out`), or too many
+ * statements were already waiting (`full`).
+ */
 export type PrimaryWaitFailureReason = 'timed-out' | 'full';
 
 /** Counters of one router since it started. */
@@ -18,12 +21,12 @@ export class RouterCounters {
   /** Response times by member. */
   readonly responseTimes: Map<string, Histogram> = new Map();
   /** How long statements were held while they waited for a primary. */
-  readonly holds: Histogram = newHistogram();
+  readonly holds: Histogram = createHistogram();
   readonly holdFailures: Record<PrimaryWaitFailureReason, number> = { 'timed-out': 0, full: 0 };
 
   recordResponseTime(member: string, ms: number): void {
     let responseTimes = this.responseTimes.get(member);
-    if (responseTimes === undefined) this.responseTimes.set(member, (responseTimes = newHistogram()));
+    if (responseTimes === undefined) this.responseTimes.set(member, (responseTimes = createHistogram()));
     recordDuration(responseTimes, ms);
   }
 

@@ -17,10 +17,16 @@ const OUTCOME_LABELS = {
 type Outcome = keyof typeof OUTCOME_LABELS;
 export type FailoverOutcomeCounts = Readonly<Partial<Record<Outcome, number>>>;
 
-/** Delays of the two reports after a change of primary. The first report covers most of the interrupted work. The second covers clients that were idle in a transaction, because they notice the failover only at their next statement. */
+/**
+ * Delays of the two reports after a change of primary. The first report covers most of the interrupted work. The second
+ * covers clients that were idle in a transaction, because they notice the failover only at their next statement.
+ */
 const REPORT_DELAYS_MS = [3_000, 30_000];
 
-/** Reports the outcomes of interrupted work some time after each change of primary. Each report covers the time since the previous report, and is skipped if no work was interrupted. */
+/**
+ * Reports the outcomes of interrupted work some time after each change of primary. Each report covers the time since
+ * the previous report, and is skipped if no work was interrupted.
+ */
 export class FailoverOutcomeReporter {
   readonly #retries: ReadonlyMap<string, number>;
   readonly #onReport: (term: number, counts: FailoverOutcomeCounts) => void;

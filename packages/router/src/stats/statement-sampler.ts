@@ -66,7 +66,9 @@ export class StatementSampler {
   }
 }
 
-/** Decodes and truncates a fingerprint. A fingerprint is the text of a statement with its literals and comments removed. */
+/**
+ * Decodes and truncates a fingerprint. A fingerprint is the text of a statement with its literals and comments removed.
+ */
 export function formatStatementFingerprint(fingerprint: Uint8Array): string {
   const text = Buffer.from(
     fingerprint.buffer,

@@ -11,18 +11,18 @@ const MAX_RESPONSE_BYTES = 4 * 1024 * 1024;
  * directly shows a promotion sooner.
  */
 export class PatroniPoller {
-  readonly #apis: readonly Address[];
+  readonly #apiAddresses: readonly Address[];
   #lastMembersKey = '';
   #timer: NodeJS.Timeout | null = null;
   #stopped = false;
 
-  constructor(apis: readonly Address[]) {
-    this.#apis = apis;
+  constructor(apiAddresses: readonly Address[]) {
+    this.#apiAddresses = apiAddresses;
   }
 
   /** Calls `onMembers` with the addresses, and again whenever they change. Resolves after the first poll. */
   async start(onMembers: (addresses: readonly Address[]) => void): Promise<void> {
-    const addresses = await fetchPatroniMembers(this.#apis).catch(() => null);
+    const addresses = await fetchPatroniMembers(this.#apiAddresses).catch(() => null);
     if (this.#stopped) return;
     const membersKey = addresses?.map(formatAddress).sort().join() ?? this.#lastMembersKey;
     if (addresses !== null && membersKey !== this.#lastMembersKey) {
@@ -38,24 +38,27 @@ export class PatroniPoller {
   }
 }
 
-/** Queries the given Patroni API addresses in order, and returns the first non-empty list of members. If there is none, rejects with the error from the last address. */
-export async function fetchPatroniMembers(apis: readonly Address[]): Promise<readonly Address[]> {
+/**
+ * Queries the given Patroni API addresses in order, and returns the first non-empty list of members. If there is none,
+ * rejects with the error from the last address.
+ */
+export async function fetchPatroniMembers(apiAddresses: readonly Address[]): Promise<readonly Address[]> {
   let failure: Error = new Error('no API is named');
-  for (const api of apis) {
+  for (const apiAddress of apiAddresses) {
     try {
-      const addresses = parsePatroniMembers(await fetchCluster(api));
+      const addresses = parsePatroniMembers(await fetchCluster(apiAddress));
       if (addresses.length > 0) return addresses;
-      failure = new Error(`${formatAddress(api)} names no members`);
+      failure = new Error(`${formatAddress(apiAddress)} names no members`);
     } catch (error) {
       const { message, cause } = error as Error;
-      failure = new Error(`${formatAddress(api)}: ${cause instanceof Error ? cause.message : message}`);
+      failure = new Error(`${formatAddress(apiAddress)}: ${cause instanceof Error ? cause.message : message}`);
     }
   }
   throw failure;
 }
 
-async function fetchCluster(api: Address): Promise<unknown> {
-  const response = await fetch(`http://${formatAddress(api)}/cluster`, {
+async function fetchCluster(apiAddress: Address): Promise<unknown> {
+  const response = await fetch(`http://${formatAddress(apiAddress)}/cluster`, {
     signal: AbortSignal.timeout(RESPONSE_TIMEOUT_MS),
   });
   if (response.status !== 200) throw new Error(`status ${response.status}`);

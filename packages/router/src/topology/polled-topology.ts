@@ -21,14 +21,14 @@ export type ServerDiscoveryConfig =
 const STARTUP_TIMEOUT_MS = 2_000;
 
 /** Creates a topology source for an unmanaged cluster. Call `start` on it to begin polling. */
-export function createPolledTopology(options: RouterOptions, source: ServerDiscoveryConfig): PolledTopology {
-  switch (source.kind) {
+export function createPolledTopology(options: RouterOptions, discovery: ServerDiscoveryConfig): PolledTopology {
+  switch (discovery.kind) {
     case 'addresses':
-      return new PolledTopology(options, source.addresses, null);
+      return new PolledTopology(options, discovery.addresses, null);
     case 'patroni':
-      return new PolledTopology(options, [], new PatroniPoller(source.apis));
+      return new PolledTopology(options, [], new PatroniPoller(discovery.apis));
     default:
-      return source satisfies never;
+      return discovery satisfies never;
   }
 }
 

@@ -13,7 +13,10 @@ import type { BackendConnection, BackendConnectionOwner } from '../backend/conne
 import type { RouterOptions } from '../options.ts';
 import { connectAsRouterRole } from '../pool/internal-connection.ts';
 
-/** Polling intervals with and without a known primary. While there is no primary, polling is faster so that a promotion is noticed quickly. */
+/**
+ * Polling intervals with and without a known primary. While there is no primary, polling is faster so that a promotion
+ * is noticed quickly.
+ */
 const POLL_INTERVAL_MS = 250;
 const NO_PRIMARY_POLL_INTERVAL_MS = 50;
 
@@ -24,7 +27,10 @@ export interface RolePollerOwner {
   onReport(id: string, report: ServerRoleReport | null): void;
 }
 
-/** Polls one server at an interval, on a persistent connection. Two events trigger an immediate poll: the loss of the connection, and a ParameterStatus message, which the server sends on promotion (in_hot_standby). */
+/**
+ * Polls one server at an interval, on a persistent connection. Two events trigger an immediate poll: the loss of the
+ * connection, and a ParameterStatus message, which the server sends on promotion (in_hot_standby).
+ */
 export class ServerRolePoller implements BackendConnectionOwner {
   readonly address: Address;
   readonly id: string;
@@ -118,12 +124,12 @@ export class ServerRolePoller implements BackendConnectionOwner {
 
   // ---- Connection events
 
-  onAsyncMessage(_from: BackendConnection, type: number): void {
+  onAsyncMessage(_connection: BackendConnection, type: number): void {
     if (type === BackendMessageType.parameterStatus) void this.poll();
   }
 
-  onLost(from: BackendConnection): void {
-    if (this.#connection !== from) return;
+  onLost(connection: BackendConnection): void {
+    if (this.#connection !== connection) return;
     this.#connection = null;
     void this.poll();
   }
@@ -141,7 +147,10 @@ export class ServerRolePoller implements BackendConnectionOwner {
   }
 }
 
-/** Returns the server's system identifier, or null if the router's database role lacks the privilege to read it. Without the identifier, the router cannot detect a server that belongs to another cluster. */
+/**
+ * Returns the server's system identifier, or null if the router's database role lacks the privilege to read it. Without
+ * the identifier, the router cannot detect a server that belongs to another cluster.
+ */
 async function fetchSystemIdentifier(connection: BackendConnection): Promise<string | null> {
   try {
     return (await connection.query(SYSTEM_IDENTIFIER_QUERY))[0]?.[0] ?? null;

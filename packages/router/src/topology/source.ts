@@ -10,13 +10,20 @@ export interface TopologySource {
   current(): Topology;
   /** Calls the listener after each change, until the returned function is called. */
   subscribe(listener: (topology: Topology) => void): () => void;
-  /** Used only in a standby cluster, which replicates from an upstream cluster. Calls the listener with each known WAL position of the upstream cluster, and with the time at which the upstream cluster was at that position (on this process's clock). */
+  /**
+   * Used only in a standby cluster, which replicates from an upstream cluster. Calls the listener with each known WAL
+   * position of the upstream cluster, and with the time at which the upstream cluster was at that position (on this
+   * process's clock).
+   */
   onUpstreamPosition?(listener: (lsn: bigint, atMs: number) => void): void;
 }
 
 /** A topology source that the proxy process starts, stops and keeps up to date. */
 export interface ProxyTopologySource extends TopologySource {
-  /** ID of the switchover for which the router is draining the primary, or null. While the primary is draining, open transactions may finish and new work waits. */
+  /**
+   * ID of the switchover for which the router is draining the primary, or null. While the primary is draining, open
+   * transactions may finish and new work waits.
+   */
   readonly drainingSwitchoverId: string | null;
   /** Resolves when an initial topology is available, or after a timeout. */
   start(): Promise<void>;

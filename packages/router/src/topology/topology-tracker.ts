@@ -6,7 +6,10 @@ import { type Topology, XidBoundaryHistory } from '@understudy/core/routing';
 import type { RouterOptions } from '../options.ts';
 import type { RouterEvent, TopologySource } from './source.ts';
 
-/** Subscribes to a topology source and wakes the waiting requests on every change. Emits `held` when requests start to wait for a primary, `released` when they can continue, and `switched` when the primary has changed. */
+/**
+ * Subscribes to a topology source and wakes the waiting requests on every change. Emits `held` when requests start to
+ * wait for a primary, `released` when they can continue, and `switched` when the primary has changed.
+ */
 export class TopologyTracker {
   readonly #onEvent: (event: RouterEvent) => void;
   readonly #options: Pick<RouterOptions, 'maxHeld'>;
@@ -17,7 +20,10 @@ export class TopologyTracker {
   readonly xidBoundaries: XidBoundaryHistory = new XidBoundaryHistory();
   #topology: Topology;
   #heldSinceMs: number | null = null;
-  /** The term of the last primary that accepted writes, or 0 if there has been none. A term is a number that increases with each change of primary. */
+  /**
+   * The term of the last primary that accepted writes, or 0 if there has been none. A term is a number that increases
+   * with each change of primary.
+   */
   #lastWritableTerm = 0;
 
   constructor(
@@ -102,7 +108,10 @@ export class TopologyTracker {
     for (const done of this.#heldRequests) done();
   }
 
-  /** Emits `switched` when the primary of a new term starts to accept writes. That can be later than when the server first appears as the primary in the topology. No event is emitted for the first primary that the router sees. */
+  /**
+   * Emits `switched` when the primary of a new term starts to accept writes. That can be later than when the server
+   * first appears as the primary in the topology. No event is emitted for the first primary that the router sees.
+   */
   #detectPrimaryChange({ primary, term }: Topology): void {
     if (primary.kind !== 'open' || term <= this.#lastWritableTerm) return;
     if (this.#lastWritableTerm > 0) this.#onEvent({ kind: 'switched', term, primary: primary.server.id });

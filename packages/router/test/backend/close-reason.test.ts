@@ -1,10 +1,15 @@
-import { errorResponse } from '@understudy/wire';
+import { encodeErrorResponse } from '@understudy/wire';
 import { expect, test } from 'vitest';
 import { classifyFatalError } from '../../src/backend/close-reason.ts';
 
 const fatal = (code: string, routine: string) =>
   classifyFatalError(
-    errorResponse({ severity: 'FATAL', code, message: 'terminating connection', others: new Map([[0x52, routine]]) }),
+    encodeErrorResponse({
+      severity: 'FATAL',
+      code,
+      message: 'terminating connection',
+      others: new Map([[0x52, routine]]),
+    }),
   );
 
 test('postmaster death is classified as the loss of the whole server', () => {

@@ -29,7 +29,7 @@ describe('SettingsSet', () => {
 
   it('sets with equal content are the same object, and track the settings that affect parsing', () => {
     expect(settingsWith({ a: '1', b: '2' })).toBe(settingsWith({ b: '2', a: '1' }));
-    expect(settingsWith({ work_mem: '1MB' }).parseSettingsKey).toBe('');
-    expect(settingsWith({ datestyle: 'German' }).parseSettingsKey).not.toBe('');
+    expect(settingsWith({ work_mem: '1MB' }).parserSettingsKey).toBe('');
+    expect(settingsWith({ datestyle: 'German' }).parserSettingsKey).not.toBe('');
   });
 });

@@ -23,7 +23,7 @@ function requestOf(...messages: readonly Buffer[]): ClientRequest {
     },
     onCopy: () => undefined,
     consumeLoneSync: () => false,
-    isDrainedBefore: () => true,
+    areEarlierRequestsDone: () => true,
     isInReplicaTransaction: () => false,
     onTerminate: () => undefined,
     canScanSql: () => true,
@@ -36,14 +36,14 @@ function requestOf(...messages: readonly Buffer[]): ClientRequest {
 }
 
 const extended = (sql: string, maxRows = 0): Buffer[] => [
-  frontend.parse('', sql),
-  frontend.bind('', ''),
-  frontend.describe({ kind: 'portal', name: '' }),
-  frontend.execute('', maxRows),
+  frontend.encodeParse('', sql),
+  frontend.encodeBind('', ''),
+  frontend.encodeDescribe({ kind: 'portal', name: '' }),
+  frontend.encodeExecute('', maxRows),
   frontend.SYNC,
 ];
 const text = (sql: string) => {
-  const parse = frontend.parse('', sql);
+  const parse = frontend.encodeParse('', sql);
   const start = parse.indexOf(0, 5) + 1;
   return texts.getOrCreate(parse, start, parse.indexOf(0, start), parse.length);
 };
@@ -58,7 +58,7 @@ describe('which reads can be multiplexed', () => {
     expect(canMultiplex(request, SettingsSet.EMPTY)).toBe(false);
     expect(canMultiplex(withRunHistory(request), SettingsSet.EMPTY)).toBe(true);
     expect(
-      canMultiplex(withRunHistory(requestOf(frontend.query('select id from b where id = 1'))), SettingsSet.EMPTY),
+      canMultiplex(withRunHistory(requestOf(frontend.encodeQuery('select id from b where id = 1'))), SettingsSet.EMPTY),
     ).toBe(true);
   });
 
@@ -68,7 +68,7 @@ describe('which reads can be multiplexed', () => {
     ['volatile', () => withRunHistory(requestOf(...extended('select random() from v')))],
     ['a write', () => withRunHistory(requestOf(...extended('insert into w values (1)')))],
     ['locking', () => withRunHistory(requestOf(...extended('select 1 from l for update')))],
-    ['two statements', () => withRunHistory(requestOf(frontend.query('select 1 from t1; select 2 from t2')))],
+    ['two statements', () => withRunHistory(requestOf(frontend.encodeQuery('select 1 from t1; select 2 from t2')))],
     ['an Execute with a row limit', () => withRunHistory(requestOf(...extended('select 1 from limited', 5)))],
     [
       'two executions in one request',

@@ -1,5 +1,5 @@
 import { expect, it } from 'vitest';
-import { reconnectIdleListener } from '../../src/frontend/listen.ts';
+import { reconnectIdleListeningSession } from '../../src/frontend/listen.ts';
 import type { RequestWaiter } from '../../src/frontend/request-waiter.ts';
 import type { SessionComponents } from '../../src/frontend/session-components.ts';
 
@@ -16,6 +16,10 @@ it.each([
     inFlight: { size: 0 },
   };
   const wait = { isWaiting: false, blockOn: () => 'blocked' };
-  reconnectIdleListener(parts as unknown as SessionComponents, wait as unknown as RequestWaiter, () => undefined);
+  reconnectIdleListeningSession(
+    parts as unknown as SessionComponents,
+    wait as unknown as RequestWaiter,
+    () => undefined,
+  );
   expect(requested).toBe(connections);
 });

@@ -11,7 +11,15 @@ import {
 } from '../../../../test/support/proxy-fixture.ts';
 import { formatWireMessage, WireClient } from '../../../../test/support/wire-client.ts';
 
-const { bind, close, describe: describeTarget, execute, parse, query, SYNC } = frontend;
+const {
+  encodeBind,
+  encodeClose,
+  encodeDescribe: describeTarget,
+  encodeExecute,
+  encodeParse,
+  encodeQuery,
+  SYNC,
+} = frontend;
 const statement = (name: string) => ({ kind: 'statement', name }) as const;
 
 /**
@@ -299,10 +307,10 @@ describe('clients that share a few backends are isolated from each other', () =>
           clients.map((c, i) => {
             const columns = Array.from({ length: i + 1 }, (_, n) => `${i * 100 + n} AS c${n}`).join(', ');
             c.send(
-              parse('', `SELECT ${columns}`),
-              bind('', ''),
+              encodeParse('', `SELECT ${columns}`),
+              encodeBind('', ''),
               describeTarget({ kind: 'portal', name: '' }),
-              execute(),
+              encodeExecute(),
               SYNC,
             );
             return c.untilReady();
@@ -323,27 +331,44 @@ describe('clients that share a few backends are isolated from each other', () =>
       const clients = await Promise.all(Array.from({ length: CLIENTS }, () => wire()));
       for (let round = 0; round < 10; round++) {
         await Promise.all(
-          clients.map((c, i) => roundTrip(c, parse('', `SELECT $1::int + ${i}`), describeTarget(statement('')), SYNC)),
+          clients.map((c, i) =>
+            roundTrip(c, encodeParse('', `SELECT $1::int + ${i}`), describeTarget(statement('')), SYNC),
+          ),
         );
-        const seen = await Promise.all(clients.map(c => roundTrip(c, bind('', '', ['1000']), execute(), SYNC)));
+        const seen = await Promise.all(
+          clients.map(c => roundTrip(c, encodeBind('', '', ['1000']), encodeExecute(), SYNC)),
+        );
         expect(seen).toEqual(clients.map((_, i) => [String(1000 + i)]));
-        const again = await Promise.all(clients.map(c => roundTrip(c, bind('', '', ['2000']), execute(), SYNC)));
+        const again = await Promise.all(
+          clients.map(c => roundTrip(c, encodeBind('', '', ['2000']), encodeExecute(), SYNC)),
+        );
         expect(again).toEqual(clients.map((_, i) => [String(2000 + i)]));
       }
       await Promise.all(clients.map(c => c.end()));
     });
 
     describe('trap 10: the unnamed statement that another client left on the backend is not visible', () => {
-      const BIND = [bind('', ''), execute(), SYNC];
+      const BIND = [encodeBind('', ''), encodeExecute(), SYNC];
       const text = "SELECT 'of its own'";
       const GROUPS: Readonly<Record<string, readonly (readonly Buffer[])[]>> = {
         'for one that has parsed nothing': [BIND],
         'for one that describes without a Parse': [[describeTarget(statement('')), SYNC]],
-        'for one that has closed its own': [[parse('', text), SYNC], [close(statement('')), SYNC], BIND],
-        'for one whose simple Query has dropped its own': [[parse('', text), SYNC], [query('SELECT 1')], BIND],
-        'for one whose Parse has failed': [[parse('', text), SYNC], [parse('', 'SELECT no_such_column'), SYNC], BIND],
-        'for one whose Parse was passed over': [[parse('x', 'SELECT no_such_column'), parse('', text), SYNC], BIND],
-        'while its own still is': [[parse('', text), SYNC], BIND, BIND],
+        'for one that has closed its own': [[encodeParse('', text), SYNC], [encodeClose(statement('')), SYNC], BIND],
+        'for one whose simple Query has dropped its own': [
+          [encodeParse('', text), SYNC],
+          [encodeQuery('SELECT 1')],
+          BIND,
+        ],
+        'for one whose Parse has failed': [
+          [encodeParse('', text), SYNC],
+          [encodeParse('', 'SELECT no_such_column'), SYNC],
+          BIND,
+        ],
+        'for one whose Parse was passed over': [
+          [encodeParse('x', 'SELECT no_such_column'), encodeParse('', text), SYNC],
+          BIND,
+        ],
+        'while its own still is': [[encodeParse('', text), SYNC], BIND, BIND],
       };
       const responses = async (c: WireClient, group: readonly Buffer[]): Promise<string[]> => {
         c.send(...group);
@@ -359,7 +384,7 @@ describe('clients that share a few backends are isolated from each other', () =>
         for (const [i, group] of groups.entries()) {
           // A query text seen only once gets no name on the server, so it becomes the unnamed statement of the one
           // shared backend.
-          expect(await roundTrip(owner, parse('', `SELECT 'of the owner ${name} ${i}'`), SYNC)).toEqual([]);
+          expect(await roundTrip(owner, encodeParse('', `SELECT 'of the owner ${name} ${i}'`), SYNC)).toEqual([]);
           expect(await responses(other, group)).toEqual(await responses(direct, group));
         }
         await Promise.all([owner, other, direct].map(c => c.end()));
@@ -374,22 +399,27 @@ describe('clients that share a few backends are isolated from each other', () =>
         await WireClient.login(fixture.primary.spec.settings.port, 'postgres', CREDENTIALS.superuser),
       ];
       const responses = async (to: WireClient): Promise<string[]> => {
-        to.send(parse('s', 'SELECT no_such_column'), parse('', "SELECT 'passed over'"), SYNC);
-        for (const name of ['', 's']) to.send(bind('', name), execute(), SYNC, describeTarget(statement(name)), SYNC);
+        to.send(encodeParse('s', 'SELECT no_such_column'), encodeParse('', "SELECT 'passed over'"), SYNC);
+        for (const name of ['', 's'])
+          to.send(encodeBind('', name), encodeExecute(), SYNC, describeTarget(statement(name)), SYNC);
         return (await to.untilReady(5)).map(formatWireMessage);
       };
       for (let round = 0; round < 5; round++) {
         expect(await responses(c)).toEqual(await responses(direct));
         for (const to of [c, direct])
-          expect(await roundTrip(to, parse('s', 'SELECT 1'), bind('', 's'), execute(), SYNC)).toEqual(['1']);
-        for (const to of [c, direct]) expect(await roundTrip(to, close(statement('s')), SYNC)).toEqual([]);
+          expect(await roundTrip(to, encodeParse('s', 'SELECT 1'), encodeBind('', 's'), encodeExecute(), SYNC)).toEqual(
+            ['1'],
+          );
+        for (const to of [c, direct]) expect(await roundTrip(to, encodeClose(statement('s')), SYNC)).toEqual([]);
       }
       await Promise.all([c.end(), direct.end()]);
     });
 
     test('trap 9: Describe alone of a named statement works on every server connection', async () => {
       const clients = await Promise.all(Array.from({ length: CLIENTS }, () => wire()));
-      await Promise.all(clients.map((c, i) => roundTrip(c, parse('s', `SELECT ${i} AS one, $1::text AS two`), SYNC)));
+      await Promise.all(
+        clients.map((c, i) => roundTrip(c, encodeParse('s', `SELECT ${i} AS one, $1::text AS two`), SYNC)),
+      );
       for (let round = 0; round < 10; round++) {
         await Promise.all(
           clients.map(async c => {
@@ -403,11 +433,11 @@ describe('clients that share a few backends are isolated from each other', () =>
 
     test('trap 12: DEALLOCATE ALL and DISCARD ALL of one client keep the statements of others', async () => {
       const clients = await Promise.all(Array.from({ length: CLIENTS }, () => wire()));
-      await Promise.all(clients.map((c, i) => roundTrip(c, parse('s', `SELECT ${i}`), SYNC)));
-      expect(await roundTrip(clients[0] as WireClient, query('DEALLOCATE ALL'))).toEqual([]);
-      expect(await roundTrip(clients[1] as WireClient, query('DISCARD ALL'))).toEqual([]);
+      await Promise.all(clients.map((c, i) => roundTrip(c, encodeParse('s', `SELECT ${i}`), SYNC)));
+      expect(await roundTrip(clients[0] as WireClient, encodeQuery('DEALLOCATE ALL'))).toEqual([]);
+      expect(await roundTrip(clients[1] as WireClient, encodeQuery('DISCARD ALL'))).toEqual([]);
       for (let round = 0; round < 5; round++) {
-        const seen = await Promise.all(clients.map(c => roundTrip(c, bind('', 's'), execute(), SYNC)));
+        const seen = await Promise.all(clients.map(c => roundTrip(c, encodeBind('', 's'), encodeExecute(), SYNC)));
         expect(seen).toEqual([['error 26000'], ['error 26000'], ...clients.slice(2).map((_, i) => [String(i + 2)])]);
       }
       await Promise.all(clients.map(c => c.end()));
@@ -418,20 +448,23 @@ describe('clients that share a few backends are isolated from each other', () =>
       for (let round = 0; round < 10; round++) {
         const name = `p${round}`;
         const [failed, foreign] = await Promise.all([
-          roundTrip(a, query(`PREPARE ${name} AS SELECT broken_column`)),
-          roundTrip(b, query(`EXECUTE ${name}`)),
+          roundTrip(a, encodeQuery(`PREPARE ${name} AS SELECT broken_column`)),
+          roundTrip(b, encodeQuery(`EXECUTE ${name}`)),
         ]);
         expect([failed, foreign]).toEqual([['error 42703'], ['error 26000']]);
-        expect(await roundTrip(a, query(`PREPARE ${name} AS SELECT 'of a'`))).toEqual([]);
-        expect(await roundTrip(c, query(`EXECUTE ${name}`))).toEqual(['error 26000']);
-        expect(await roundTrip(c, query(`PREPARE ${name} AS SELECT 'of c'`))).toEqual([]);
+        expect(await roundTrip(a, encodeQuery(`PREPARE ${name} AS SELECT 'of a'`))).toEqual([]);
+        expect(await roundTrip(c, encodeQuery(`EXECUTE ${name}`))).toEqual(['error 26000']);
+        expect(await roundTrip(c, encodeQuery(`PREPARE ${name} AS SELECT 'of c'`))).toEqual([]);
         expect(
-          await Promise.all([roundTrip(a, query(`EXECUTE ${name}`)), roundTrip(c, query(`EXECUTE ${name}`))]),
+          await Promise.all([
+            roundTrip(a, encodeQuery(`EXECUTE ${name}`)),
+            roundTrip(c, encodeQuery(`EXECUTE ${name}`)),
+          ]),
         ).toEqual([['of a'], ['of c']]);
-        expect(await roundTrip(b, query(`EXECUTE ${name}`))).toEqual(['error 26000']);
-        expect(await roundTrip(c, query(`DEALLOCATE ${name}`))).toEqual([]);
-        expect(await roundTrip(a, query(`EXECUTE ${name}`))).toEqual(['of a']);
-        expect(await roundTrip(a, query(`DEALLOCATE ${name}`))).toEqual([]);
+        expect(await roundTrip(b, encodeQuery(`EXECUTE ${name}`))).toEqual(['error 26000']);
+        expect(await roundTrip(c, encodeQuery(`DEALLOCATE ${name}`))).toEqual([]);
+        expect(await roundTrip(a, encodeQuery(`EXECUTE ${name}`))).toEqual(['of a']);
+        expect(await roundTrip(a, encodeQuery(`DEALLOCATE ${name}`))).toEqual([]);
       }
       await Promise.all([a, b, c].map(x => x.end()));
     });
@@ -439,12 +472,12 @@ describe('clients that share a few backends are isolated from each other', () =>
     test('trap 7: a failed Parse does not break the same statement for other clients', async () => {
       const [a, b] = await Promise.all([wire(), wire()]);
       const text = 'SELECT i FROM made_later';
-      expect(await roundTrip(a, parse('s', text), SYNC)).toEqual(['error 42P01']);
-      expect(await roundTrip(a, close(statement('s')), SYNC)).toEqual([]);
-      expect(await roundTrip(b, query('CREATE TABLE made_later AS SELECT 5 AS i'))).toEqual([]);
+      expect(await roundTrip(a, encodeParse('s', text), SYNC)).toEqual(['error 42P01']);
+      expect(await roundTrip(a, encodeClose(statement('s')), SYNC)).toEqual([]);
+      expect(await roundTrip(b, encodeQuery('CREATE TABLE made_later AS SELECT 5 AS i'))).toEqual([]);
       for (const c of [a, b, a, b]) {
-        expect(await roundTrip(c, parse('s', text), bind('', 's'), execute(), SYNC)).toEqual(['5']);
-        expect(await roundTrip(c, close(statement('s')), SYNC)).toEqual([]);
+        expect(await roundTrip(c, encodeParse('s', text), encodeBind('', 's'), encodeExecute(), SYNC)).toEqual(['5']);
+        expect(await roundTrip(c, encodeClose(statement('s')), SYNC)).toEqual([]);
       }
       await Promise.all([a.end(), b.end()]);
     });
@@ -454,7 +487,9 @@ describe('clients that share a few backends are isolated from each other', () =>
       const [admin] = await connectClients(1);
       await admin?.query('CREATE TABLE shifting AS SELECT 1 AS a');
       await Promise.all(
-        clients.map(c => roundTrip(c, parse('s', 'SELECT * FROM shifting'), bind('', 's'), execute(), SYNC)),
+        clients.map(c =>
+          roundTrip(c, encodeParse('s', 'SELECT * FROM shifting'), encodeBind('', 's'), encodeExecute(), SYNC),
+        ),
       );
       await admin?.query('ALTER TABLE shifting ADD COLUMN b int DEFAULT 2');
       // PostgreSQL itself rejects the old plan (0A000). A statement with the same text but another name must work
@@ -462,10 +497,10 @@ describe('clients that share a few backends are isolated from each other', () =>
       await Promise.all(
         clients.map(async c => {
           c.send(
-            parse('s2', 'SELECT * FROM shifting'),
+            encodeParse('s2', 'SELECT * FROM shifting'),
             describeTarget(statement('s2')),
-            bind('', 's2'),
-            execute(),
+            encodeBind('', 's2'),
+            encodeExecute(),
             SYNC,
           );
           const received = await c.untilReady();
@@ -474,7 +509,7 @@ describe('clients that share a few backends are isolated from each other', () =>
           expect(row && backend.readDataRow(row.frame)).toEqual(['1', '2']);
         }),
       );
-      const old = await Promise.all(clients.map(c => roundTrip(c, bind('', 's'), execute(), SYNC)));
+      const old = await Promise.all(clients.map(c => roundTrip(c, encodeBind('', 's'), encodeExecute(), SYNC)));
       for (const seen of old) expect([['error 0A000'], ['1']]).toContainEqual(seen);
       await Promise.all(clients.map(c => c.end()));
     });
@@ -485,11 +520,13 @@ describe('clients that share a few backends are isolated from each other', () =>
       for (let from = 0; from < COUNT; from += 200) {
         const names = Array.from({ length: 200 }, (_, i) => from + i);
         await Promise.all(
-          [a, b].map((c, n) => roundTrip(c, ...names.map(i => parse(`s${i}`, `SELECT ${i} + ${n} * 10000`)), SYNC)),
+          [a, b].map((c, n) =>
+            roundTrip(c, ...names.map(i => encodeParse(`s${i}`, `SELECT ${i} + ${n} * 10000`)), SYNC),
+          ),
         );
       }
       for (const i of [0, 1, 250, 600, COUNT - 1, 0]) {
-        const seen = await Promise.all([a, b].map(c => roundTrip(c, bind('', `s${i}`), execute(), SYNC)));
+        const seen = await Promise.all([a, b].map(c => roundTrip(c, encodeBind('', `s${i}`), encodeExecute(), SYNC)));
         expect(seen).toEqual([[String(i)], [String(i + 10000)]]);
       }
       await Promise.all([a.end(), b.end()]);
@@ -556,24 +593,24 @@ describe('clients that share a few backends are isolated from each other', () =>
 
     test('trap 8: a portal with a row limit resumes where it stopped', async () => {
       const clients = await Promise.all(Array.from({ length: HOLDERS }, () => wire()));
-      await Promise.all(clients.map(c => roundTrip(c, query('BEGIN'))));
+      await Promise.all(clients.map(c => roundTrip(c, encodeQuery('BEGIN'))));
       await Promise.all(
         clients.map((c, i) =>
           roundTrip(
             c,
-            parse('', `SELECT generate_series(${i * 100}, ${i * 100 + 3})`),
-            bind('c', ''),
-            execute('c', 1),
+            encodeParse('', `SELECT generate_series(${i * 100}, ${i * 100 + 3})`),
+            encodeBind('c', ''),
+            encodeExecute('c', 1),
             SYNC,
           ),
         ),
       );
       for (let n = 1; n <= 3; n++) {
-        expect(await Promise.all(clients.map(c => roundTrip(c, execute('c', 1), SYNC)))).toEqual(
+        expect(await Promise.all(clients.map(c => roundTrip(c, encodeExecute('c', 1), SYNC)))).toEqual(
           clients.map((_, i) => [String(i * 100 + n)]),
         );
       }
-      await Promise.all(clients.map(c => roundTrip(c, query('COMMIT'))));
+      await Promise.all(clients.map(c => roundTrip(c, encodeQuery('COMMIT'))));
       await Promise.all(clients.map(c => c.end()));
     });
 
@@ -585,9 +622,9 @@ describe('clients that share a few backends are isolated from each other', () =>
         expect(
           await roundTrip(
             c,
-            query('BEGIN'),
-            query('INSERT INTO left_behind VALUES (1)'),
-            query("SET LOCAL work_mem = '66MB'"),
+            encodeQuery('BEGIN'),
+            encodeQuery('INSERT INTO left_behind VALUES (1)'),
+            encodeQuery("SET LOCAL work_mem = '66MB'"),
           ),
         ).toEqual([]);
         if (round % 2 === 0) c.socket.destroy();
@@ -611,12 +648,12 @@ describe('clients that share a few backends are isolated from each other', () =>
       const DONE = frame(0x63, Buffer.alloc(0));
       for (let round = 0; round < 5; round++) {
         const [bad, gone] = await Promise.all([wire(), wire()]);
-        bad.send(query('COPY copied FROM STDIN'));
+        bad.send(encodeQuery('COPY copied FROM STDIN'));
         await bad.until('G');
         bad.send(data('no number\n'), data('1\n'), DONE);
         expect((await bad.untilReady()).map(m => m.type).join('')).toBe('EZ');
-        expect(await roundTrip(bad, query('SELECT 1'))).toEqual(['1']);
-        gone.send(query('COPY copied FROM STDIN'));
+        expect(await roundTrip(bad, encodeQuery('SELECT 1'))).toEqual(['1']);
+        gone.send(encodeQuery('COPY copied FROM STDIN'));
         await gone.until('G');
         gone.send(data('2\n'));
         gone.socket.destroy();
@@ -649,14 +686,14 @@ describe('clients that share a few backends are isolated from each other', () =>
       const [victims, cancellers] = [await Promise.all([wire(), wire(), wire()]), await Promise.all([wire(), wire()])];
       for (let round = 0; round < 20; round++) {
         const late = cancellers.map(async c => {
-          c.send(query('SELECT 1'));
+          c.send(encodeQuery('SELECT 1'));
           const cancelled = c.cancel();
           const codes = (await c.untilReady()).filter(m => m.type === 'E').map(m => readErrorFields(m.frame).code);
           expect(codes.filter(code => code !== '57014')).toEqual([]);
           await cancelled;
         });
         const seen = await Promise.all(
-          victims.map(c => roundTrip(c, query('SELECT pg_sleep(0.01)'), query('SELECT 7'))),
+          victims.map(c => roundTrip(c, encodeQuery('SELECT pg_sleep(0.01)'), encodeQuery('SELECT 7'))),
         );
         expect(seen).toEqual(victims.map(() => ['', '7']));
         await Promise.all(late);
@@ -666,7 +703,7 @@ describe('clients that share a few backends are isolated from each other', () =>
 
     test('trap 23: a flood of valid and invalid cancel requests does not affect other clients', async () => {
       const [target, bystander] = await Promise.all([wire(), wire()]);
-      target.send(query('SELECT pg_sleep(60)'));
+      target.send(encodeQuery('SELECT pg_sleep(60)'));
       await eventually(
         async () =>
           (
@@ -683,8 +720,8 @@ describe('clients that share a few backends are isolated from each other', () =>
       expect((await target.untilReady()).filter(m => m.type === 'E').map(m => readErrorFields(m.frame).code)).toEqual([
         '57014',
       ]);
-      expect(await roundTrip(bystander, query('SELECT 8'))).toEqual(['8']);
-      expect(await roundTrip(target, query('SELECT 9'))).toEqual(['9']);
+      expect(await roundTrip(bystander, encodeQuery('SELECT 8'))).toEqual(['8']);
+      expect(await roundTrip(target, encodeQuery('SELECT 9'))).toEqual(['9']);
       await Promise.all([target.end(), bystander.end()]);
     });
   });
@@ -696,7 +733,7 @@ describe('clients that share a few backends are isolated from each other', () =>
       const payload = 'x'.repeat(50_000);
       c.socket.pause();
       for (let i = 0; i < COUNT; i++)
-        c.send(parse('', 'SELECT $1::text'), bind('', '', [`${i}${payload}`]), execute(), SYNC);
+        c.send(encodeParse('', 'SELECT $1::text'), encodeBind('', '', [`${i}${payload}`]), encodeExecute(), SYNC);
       // The data exceeds all buffers in between, so everything stalls until the client reads.
       await eventually(
         async () =>
@@ -723,17 +760,22 @@ describe('clients that share a few backends are isolated from each other', () =>
       expect(
         await roundTrip(
           c,
-          parse('', `SELECT cardinality(array[${list}])`),
-          bind(
+          encodeParse('', `SELECT cardinality(array[${list}])`),
+          encodeBind(
             '',
             '',
             Array.from({ length: COUNT }, () => '1'),
           ),
-          execute(),
+          encodeExecute(),
           SYNC,
         ),
       ).toEqual([String(COUNT)]);
-      const slow = Buffer.concat([parse('', 'SELECT $1::text'), bind('', '', ['piece by piece']), execute(), SYNC]);
+      const slow = Buffer.concat([
+        encodeParse('', 'SELECT $1::text'),
+        encodeBind('', '', ['piece by piece']),
+        encodeExecute(),
+        SYNC,
+      ]);
       for (const byte of slow) {
         c.socket.write(Buffer.of(byte));
         await new Promise(resolve => setImmediate(resolve));
@@ -746,7 +788,7 @@ describe('clients that share a few backends are isolated from each other', () =>
     test('trap 19: a row of 100 MB is streamed through in chunks', async () => {
       const c = await wire();
       const BYTES = 100_000_000;
-      c.send(query(`SELECT repeat('x', ${BYTES})`));
+      c.send(encodeQuery(`SELECT repeat('x', ${BYTES})`));
       const rows = (await c.untilReady()).filter(m => m.type === 'D');
       expect(rows.map(m => m.frame.length)).toEqual([BYTES + 11]);
       await c.end();
@@ -783,7 +825,7 @@ describe('clients that share a few backends are isolated from each other', () =>
 
     test('trap 16: a startup message that arrives byte by byte, and one close to the maximum size', async () => {
       const c = await wire({ options: `-c app.long=${'x'.repeat(9_000)}` });
-      expect(await roundTrip(c, query("SELECT length(current_setting('app.long'))"))).toEqual(['9000']);
+      expect(await roundTrip(c, encodeQuery("SELECT length(current_setting('app.long'))"))).toEqual(['9000']);
       await c.end();
       await expect(wire({ options: `-c app.long=${'x'.repeat(11_000)}` })).rejects.toThrow(/closed/);
     });

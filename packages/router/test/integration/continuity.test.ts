@@ -133,7 +133,7 @@ test('responses stay in order when more requests are pipelined behind reads that
   const c = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser, {
     'understudy.consistency': 'eventual',
   });
-  const read = (what: string): Buffer => frontend.query(`/* understudy:replica */ select ${what}`);
+  const read = (what: string): Buffer => frontend.encodeQuery(`/* understudy:replica */ select ${what}`);
   await sql(
     fixture.primary,
     "CREATE FUNCTION waits() RETURNS int LANGUAGE sql AS 'SELECT 8 FROM pg_advisory_xact_lock(1)'",
@@ -153,9 +153,9 @@ test('responses stay in order when more requests are pipelined behind reads that
 test('a very long batch is one transaction, with a response for each row', async () => {
   const c = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser);
   const runs = Array.from({ length: 40_000 }, (_, i) =>
-    Buffer.concat([frontend.bind('', 's', [String(i)]), frontend.execute()]),
+    Buffer.concat([frontend.encodeBind('', 's', [String(i)]), frontend.encodeExecute()]),
   );
-  c.send(frontend.parse('s', 'insert into t values ($1)'), Buffer.concat(runs), frontend.SYNC);
+  c.send(frontend.encodeParse('s', 'insert into t values ($1)'), Buffer.concat(runs), frontend.SYNC);
   expect((await c.untilReady()).filter(({ type }) => type === 'C')).toHaveLength(runs.length);
   expect(await sql(fixture.primary, 'SELECT count(*)::int AS n FROM t GROUP BY xmin::text')).toEqual([
     { n: runs.length },
@@ -177,7 +177,7 @@ test('a write pipelined behind a SET is retried with that setting', async () => 
   await waitForCatalog(await connectClient(fixture));
   const c = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser);
   c.send(
-    frontend.query('set geqo_effort = 7'),
+    frontend.encodeQuery('set geqo_effort = 7'),
     extendedQuery(`insert into t select current_setting('geqo_effort')::int from ${sleepOnlyOn(fixture.primary)}`),
     frontend.SYNC,
   );
@@ -190,7 +190,7 @@ test('a request that the router handles itself, or one with a SET and a COPY, ma
   const c = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser);
   c.send(extendedQuery("set understudy.route = 'primary'"), frontend.FLUSH);
   await c.until('C');
-  c.send(frontend.SYNC, frontend.query('select 1'));
+  c.send(frontend.SYNC, frontend.encodeQuery('select 1'));
   expect(messageTypes(await c.untilReady(2))).toBe('ZTDCZ');
   c.send(
     extendedQuery('set geqo = off'),
@@ -261,7 +261,7 @@ describe('an open transaction whose primary is lost', () => {
   });
 
   test.each([
-    ['one query text', (insert: string) => [frontend.query(`begin; set local geqo = off; ${insert}`)], 'CCCZ'],
+    ['one query text', (insert: string) => [frontend.encodeQuery(`begin; set local geqo = off; ${insert}`)], 'CCCZ'],
     [
       'one extended-protocol request',
       (insert: string) => [extendedQuery('begin'), extendedQuery(insert), frontend.SYNC],
@@ -274,12 +274,12 @@ describe('an open transaction whose primary is lost', () => {
       const c = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser);
       c.send(
         ...buildMessages(`insert into t select 8 from ${sleepOnlyOn(fixture.primary)}`),
-        frontend.query('select 1'),
+        frontend.encodeQuery('select 1'),
       );
       await waitForSleepingQueries([fixture.primary]);
       await killPrimaryAndFailOver();
       expect(messageTypes(await c.untilReady(2))).toBe(`${outcome}TDCZ`);
-      c.send(frontend.query('commit'));
+      c.send(frontend.encodeQuery('commit'));
       expect([messageTypes(await c.untilReady()), (await rowsOnNewPrimary()).filter(i => i === 8)]).toEqual([
         'CZ',
         [8],
@@ -300,17 +300,17 @@ describe('an open transaction whose primary is lost', () => {
 
   test('continues when its next statement was described on the old primary', async () => {
     const c = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser);
-    c.send(frontend.query('begin'), frontend.query('insert into t values (7)'));
+    c.send(frontend.encodeQuery('begin'), frontend.encodeQuery('insert into t values (7)'));
     await c.untilReady(2);
     c.send(
-      frontend.parse('s', 'insert into t values (8) returning i'),
-      frontend.describe({ kind: 'statement', name: 's' }),
+      frontend.encodeParse('s', 'insert into t values (8) returning i'),
+      frontend.encodeDescribe({ kind: 'statement', name: 's' }),
       frontend.FLUSH,
     );
     await c.until('T');
     await waitForReplicaCatchUp(fixture);
     await killPrimaryAndFailOver();
-    c.send(frontend.bind('', 's'), frontend.execute(), frontend.SYNC, frontend.query('commit'));
+    c.send(frontend.encodeBind('', 's'), frontend.encodeExecute(), frontend.SYNC, frontend.encodeQuery('commit'));
     expect((await c.untilReady(2)).map(({ type }) => type).join('')).toBe('2DCZCZ');
     expect((await rowsOnNewPrimary()).slice(0, 2)).toEqual([7, 8]);
     c.socket.destroy();
@@ -429,15 +429,15 @@ describe('an open transaction whose primary is lost', () => {
         .filter(({ type }) => 'CEG'.includes(type))
         .map(({ type, frame }) => `${type} ${frame.toString('latin1', 5)}`);
     };
-    await tags(frontend.query('begin'));
-    c.send(frontend.query('copy t from stdin'));
+    await tags(frontend.encodeQuery('begin'));
+    c.send(frontend.encodeQuery('copy t from stdin'));
     await c.until('G');
     c.send(copyData('7\n'));
     expect(await tags(copyData('8\n'), COPY_DONE)).toEqual(['C COPY 2\0']);
-    expect(await tags(frontend.query('copy t from stdin'), copyData('9\n'), COPY_DONE)).toContain('C COPY 1\0');
+    expect(await tags(frontend.encodeQuery('copy t from stdin'), copyData('9\n'), COPY_DONE)).toContain('C COPY 1\0');
     await killPrimaryAndFailOver();
-    expect(await tags(frontend.query('insert into t values (10)'))).toEqual(['C INSERT 0 1\0']);
-    expect(await tags(frontend.query('commit'))).toEqual(['C COMMIT\0']);
+    expect(await tags(frontend.encodeQuery('insert into t values (10)'))).toEqual(['C INSERT 0 1\0']);
+    expect(await tags(frontend.encodeQuery('commit'))).toEqual(['C COMMIT\0']);
     expect((await rowsOnNewPrimary()).slice(0, 5)).toEqual([7, 8, 9, 10, 100]);
     c.socket.destroy();
   });
@@ -492,11 +492,11 @@ describe('an open transaction whose primary is lost', () => {
 
   test('is rolled back if an irreversible statement was pipelined behind the statement in flight', async () => {
     const c = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser);
-    c.send(frontend.query('begin'), frontend.query('insert into t values (7)'));
+    c.send(frontend.encodeQuery('begin'), frontend.encodeQuery('insert into t values (7)'));
     await c.untilReady(2);
     c.send(
-      frontend.query(`select from ${sleepOnlyOn(fixture.primary)}`),
-      frontend.query("select pg_logical_emit_message(false, 'a', 'b')"),
+      frontend.encodeQuery(`select from ${sleepOnlyOn(fixture.primary)}`),
+      frontend.encodeQuery("select pg_logical_emit_message(false, 'a', 'b')"),
     );
     await waitForSleepingQueries([fixture.primary]);
     // The old primary is still running and may yet execute the second statement.
@@ -506,14 +506,14 @@ describe('an open transaction whose primary is lost', () => {
 
   test('is not replayed if an irreversible statement was pipelined behind its end', async () => {
     const c = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser);
-    c.send(frontend.query('begin'), frontend.query('insert into t values (7)'));
+    c.send(frontend.encodeQuery('begin'), frontend.encodeQuery('insert into t values (7)'));
     await c.untilReady(2);
     const texts = [
       `select from ${sleepOnlyOn(fixture.primary)}`,
       'rollback',
       "begin; select pg_logical_emit_message(false, 'a', 'b'); rollback",
     ];
-    c.send(...texts.map(text => frontend.query(text)));
+    c.send(...texts.map(text => frontend.encodeQuery(text)));
     await waitForSleepingQueries([fixture.primary]);
     await failOverTo(fixture, n2, n3);
     expect(messageTypes(await c.untilReady(3))).toBe('EZEZEZ');

@@ -260,7 +260,7 @@ describe('a primary is lost', () => {
     const [c, d] = [await connectClient(fixture), await connectClient(fixture)];
     await c.query('BEGIN');
     await c.query('INSERT INTO t VALUES (1)');
-    expect(fixture.proxy.countBusyOnPrimary).toBe(1);
+    expect(fixture.proxy.busyOnPrimaryCount).toBe(1);
     fixture.topology.set({
       ...fixture.topology.current(),
       primary: { kind: 'draining', server: toRoutableServer(fixture.primary), drainUntilMs: Number.POSITIVE_INFINITY },
@@ -270,7 +270,7 @@ describe('a primary is lost', () => {
     await c.query('INSERT INTO t VALUES (3)');
     await c.query('COMMIT');
     await eventually(
-      async () => fixture.proxy.countBusyOnPrimary === 0,
+      async () => fixture.proxy.busyOnPrimaryCount === 0,
       'the session side effects of the transaction are recorded',
     );
     await caughtUp();
@@ -302,7 +302,12 @@ describe('a primary is lost', () => {
   test('trap 44: a pipeline in flight gets one error per request, and the connection then works', async () => {
     const c = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser);
     const extendedQuery = (text: string): Buffer =>
-      Buffer.concat([frontend.parse('', text), frontend.bind('', ''), frontend.execute(), frontend.SYNC]);
+      Buffer.concat([
+        frontend.encodeParse('', text),
+        frontend.encodeBind('', ''),
+        frontend.encodeExecute(),
+        frontend.SYNC,
+      ]);
     c.send(
       extendedQuery('insert into t values (1)'),
       extendedQuery('select pg_sleep(60) from t for update'),

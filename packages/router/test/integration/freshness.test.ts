@@ -84,8 +84,8 @@ describe('a lagging replica', () => {
     const c = await WireClient.login(longWaitProxy.port, 'postgres', CREDENTIALS.superuser, {
       'understudy.route': 'replica',
     });
-    const read = frontend.query('SELECT count(*) FROM t');
-    c.send(read, frontend.query(before), read);
+    const read = frontend.encodeQuery('SELECT count(*) FROM t');
+    c.send(read, frontend.encodeQuery(before), read);
     await c.untilReady(3);
     await delayReplay('1h');
     try {
@@ -112,7 +112,7 @@ describe('a lagging replica', () => {
       'understudy.route': 'replica',
     });
     const roundTrip = async (query: string): Promise<string> => {
-      c.send(frontend.query(query));
+      c.send(frontend.encodeQuery(query));
       return (await c.untilReady()).map(formatWireMessage).join();
     };
     const hasAll = 'SELECT 1 / count(*) FROM t WHERE i = -1';
@@ -121,7 +121,7 @@ describe('a lagging replica', () => {
     await delayReplay('1h');
     try {
       await sql(fixture.primary, 'INSERT INTO t VALUES (-1)');
-      c.send(frontend.query(text));
+      c.send(frontend.encodeQuery(text));
       await eventually(() => c.cancel().then(() => c.pending !== ''), 'an answer', 20_000);
       expect((await c.untilReady()).map(formatWireMessage).join()).toContain(code);
       await delayReplay('0');
@@ -141,12 +141,12 @@ describe('a lagging replica', () => {
       c.send(Buffer.concat(messages));
       return (await c.untilReady()).map(formatWireMessage).join();
     };
-    await roundTrip(frontend.parse('s', 'SELECT 1 AS only_here'), frontend.SYNC);
+    await roundTrip(frontend.encodeParse('s', 'SELECT 1 AS only_here'), frontend.SYNC);
     // A query text seen only once is the unnamed statement on its backend, which this simple query drops.
-    await roundTrip(frontend.query(`BEGIN; SAVEPOINT s; SET TimeZone = 'Asia/Tokyo'`));
-    const run = (name: string): Buffer[] => [frontend.bind('', name), frontend.execute()];
-    const back = [frontend.parse('', 'ROLLBACK TO s'), ...run(''), ...run('s'), frontend.SYNC];
-    const refusal = await roundTrip(frontend.query(`SET understudy.consistency = 'none'`), ...back);
+    await roundTrip(frontend.encodeQuery(`BEGIN; SAVEPOINT s; SET TimeZone = 'Asia/Tokyo'`));
+    const run = (name: string): Buffer[] => [frontend.encodeBind('', name), frontend.encodeExecute()];
+    const back = [frontend.encodeParse('', 'ROLLBACK TO s'), ...run(''), ...run('s'), frontend.SYNC];
+    const refusal = await roundTrip(frontend.encodeQuery(`SET understudy.consistency = 'none'`), ...back);
     const pipelined = await roundTrip();
     await c.end();
     expect([refusal, pipelined]).toEqual([
@@ -258,16 +258,16 @@ describe('a read after a Flush sees writes made since the previous read', () => 
     ];
     const read = async (): Promise<string> => {
       const text = 'SELECT count(*), pg_is_in_recovery() FROM t';
-      wire.send(frontend.parse('', text), frontend.bind('', ''), frontend.execute(), frontend.FLUSH);
+      wire.send(frontend.encodeParse('', text), frontend.encodeBind('', ''), frontend.encodeExecute(), frontend.FLUSH);
       return backend.readDataRow((await wire.until('C')).at(-2)!.frame).join();
     };
     const end = async (): Promise<void> => {
-      wire.send(frontend.SYNC, frontend.query('ROLLBACK'));
+      wire.send(frontend.SYNC, frontend.encodeQuery('ROLLBACK'));
       await wire.untilReady(2);
     };
     const before = await eventually(async () => {
       await end();
-      wire.send(frontend.query(first));
+      wire.send(frontend.encodeQuery(first));
       await wire.untilReady();
       const [rows, isReplica] = (await read()).split(',');
       return isReplica === 't' && rows;
@@ -275,7 +275,7 @@ describe('a read after a Flush sees writes made since the previous read', () => 
     await delayReplay('1h');
     await writer.query('INSERT INTO t VALUES (10)');
     const text = 'SELECT count(*) FROM t';
-    wire.send(frontend.parse('', text), frontend.bind('', ''), frontend.execute(), frontend.SYNC);
+    wire.send(frontend.encodeParse('', text), frontend.encodeBind('', ''), frontend.encodeExecute(), frontend.SYNC);
     const row = (await wire.untilReady()).find(({ type }) => type === 'D');
     expect(row && backend.readDataRow(row.frame)).toEqual([String(Number(before) + 1)]);
     await wire.end();
@@ -285,10 +285,14 @@ describe('a read after a Flush sees writes made since the previous read', () => 
 test('a transaction that cannot leave its replica gets an error for a primary-only statement late in a request', async () => {
   await sql(fixture.primary, 'CREATE SEQUENCE late');
   const wire = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser);
-  const run = (text: string): Buffer[] => [frontend.parse('', text), frontend.bind('', ''), frontend.execute()];
+  const run = (text: string): Buffer[] => [
+    frontend.encodeParse('', text),
+    frontend.encodeBind('', ''),
+    frontend.encodeExecute(),
+  ];
   await eventually(async () => {
     const texts = ['ROLLBACK', 'BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY', 'SELECT pg_is_in_recovery()'];
-    wire.send(...texts.map(text => frontend.query(text)));
+    wire.send(...texts.map(text => frontend.encodeQuery(text)));
     return (await wire.untilReady(3)).some(({ type, frame }) => type === 'D' && backend.readDataRow(frame)[0] === 't');
   }, 'the transaction runs on a replica');
   // While an earlier request is still pending, a request is not split at its Flush.

@@ -1,6 +1,6 @@
 import { createHash } from 'node:crypto';
 import { connect } from 'node:net';
-import { cancelRequest, frontend, readErrorFields } from '@understudy/wire';
+import { encodeCancelRequest, frontend, readErrorFields } from '@understudy/wire';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { CREDENTIALS, sql } from '../../../../test/support/postgres-fixture.ts';
@@ -116,10 +116,10 @@ describe('multiplexed reads of many clients', () => {
     })();
     const run = (id: number): Buffer =>
       Buffer.concat([
-        frontend.parse('', READ),
-        frontend.bind('', '', [String(id)]),
-        frontend.describe({ kind: 'portal', name: '' }),
-        frontend.execute(),
+        frontend.encodeParse('', READ),
+        frontend.encodeBind('', '', [String(id)]),
+        frontend.encodeDescribe({ kind: 'portal', name: '' }),
+        frontend.encodeExecute(),
         frontend.SYNC,
       ]);
     await Promise.all(
@@ -139,7 +139,7 @@ describe('multiplexed reads of many clients', () => {
           if (cancels && c.key !== null)
             connect({ host: '127.0.0.1', port: fixture.port })
               .on('error', () => undefined)
-              .end(cancelRequest(c.key));
+              .end(encodeCancelRequest(c.key));
           if (random() < 0.05) {
             // Disconnect without waiting for the response, and continue with a new client.
             await c.end();

@@ -208,17 +208,17 @@ describe('a commit in flight', () => {
             if ('CE'.includes(type)) seen.push(frame.toString('latin1', 5));
         return seen;
       };
-      c.send(frontend.query('begin'), frontend.query('insert into t values (7)'));
+      c.send(frontend.encodeQuery('begin'), frontend.encodeQuery('insert into t values (7)'));
       await readTags(2);
       const insert = (i: number): Buffer =>
         Buffer.concat([
-          frontend.parse('', `insert into t values (${i})`),
-          frontend.bind('', ''),
-          frontend.execute(),
+          frontend.encodeParse('', `insert into t values (${i})`),
+          frontend.encodeBind('', ''),
+          frontend.encodeExecute(),
           frontend.SYNC,
         ]);
       const { outcome } = await blockCommit(wal, () => {
-        c.send(frontend.query('commit'), insert(8), insert(9), frontend.query('select 1'));
+        c.send(frontend.encodeQuery('commit'), insert(8), insert(9), frontend.encodeQuery('select 1'));
         return readTags(4);
       });
       await killPrimaryAndFailOver();
@@ -231,11 +231,11 @@ describe('a commit in flight', () => {
     'of a statement that the driver described first (WAL %s) takes effect exactly once',
     async wal => {
       const c = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser);
-      const describeStatement = frontend.describe({ kind: 'statement', name: 's' });
-      c.send(frontend.parse('s', 'insert into t values (7) returning i'), describeStatement, frontend.FLUSH);
+      const describeStatement = frontend.encodeDescribe({ kind: 'statement', name: 's' });
+      c.send(frontend.encodeParse('s', 'insert into t values (7) returning i'), describeStatement, frontend.FLUSH);
       expect((await c.until('T')).map(({ type }) => type).join('')).toBe('1tT');
       const { outcome } = await blockCommit(wal, async () => {
-        c.send(frontend.bind('', 's'), frontend.execute(), frontend.SYNC);
+        c.send(frontend.encodeBind('', 's'), frontend.encodeExecute(), frontend.SYNC);
         return (await c.untilReady()).map(({ type }) => type).join('');
       });
       await killPrimaryAndFailOver();
@@ -427,20 +427,20 @@ describe('a commit in flight', () => {
 
 test('statements pipelined behind BEGIN do not autocommit when the router fails the start of their transaction', async () => {
   const starts = [
-    [[frontend.query('begin'), frontend.query('insert into t values (7)')], 'CZEZ'],
+    [[frontend.encodeQuery('begin'), frontend.encodeQuery('insert into t values (7)')], 'CZEZ'],
     [[extendedQuery('begin'), extendedQuery('insert into t values (7)'), frontend.SYNC], 'EZ'],
   ] as const;
   const clients = await Promise.all(
     starts.map(() => WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser)),
   );
   for (const c of clients) {
-    c.send(frontend.query('create temp table mine ()'));
+    c.send(frontend.encodeQuery('create temp table mine ()'));
     await c.untilReady();
-    c.send(frontend.query('select 1'));
+    c.send(frontend.encodeQuery('select 1'));
     await c.untilReady();
   }
   await killPrimaryAndFailOver();
-  const rest = [extendedQuery('insert into t values (8)'), frontend.SYNC, frontend.query('commit')];
+  const rest = [extendedQuery('insert into t values (8)'), frontend.SYNC, frontend.encodeQuery('commit')];
   for (const [i, [start, outcome]] of starts.entries()) {
     const c = clients[i]!;
     c.send(...start, ...rest);
@@ -501,7 +501,7 @@ test('a new row keeps its sequence value when its INSERT was in the same request
   await c.untilReady();
   await waitForReplicaCatchUp(fixture);
   await killPrimaryAndFailOver();
-  c.send(frontend.query('commit'));
+  c.send(frontend.encodeQuery('commit'));
   expect([messageTypes(await c.untilReady()), await sql(n2, 'SELECT max(id) AS id FROM post')]).toEqual([
     'CZ',
     [{ id: 2 }],
@@ -519,7 +519,7 @@ test('a setting made by a new function is not lost silently with the transaction
   await waitForReplicaCatchUp(fixture);
   const c = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser);
   const insert = `insert into t select current_setting('geqo_effort')::int from ${sleepOnlyOn(fixture.primary)}`;
-  c.send(frontend.query('select sets()'), extendedQuery('begin'), extendedQuery(insert), frontend.SYNC);
+  c.send(frontend.encodeQuery('select sets()'), extendedQuery('begin'), extendedQuery(insert), frontend.SYNC);
   await c.untilReady();
   await waitForSleepingQueries([fixture.primary]);
   await killPrimaryAndFailOver();

@@ -44,7 +44,7 @@ describe('statements whose schema changes while they are in use', () => {
         await redefine(step.sql);
         continue;
       }
-      const messages = step.kind === 'send' ? step.messages : [frontend.query(step.sql)];
+      const messages = step.kind === 'send' ? step.messages : [frontend.encodeQuery(step.sql)];
       wireClient.send(...messages);
       seen.push((await wireClient.untilReady()).map(formatWithColumns).join(' | '));
     }

@@ -1,6 +1,6 @@
 import { once } from 'node:events';
 import { connect } from 'node:net';
-import { cancelRequest, frontend, readErrorFields } from '@understudy/wire';
+import { encodeCancelRequest, frontend, readErrorFields } from '@understudy/wire';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { CREDENTIALS, eventually, sql } from '../../../../test/support/postgres-fixture.ts';
 import {
@@ -216,9 +216,9 @@ describe('sessions through the proxy', () => {
   });
 
   describe('cancel', () => {
-    async function cancelWith(key: Parameters<typeof cancelRequest>[0]): Promise<void> {
+    async function cancelWith(key: Parameters<typeof encodeCancelRequest>[0]): Promise<void> {
       const socket = connect(fixture.port, '127.0.0.1');
-      socket.write(cancelRequest(key));
+      socket.write(encodeCancelRequest(key));
       socket.resume();
       await once(socket, 'close');
     }
@@ -232,7 +232,7 @@ describe('sessions through the proxy', () => {
       if (key === null) throw new Error('no key');
       expect(key.secret.length).toBe(bytes);
       for (const text of ['select pg_sleep(30)', 'begin; select pg_sleep(30)']) {
-        c.send(frontend.query(text));
+        c.send(frontend.encodeQuery(text));
         await eventually(async () => {
           for (const server of [fixture.primary, ...fixture.replicas]) {
             if ((await sql(server, "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep'")).length > 0)
@@ -248,7 +248,7 @@ describe('sessions through the proxy', () => {
         expect(error && readErrorFields(error.frame).code).toBe('57014');
       }
       await cancelWith(key);
-      c.send(frontend.query('rollback'));
+      c.send(frontend.encodeQuery('rollback'));
       await c.untilReady();
       await c.end();
     });
@@ -263,7 +263,7 @@ describe('sessions through the proxy', () => {
       c.socket.pause();
       global.gc?.();
       const before = process.memoryUsage().rss;
-      c.send(frontend.query(`SELECT repeat('x', ${ROW_BYTES}) FROM generate_series(1, ${ROWS})`));
+      c.send(frontend.encodeQuery(`SELECT repeat('x', ${ROW_BYTES}) FROM generate_series(1, ${ROWS})`));
       const waitingOnClient =
         "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'ClientWrite' AND query LIKE '%generate_series%'";
       await eventually(

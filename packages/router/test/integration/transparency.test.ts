@@ -1,6 +1,6 @@
 import { once } from 'node:events';
 import { connect } from 'node:net';
-import { frontend, startupMessage } from '@understudy/wire';
+import { encodeStartupMessage, frontend } from '@understudy/wire';
 import type pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { CREDENTIALS, eventually, sql, type TestMember } from '../../../../test/support/postgres-fixture.ts';
@@ -14,7 +14,7 @@ import {
 } from '../../../../test/support/proxy-fixture.ts';
 import { formatWireMessage, WireClient } from '../../../../test/support/wire-client.ts';
 
-const { bind, execute, parse, query, SYNC } = frontend;
+const { encodeBind, encodeExecute, encodeParse, encodeQuery, SYNC } = frontend;
 
 /**
  * These tests do the same through the router and directly on the server. The client must receive the same messages both
@@ -42,7 +42,7 @@ async function collectResponses(
 ): Promise<readonly string[][]> {
   const c = await WireClient.login(port, 'postgres', CREDENTIALS.superuser);
   for (const text of before) {
-    c.send(query(text));
+    c.send(encodeQuery(text));
     await c.untilReady();
   }
   const all: string[][] = [];
@@ -54,8 +54,13 @@ async function collectResponses(
   return all;
 }
 
-const simple = (...texts: readonly string[]): Buffer[][] => texts.map(text => [query(text)]);
-const extended = (text: string, name = ''): Buffer[] => [parse(name, text), bind('', name), execute(), SYNC];
+const simple = (...texts: readonly string[]): Buffer[][] => texts.map(text => [encodeQuery(text)]);
+const extended = (text: string, name = ''): Buffer[] => [
+  encodeParse(name, text),
+  encodeBind('', name),
+  encodeExecute(),
+  SYNC,
+];
 
 describe('internal queries of the router are invisible', () => {
   const exchanges = [
@@ -64,7 +69,7 @@ describe('internal queries of the router are invisible', () => {
     extended('SELECT 2'),
     extended('SELECT 2'),
     extended('SELECT 3', 'named'),
-    [bind('', 'named'), execute(), SYNC],
+    [encodeBind('', 'named'), encodeExecute(), SYNC],
     ...simple('SELECT 4', 'LISTEN news', 'UNLISTEN news', 'ROLLBACK'),
   ];
 
@@ -133,10 +138,10 @@ describe('an invalid startup packet gets the same response as from PostgreSQL', 
     ['the end of a session that never began', Buffer.from([0x58, 0, 0, 0, 4])],
     ['another protocol', Buffer.from('GET / HTTP/1.1\r\n\r\n')],
     ['a length that is too small', Buffer.from([0, 0, 0, 7, 0, 3, 0, 0])],
-    ['a future protocol version', startupMessage(new Map([['user', 'postgres']])).fill(4, 5, 6)],
+    ['a future protocol version', encodeStartupMessage(new Map([['user', 'postgres']])).fill(4, 5, 6)],
     [
       'an invalid replication mode',
-      startupMessage(new Map(Object.entries({ user: 'postgres', replication: 'maybe' }))),
+      encodeStartupMessage(new Map(Object.entries({ user: 'postgres', replication: 'maybe' }))),
     ],
   ])('%s', async (_name, bytes) => {
     await expectSameAsDirect(port => rawResponse(port, bytes));
@@ -150,12 +155,12 @@ describe('backend processes', () => {
     );
     const senders: number[] = [];
     for (const text of ['LISTEN news', 'NOTIFY news', "SELECT pg_notify('news', 'again')"]) {
-      one?.send(query(text));
+      one?.send(encodeQuery(text));
       for (const { type, frame } of (await one?.untilReady()) ?? [])
         if (type === 'A') senders.push(frame.readInt32BE(5));
     }
     expect(senders).toEqual([one?.key?.processId, one?.key?.processId]);
-    other?.send(query('NOTIFY news'));
+    other?.send(encodeQuery('NOTIFY news'));
     const [notification] = ((await one?.until('A')) ?? []).slice(-1);
     expect(notification?.frame.readInt32BE(5)).not.toBe(one?.key?.processId);
     await Promise.all([one?.end(), other?.end()]);
@@ -188,10 +193,10 @@ describe('backend processes', () => {
     await expectSameAsDirect(async port => {
       const c = await WireClient.login(port, 'postgres', CREDENTIALS.superuser);
       for (const text of texts.slice(0, -1)) {
-        c.send(query(text));
+        c.send(encodeQuery(text));
         await c.untilReady();
       }
-      c.send(query(texts.at(-1) ?? ''));
+      c.send(encodeQuery(texts.at(-1) ?? ''));
       return await readUntilClosed(c);
     });
   });

@@ -2,18 +2,18 @@ import { EMPTY_CATALOG_FACTS, NO_EFFECTS, SqlClassifier, type TransitiveEffects 
 import { describe, expect, it } from 'vitest';
 import { loadSqlParser } from '../../src/catalog/sql-parser.ts';
 import {
-  addStatementText,
+  addSqlTextToRequest,
   createRequest,
+  getCommitOrRollback,
   getIndirectSessionEffects,
   getUnresolvedCatalogNames,
   isSyntacticallyRead,
   mayCommit,
   mayWrite,
-  mayWriteUndetected,
+  mayWriteDespiteClassification,
   predictTransactionStatus,
   reclassifyRequest,
   recordConnectionLoss,
-  transactionEndKind,
 } from '../../src/requests/client-request.ts';
 import { requestFromSql } from '../requests.ts';
 
@@ -48,14 +48,14 @@ describe('a request whose catalog has changed since it arrived', () => {
       [change, false],
       [text, true],
     ] as const)
-      addStatementText(request, sql, runs);
+      addSqlTextToRequest(request, sql, runs);
     expect([request.destination, getIndirectSessionEffects(request), request.statements.length]).toEqual([
       'primary',
       'nothing',
       2,
     ]);
     const read = createRequest('query', 0);
-    addStatementText(read, text, true);
+    addSqlTextToRequest(read, text, true);
     expect([read.destination, mayWrite(read)]).toEqual(['replica', false]);
     f = { primaryReason: 'f() → INSERT', sideEffects: 'state' };
     classifier.invalidate();
@@ -67,9 +67,9 @@ describe('a request whose catalog has changed since it arrived', () => {
 
   it('may have written or changed the session if the catalog was stale', () => {
     const request = requestFromSql('select 1');
-    expect([mayWriteUndetected(request), getIndirectSessionEffects(request)]).toEqual([false, 'nothing']);
+    expect([mayWriteDespiteClassification(request), getIndirectSessionEffects(request)]).toEqual([false, 'nothing']);
     request.usedStaleCatalog = true;
-    expect([mayWriteUndetected(request), getIndirectSessionEffects(request)]).toEqual([true, 'state']);
+    expect([mayWriteDespiteClassification(request), getIndirectSessionEffects(request)]).toEqual([true, 'state']);
   });
 });
 
@@ -141,10 +141,10 @@ describe('what a request may change', () => {
   });
 
   it('only a lone COMMIT or ROLLBACK ends a transaction that is lost', () => {
-    expect(transactionEndKind(requestFromSql('commit'))).toBe('commit');
-    expect(transactionEndKind(requestFromSql('ABORT'))).toBe('rollback');
-    expect(transactionEndKind(requestFromSql('commit; select 1'))).toBeNull();
-    expect(transactionEndKind(requestFromSql('select 1'))).toBeNull();
+    expect(getCommitOrRollback(requestFromSql('commit'))).toBe('commit');
+    expect(getCommitOrRollback(requestFromSql('ABORT'))).toBe('rollback');
+    expect(getCommitOrRollback(requestFromSql('commit; select 1'))).toBeNull();
+    expect(getCommitOrRollback(requestFromSql('select 1'))).toBeNull();
   });
 });
 

@@ -1,11 +1,16 @@
-// The agent's main loop. One agent runs beside each PostgreSQL server. In every iteration the agent observes the server, publishes a member report to the store, calls the pure `decideNextActions` function, and hands the resulting actions to the `ActionExecutor`.
+// The agent's main loop. One agent runs beside each PostgreSQL server. In every iteration the agent observes the
+// server, publishes a member report to the store, calls the pure `decideNextActions` function, and hands the resulting
+// actions to the `ActionExecutor`.
 //
-// The loop wakes on a timer and on every relevant change (a new cluster state, a report, the postmaster's exit). Slow work runs in the background, so a hung server never blocks the loop.
+// The loop wakes on a timer and on every relevant change (a new cluster state, a report, the postmaster's exit). Slow
+// work runs in the background, so a hung server never blocks the loop.
 //
 // Vocabulary:
 //
-// - A term is the number of an election. A member promises a term by agreeing to accept no WAL from a primary of a lower term.
-// - `rule`, in the cluster state, names the primary and the synchronous standbys of the current term. The rule is `established` once those standbys have flushed the new primary's WAL.
+// - A term is the number of an election. A member promises a term by agreeing to accept no WAL from a primary of a
+//   lower term.
+// - `rule`, in the cluster state, names the primary and the synchronous standbys of the current term. The rule is
+//   `established` once those standbys have flushed the new primary's WAL.
 // - An intent is an operation that an operator has requested, such as a switchover.
 // - A server is released when Understudy stops managing it and leaves it running.
 
@@ -33,7 +38,7 @@ import { ServerMonitor } from './monitoring/server-monitor.ts';
 import { SourceClusterMonitor } from './monitoring/source-monitor.ts';
 import type { InstalledBinaries } from './state/installed-binaries.ts';
 import { LocalAgentStateTracker } from './state/local-facts.ts';
-import type { TermPromiseFile } from './state/promise-file.ts';
+import type { PromisedTermFile } from './state/promise-file.ts';
 import type { PromotionMarker } from './state/promotion-marker.ts';
 import { AgentStoreClient } from './store-client.ts';
 import { TransitionEventEmitter } from './transition-events.ts';
@@ -43,10 +48,16 @@ import { TransitionEventEmitter } from './transition-events.ts';
  * standbys have flushed a certain LSN.
  */
 const URGENT_INTERVAL_MS = 20;
-/** Observation interval right after a promotion. The replicas connect within a few milliseconds, and all writes wait until the agent has observed their connections. */
+/**
+ * Observation interval right after a promotion. The replicas connect within a few milliseconds, and all writes wait
+ * until the agent has observed their connections.
+ */
 const POST_PROMOTION_INTERVAL_MS = 4;
 const POST_PROMOTION_WINDOW_MS = 100;
-/** Observation interval while the postmaster is stopped by a signal (SIGSTOP). The interval is short so that the agent quickly declares the server hung. */
+/**
+ * Observation interval while the postmaster is stopped by a signal (SIGSTOP). The interval is short so that the agent
+ * quickly declares the server hung.
+ */
 const STOPPED_INTERVAL_MS = 50;
 /** The primary's agent keeps the short observation interval for this long after an action or a state change. */
 const RECENT_CHANGE_WINDOW_MS = 1000;
@@ -58,10 +69,10 @@ export interface AgentDependencies {
   readonly store: Store;
   readonly server: PostgresServer;
   readonly binaries: InstalledBinaries;
-  readonly termPromiseFile: TermPromiseFile;
+  readonly termPromiseFile: PromisedTermFile;
   readonly promotionMarker: PromotionMarker;
   readonly onEvent: (event: UnsavedEvent) => void;
-  readonly onLeft: () => void;
+  readonly onLeftCluster: () => void;
   readonly onReleased: () => void;
 }
 
@@ -139,7 +150,7 @@ export class Agent {
       emit,
       log,
       onProgress: () => this.#wakeup.notify(),
-      onLeftCluster: deps.onLeft,
+      onLeftCluster: deps.onLeftCluster,
       onReleased: () => {
         this.#stopping = true;
         deps.onReleased();
@@ -176,7 +187,10 @@ export class Agent {
     unwatch();
   }
 
-  /** Waits until something changes, an observation is due, or the primary's report becomes overdue. The deadline is recomputed after each timeout, because a new report from the primary may have postponed the deadline. */
+  /**
+   * Waits until something changes, an observation is due, or the primary's report becomes overdue. The deadline is
+   * recomputed after each timeout, because a new report from the primary may have postponed the deadline.
+   */
   async #waitForNextIteration(iterationAtMs: number): Promise<void> {
     const remainingMs = (): number => {
       const view = this.#buildView();
@@ -204,7 +218,10 @@ export class Agent {
     this.wake();
   }
 
-  /** Switches to new passwords. A primary sets the passwords of the managed roles, and a replica uses the new ones for streaming. */
+  /**
+   * Switches to new passwords. A primary sets the passwords of the managed roles, and a replica uses the new ones for
+   * streaming.
+   */
   applyCredentials(credentials: AgentOptions['credentials']): void {
     this.#deps.server.setCredentials(credentials);
     this.#maintenance.scheduleReconcileNow();
@@ -237,7 +254,10 @@ export class Agent {
     this.wake();
   }
 
-  /** Records a failed start: the server exited before it ever responded. The next start is delayed, and repeated failures raise an alarm. */
+  /**
+   * Records a failed start: the server exited before it ever responded. The next start is delayed, and repeated
+   * failures raise an alarm.
+   */
   async #recordFailedStart(): Promise<void> {
     const failure = await this.#deps.server.describeStartFailure();
     this.#localState.recordRepair('failed', monotonicMs(), failure.code === 'start-failed' ? 'unknown' : 'environment');
@@ -245,12 +265,13 @@ export class Agent {
   }
 
   onRoutersDrained(intentId: string): void {
-    this.#localState.recordDrained(intentId);
+    this.#localState.recordRoutersDrained(intentId);
     this.#wakeup.notify();
   }
 
   /**
-   * Starts an observation if the interval has passed, or if the postmaster has started or exited. This method waits for the result only for a limited time. If the server hangs, the observation continues in the background.
+   * Starts an observation if the interval has passed, or if the postmaster has started or exited. This method waits for
+   * the result only for a limited time. If the server hangs, the observation continues in the background.
    *
    * No observation is started in two cases:
    *
@@ -273,7 +294,10 @@ export class Agent {
       this.#idleMode.exit();
   }
 
-  /** Emits an event for a failed observation, unless the previous observation failed with the same message. A persistent failure would otherwise produce four events per second and push all other events out of the event log. */
+  /**
+   * Emits an event for a failed observation, unless the previous observation failed with the same message. A persistent
+   * failure would otherwise produce four events per second and push all other events out of the event log.
+   */
   #recordObserveResult(failure: Error | null): void {
     if (failure !== null && failure.message !== this.#lastObserveError?.message) {
       const isCorrupt = failure instanceof PostgresError && failure.code === 'data-directory-corrupt';
@@ -285,7 +309,10 @@ export class Agent {
     this.#lastObserveError = failure;
   }
 
-  /** True if the last observation began after the last action ended and after the member last promised a term. Only then may the member's report count as a vote in an election. */
+  /**
+   * True if the last observation began after the last action ended and after the member last promised a term. Only then
+   * may the member's report count as a vote in an election.
+   */
   #isObservationCurrent(): boolean {
     return this.#monitor.validAsOfMs >= Math.max(this.#executor.lastActionEndedAtMs, this.#termPromisedAtMs);
   }
@@ -312,7 +339,7 @@ export class Agent {
     if (report.server.kind === 'primary' || report.server.kind === 'replica')
       this.#pendingRestart.checkIfDue().catch((error: Error) => log(`what a restart would change: ${error.message}`));
     if (this.#storeClient.state) this.#sourceMonitor.runIfDue(this.#storeClient.state, report.server);
-    this.#localState.recordSource(this.#sourceMonitor.observation);
+    this.#localState.recordSourceCluster(this.#sourceMonitor.observation);
     const view = this.#buildView();
     if (!view) return;
     this.#peerProbe.setTargets(
@@ -332,7 +359,10 @@ export class Agent {
     for (const decision of decisions) this.#executeDecision(decision);
   }
 
-  /** Enters or leaves idle mode. Must run before the report is published, because in idle mode each report announces that the next report will come later than usual. */
+  /**
+   * Enters or leaves idle mode. Must run before the report is published, because in idle mode each report announces
+   * that the next report will come later than usual.
+   */
   #updateIdleMode(now: number): void {
     const view = this.#buildView();
     this.#idleMode.update(view !== null && this.#monitor.isHealthy ? getLsnIfClusterIdle(view, now) : null);
@@ -340,7 +370,7 @@ export class Agent {
 
   #buildView(): AgentView | null {
     const { member: self, failover: config } = this.#options;
-    const { state, members, confirmedAtMs: storeConfirmedAtMs, isChanging } = this.#storeClient;
+    const { state, members, confirmedAtMs: storeConfirmedAtMs, isSubmittingChange } = this.#storeClient;
     if (state === null) return null;
     return {
       self,
@@ -349,14 +379,18 @@ export class Agent {
       members: Object.fromEntries(members),
       local: this.#localState.snapshot(
         this.#deps.termPromiseFile.term,
-        this.#executor.busy || isChanging || this.#isObservationOutdatedByLoginError,
+        this.#executor.busy || isSubmittingChange || this.#isObservationOutdatedByLoginError,
       ),
       storeSyncedAtMs: storeConfirmedAtMs,
       wallMs: Date.now(),
     };
   }
 
-  /** True if the server responded earlier but now refuses the agent's login, which makes the last observation out of date. The agent may still step down in favour of another primary, but must not base other changes on that observation. Always false on a member that must be cloned again. */
+  /**
+   * True if the server responded earlier but now refuses the agent's login, which makes the last observation out of
+   * date. The agent may still step down in favour of another primary, but must not base other changes on that
+   * observation. Always false on a member that must be cloned again.
+   */
   get #isObservationOutdatedByLoginError(): boolean {
     return this.#monitor.loginError !== null && !this.#monitor.hasNeverResponded && !this.#maintenance.needsClone;
   }
@@ -427,21 +461,23 @@ export class Agent {
   /**
    * Returns the time between observations.
    *
-   * Observations add load to a busy machine, so a member uses a short interval only while it waits for its own server to change. That is the case for:
+   * Observations add load to a busy machine, so a member uses a short interval only while it waits for its own server
+   * to change. That is the case for:
    *
    * - a starting server;
    * - a new primary that routers may not use yet;
    * - a primary whose synchronous standbys are being changed;
    * - a replica that has not yet found the end of its WAL.
    *
-   * The short interval is at least the duration of the last observation, so that the agent itself does not overload the machine.
+   * The short interval is at least the duration of the last observation, so that the agent itself does not overload the
+   * machine.
    */
   #observeIntervalMs(): number {
     const { failover } = this.#options;
     const { heartbeatMs } = failover;
-    if (this.#monitor.isStopped) return STOPPED_INTERVAL_MS;
+    if (this.#monitor.isSuspended) return STOPPED_INTERVAL_MS;
     if (this.#idleMode.isIdle) return heartbeatMs + this.#extraIdleWaitMs();
-    if (!this.#isWaitingForServer()) {
+    if (!this.#isWaitingForServerChange()) {
       // Observe again at the moment when the primary's next replication message would be overdue. Only a new
       // observation can show whether that message has arrived.
       const overdueInMs =
@@ -471,9 +507,9 @@ export class Agent {
     return this.#localState.primarySilentMs(this.#monitor.validAsOfMs);
   }
 
-  #isWaitingForServer(): boolean {
+  #isWaitingForServerChange(): boolean {
     const { member } = this.#options;
-    const { state, changedAtMs } = this.#storeClient;
+    const { state, changeSubmittedAtMs } = this.#storeClient;
     const server = this.#monitor.report();
     const isElectedPrimary = state?.rule?.primary === member;
     const isAwaitingConfirmation =
@@ -481,8 +517,10 @@ export class Agent {
       !state?.standby &&
       (!state?.rule?.established || this.#localState.confirmedTerm !== state.rule.term);
     const hasRecentChange =
-      isElectedPrimary && monotonicMs() - Math.max(this.#lastActionStartedAtMs, changedAtMs) < RECENT_CHANGE_WINDOW_MS;
-    // A delayed replica may need its whole apply delay to reach the end of its WAL. No election waits for such a replica, so a short interval is not needed.
+      isElectedPrimary &&
+      monotonicMs() - Math.max(this.#lastActionStartedAtMs, changeSubmittedAtMs) < RECENT_CHANGE_WINDOW_MS;
+    // A delayed replica may need its whole apply delay to reach the end of its WAL. No election waits for such a
+    // replica, so a short interval is not needed.
     const isDelayed = this.#options.applyDelayMs > 0;
     const isWalEndUnknown =
       (server?.kind === 'starting' && !server.closed) ||

@@ -1,33 +1,35 @@
-// Entry point of the agent process. The agent exits when its supervisor exits. PostgreSQL keeps running in that case, and the next agent attaches to the running postmaster.
+// Entry point of the agent process. The agent exits when its supervisor exits. PostgreSQL keeps running in that case,
+// and the next agent attaches to the running postmaster.
 
 import {
   type Account,
   chooseAccount,
+  createEmbeddedProvider,
+  createSystemProvider,
   embeddedPackageJsonPath,
-  embeddedProvider,
   installTlsFiles,
   type PostgresProvider,
   PostgresServer,
   readAdoptionRecord,
-  systemProvider,
   type TlsFilePaths,
 } from '../postgres/index.ts';
 import { openChannel } from '../store/link.ts';
-import { linkToParent } from '../store/process-link.ts';
+import { createLinkToParent } from '../store/process-link.ts';
 import { RemoteStore } from '../store/remote.ts';
 import { Agent } from './agent.ts';
 import type { AgentOptions, MessageFromAgent, MessageToAgent } from './messages.ts';
 import { prepareServerSpec } from './server-spec.ts';
 import { InstalledBinaries } from './state/installed-binaries.ts';
-import { TermPromiseFile } from './state/promise-file.ts';
+import { PromisedTermFile } from './state/promise-file.ts';
 import { PromotionMarker } from './state/promotion-marker.ts';
 
 /** How often the certificate files are checked for changes. */
 const CERTIFICATE_INTERVAL_MS = 10_000;
 
 function main(): void {
-  // The store's first messages may arrive before the `begin` command, so the store channel needs a listener from the start.
-  const link = linkToParent();
+  // The store's first messages may arrive before the `begin` command, so the store channel needs a listener from the
+  // start.
+  const link = createLinkToParent();
   const control = openChannel(link, 'control');
   const store = new RemoteStore(openChannel(link, 'store'));
   const send = (message: MessageFromAgent): void => control.send(message);
@@ -81,8 +83,8 @@ async function startAgent(
   const { provider: providerOption, directory } = options;
   const findProvider = (): Promise<PostgresProvider> =>
     providerOption.kind === 'embedded'
-      ? embeddedProvider({ account, copyDirectory: options.binaryCopyDirectory })
-      : systemProvider(providerOption.binDirectory, account);
+      ? createEmbeddedProvider({ account, copyDirectory: options.binaryCopyDirectory })
+      : createSystemProvider(providerOption.binDirectory, account);
   const provider = await findProvider();
   const binaries = new InstalledBinaries(provider, findProvider, ({ postgres }) =>
     providerOption.kind === 'embedded' ? embeddedPackageJsonPath() : postgres,
@@ -96,10 +98,10 @@ async function startAgent(
     store,
     server,
     binaries,
-    termPromiseFile: new TermPromiseFile(directory),
+    termPromiseFile: new PromisedTermFile(directory),
     promotionMarker: new PromotionMarker(directory),
     onEvent: event => send({ kind: 'event', event }),
-    onLeft: () => send({ kind: 'left' }),
+    onLeftCluster: () => send({ kind: 'left' }),
     onReleased: () => send({ kind: 'released' }),
   });
   const { tlsDirectory } = spec.settings;
@@ -108,7 +110,10 @@ async function startAgent(
   return agent;
 }
 
-/** Watches the certificate files and installs a renewed certificate while the server runs. Existing connections continue, and new connections get the new certificate. */
+/**
+ * Watches the certificate files and installs a renewed certificate while the server runs. Existing connections
+ * continue, and new connections get the new certificate.
+ */
 function watchCertificate(
   account: Account | null,
   tlsFiles: TlsFilePaths,

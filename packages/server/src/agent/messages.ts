@@ -15,7 +15,11 @@ export interface AgentOptions {
   readonly binaryCopyDirectory: string;
   readonly credentials: Credentials;
   readonly failover: FailoverConfig;
-  /** Milliseconds added to the interval between the agent's iterations while the cluster is idle, by role. The extra time also delays the member's reports. Both values are therefore 0 if the other members can detect a failure of this machine only from its missing reports. */
+  /**
+   * Milliseconds added to the interval between the agent's iterations while the cluster is idle, by role. The extra
+   * time also delays the member's reports. Both values are therefore 0 if the other members can detect a failure of
+   * this machine only from its missing reports.
+   */
   readonly extraIdleIntervalMs: { readonly primary: number; readonly replica: number };
   /** The PostgreSQL settings that the operator has configured. */
   readonly postgres: PostgresSettings;
@@ -28,7 +32,10 @@ export interface AgentOptions {
 
 export type MessageToAgent =
   | { readonly kind: 'begin'; readonly options: AgentOptions }
-  /** No router has a transaction open on the primary any more. `intentId` identifies the switchover request for which the routers drained their transactions. */
+  /**
+   * No router has a transaction open on the primary any more. `intentId` identifies the switchover request for which
+   * the routers drained their transactions.
+   */
   | { readonly kind: 'drained'; readonly intentId: string }
   /** The operator has changed PostgreSQL's settings. */
   | { readonly kind: 'settings'; readonly postgres: PostgresSettings }

@@ -8,13 +8,13 @@ import {
   chownToAccount,
   computeWalLimits,
   DEFAULT_SETTINGS,
-  getAdoptedSettings,
   getDiskSizeBytes,
+  getPreAdoptionSettings,
   getServerLocation,
   installTlsFiles,
   memberPaths,
   type PostgresProvider,
-  restrictMode,
+  restrictPermissions,
   type ServerSpec,
 } from '../postgres/index.ts';
 import type { AgentOptions } from './messages.ts';
@@ -36,7 +36,7 @@ export async function prepareServerSpec(
   const tlsDirectory = options.tls ? join(directory, 'tls') : null;
   if (options.tls && tlsDirectory) await installTlsFiles(account, options.tls, tlsDirectory);
   const paths = memberPaths(directory, adoption && getServerLocation(adoption));
-  await restrictMode(paths.dataDirectory, 0o750);
+  await restrictPermissions(paths.dataDirectory, 0o750);
   const settings = {
     ...DEFAULT_SETTINGS,
     ...computeWalLimits(await getDiskSizeBytes(adoption?.dataDirectory ?? directory)),
@@ -45,7 +45,7 @@ export async function prepareServerSpec(
     applyDelayMs,
     tlsDirectory,
     operatorSettings: postgres,
-    adopted: adoption && getAdoptedSettings(adoption),
+    adopted: adoption && getPreAdoptionSettings(adoption),
   };
   return { provider, account, paths, settings, credentials };
 }

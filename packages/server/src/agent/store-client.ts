@@ -1,4 +1,6 @@
-// The agent's connection to the store that holds the cluster state. Members never communicate directly. Each member publishes its status report to the store, receives the other members' reports from the store, and changes the cluster state by compare-and-swap.
+// The agent's connection to the store that holds the cluster state. Members never communicate directly. Each member
+// publishes its status report to the store, receives the other members' reports from the store, and changes the cluster
+// state by compare-and-swap.
 
 import {
   type ClusterState,
@@ -41,10 +43,13 @@ export class AgentStoreClient {
   #reconnectedAtMs = monotonicMs();
   #sequence = 0;
   #lastPublished = { signature: '', atMs: Number.NEGATIVE_INFINITY, idleExtensionMs: 0 };
-  #isChanging = false;
-  /** True while the outcome of a submitted change is unknown. Initially true, because a previous agent process may have exited with a change in flight. */
+  #isSubmittingChange = false;
+  /**
+   * True while the outcome of a submitted change is unknown. Initially true, because a previous agent process may have
+   * exited with a change in flight.
+   */
   #hasChangeInDoubt = true;
-  #changedAtMs = Number.NEGATIVE_INFINITY;
+  #changeSubmittedAtMs = Number.NEGATIVE_INFINITY;
   #retryAtMs = 0;
 
   constructor(options: AgentOptions, deps: StoreClientDependencies) {
@@ -67,7 +72,10 @@ export class AgentStoreClient {
     return this.#confirmedAtMs;
   }
 
-  /** Returns the milliseconds since the last confirmed report was sent. An idle cluster reports less often; that deliberate extra delay (`idleExtensionMs`) is subtracted. */
+  /**
+   * Returns the milliseconds since the last confirmed report was sent. An idle cluster reports less often; that
+   * deliberate extra delay (`idleExtensionMs`) is subtracted.
+   */
   msSinceLastConfirmation(now: number): number {
     return Math.max(0, now - this.#confirmedAtMs - this.#lastPublished.idleExtensionMs);
   }
@@ -76,8 +84,8 @@ export class AgentStoreClient {
     return this.#sequence + 1;
   }
 
-  get isChanging(): boolean {
-    return this.#isChanging;
+  get isSubmittingChange(): boolean {
+    return this.#isSubmittingChange;
   }
 
   get hasChangeInDoubt(): boolean {
@@ -85,8 +93,8 @@ export class AgentStoreClient {
   }
 
   /** When the last change was submitted. */
-  get changedAtMs(): number {
-    return this.#changedAtMs;
+  get changeSubmittedAtMs(): number {
+    return this.#changeSubmittedAtMs;
   }
 
   /** Starts watching the store. Returns a function that stops watching. */
@@ -118,13 +126,19 @@ export class AgentStoreClient {
     if (!previous || reportSignature(previous.report) !== reportSignature(report)) this.#deps.onChange();
   }
 
-  /** Adds this member's own report to the cache at once, whether or not the report gets published, so that the agent's next decision uses it. */
+  /**
+   * Adds this member's own report to the cache at once, whether or not the report gets published, so that the agent's
+   * next decision uses it.
+   */
   recordOwnReport(report: MemberReport, now: number): void {
     this.#members.set(report.id, { report, lastSeenAtMs: now });
     this.#deps.localState.recordReport(report, now);
   }
 
-  /** Publishes the report if a heartbeat is due, or if a field that affects other members' decisions has changed. `idleExtensionMs` is the extra delay before the next report while the cluster is idle. It is published as `restMs`. */
+  /**
+   * Publishes the report if a heartbeat is due, or if a field that affects other members' decisions has changed.
+   * `idleExtensionMs` is the extra delay before the next report while the cluster is idle. It is published as `restMs`.
+   */
   publishReport(report: MemberReport, now: number, idleExtensionMs: number): void {
     const signature = reportSignature(report);
     const lastPublished = this.#lastPublished;
@@ -141,19 +155,26 @@ export class AgentStoreClient {
         this.#deps.localState.recordLeaseRenewal(now);
         if (now - this.#confirmedAtMs - lastPublished.idleExtensionMs > this.#options.failover.leaseMs)
           this.#reconnectedAtMs = monotonicMs();
-        // Record when the report was sent, not when the confirmation arrived. The confirmation proves only that the store was reachable at the send time. Using the later time would overstate how long other members have been silent.
+        // Record when the report was sent, not when the confirmation arrived. The confirmation proves only that the
+        // store was reachable at the send time. Using the later time would overstate how long other members have been
+        // silent.
         this.#confirmedAtMs = Math.max(this.#confirmedAtMs, now);
-        // `sight` (the results of probing the other members) is set only while contact with the primary is lost. In that state, each confirmation proves that the primary has been silent for longer, which may change the agent's decision.
+        // `sight` (the results of probing the other members) is set only while contact with the primary is lost. In
+        // that state, each confirmation proves that the primary has been silent for longer, which may change the
+        // agent's decision.
         if (report.sight) this.#deps.onChange();
       },
       () => undefined,
     );
   }
 
-  /** Submits a state change by compare-and-swap. Does nothing while another change is in flight, or just after a store request has failed. A skipped change is not lost, because the agent's next call of `decide` returns it again. */
+  /**
+   * Submits a state change by compare-and-swap. Does nothing while another change is in flight, or just after a store
+   * request has failed. A skipped change is not lost, because the agent's next call of `decide` returns it again.
+   */
   async submitChange(nextState: ClusterState, reason: string, inputs: AgentDecision['inputs']): Promise<void> {
     await this.#runChange(async current => {
-      this.#changedAtMs = monotonicMs();
+      this.#changeSubmittedAtMs = monotonicMs();
       try {
         const result = await this.#deps.store.compareAndSwap(current.revision, nextState);
         this.#hasChangeInDoubt = false;
@@ -175,9 +196,11 @@ export class AgentStoreClient {
   }
 
   /**
-   * Writes the current state back unchanged, by compare-and-swap. The write advances the revision, so no change that was sent earlier can still succeed.
+   * Writes the current state back unchanged, by compare-and-swap. The write advances the revision, so no change that
+   * was sent earlier can still succeed.
    *
-   * Without this write, a change whose response was lost (possibly sent by a previous agent process) could be applied later. The agent must rule that out before it sets `synchronous_standby_names` from the cached cluster state.
+   * Without this write, a change whose response was lost (possibly sent by a previous agent process) could be applied
+   * later. The agent must rule that out before it sets `synchronous_standby_names` from the cached cluster state.
    */
   async invalidateInDoubtChanges(): Promise<void> {
     await this.#runChange(async ({ revision, state }) => {
@@ -188,20 +211,23 @@ export class AgentStoreClient {
 
   /** Runs one change at a time, and pauses briefly after a failure. */
   async #runChange(attempt: (current: VersionedState) => Promise<void>): Promise<void> {
-    if (!this.#versionedState || this.#isChanging || monotonicMs() < this.#retryAtMs) return;
-    this.#isChanging = true;
+    if (!this.#versionedState || this.#isSubmittingChange || monotonicMs() < this.#retryAtMs) return;
+    this.#isSubmittingChange = true;
     await attempt(this.#versionedState)
       .catch(() => {
         this.#retryAtMs = monotonicMs() + STORE_RETRY_MS;
       })
       .finally(() => {
-        this.#isChanging = false;
+        this.#isSubmittingChange = false;
         this.#deps.onChange();
       });
   }
 }
 
-/** Joins the report fields that affect other members' decisions into one string. When the string changes, the report is published at once. Changes in other fields wait for the next heartbeat. */
+/**
+ * Joins the report fields that affect other members' decisions into one string. When the string changes, the report is
+ * published at once. Changes in other fields wait for the next heartbeat.
+ */
 function reportSignature(report: MemberReport): string {
   const { server, promisedTerm, openTerm, operation, alarms, startedAtMs, pendingRestart, installedVersion, sight } =
     report;

@@ -23,8 +23,11 @@ export class TransitionEventEmitter {
     return this.#alarms;
   }
 
-  /** Emits an event for each change of PostgreSQL's state that no other component reports. `hasResponded` is true once PostgreSQL has answered the agent's status query. */
-  updateServerState(server: ServerReport, isObserved: boolean): void {
+  /**
+   * Emits an event for each change of PostgreSQL's state that no other component reports. `hasResponded` is true once
+   * PostgreSQL has answered the agent's status query.
+   */
+  updateServerState(server: ServerReport, hasResponded: boolean): void {
     const previousKind = this.#serverKind;
     this.#serverKind = server.kind;
     if (previousKind === server.kind) return;
@@ -39,7 +42,7 @@ export class TransitionEventEmitter {
         forMs: server.forMs,
         was: server.was,
       });
-    const acceptsConnections = (server.kind === 'primary' || server.kind === 'replica') && isObserved;
+    const acceptsConnections = (server.kind === 'primary' || server.kind === 'replica') && hasResponded;
     if (previousKind === 'starting' && acceptsConnections)
       this.#emit('server-started', `PostgreSQL on ${member} accepts connections, as a ${server.kind}.`);
   }

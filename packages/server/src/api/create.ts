@@ -4,19 +4,19 @@
 import { type MemberId, parseBytes, UnderstudyError } from '@understudy/core/cluster';
 import { type Context, Hono, type MiddlewareHandler } from 'hono';
 import { secureHeaders } from 'hono/secure-headers';
+import { addDashboardRoutes } from './dashboard.ts';
 import { asUnderstudyError, httpStatusForError, toErrorResponse } from './errors.ts';
-import { createEventStream, EVENTS_LIMIT_DEFAULT, EVENTS_LIMIT_MAX } from './events.ts';
+import { createEventStream, DEFAULT_EVENTS_PER_RESPONSE, MAX_EVENTS_PER_RESPONSE } from './events.ts';
 import type { ClusterFacade, OperationRequest } from './facade.ts';
 import { checkHealth, HEALTH_CHECKS, type HealthCheckPath } from './health.ts';
-import { FailoverMetrics } from './metrics/failover-meter.ts';
+import { FailoverMetrics } from './metrics/failover-metrics.ts';
 import { buildOpenApiDocument } from './openapi.ts';
 import { addOperationRoutes, buildRestartRequest, resolveMemberId, validateRequest } from './operations.ts';
-import { addDashboardRoutes } from './page.ts';
-import { changesPrimary, planOperation } from './plan.ts';
+import { operationChangesPrimary, planOperation } from './plan.ts';
 import { removeUrlPassword } from './redact.ts';
 import { eventsQuerySchema, type PlanQueryParameters, planQuerySchema } from './schemas.ts';
-import { rejectCrossSiteRequests, requireLocalHostHeader, requireToken } from './security.ts';
-import { createStatementStream } from './statements.ts';
+import { rejectCrossSiteRequests, rejectDnsRebinding, requireToken } from './security.ts';
+import { createStatementSampleStream } from './statements.ts';
 import { addTopologyRoute } from './topology.ts';
 import { addTourRoutes } from './tour.ts';
 import type { StatusDocument } from './types.ts';
@@ -31,7 +31,10 @@ export interface ApiOptions {
    */
   readonly dashboardDirectory: string | null;
   readonly version: string;
-  /** The local member. A health check applies to this member unless the request names another. If neither is given, the check passes if any member satisfies it. */
+  /**
+   * The local member. A health check applies to this member unless the request names another. If neither is given, the
+   * check passes if any member satisfies it.
+   */
   readonly member?: MemberId;
   /** Idle time after which an event stream sends a keep-alive comment. */
   readonly keepAliveMs?: number;
@@ -41,7 +44,7 @@ export interface ApiOptions {
 export function createApi(facade: ClusterFacade, options: ApiOptions): Hono {
   const app = new Hono({ strict: false });
   app.use(secureHeaders({ strictTransportSecurity: false, contentSecurityPolicy: CONTENT_SECURITY_POLICY }));
-  app.use(requireLocalHostHeader(options.host));
+  app.use(rejectDnsRebinding(options.host));
   app.use(disableCaching);
   app.onError((error, c) => {
     const understudyError = asUnderstudyError(error);
@@ -86,8 +89,8 @@ const HEALTH_METHODS = ['GET', 'OPTIONS'];
 function addHealthRoutes(app: Hono, facade: ClusterFacade, localMember: MemberId | undefined): void {
   const respond = (c: Context, path: HealthCheckPath, id: string | undefined): Response => {
     const member = id === undefined && localMember !== undefined ? localMember : resolveMemberId(facade, id);
-    const { ok, body: respond } = checkHealth(facade.status(), { path, member, maxLagBytes: parseLagParameter(c) });
-    return c.req.method === 'OPTIONS' ? c.body(null, ok ? 200 : 503) : c.json(respond, ok ? 200 : 503);
+    const { ok, body } = checkHealth(facade.status(), { path, member, maxLagBytes: parseLagParameter(c) });
+    return c.req.method === 'OPTIONS' ? c.body(null, ok ? 200 : 503) : c.json(body, ok ? 200 : 503);
   };
   for (const path of Object.keys(HEALTH_CHECKS) as HealthCheckPath[]) {
     app.on(HEALTH_METHODS, `/${path}`, c => respond(c, path, c.req.query('member')));
@@ -110,7 +113,7 @@ function addReadRoutes(app: Hono, facade: ClusterFacade, options: ApiOptions): v
   app.get('/status', c => c.json(publicStatus(facade.status())));
   // Requires the token, because SQL statements reveal what an application does, even with the literals removed.
   app.get('/statements', rejectCrossSiteRequests(), requireToken(facade), c =>
-    c.body(createStatementStream(facade, options.keepAliveMs ?? KEEP_ALIVE_MS), 200, STREAM_HEADERS),
+    c.body(createStatementSampleStream(facade, options.keepAliveMs ?? KEEP_ALIVE_MS), 200, STREAM_HEADERS),
   );
   app.get('/samples', c => c.json({ samples: facade.statusSamples() }));
   app.get('/load', async c =>
@@ -125,7 +128,7 @@ function addReadRoutes(app: Hono, facade: ClusterFacade, options: ApiOptions): v
     const member = query.kind === 'move' ? (query.member ?? null) : resolveMemberId(facade, query.member);
     const request = toOperationRequest(member, query);
     const plan = planOperation(facade, request);
-    if (!plan.allowed || !changesPrimary(facade, request)) return c.json(plan);
+    if (!plan.allowed || !operationChangesPrimary(facade, request)) return c.json(plan);
     const unreplicatedDataWarnings = await facade.describeUnreplicatedData();
     return c.json({
       ...plan,
@@ -199,10 +202,10 @@ function toOperationRequest(
 }
 
 function respondWithEvents(c: Context, facade: ClusterFacade, keepAliveMs: number): Response {
-  const { after, limit = EVENTS_LIMIT_DEFAULT } = validateRequest(eventsQuerySchema, c.req.query());
+  const { after, limit = DEFAULT_EVENTS_PER_RESPONSE } = validateRequest(eventsQuerySchema, c.req.query());
   const lastEventId = Number(c.req.header('last-event-id') ?? Number.NaN);
   const afterId = Number.isSafeInteger(lastEventId) ? lastEventId : (after ?? null);
-  const cappedLimit = Math.min(limit, EVENTS_LIMIT_MAX);
+  const cappedLimit = Math.min(limit, MAX_EVENTS_PER_RESPONSE);
   if (!(c.req.header('accept') ?? '').includes('text/event-stream')) {
     return c.json({ events: facade.eventsAfter(afterId ?? 0, cappedLimit) });
   }

@@ -5,9 +5,9 @@ import { WakeSignal } from '../waiting.ts';
 import type { ClusterFacade } from './facade.ts';
 
 /** Maximum number of events in one response or stream chunk. */
-export const EVENTS_LIMIT_MAX = 2000;
+export const MAX_EVENTS_PER_RESPONSE = 2000;
 /** Number of events returned if the request has no `limit`. */
-export const EVENTS_LIMIT_DEFAULT = 100;
+export const DEFAULT_EVENTS_PER_RESPONSE = 100;
 
 export interface EventStreamOptions {
   /** Resume after this event ID. If null, start with the latest `limit` events. */
@@ -20,7 +20,9 @@ export interface EventStreamOptions {
 /**
  * Returns an endless stream of server-sent events.
  *
- * Nothing is queued per client. Each client has a cursor into the event log, and gets the next events after reading the previous chunk. A client that falls behind the oldest retained event receives a `gap` message and continues with that oldest event.
+ * Nothing is queued per client. Each client has a cursor into the event log, and gets the next events after reading the
+ * previous chunk. A client that falls behind the oldest retained event receives a `gap` message and continues with that
+ * oldest event.
  */
 export function createEventStream(facade: ClusterFacade, options: EventStreamOptions): ReadableStream<Uint8Array> {
   const encoder = new TextEncoder();
@@ -36,7 +38,7 @@ export function createEventStream(facade: ClusterFacade, options: EventStreamOpt
       },
       async pull(controller) {
         while (!closed) {
-          const events = facade.eventsAfter(lastId ?? 0, lastId === null ? options.limit : EVENTS_LIMIT_MAX);
+          const events = facade.eventsAfter(lastId ?? 0, lastId === null ? options.limit : MAX_EVENTS_PER_RESPONSE);
           const chunk = formatGap(lastId, events[0]) + events.map(formatSseEvent).join('');
           lastId = events.at(-1)?.id ?? lastId ?? 0;
           if (chunk !== '') return controller.enqueue(encoder.encode(chunk));

@@ -85,23 +85,38 @@ export interface ClusterFacade {
   perform(request: OperationRequest, timeoutMs: number): Promise<OperationResult>;
   /** Returns the steps that a restart or an upgrade would take now. Throws `UnderstudyError`. */
   planRestart(request: RestartRequest): readonly RestartStep[];
-  /** Returns the reason why the `release` operation (stop managing the cluster) would be refused now, or null if the operation is allowed. */
+  /**
+   * Returns the reason why the `release` operation (stop managing the cluster) would be refused now, or null if the
+   * operation is allowed.
+   */
   findReleaseRefusal(): UnderstudyError | null;
   /**
    * Returns what promoting this standby cluster would do now. Throws `UnderstudyError` if the promotion would be
    * refused.
    */
   checkPromotion(options: ClusterPromotionOptions): Extract<ClusterPromotionCheck, { kind: 'ready' }>;
-  /** Throws `UnderstudyError` if this cluster cannot become a standby of the cluster at `standbyOf`. The check is local and does not connect to `standbyOf`. */
+  /**
+   * Throws `UnderstudyError` if this cluster cannot become a standby of the cluster at `standbyOf`. The check is local
+   * and does not connect to `standbyOf`.
+   */
   checkDemotion(standbyOf: string): void;
-  /** Where `add-replica` puts a new member. `here`: the operation creates the member on this machine. `elsewhere`: an operator must start the member on another machine. */
+  /**
+   * Where `add-replica` puts a new member. `here`: the operation creates the member on this machine. `elsewhere`: an
+   * operator must start the member on another machine.
+   */
   readonly newMemberLocation: 'here' | 'elsewhere';
-  /** The user's pre-existing PostgreSQL server. Set only in a single-machine cluster that `understudy adopt` created from that server. */
+  /**
+   * The user's pre-existing PostgreSQL server. Set only in a single-machine cluster that `understudy adopt` created
+   * from that server.
+   */
   readonly adoptedServer?: { readonly member: MemberId; readonly dataDirectory: string } | null;
   readonly tour: TourController;
   /** The bearer token that operations require. */
   readonly token: string;
-  /** Returns a connection URL. The URL for `router` points to the proxy. The URLs for `primary` and `replica` point directly to a server. */
+  /**
+   * Returns a connection URL. The URL for `router` points to the proxy. The URLs for `primary` and `replica` point
+   * directly to a server.
+   */
   url(role: 'router' | 'primary' | 'replica'): string;
   /**
    * Like `url`, but omits the stored password if the superuser's password has been changed on the server. The role
@@ -121,7 +136,7 @@ export type ConnectionUrlRole = 'router' | 'primary' | 'replica' | 'agent';
 
 /** Controls the guided tour on the running cluster. Refusals and failures are thrown as `UnderstudyError`. */
 export interface TourController {
-  document(): TourStatus;
+  status(): TourStatus;
   /** Creates the sample blog and starts its readers and its writer. */
   start(): Promise<TourStatus>;
   /** Runs one chapter of the tour, and resolves when the chapter has finished. */

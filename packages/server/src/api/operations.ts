@@ -11,7 +11,10 @@ import { rejectCrossSiteRequests, requireToken } from './security.ts';
 /** Request bodies hold only a name and a few numbers. */
 const BODY_LIMIT_BYTES = 16 * 1024;
 
-/** How long to wait for an operation if the request sets no timeout. The long timeout is for operations that copy all data or act on every server in turn. */
+/**
+ * How long to wait for an operation if the request sets no timeout. The long timeout is for operations that copy all
+ * data or act on every server in turn.
+ */
 const DEFAULT_TIMEOUT_MS = { normal: 30_000, long: 600_000 } as const;
 
 const LONG_OPERATIONS: ReadonlySet<OperationRequest['kind']> = new Set([
@@ -43,8 +46,8 @@ export interface ApiOperation {
  * The largest timeout that a request may set. After the timeout the API returns `timed-out`, and the operation
  * continues.
  */
-const TIMEOUT_MS_MAX = 3_600_000;
-const timeoutMs = z.number().int().min(1).max(TIMEOUT_MS_MAX).optional();
+const MAX_TIMEOUT_MS = 3_600_000;
+const timeoutMs = z.number().int().min(1).max(MAX_TIMEOUT_MS).optional();
 const timeoutOnlyBody = z.strictObject({ timeoutMs });
 const optionalBoolean = z.boolean().optional();
 
@@ -168,7 +171,10 @@ export function addOperationRoutes(app: Hono, facade: ClusterFacade): void {
   }
 }
 
-/** Builds a restart request for the member `id`, for all members, or (by default) for the members on which a changed setting needs a restart. Throws `bad-request` if both `id` and `all` are given. */
+/**
+ * Builds a restart request for the member `id`, for all members, or (by default) for the members on which a changed
+ * setting needs a restart. Throws `bad-request` if both `id` and `all` are given.
+ */
 export function buildRestartRequest(id: MemberId | null, all: boolean): RestartRequest {
   if (id !== null && all) throw new UnderstudyError('bad-request', { why: 'name a member, or say all' });
   return { kind: 'restart', which: id !== null ? { kind: 'member', id } : { kind: all ? 'all' : 'pending' } };

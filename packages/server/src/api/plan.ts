@@ -14,7 +14,10 @@ import type { ClusterFacade, OperationRequest } from './facade.ts';
 import { formatLagBehindSource, formatPromotionWarnings } from './promotion-messages.ts';
 import type { MemberStatus, PlanResponse, StatusDocument } from './types.ts';
 
-/** Operations that are refused in a standby cluster. Such a cluster replicates from another cluster and has no primary of its own. */
+/**
+ * Operations that are refused in a standby cluster. Such a cluster replicates from another cluster and has no primary
+ * of its own.
+ */
 export const OPERATIONS_REQUIRING_PRIMARY: ReadonlySet<OperationRequest['kind']> = new Set([
   'switchover',
   'failover',
@@ -36,8 +39,11 @@ export function planOperation(facade: PlanFacade, request: OperationRequest): Pl
   }
 }
 
-/** True if the operation makes another member the primary. Data that exists only on the current primary is then lost, so the caller adds warnings to the plan. */
-export function changesPrimary(
+/**
+ * True if the operation makes another member the primary. Data that exists only on the current primary is then lost, so
+ * the caller adds warnings to the plan.
+ */
+export function operationChangesPrimary(
   facade: Pick<ClusterFacade, 'planRestart' | 'status'>,
   request: OperationRequest,
 ): boolean {
@@ -109,7 +115,7 @@ function planSwitchover(status: StatusDocument, memberSpecs: ClusterState['membe
   if (status.paused) throw new UnderstudyError('cluster-paused');
   if (status.primary === null || status.verdict === 'no-primary')
     throw new UnderstudyError('no-primary', { why: status.summary });
-  const target = to === null ? chooseSwitchoverTarget(status, memberSpecs) : requireMember(status, to);
+  const target = to === null ? predictSwitchoverTarget(status, memberSpecs) : requireMember(status, to);
   if (target === null)
     throw new UnderstudyError('intent-refused', { why: 'No replica is running, so there is nobody to switch to.' });
   if (target.id === status.primary)
@@ -135,7 +141,7 @@ function planSwitchover(status: StatusDocument, memberSpecs: ClusterState['membe
 function planFailover(status: StatusDocument, to: MemberId | null, acceptDataLoss: boolean): Plan {
   if (status.paused) throw new UnderstudyError('cluster-paused');
   const candidates = eligibleReplicas(status);
-  const target = to === null ? chooseFailoverTarget(candidates) : requireMember(status, to);
+  const target = to === null ? predictFailoverTarget(candidates) : requireMember(status, to);
   if (target === null)
     throw new UnderstudyError('no-primary', { why: 'no replica is running that could become the primary' });
   if (target.applyDelayMs !== undefined)
@@ -330,7 +336,7 @@ function planShutdown({ primary, router }: StatusDocument): readonly string[] {
 function requireMember(status: StatusDocument, id: MemberId): MemberStatus {
   const member = status.members.find(candidate => candidate.id === id);
   if (!member)
-    throw new UnderstudyError('unknown-member', { id, members: status.members.map(each => each.id).join(', ') });
+    throw new UnderstudyError('unknown-member', { id, members: status.members.map(known => known.id).join(', ') });
   return member;
 }
 
@@ -340,8 +346,12 @@ function eligibleReplicas(status: StatusDocument): readonly MemberStatus[] {
   );
 }
 
-/** Predicts the target of a switchover if the operator named none. Lag does not matter, because the old primary shuts down cleanly and sends all its WAL first. The highest priority wins, then the alphabetically first name. With synchronous replication, only synchronous standbys qualify. Mirrors `chooseSwitchoverTarget` in core. */
-function chooseSwitchoverTarget(status: StatusDocument, memberSpecs: ClusterState['members']): MemberStatus | null {
+/**
+ * Predicts the target of a switchover if the operator named none. Lag does not matter, because the old primary shuts
+ * down cleanly and sends all its WAL first. The highest priority wins, then the alphabetically first name. With
+ * synchronous replication, only synchronous standbys qualify. Mirrors `predictSwitchoverTarget` in core.
+ */
+function predictSwitchoverTarget(status: StatusDocument, memberSpecs: ClusterState['members']): MemberStatus | null {
   const eligible = eligibleReplicas(status).filter(
     ({ id, inCohort }) => memberSpecs[id]?.nofailover !== true && (inCohort || status.durability.acks === 0),
   );
@@ -349,8 +359,11 @@ function chooseSwitchoverTarget(status: StatusDocument, memberSpecs: ClusterStat
   return eligible.toSorted((a, b) => priority(b) - priority(a) || (a.id < b.id ? -1 : 1))[0] ?? null;
 }
 
-/** Predicts the winner of an election from the status document: synchronous standbys first, then the smallest lag, then the alphabetically first name. The actual election may choose differently. */
-function chooseFailoverTarget(candidates: readonly MemberStatus[]): MemberStatus | null {
+/**
+ * Predicts the winner of an election from the status document: synchronous standbys first, then the smallest lag, then
+ * the alphabetically first name. The actual election may choose differently.
+ */
+function predictFailoverTarget(candidates: readonly MemberStatus[]): MemberStatus | null {
   const rank = (member: MemberStatus): number => (member.inCohort ? 0 : 1);
   const lag = (member: MemberStatus): number => member.lagBytes ?? Number.MAX_SAFE_INTEGER;
   return candidates.toSorted((a, b) => rank(a) - rank(b) || lag(a) - lag(b) || a.id.localeCompare(b.id))[0] ?? null;

@@ -1,4 +1,5 @@
-// The messages that explain the consequences of promoting a standby cluster. The "source" is the cluster that the standby cluster replicates from.
+// The messages that explain the consequences of promoting a standby cluster. The "source" is the cluster that the
+// standby cluster replicates from.
 
 import { formatDuration } from '@understudy/core/cluster';
 import type { ClusterPromotionCheck, LagBehindSource } from '@understudy/core/failover';

@@ -1,4 +1,5 @@
-// Zod schemas for the requests and responses of the HTTP API. The OpenAPI document is generated from these schemas. The fields are documented on the corresponding TypeScript types in `types.ts`.
+// Zod schemas for the requests and responses of the HTTP API. The OpenAPI document is generated from these schemas. The
+// fields are documented on the corresponding TypeScript types in `types.ts`.
 
 import {
   ELECTION_TRIGGERS,

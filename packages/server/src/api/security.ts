@@ -14,9 +14,11 @@ export function isLoopback(host: string): boolean {
 /**
  * If the API listens on a loopback address, rejects requests whose Host header is not a loopback name.
  *
- * In a DNS rebinding attack, a website resolves its own name to 127.0.0.1, so that its scripts can read the API's responses as same-origin. The Host header of such a request still carries the website's name. A request without a Host header is allowed: HTTP/1.0 health checks omit the header, and browsers never do.
+ * In a DNS rebinding attack, a website resolves its own name to 127.0.0.1, so that its scripts can read the API's
+ * responses as same-origin. The Host header of such a request still carries the website's name. A request without a
+ * Host header is allowed: HTTP/1.0 health checks omit the header, and browsers never do.
  */
-export function requireLocalHostHeader(listenHost: string): MiddlewareHandler {
+export function rejectDnsRebinding(listenHost: string): MiddlewareHandler {
   return async (c, next) => {
     const host = c.req.header('host');
     if (isLoopback(listenHost) && host !== undefined) {
@@ -28,7 +30,10 @@ export function requireLocalHostHeader(listenHost: string): MiddlewareHandler {
   };
 }
 
-/** Rejects requests that a page of another website has made, based on the Sec-Fetch-Site and Origin headers. Non-browser clients send neither header and are allowed. */
+/**
+ * Rejects requests that a page of another website has made, based on the Sec-Fetch-Site and Origin headers. Non-browser
+ * clients send neither header and are allowed.
+ */
 export function rejectCrossSiteRequests(): MiddlewareHandler {
   return async (c, next) => {
     const site = c.req.header('sec-fetch-site');

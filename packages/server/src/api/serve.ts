@@ -17,13 +17,18 @@ export interface ApiServer {
   readonly host: string;
   /** The port that was actually bound, even if 0 was requested. */
   readonly port: number;
-  /** Uses the given certificate for new connections. Throws if the certificate is invalid. Does nothing on plain HTTP. */
+  /**
+   * Uses the given certificate for new connections. Throws if the certificate is invalid. Does nothing on plain HTTP.
+   */
   replaceCertificate(tls: ApiTlsCredentials): void;
   /** Stops accepting requests, ends event streams, and resolves when the port is free. */
   close(): Promise<void>;
 }
 
-/** How long `close` waits for responses in progress before destroying their connections. A limit is needed because event streams never end by themselves. */
+/**
+ * How long `close` waits for responses in progress before destroying their connections. A limit is needed because event
+ * streams never end by themselves.
+ */
 const CLOSE_GRACE_MS = 500;
 
 /** Starts listening, with HTTPS if `tls` is given. Throws `port-taken`. */

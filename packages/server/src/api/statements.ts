@@ -8,7 +8,7 @@ import type { ClusterFacade } from './facade.ts';
 const BACKLOG_LIMIT = 20;
 
 /** Returns a stream of statement samples. The router takes samples only while such a stream is open. */
-export function createStatementStream(facade: ClusterFacade, keepAliveMs: number): ReadableStream<Uint8Array> {
+export function createStatementSampleStream(facade: ClusterFacade, keepAliveMs: number): ReadableStream<Uint8Array> {
   const encoder = new TextEncoder();
   const backlog: StatementSample[] = [];
   let unwatch = (): void => {};

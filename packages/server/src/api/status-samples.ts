@@ -4,7 +4,7 @@ import type { StatusDocument, StatusSample } from './types.ts';
 
 /** One sample per second, for five minutes. */
 const SAMPLE_INTERVAL_MS = 1000;
-const SAMPLES_MAX = 300;
+const MAX_SAMPLES = 300;
 
 /** Extracts the lag and the traffic counters from a status document. */
 export function toStatusSample(status: StatusDocument, atMs: number): StatusSample {
@@ -19,7 +19,10 @@ export function toStatusSample(status: StatusDocument, atMs: number): StatusSamp
   };
 }
 
-/** Samples the status periodically and keeps the samples of the last few minutes. The sampling timer does not keep the process alive. */
+/**
+ * Samples the status periodically and keeps the samples of the last few minutes. The sampling timer does not keep the
+ * process alive.
+ */
 export class StatusSampler {
   readonly #samples: StatusSample[] = [];
   readonly #timer: NodeJS.Timeout;
@@ -27,7 +30,7 @@ export class StatusSampler {
   constructor(status: () => StatusDocument) {
     this.#timer = setInterval(() => {
       this.#samples.push(toStatusSample(status(), Date.now()));
-      if (this.#samples.length > SAMPLES_MAX) this.#samples.shift();
+      if (this.#samples.length > MAX_SAMPLES) this.#samples.shift();
     }, SAMPLE_INTERVAL_MS).unref();
   }
 

@@ -1,4 +1,5 @@
-// GET /topology, a long-polling endpoint that returns the current primary and replicas. Its clients are routers embedded in applications.
+// GET /topology, a long-polling endpoint that returns the current primary and replicas. Its clients are routers
+// embedded in applications.
 
 import { formatLsn } from '@understudy/core/cluster';
 import type { Topology } from '@understudy/core/routing';

@@ -134,9 +134,15 @@ export interface MemberStatus {
   readonly pendingRestart?: readonly string[] | undefined;
   /** The configured apply delay. Present only for a delayed replica. */
   readonly applyDelayMs?: number | undefined;
-  /** Present only for a cascading replica. `upstream` is the member that the replica is configured to stream from. `from` is the member that it streams from now, or null if it is not streaming. */
+  /**
+   * Present only for a cascading replica. `upstream` is the member that the replica is configured to stream from.
+   * `from` is the member that it streams from now, or null if it is not streaming.
+   */
   readonly cascade?: { readonly upstream: MemberId; readonly from: MemberId | null } | undefined;
-  /** Present on the standby leader: the one member of a standby cluster that streams from the source cluster. The other members stream from the standby leader. */
+  /**
+   * Present on the standby leader: the one member of a standby cluster that streams from the source cluster. The other
+   * members stream from the standby leader.
+   */
   readonly standbyLeader?: true | undefined;
   /** True if the member is one of the synchronous standbys. */
   readonly inCohort: boolean;
@@ -177,7 +183,10 @@ export interface RouterStatus {
   readonly traffic?: RouterTraffic | undefined;
 }
 
-/** The JSON response of GET /events, oldest event first. In the server-sent events format, each event is one message with the same fields, and the event's `id` can be sent as Last-Event-ID to resume. */
+/**
+ * The JSON response of GET /events, oldest event first. In the server-sent events format, each event is one message
+ * with the same fields, and the event's `id` can be sent as Last-Event-ID to resume.
+ */
 export interface EventsResponse {
   readonly events: readonly ClusterEvent[];
 }
@@ -228,7 +237,10 @@ export interface PlanResponse {
   readonly steps: readonly string[];
   /** Null if the operation is allowed. */
   readonly refusal: ErrorBody | null;
-  /** The data-loss warnings among `steps`. Each describes data that a change of primary would lose or leave behind. Absent if there are none. */
+  /**
+   * The data-loss warnings among `steps`. Each describes data that a change of primary would lose or leave behind.
+   * Absent if there are none.
+   */
   readonly losses?: readonly string[] | undefined;
 }
 

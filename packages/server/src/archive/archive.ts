@@ -1,6 +1,9 @@
-// Reads and writes the contents of an archive: WAL, timeline histories, base backups and a few JSON records. This module defines the object names, and an `ArchiveStorage` stores the objects.
+// Reads and writes the contents of an archive: WAL, timeline histories, base backups and a few JSON records. This
+// module defines the object names, and an `ArchiveStorage` stores the objects.
 //
-// WAL and backup objects are written once. An object's name is derived from its position in the WAL or in the backup, so a write can safely be repeated. In contrast, `position.json` is overwritten regularly. That file records the time up to which all acknowledged commits are archived.
+// WAL and backup objects are written once. An object's name is derived from its position in the WAL or in the backup,
+// so a write can safely be repeated. In contrast, `position.json` is overwritten regularly. That file records the time
+// up to which all acknowledged commits are archived.
 
 import {
   type ArchivedBackup,
@@ -24,7 +27,10 @@ import { parseTimelineHistory } from '../postgres/formats/timeline-files.ts';
 import { compressArchiveObject, decompressArchiveObject } from './compression.ts';
 import { ArchiveError, type ArchiveStorage } from './storage/storage.ts';
 
-/** Identifies the cluster that owns an archive. This record is the first object written to an archive, and never changes. */
+/**
+ * Identifies the cluster that owns an archive. This record is the first object written to an archive, and never
+ * changes.
+ */
 export interface ArchiveOwner {
   readonly schema: 1;
   /**
@@ -61,7 +67,10 @@ export interface BackupRecord {
   readonly tablespaces?: readonly { readonly oid: string; readonly endBytes: number }[];
 }
 
-/** The maximum number of attempts to list the archive's objects. A listing is repeated if the archiver may have changed the objects in the meantime. */
+/**
+ * The maximum number of attempts to list the archive's objects. A listing is repeated if the archiver may have changed
+ * the objects in the meantime.
+ */
 const MAX_LISTING_ATTEMPTS = 10;
 
 const OWNER_FILE = 'archive.json';
@@ -78,7 +87,11 @@ export class Archive {
     this.owner = owner;
   }
 
-  /** Plans the recovery to a target. If the archiver merges partial WAL segments during a listing, the listing can miss both the partial objects and the merged object, which looks like a gap in the WAL. If the plan ends at a gap, this method therefore lists the archive and plans again. */
+  /**
+   * Plans the recovery to a target. If the archiver merges partial WAL segments during a listing, the listing can miss
+   * both the partial objects and the merged object, which looks like a gap in the WAL. If the plan ends at a gap, this
+   * method therefore lists the archive and plans again.
+   */
   async planRecovery(target: RecoveryTarget): Promise<RecoveryPlanResult> {
     for (let attempt = 1; ; attempt += 1) {
       const result = planRecovery(await this.readListing(), target);
@@ -95,7 +108,8 @@ export class Archive {
   /**
    * Opens this cluster's archive. If none exists and `mayCreate` is true, creates it.
    *
-   * `mayCreate` should be false once the archive has existed. The mount point of an unmounted disk looks like an empty directory, and an archive created in that directory would be hidden when the disk is mounted again.
+   * `mayCreate` should be false once the archive has existed. The mount point of an unmounted disk looks like an empty
+   * directory, and an archive created in that directory would be hidden when the disk is mounted again.
    *
    * @throws `archive-foreign` if the archive belongs to another cluster.
    * @throws `archive-unreachable` if no archive exists and `mayCreate` is false.
@@ -118,7 +132,11 @@ export class Archive {
     return content === null ? null : positionFromJson(readJson<PositionJson>(POSITION_FILE, content));
   }
 
-  /** Records how far the archive is complete, after checking that the archive still exists. If the archive's disk was unmounted, the preceding writes may have gone into the empty mount point. In that case this method throws `archive-unreachable`, so that the same WAL is archived again when the disk is back. */
+  /**
+   * Records how far the archive is complete, after checking that the archive still exists. If the archive's disk was
+   * unmounted, the preceding writes may have gone into the empty mount point. In that case this method throws
+   * `archive-unreachable`, so that the same WAL is archived again when the disk is back.
+   */
   async setPosition(position: ArchivedPosition): Promise<void> {
     if ((await this.storage.read(OWNER_FILE)) === null) throw archiveMissingError(this.storage);
     await this.storage.replace(POSITION_FILE, toJson(positionToJson(position)));
@@ -136,7 +154,12 @@ export class Archive {
     return await decompressArchiveObject(name, await this.#readRequired(name));
   }
 
-  /** Assembles a full-size WAL segment from its parts, padded with zeros as PostgreSQL expects. A part is an archive object that holds a range of the segment. If the archiver has merged the given parts since they were listed, this method looks up the merged objects, which cover at least the same range. Throws `archive-missing` if the range cannot be found. */
+  /**
+   * Assembles a full-size WAL segment from its parts, padded with zeros as PostgreSQL expects. A part is an archive
+   * object that holds a range of the segment. If the archiver has merged the given parts since they were listed, this
+   * method looks up the merged objects, which cover at least the same range. Throws `archive-missing` if the range
+   * cannot be found.
+   */
   async readSegment({ startLsn, parts }: RecoverySegment): Promise<Buffer> {
     const { timeline, endLsn } = parts.at(-1)!;
     for (let attempt = 1, currentParts = parts; ; attempt += 1) {
@@ -207,7 +230,10 @@ export class Archive {
     return await decompressArchiveObject(name, await this.#readRequired(name));
   }
 
-  /** Completes a backup by writing its manifest and its record. Throws `archive-missing` if a chunk of the backup is missing. */
+  /**
+   * Completes a backup by writing its manifest and its record. Throws `archive-missing` if a chunk of the backup is
+   * missing.
+   */
   async putBackup(record: BackupRecord, manifest: Buffer): Promise<void> {
     const listed = new Set(await this.storage.list(`base/${record.id}/`));
     const missing = record.pieces.find(name => !listed.has(name));
@@ -219,7 +245,7 @@ export class Archive {
   }
 
   async readManifest(id: string): Promise<Buffer> {
-    const name = (await this.storage.list(`base/${id}/`)).find(each => each.includes('/backup_manifest.'));
+    const name = (await this.storage.list(`base/${id}/`)).find(objectName => objectName.includes('/backup_manifest.'));
     if (name === undefined) throw new ArchiveError('archive-damaged', `base/${id} has no manifest`);
     return await decompressArchiveObject(name, await this.#readRequired(name));
   }
@@ -232,7 +258,10 @@ export class Archive {
     return records.toSorted((a, b) => a.endedAtMs - b.endedAtMs);
   }
 
-  /** Removes a backup. The record is removed first, so that a partly removed backup is never mistaken for a complete one. */
+  /**
+   * Removes a backup. The record is removed first, so that a partly removed backup is never mistaken for a complete
+   * one.
+   */
   async removeBackup(id: string): Promise<void> {
     await this.storage.remove(`base/${id}/backup.json`);
     for (const name of await this.storage.list(`base/${id}/`)) await this.storage.remove(name);
@@ -260,7 +289,10 @@ export class Archive {
     await this.storage.replace('state-copy.json', toJson(state));
   }
 
-  /** Records that the cluster was restored onto a new timeline. If a failed attempt left a record for the same timeline, that record is overwritten; the failed attempt never used the timeline. */
+  /**
+   * Records that the cluster was restored onto a new timeline. If a failed attempt left a record for the same timeline,
+   * that record is overwritten; the failed attempt never used the timeline.
+   */
   async recordRestore(restore: InPlaceRestore): Promise<void> {
     await this.storage.replace(`set-back/${restore.timeline}.json`, toJson(restore));
   }

@@ -1,4 +1,6 @@
-// The archiver's main loops. On the primary's machine, the archiver streams WAL into the archive and triggers base backups. On every machine, it advances the archive slot of each local server. An archive slot is a replication slot that makes the server keep its WAL until that WAL is archived.
+// The archiver's main loops. On the primary's machine, the archiver streams WAL into the archive and triggers base
+// backups. On every machine, it advances the archive slot of each local server. An archive slot is a replication slot
+// that makes the server keep its WAL until that WAL is archived.
 
 import type { ArchivedPosition, ArchiveStatus } from '@understudy/core/archive';
 import { type EventKind, formatLsn, type Lsn, lagBytes, type MemberId } from '@understudy/core/cluster';
@@ -16,11 +18,17 @@ import { abortableSleep, archiveWal, queryWalInfo } from './wal-session.ts';
 
 /** How often the archive slots are advanced. */
 const SLOTS_INTERVAL_MS = 10_000;
-/** How often the archive's position is saved while no new WAL arrives. Each save advances the time up to which the archive is known to be complete. */
+/**
+ * How often the archive's position is saved while no new WAL arrives. Each save advances the time up to which the
+ * archive is known to be complete.
+ */
 const IDLE_POSITION_INTERVAL_MS = 5000;
 const MIN_BACKOFF_MS = 250;
 const MAX_BACKOFF_MS = 10_000;
-/** How long a failure must last before it raises an alarm. A failure of the PostgreSQL server gets more time than a storage failure, because the agent already reports server failures. */
+/**
+ * How long a failure must last before it raises an alarm. A failure of the PostgreSQL server gets more time than a
+ * storage failure, because the agent already reports server failures.
+ */
 const STORAGE_ALARM_AFTER_MS = 20_000;
 const SERVER_ALARM_AFTER_MS = 300_000;
 const SERVER_TIMEOUT_MS = 5000;
@@ -103,7 +111,9 @@ export class Archiver {
     }
   }
 
-  /** The primary if it runs on this machine, otherwise null. Only the archiver on the primary's machine archives WAL. */
+  /**
+   * The primary if it runs on this machine, otherwise null. Only the archiver on the primary's machine archives WAL.
+   */
   get #localPrimary(): ArchiverServerAddress | null {
     return this.#topology.primary?.isLocal ? this.#topology.primary : null;
   }
@@ -161,7 +171,11 @@ export class Archiver {
     await archive.setPosition(this.#position);
   }
 
-  /** Saves the position of newly archived WAL, starts a backup if one is due, and reports the status. The status shows only a position that has been saved in the archive, so users are never offered a recovery target beyond the saved position. */
+  /**
+   * Saves the position of newly archived WAL, starts a backup if one is due, and reports the status. The status shows
+   * only a position that has been saved in the archive, so users are never offered a recovery target beyond the saved
+   * position.
+   */
   async #recordProgress(archive: Archive, position: ArchivedPosition, serverLsn: Lsn): Promise<void> {
     const hasAdvanced = position.lsn !== this.#position?.lsn || position.timeline !== this.#position.timeline;
     const now = performance.now();
@@ -179,7 +193,10 @@ export class Archiver {
     this.#sendStatus();
   }
 
-  /** Periodically advances the local archive slots to the archived position, even if another machine does the archiving. The agents create these slots, and drop them when archiving is turned off. */
+  /**
+   * Periodically advances the local archive slots to the archived position, even if another machine does the archiving.
+   * The agents create these slots, and drop them when archiving is turned off.
+   */
   async #slotLoop(): Promise<void> {
     while (!this.#stopController.signal.aborted) {
       await abortableSleep(SLOTS_INTERVAL_MS, this.#stopController.signal).catch(() => undefined);
@@ -206,7 +223,8 @@ export class Archiver {
    * Advances the archive slots of the local servers to the archived position. Two kinds of server are skipped:
    *
    * - An unreachable server, which just retains its WAL a while longer.
-   * - A server on a different timeline than the archive. On that server the same LSN refers to different WAL, which may not be archived yet. This happens after a point-in-time restore, when the archive's LSN is ahead of the server's.
+   * - A server on a different timeline than the archive. On that server the same LSN refers to different WAL, which may
+   *   not be archived yet. This happens after a point-in-time restore, when the archive's LSN is ahead of the server's.
    */
   async #advanceSlots({ timeline, lsn }: ArchivedPosition): Promise<void> {
     const { primary, replicas } = this.#topology;

@@ -2,7 +2,7 @@
 
 import {
   type ArchivedPosition,
-  chooseIncrementalBase,
+  chooseBaseForIncrementalBackup,
   findExpiredObjects,
   isBackupDue,
   isBackupUsable,
@@ -36,7 +36,10 @@ export interface BackupSchedulerOptions {
   readonly emit: (kind: EventKind, member: MemberId | null, message: string) => void;
 }
 
-/** Takes base backups when they are due, verifies them periodically by a test restore, and removes backups and WAL that are past the retention period. */
+/**
+ * Takes base backups when they are due, verifies them periodically by a test restore, and removes backups and WAL that
+ * are past the retention period.
+ */
 export class BackupScheduler {
   readonly #options: BackupSchedulerOptions;
   readonly #stopController = new AbortController();
@@ -110,7 +113,8 @@ export class BackupScheduler {
       await this.#takeBackup(archive, position, topology);
       await this.#cleanUp(archive);
     }
-    // Skip the test restore if a backup was just taken. Otherwise a new cluster would run its first backup and its first test restore back to back, while the machine is already busy with the setup.
+    // Skip the test restore if a backup was just taken. Otherwise a new cluster would run its first backup and its
+    // first test restore back to back, while the machine is already busy with the setup.
     const isVerifyDue =
       Date.now() - (this.#verifiedAtMs ?? 0) >= this.#options.verifyIntervalMs &&
       performance.now() >= this.#nextVerifyAtMs;
@@ -140,21 +144,23 @@ export class BackupScheduler {
   /**
    * Takes a backup from a replica, to keep the load off the primary. There are two fallbacks:
    *
-   * 1. The primary is used if there is no replica, if the replica's backup fails, or if that backup ends before the start of the archived WAL.
-   * 2. A full backup is taken if the incremental backup fails. That happens on a server that was cloned or rewound since the last full backup.
+   * 1. The primary is used if there is no replica, if the replica's backup fails, or if that backup ends before the
+   *    start of the archived WAL.
+   * 2. A full backup is taken if the incremental backup fails. That happens on a server that was cloned or rewound
+   *    since the last full backup.
    */
   async #takeBackup(
     archive: Archive,
     position: ArchivedPosition,
     { primary, replicas }: ArchiverTopology,
   ): Promise<void> {
-    const sources = [...replicas.slice(0, 1), ...(primary ? [primary] : [])];
+    const servers = [...replicas.slice(0, 1), ...(primary ? [primary] : [])];
     const backupsWithSize = this.#backups.map(record => ({ ...toArchivedBackup(record), bytes: record.bytes }));
     // After a failed test restore, the existing backups may be damaged, so take a full backup.
     const baseBackupId = this.#hasFailedVerification
       ? null
-      : chooseIncrementalBase(backupsWithSize, position, this.#options.retentionMs, Date.now());
-    const attempts = [...new Set([baseBackupId, null])].flatMap(base => sources.map(server => ({ server, base })));
+      : chooseBaseForIncrementalBackup(backupsWithSize, position, this.#options.retentionMs, Date.now());
+    const attempts = [...new Set([baseBackupId, null])].flatMap(base => servers.map(server => ({ server, base })));
     for (const [i, { server, base }] of attempts.entries()) {
       try {
         const record = await takeBaseBackup(

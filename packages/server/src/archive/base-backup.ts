@@ -23,9 +23,12 @@ const CHUNK_BYTES = 16 * 1024 * 1024;
 const MAX_PENDING_CHUNKS = 4;
 
 /**
- * Takes a base backup of a running primary or replica, and verifies it against PostgreSQL's backup manifest. The backup includes the WAL needed to make it consistent. After an error the partial backup is removed at once, in case the archive has run out of space.
+ * Takes a base backup of a running primary or replica, and verifies it against PostgreSQL's backup manifest. The backup
+ * includes the WAL needed to make it consistent. After an error the partial backup is removed at once, in case the
+ * archive has run out of space.
  *
- * @param fullBackupId ID of an earlier full backup. If the server has `summarize_wal` on, it sends only the changes since that backup.
+ * @param fullBackupId ID of an earlier full backup. If the server has `summarize_wal` on, it sends only the changes
+ *   since that backup.
  * @throws `clone-unverified`, `ArchiveError`, and the errors of `withConnection`.
  */
 export async function takeBaseBackup(
@@ -112,7 +115,10 @@ export function parseManifestWalRange(manifest: Buffer): { timeline: number; sta
   return { timeline: last.Timeline, startLsn: parseLsn(first['Start-LSN']), endLsn: parseLsn(last['End-LSN']) };
 }
 
-/** Splits the tar stream into chunks and uploads them. The sink also parses the stream as a restore would, to compute the files' checksums. */
+/**
+ * Splits the tar stream into chunks and uploads them. The sink also parses the stream as a restore would, to compute
+ * the files' checksums.
+ */
 class ChunkSink implements BackupSink {
   bytes = 0;
   /**
@@ -123,7 +129,7 @@ class ChunkSink implements BackupSink {
   readonly manifest: Buffer[] = [];
   readonly #archive: Archive;
   readonly #backupId: string;
-  readonly #digests = new TarArchiveHasher(() => this.#resumeIfPossible());
+  readonly #hasher = new TarArchiveHasher(() => this.#resumeIfPossible());
   readonly #chunkUploads: Promise<{ readonly name: string; readonly bytes: number }>[] = [];
   /** Buffers of uploaded chunks are reused, because allocating one costs more than filling it. */
   readonly #freeBuffers: Buffer[] = [];
@@ -145,7 +151,7 @@ class ChunkSink implements BackupSink {
   beginArchive(tablespace: Tablespace | null): void {
     if (this.#tablespace !== null) this.tablespaces.push({ oid: this.#tablespace.oid, endBytes: this.bytes });
     this.#tablespace = tablespace;
-    this.#digests.begin(tablespace);
+    this.#hasher.begin(tablespace);
   }
 
   writeArchive(data: Buffer): boolean {
@@ -158,7 +164,7 @@ class ChunkSink implements BackupSink {
       this.#currentChunkBytes += bytes;
       if (this.#currentChunkBytes === CHUNK_BYTES) this.#uploadChunk(this.#currentChunk);
     }
-    this.#digests.write(markBufferFreeable(data));
+    this.#hasher.write(markBufferFreeable(data));
     return this.#hasCapacity;
   }
 
@@ -176,7 +182,7 @@ class ChunkSink implements BackupSink {
   /** Uploads the last chunk and waits for all uploads. */
   async end(): Promise<{ digests: ReadonlyMap<string, FileDigest>; pieces: readonly string[]; storedBytes: number }> {
     if (this.#currentChunk !== null) this.#uploadChunk(this.#currentChunk);
-    const [digests, pieces] = await Promise.all([this.#digests.end(), Promise.all(this.#chunkUploads)]);
+    const [digests, pieces] = await Promise.all([this.#hasher.end(), Promise.all(this.#chunkUploads)]);
     return {
       digests,
       pieces: pieces.map(({ name }) => name),
@@ -186,12 +192,12 @@ class ChunkSink implements BackupSink {
 
   /** Stops computing checksums, and waits for the uploads in progress to end. */
   async abandon(): Promise<void> {
-    this.#digests.abort();
+    this.#hasher.abort();
     await Promise.allSettled(this.#chunkUploads);
   }
 
   get #hasCapacity(): boolean {
-    return this.#pendingChunks < MAX_PENDING_CHUNKS && !this.#digests.isFull;
+    return this.#pendingChunks < MAX_PENDING_CHUNKS && !this.#hasher.isFull;
   }
 
   #resumeIfPossible(): void {

@@ -31,7 +31,10 @@ const MAX_OUTPUT_BUFFER_BYTES = 16 * 1024 * 1024 + 1;
 /** The compression ratio is rarely higher than this. */
 const EXPECTED_MAX_RATIO = 32;
 
-/** Returns the compressed content and the standard file extension of its format, so that an administrator can unpack the object with gunzip or zstd. */
+/**
+ * Returns the compressed content and the standard file extension of its format, so that an administrator can unpack the
+ * object with gunzip or zstd.
+ */
 export async function compressArchiveObject(
   content: Buffer,
 ): Promise<{ readonly extension: '.zst' | '.gz'; readonly content: Buffer }> {

@@ -13,7 +13,11 @@ import type { Archive } from './archive.ts';
 /** Number of segments that are fetched concurrently. */
 const FETCH_BATCH_SIZE = 4;
 
-/** Yields the transactions that removed table files, newest first, back to the start of the archive. The WAL is read in sections, each from one base backup to the next, starting with the newest section. A recent mistake is therefore found without reading the whole archive. */
+/**
+ * Yields the transactions that removed table files, newest first, back to the start of the archive. The WAL is read in
+ * sections, each from one base backup to the next, starting with the newest section. A recent mistake is therefore
+ * found without reading the whole archive.
+ */
 export async function* findTableDropsNewestFirst(
   archive: Archive,
   listing: ArchiveListing,

@@ -1,13 +1,14 @@
-// Entry point of the archiver process. The archiver is a separate process so that slow or hung storage blocks nothing else. The process exits when its supervisor exits.
+// Entry point of the archiver process. The archiver is a separate process so that slow or hung storage blocks nothing
+// else. The process exits when its supervisor exits.
 
 import { openChannel } from '../store/link.ts';
-import { linkToParent } from '../store/process-link.ts';
+import { createLinkToParent } from '../store/process-link.ts';
 import { Archiver } from './archiver.ts';
 import type { ArchiverTopology, MessageFromArchiver, MessageToArchiver } from './messages.ts';
 import { openArchiveStorage } from './storage/open.ts';
 
 function main(): void {
-  const link = linkToParent();
+  const link = createLinkToParent();
   const control = openChannel(link, 'control');
   const send = (message: MessageFromArchiver): void => control.send(message);
   let archiver: Archiver | null = null;
@@ -26,7 +27,8 @@ function main(): void {
           .catch(exitWithError);
         return;
       case 'servers':
-        // This message may arrive before the archiver exists, while the storage is still being opened. The supervisor does not send it again, so keep the list for the archiver's constructor.
+        // This message may arrive before the archiver exists, while the storage is still being opened. The supervisor
+        // does not send it again, so keep the list for the archiver's constructor.
         servers = command.servers;
         archiver?.updateTopology(servers);
         return;

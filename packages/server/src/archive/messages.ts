@@ -6,7 +6,10 @@ import type { Credentials } from '../postgres/client/credentials.ts';
 import type { TlsFilePaths } from '../postgres/client/tls-files.ts';
 import type { VerifyRestoreOptions } from './verify-restore.ts';
 
-/** The address of a PostgreSQL server of the cluster. The archiver connects to a local server as the superuser, and to a remote server as the replication role. */
+/**
+ * The address of a PostgreSQL server of the cluster. The archiver connects to a local server as the superuser, and to a
+ * remote server as the replication role.
+ */
 export interface ArchiverServerAddress {
   readonly id: MemberId;
   readonly host: string;
@@ -34,12 +37,18 @@ export interface ArchiverOptions {
   readonly verifyOptions: VerifyRestoreOptions;
 }
 
-/** The cluster's current servers. The archiver on the primary's machine archives the WAL. The other servers retain their WAL until it is archived. */
+/**
+ * The cluster's current servers. The archiver on the primary's machine archives the WAL. The other servers retain their
+ * WAL until it is archived.
+ */
 export interface ArchiverTopology {
   /** Null while there is no primary. */
   readonly primary: ArchiverServerAddress | null;
   readonly replicas: readonly ArchiverServerAddress[];
-  /** The cluster state from etcd. The archiver saves a copy beside the backups; the state contains no secrets. Absent in a single-machine cluster. */
+  /**
+   * The cluster state from etcd. The archiver saves a copy beside the backups; the state contains no secrets. Absent in
+   * a single-machine cluster.
+   */
   readonly state?: ClusterState;
 }
 

@@ -11,7 +11,7 @@ import { formatLsn, type Lsn } from '@understudy/core/cluster';
 import { computeRecoverySettings } from '../postgres/config/recovery-settings.ts';
 import type { ServerSpec } from '../postgres/config/spec.ts';
 import { createDataDirectoryAtomically, writeSettingsWithoutReplication } from '../postgres/datadir/create.ts';
-import { newClusterStatements } from '../postgres/datadir/restore.ts';
+import { restoreAsNewClusterStatements } from '../postgres/datadir/restore.ts';
 import { listHistoryFiles, readTimelineHistory, reservePromotionTimeline } from '../postgres/formats/timeline-files.ts';
 import { runSingleUser } from '../postgres/instance/single-user.ts';
 import { chownToAccount } from '../postgres/os/account.ts';
@@ -30,8 +30,8 @@ export interface PointInTimeRestoreOptions {
   readonly minTimeline: number | null;
   readonly onProgress: (bytesDone: number, bytesTotal: number) => void;
   /**
-   * SQL to run before any client can connect. The default is `newClusterStatements`, which prepares the restored data
-   * for use as a new cluster.
+   * SQL to run before any client can connect. The default is `restoreAsNewClusterStatements`, which prepares the
+   * restored data for use as a new cluster.
    */
   readonly statements?: readonly string[];
   readonly signal?: AbortSignal;
@@ -52,17 +52,19 @@ export interface RecoveryOutcome {
 }
 
 /**
- * Builds a member's data directory as of the recovery target: unpacks a base backup, checks the files against the backup's manifest, and replays the WAL written since the backup. By default, Understudy's roles in the restored data get the passwords in `spec.credentials`.
+ * Builds a member's data directory as of the recovery target: unpacks a base backup, checks the files against the
+ * backup's manifest, and replays the WAL written since the backup. By default, Understudy's roles in the restored data
+ * get the passwords in `spec.credentials`.
  *
  * @throws `data-directory-foreign`, `clone-unverified`, `initdb-failed`, `ArchiveError`
  */
-export async function restoreToTarget(
+export async function restoreToPointInTime(
   spec: ServerSpec,
   archive: Archive,
   options: PointInTimeRestoreOptions,
 ): Promise<RecoveryOutcome> {
   const { account, credentials, paths, provider } = spec;
-  const { plan, recoveryTarget, statements = newClusterStatements(credentials), onProgress, signal } = options;
+  const { plan, recoveryTarget, statements = restoreAsNewClusterStatements(credentials), onProgress, signal } = options;
   const populateDirectory = async (tempPath: string): Promise<RecoveryOutcome> => {
     await makePrivateDirectory(account, tempPath);
     await unpackBackup(archive, plan.backup, { tempPath, account, onProgress, signal });
@@ -138,7 +140,10 @@ function endedBeforeTarget(error: unknown): boolean {
   );
 }
 
-/** Extracts where the recovery stopped from PostgreSQL's log (the messages of xlogrecovery.c). The server must have been started with English messages. */
+/**
+ * Extracts where the recovery stopped from PostgreSQL's log (the messages of xlogrecovery.c). The server must have been
+ * started with English messages.
+ */
 export function parseRecoveryLog(log: string): Pick<RecoveryOutcome, 'lastCommit' | 'stoppedBefore'> {
   const stopMatch = /recovery stopping before (?:commit|abort) of transaction (\d+), time ([^\n]+)/.exec(log);
   const lastCommitMatch = /last completed transaction was at log time ([^\n]+)/.exec(log);

@@ -1,4 +1,5 @@
-// Helpers for a recovery plan. One estimates the disk space that the restore needs, and one formats the error for a gap in the archived WAL.
+// Helpers for a recovery plan. One estimates the disk space that the restore needs, and one formats the error for a gap
+// in the archived WAL.
 
 import type { RecoveryPlan } from '@understudy/core/archive';
 import { formatLsn } from '@understudy/core/cluster';

@@ -7,7 +7,7 @@ import type { ArchivedBackup } from '@understudy/core/archive';
 import { assertManifestMatches } from '../postgres/datadir/backup.ts';
 import { combineBackups } from '../postgres/datadir/incremental-files.ts';
 import { rewriteWalForInPlaceTablespaces } from '../postgres/datadir/restore.ts';
-import { unpackInPlaceTablespace, unpackStream } from '../postgres/datadir/unpack.ts';
+import { unpackArchiveStream, unpackInPlaceTablespace } from '../postgres/datadir/unpack.ts';
 import { type FileDigest, findManifestMismatches, parseManifest } from '../postgres/formats/backup-manifest.ts';
 import type { Account } from '../postgres/os/account.ts';
 import { markBufferFreeable } from '../postgres/os/buffer-release.ts';
@@ -47,7 +47,8 @@ export async function unpackBackup(
   };
   const paths = await unpackSingleBackup(archive, record, tempPath, account, onBytes);
   if (fullBackup !== null) {
-    // Unpack the full backup into a subdirectory of `tempPath`, so that deleting `tempPath` after a failed restore removes both backups.
+    // Unpack the full backup into a subdirectory of `tempPath`, so that deleting `tempPath` after a failed restore
+    // removes both backups.
     const fullBackupDirectory = join(tempPath, 'understudy_full_backup');
     await makePrivateDirectory(account, fullBackupDirectory);
     await unpackSingleBackup(archive, fullBackup, fullBackupDirectory, account, onBytes);
@@ -58,7 +59,7 @@ export async function unpackBackup(
 }
 
 function requireRecord(records: readonly BackupRecord[], id: string): BackupRecord {
-  const record = records.find(each => each.id === id);
+  const record = records.find(candidate => candidate.id === id);
   if (!record) throw new PostgresError('clone-unverified', `the base backup ${id} is no longer in the archive`);
   return record;
 }
@@ -85,7 +86,12 @@ async function unpackSingleBackup(
   }
   const inPlaceTablespaces = new Map(tablespaces.map(({ oid }) => [oid, null]));
   addDigests(
-    await unpackStream(Readable.from(content.take(Number.POSITIVE_INFINITY)), tempPath, account, inPlaceTablespaces),
+    await unpackArchiveStream(
+      Readable.from(content.take(Number.POSITIVE_INFINITY)),
+      tempPath,
+      account,
+      inPlaceTablespaces,
+    ),
   );
   assertManifestMatches(findManifestMismatches(parseManifest(await archive.readManifest(record.id)), digests));
   return digests.keys();

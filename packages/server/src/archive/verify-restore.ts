@@ -6,12 +6,12 @@ import { formatBytes } from '@understudy/core/cluster';
 import type { Credentials } from '../postgres/client/credentials.ts';
 import { DEFAULT_SETTINGS } from '../postgres/config/settings.ts';
 import { memberPaths } from '../postgres/formats/layout.ts';
-import { embeddedProvider, type PostgresProvider, systemProvider } from '../postgres/install/provider.ts';
+import { createEmbeddedProvider, createSystemProvider, type PostgresProvider } from '../postgres/install/provider.ts';
 import { removeMemberDirectory } from '../postgres/instance/fence.ts';
 import { chooseAccount, chownToAccount } from '../postgres/os/account.ts';
 import { makePrivateDirectory } from '../postgres/os/files.ts';
 import type { Archive } from './archive.ts';
-import { restoreToTarget } from './point-in-time-recovery.ts';
+import { restoreToPointInTime } from './point-in-time-recovery.ts';
 import { estimateRestoreBytes, formatWalGapError } from './recovery-plan.ts';
 
 /** Options for a test restore. */
@@ -19,14 +19,24 @@ export interface VerifyRestoreOptions {
   /** A local directory that is created for each test restore and removed afterwards. */
   readonly directory: string;
   readonly provider: { readonly kind: 'embedded' } | { readonly kind: 'system'; readonly binDirectory: string };
-  /** Directory into which the embedded PostgreSQL binaries are copied, so that the operating system account that runs PostgreSQL can access them. */
+  /**
+   * Directory into which the embedded PostgreSQL binaries are copied, so that the operating system account that runs
+   * PostgreSQL can access them.
+   */
   readonly binaryCopyDirectory: string;
 }
 
-/** A test restore starts only if the free disk space is at least this factor times the restore's estimated size. Test restores run unattended, so they must never fill the disk. */
+/**
+ * A test restore starts only if the free disk space is at least this factor times the restore's estimated size. Test
+ * restores run unattended, so they must never fill the disk.
+ */
 const DISK_SPACE_FACTOR = 1.5;
 
-/** Restores the latest state of the archive into a temporary directory, then deletes the directory. Every file is checked against the manifest, and PostgreSQL replays all WAL, opens the database and writes to it. Throws if any step fails. */
+/**
+ * Restores the latest state of the archive into a temporary directory, then deletes the directory. Every file is
+ * checked against the manifest, and PostgreSQL replays all WAL, opens the database and writes to it. Throws if any step
+ * fails.
+ */
 export async function verifyRestore(
   archive: Archive,
   credentials: Credentials,
@@ -54,7 +64,7 @@ export async function verifyRestore(
     await chownToAccount(account, memberDirectory);
     const settings = { ...DEFAULT_SETTINGS, port: 1 };
     const spec = { provider, account, paths: memberPaths(memberDirectory), settings, credentials };
-    await restoreToTarget(spec, archive, {
+    await restoreToPointInTime(spec, archive, {
       plan,
       recoveryTarget: { kind: 'newest' },
       minTimeline: null,
@@ -70,6 +80,6 @@ async function resolveProvider(
   account: Awaited<ReturnType<typeof chooseAccount>>,
 ): Promise<PostgresProvider> {
   return provider.kind === 'embedded'
-    ? await embeddedProvider({ account, copyDirectory: binaryCopyDirectory })
-    : await systemProvider(provider.binDirectory, account);
+    ? await createEmbeddedProvider({ account, copyDirectory: binaryCopyDirectory })
+    : await createSystemProvider(provider.binDirectory, account);
 }

@@ -1,4 +1,6 @@
-// Supplies WAL segments to PostgreSQL during a recovery. The feeder downloads the segments into a spool directory. A small shell script, run as `restore_command`, moves each segment from the spool directory to the path that PostgreSQL requests.
+// Supplies WAL segments to PostgreSQL during a recovery. The feeder downloads the segments into a spool directory. A
+// small shell script, run as `restore_command`, moves each segment from the spool directory to the path that PostgreSQL
+// requests.
 
 import { randomBytes } from 'node:crypto';
 import { mkdir, readdir, rename, rm, writeFile } from 'node:fs/promises';
@@ -18,10 +20,14 @@ const POLL_MS = 10;
 const DIRECTORY_PREFIX = 'wal-to-replay-';
 
 /**
- * The `restore_command` script. It waits until the requested segment has been downloaded, and moves the segment into place. On failure it has two exit codes:
+ * The `restore_command` script. It waits until the requested segment has been downloaded, and moves the segment into
+ * place. On failure it has two exit codes:
  *
- * - 1, which PostgreSQL treats as "not in the archive". Used if the segment is not in the recovery plan, or was already delivered (PostgreSQL then finds the segment in pg_wal).
- * - 255, which makes PostgreSQL abort the recovery, like any code above 128. Used if the feeder has failed, if a file cannot be moved (as on a full disk), or if nothing arrives for five minutes. Exit code 1 would be unsafe in these cases, because PostgreSQL could take it for the end of the WAL and finish the recovery early.
+ * - 1, which PostgreSQL treats as "not in the archive". Used if the segment is not in the recovery plan, or was already
+ *   delivered (PostgreSQL then finds the segment in pg_wal).
+ * - 255, which makes PostgreSQL abort the recovery, like any code above 128. Used if the feeder has failed, if a file
+ *   cannot be moved (as on a full disk), or if nothing arrives for five minutes. Exit code 1 would be unsafe in these
+ *   cases, because PostgreSQL could take it for the end of the WAL and finish the recovery early.
  */
 const RESTORE_SCRIPT = `#!/bin/sh
 dir=\${0%/*}
@@ -42,7 +48,10 @@ export class RecoveryWalFeeder {
   readonly #archive: Archive;
   readonly #segments: readonly RecoverySegment[];
   readonly #parentDirectory: string;
-  /** Each recovery has its own spool directory. A PostgreSQL process left over from an earlier, killed recovery may still be waiting for a segment, and would steal that segment if the directory were shared. */
+  /**
+   * Each recovery has its own spool directory. A PostgreSQL process left over from an earlier, killed recovery may
+   * still be waiting for a segment, and would steal that segment if the directory were shared.
+   */
   readonly #spoolDirectory: string;
   readonly #account: Account | null;
 
@@ -60,7 +69,10 @@ export class RecoveryWalFeeder {
     this.#account = account;
   }
 
-  /** The value for `restore_command`. In the script's path, percent signs are escaped for PostgreSQL, and quotes are escaped for the shell. */
+  /**
+   * The value for `restore_command`. In the script's path, percent signs are escaped for PostgreSQL, and quotes are
+   * escaped for the shell.
+   */
   get restoreCommand(): string {
     const script = join(this.#spoolDirectory, 'fetch').replaceAll('%', '%%').replaceAll("'", String.raw`'\''`);
     return `sh '${script}' "%f" "%p"`;
@@ -90,7 +102,11 @@ export class RecoveryWalFeeder {
     }
   }
 
-  /** Throws `archive-damaged` unless PostgreSQL requested every segment. Call this after a recovery to the end of the WAL. PostgreSQL treats any unreadable record as the end of the WAL and opens the database at that point, so damaged WAL would otherwise go unnoticed. */
+  /**
+   * Throws `archive-damaged` unless PostgreSQL requested every segment. Call this after a recovery to the end of the
+   * WAL. PostgreSQL treats any unreadable record as the end of the WAL and opens the database at that point, so damaged
+   * WAL would otherwise go unnoticed.
+   */
   async assertAllReplayed(): Promise<void> {
     const taken = new Set(await readdir(join(this.#spoolDirectory, 'taken')));
     const firstUnusedIndex = this.#segments.findIndex(({ name }) => !taken.has(name));
@@ -118,7 +134,9 @@ export class RecoveryWalFeeder {
     let nextIndex = 0;
     const worker = async (): Promise<void> => {
       for (let i = nextIndex++; i < this.#segments.length; i = nextIndex++) {
-        // Wait until PostgreSQL has taken the segment that is `PREFETCH_SEGMENTS` places before this one. A limit on the number of spooled files could deadlock instead: later segments could fill the spool while PostgreSQL waits for an earlier one.
+        // Wait until PostgreSQL has taken the segment that is `PREFETCH_SEGMENTS` places before this one. A limit on
+        // the number of spooled files could deadlock instead: later segments could fill the spool while PostgreSQL
+        // waits for an earlier one.
         while (
           i >= PREFETCH_SEGMENTS &&
           !(await exists(join(this.#spoolDirectory, 'taken', this.#segments[i - PREFETCH_SEGMENTS]!.name)))

@@ -1,8 +1,11 @@
 // Streams one server's WAL into the archive, and tracks up to which time the archive is complete.
 //
-// To find that time, this module periodically takes a sample: first the server's clock, then its flush LSN. Every commit that was acknowledged by the sampled time lies before the sampled LSN. Once the archive has reached that LSN, the sampled time is therefore a safe recovery target, and is reported as part of the archived position.
+// To find that time, this module periodically takes a sample: first the server's clock, then its flush LSN. Every
+// commit that was acknowledged by the sampled time lies before the sampled LSN. Once the archive has reached that LSN,
+// the sampled time is therefore a safe recovery target, and is reported as part of the archived position.
 //
-// After a failover, streaming resumes at the point where the timeline histories of the archive and the new primary diverge, and continues through each later timeline switch.
+// After a failover, streaming resumes at the point where the timeline histories of the archive and the new primary
+// diverge, and continues through each later timeline switch.
 
 import {
   type ArchivedPosition,
@@ -60,14 +63,18 @@ export interface ArchiveWalOptions {
   /** The position up to which the archive is complete, or null for a new archive. */
   readonly archivedPosition: ArchivedPosition | null;
   readonly signal: AbortSignal;
-  /** Called after each flush with the archive's position and the server's LSN. If the callback throws, archiving stops with that error. */
+  /**
+   * Called after each flush with the archive's position and the server's LSN. If the callback throws, archiving stops
+   * with that error.
+   */
   readonly onPosition: (position: ArchivedPosition, serverLsn: Lsn) => Promise<void>;
 }
 
 /**
  * Archives a server's WAL from the end of the archive onwards, across timeline switches, until the signal aborts.
  *
- * @throws `archive-gap` if the server has already removed the WAL that the archive needs next. Also throws other `ArchiveError`s and the errors of `withConnection`.
+ * @throws `archive-gap` if the server has already removed the WAL that the archive needs next. Also throws other
+ *   `ArchiveError`s and the errors of `withConnection`.
  */
 export async function archiveWal(options: ArchiveWalOptions): Promise<void> {
   const { archive, serverWal, archivedPosition } = options;
@@ -75,14 +82,14 @@ export async function archiveWal(options: ArchiveWalOptions): Promise<void> {
   let resumePoint = archivedPosition
     ? findArchiveResumePoint(archivedPosition, serverWal, segmentBytes)
     : { timeline: serverWal.timeline, lsn: walSegmentStart(serverWal.lsn, segmentBytes) };
-  const sinceLsn = computeGaplessStartLsn(archivedPosition, resumePoint.lsn);
+  const gaplessStartLsn = computeGaplessStartLsn(archivedPosition, resumePoint.lsn);
   for (;;) {
     const { timeline, lsn } = resumePoint;
     const segmentParts = (await archive.listWal(timeline)).filter(
       ({ startLsn }) => walSegmentStart(startLsn, segmentBytes) === lsn,
     );
     const writer = new WalArchiveWriter(archive, { timeline, lsn, parts: findContiguousWalRanges(segmentParts, lsn) });
-    const nextTimelineStart = await archiveTimeline(options, writer, sinceLsn);
+    const nextTimelineStart = await archiveTimeline(options, writer, gaplessStartLsn);
     resumePoint = { timeline: nextTimelineStart.timeline, lsn: walSegmentStart(nextTimelineStart.lsn, segmentBytes) };
   }
 }
@@ -91,7 +98,7 @@ export async function archiveWal(options: ArchiveWalOptions): Promise<void> {
 async function archiveTimeline(
   options: ArchiveWalOptions,
   writer: WalArchiveWriter,
-  sinceLsn: Lsn,
+  gaplessStartLsn: Lsn,
 ): Promise<{ timeline: number; lsn: Lsn }> {
   const { serverWal, onPosition } = options;
   const history = serverWal.history.filter(({ timeline }) => timeline < writer.timeline);
@@ -102,7 +109,7 @@ async function archiveTimeline(
     const atMs = samples.latestArchivedTimeMs(writer.archivedLsn);
     if (atMs !== null)
       await onPosition(
-        { timeline: writer.timeline, lsn: writer.archivedLsn, history, atMs, sinceLsn },
+        { timeline: writer.timeline, lsn: writer.archivedLsn, history, atMs, sinceLsn: gaplessStartLsn },
         samples.newestLsn,
       );
   };
@@ -178,7 +185,9 @@ async function sampleAndFlush(
   const connectionCache = new ConnectionCache();
   try {
     for (;;) {
-      samples.add(await connectionCache.use(endpoint, 'cached', QUERY_TIMEOUT_MS, each => queryTimeAndLsn(each)));
+      samples.add(
+        await connectionCache.use(endpoint, 'cached', QUERY_TIMEOUT_MS, connection => queryTimeAndLsn(connection)),
+      );
       await abortableSleep(archive.storage.flushIntervalMs, signal);
       await flushAndReport();
     }
@@ -187,7 +196,10 @@ async function sampleAndFlush(
   }
 }
 
-/** Queries the server's clock and WAL position. The clock is read first, so that every commit acknowledged by the returned time lies before the returned LSN. */
+/**
+ * Queries the server's clock and WAL position. The clock is read first, so that every commit acknowledged by the
+ * returned time lies before the returned LSN.
+ */
 async function queryTimeAndLsn(connection: Connection): Promise<{ atMs: number; lsn: Lsn }> {
   const [clock, position] = await connection.query(
     `SELECT floor(extract(epoch FROM pg_catalog.clock_timestamp()) * 1000)::bigint AS now;

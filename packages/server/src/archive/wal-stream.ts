@@ -10,7 +10,7 @@ export interface WalSink {
   readonly hasCapacity: boolean;
 }
 
-export type WalStreamEnd =
+export type WalStreamOutcome =
   /** The sink cannot take more data (backpressure). */
   | { readonly kind: 'full' }
   /** The timeline has ended. `timeline` and `lsn` give the start of the next timeline. */
@@ -22,17 +22,22 @@ const STATUS_INTERVAL_MS = 1000;
 const POSTGRES_EPOCH_MS = 946_684_800_000;
 
 /**
- * Streams WAL into the sink until the timeline ends or the sink is full (see "protocol-replication" in PostgreSQL's documentation). The connection cannot be reused afterwards.
+ * Streams WAL into the sink until the timeline ends or the sink is full (see "protocol-replication" in PostgreSQL's
+ * documentation). The connection cannot be reused afterwards.
  *
- * WAL is reported to the server as flushed on receipt, before it is archived. The reason is that a server does not finish shutting down until its replication clients have confirmed all WAL, and a slow archive must not delay a shutdown. Because of this early confirmation, the stream must not use a replication slot: the slot would advance past WAL that is not archived yet.
+ * WAL is reported to the server as flushed on receipt, before it is archived. The reason is that a server does not
+ * finish shutting down until its replication clients have confirmed all WAL, and a slow archive must not delay a
+ * shutdown. Because of this early confirmation, the stream must not use a replication slot: the slot would advance past
+ * WAL that is not archived yet.
  *
- * @throws `query-failed` if the server no longer has the WAL, and the errors of `withConnection` if the connection ends.
+ * @throws `query-failed` if the server no longer has the WAL, and the errors of `withConnection` if the connection
+ *   ends.
  */
 export async function streamWal(
   connection: Connection,
   from: { readonly timeline: number; readonly lsn: Lsn },
   sink: WalSink,
-): Promise<WalStreamEnd> {
+): Promise<WalStreamOutcome> {
   const protocol = connection.client.connection as pg.Connection & {
     sendCopyFromChunk(chunk: Buffer): void;
     endCopyFrom(): void;
@@ -42,8 +47,8 @@ export async function streamWal(
   const sendStatus = (): void => protocol.sendCopyFromChunk(statusMessage(receivedLsn));
   let timer: NodeJS.Timeout | null = null;
   try {
-    return await new Promise<WalStreamEnd>((resolve, reject) => {
-      let timelineEnd: WalStreamEnd | null = null;
+    return await new Promise<WalStreamOutcome>((resolve, reject) => {
+      let timelineEnd: WalStreamOutcome | null = null;
       let isFull = false;
       protocol.on('replicationStart', () => {
         timer = setInterval(sendStatus, STATUS_INTERVAL_MS);

@@ -1,4 +1,5 @@
-// Buffers streamed WAL into segments and uploads them to the archive. A segment that is not full yet is uploaded in parts: objects that each hold a byte range of the segment. The parts are deleted once the whole segment is archived.
+// Buffers streamed WAL into segments and uploads them to the archive. A segment that is not full yet is uploaded in
+// parts: objects that each hold a byte range of the segment. The parts are deleted once the whole segment is archived.
 
 import { planPartialSegmentUpload, type WalObject } from '@understudy/core/archive';
 import type { Lsn } from '@understudy/core/cluster';
@@ -24,14 +25,21 @@ interface Segment {
   parts: readonly WalObject[];
 }
 
-/** Writes one timeline's WAL to the archive. A segment is uploaded as soon as it is full, and `flush` uploads the new bytes of the unfinished segment. After an archive error the writer is unusable, and the WAL that was not archived must be streamed again. */
+/**
+ * Writes one timeline's WAL to the archive. A segment is uploaded as soon as it is full, and `flush` uploads the new
+ * bytes of the unfinished segment. After an archive error the writer is unusable, and the WAL that was not archived
+ * must be streamed again.
+ */
 export class WalArchiveWriter {
   readonly timeline: number;
   readonly #archive: Archive;
   readonly #segmentBytes: number;
   #segment: Segment;
   #archivedLsn: Lsn;
-  /** Resolves when the latest upload and all earlier uploads have completed. Uploads run concurrently, but their results are applied in order. */
+  /**
+   * Resolves when the latest upload and all earlier uploads have completed. Uploads run concurrently, but their results
+   * are applied in order.
+   */
   #lastUpload: Promise<void> = Promise.resolve();
   #pendingSegments = 0;
   #isUploadingPart = false;
@@ -91,7 +99,7 @@ export class WalArchiveWriter {
     this.#isUploadingPart = true;
     this.#upload({ timeline: this.timeline, startLsn, endLsn }, content, part => {
       this.#isUploadingPart = false;
-      segment.parts = [...segment.parts.filter(each => !replaces.includes(each)), part];
+      segment.parts = [...segment.parts.filter(existingPart => !replaces.includes(existingPart)), part];
       return replaces;
     });
   }
@@ -112,7 +120,10 @@ export class WalArchiveWriter {
     });
   }
 
-  /** Starts an upload. The `onUploaded` callback runs once this upload and all earlier uploads have completed. The callback returns the parts that are now obsolete, which are then deleted. */
+  /**
+   * Starts an upload. The `onUploaded` callback runs once this upload and all earlier uploads have completed. The
+   * callback returns the parts that are now obsolete, which are then deleted.
+   */
   #upload(
     range: Omit<WalObject, 'name'>,
     content: Buffer,

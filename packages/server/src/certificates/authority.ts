@@ -20,7 +20,11 @@ import {
 const ALGORITHM = { name: 'ECDSA', namedCurve: 'P-256', hash: 'SHA-256' } as const;
 const DAY_MS = 86_400_000;
 const AUTHORITY_VALIDITY_DAYS = 3650;
-/** The router's certificate is valid for as long as the CA. The router's key is stored beside the CA's key, so an attacker who obtains the router's key also obtains the CA's. A shorter validity would therefore add no security, and would risk an outage at expiry. */
+/**
+ * The router's certificate is valid for as long as the CA. The router's key is stored beside the CA's key, so an
+ * attacker who obtains the router's key also obtains the CA's. A shorter validity would therefore add no security, and
+ * would risk an outage at expiry.
+ */
 const ROUTER_VALIDITY_DAYS = AUTHORITY_VALIDITY_DAYS;
 /** Short enough that renewal stays routine, and long enough that a renewal can be a few months late. */
 const MACHINE_VALIDITY_DAYS = 397;
@@ -58,7 +62,11 @@ export async function issueRouterCertificate(
   return issue(authority, { subject: `CN=${names[0] ?? 'localhost'}`, names, days: ROUTER_VALIDITY_DAYS }, nowMs);
 }
 
-/** Issues one machine's certificate, usable for both TLS servers and TLS clients, and valid for the machine's address and for localhost. The certificate has no common name, because etcd's JSON gateway rejects client certificates that have one. */
+/**
+ * Issues one machine's certificate, usable for both TLS servers and TLS clients, and valid for the machine's address
+ * and for localhost. The certificate has no common name, because etcd's JSON gateway rejects client certificates that
+ * have one.
+ */
 export async function issueMachineCertificate(
   authority: CertificateWithKey,
   address: string,

@@ -4,8 +4,12 @@ import { createHash } from 'node:crypto';
 import 'reflect-metadata';
 import { X509Certificate } from '@peculiar/x509';
 
-/** Returns the `tls-server-end-point` channel binding data (RFC 5929 §4.1), which is a hash of the certificate. The hash algorithm is the one in the certificate's signature, except that SHA-256 replaces MD5 and SHA-1. Returns null if the signature has no separate hash algorithm (Ed25519), in which case channel binding cannot be offered. */
-export function computeTlsServerEndPoint(pem: string): Buffer | null {
+/**
+ * Returns the `tls-server-end-point` channel binding data (RFC 5929 §4.1), which is a hash of the certificate. The hash
+ * algorithm is the one in the certificate's signature, except that SHA-256 replaces MD5 and SHA-1. Returns null if the
+ * signature has no separate hash algorithm (Ed25519), in which case channel binding cannot be offered.
+ */
+export function computeChannelBindingData(pem: string): Buffer | null {
   const certificate = new X509Certificate(pem);
   const { hash } = certificate.signatureAlgorithm;
   if (hash === undefined) return null;

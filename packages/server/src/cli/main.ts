@@ -3,8 +3,8 @@
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { type Command, CommanderError } from 'commander';
 import type { CommandContext } from './context/command-context.ts';
-import { detectProgramName, findDataFlag } from './context/command-hints.ts';
-import { withCommandHints } from './context/hint-terminal.ts';
+import { detectProgramName, findDataFlagValue } from './context/command-hints.ts';
+import { withRewrittenCommandHints } from './context/hint-terminal.ts';
 import { createProcessTerminal } from './context/terminal.ts';
 import { reportFailure } from './output/failure.ts';
 import { packageVersion } from './package-version.ts';
@@ -16,8 +16,8 @@ export async function runCommandLine(
   baseContext: Omit<CommandContext, 'invocation'>,
   programName: string = 'understudy',
 ): Promise<ExitCode> {
-  const invocation = { program: programName, dataDirectory: findDataFlag(argv) };
-  const terminal = wantsJson(argv) ? baseContext.terminal : withCommandHints(baseContext.terminal, invocation);
+  const invocation = { program: programName, dataDirectory: findDataFlagValue(argv) };
+  const terminal = wantsJson(argv) ? baseContext.terminal : withRewrittenCommandHints(baseContext.terminal, invocation);
   const context: CommandContext = { ...baseContext, invocation, terminal };
   let exitCode: ExitCode = EXIT_CODES.ok;
   const program = createProgram(context, exit => (exitCode = exit), packageVersion());
@@ -52,7 +52,7 @@ function usageError(error: CommanderError, argv: readonly string[], program: Com
     .replace(/^error: /, '')
     .replace(/\n\((.*)\)$/s, ' ($1)')
     .replace(/\.$/, '');
-  const command = program.commands.find(each => argv.includes(each.name()));
+  const command = program.commands.find(subcommand => argv.includes(subcommand.name()));
   return new UnderstudyError('bad-usage', { why, help: `understudy ${command ? `${command.name()} ` : ''}--help` });
 }
 

@@ -1,4 +1,7 @@
-// Records which member of a single-machine cluster is an adopted server. An adopted server is a PostgreSQL server that the user was already running when `understudy adopt` made it the primary of a new cluster. `understudy release` hands the server back to the user. Until then, the checks in this file protect the server from commands that delete or replace data.
+// Records which member of a single-machine cluster is an adopted server. An adopted server is a PostgreSQL server that
+// the user was already running when `understudy adopt` made it the primary of a new cluster. `understudy release` hands
+// the server back to the user. Until then, the checks in this file protect the server from commands that delete or
+// replace data.
 
 import { existsSync, readFileSync } from 'node:fs';
 import { type MemberId, type PostgresSettings, UnderstudyError } from '@understudy/core/cluster';
@@ -17,7 +20,10 @@ export interface AdoptedServer {
 
 const schema = z.object({ member: z.string(), dataDirectory: z.string(), settings: z.record(z.string(), z.string()) });
 
-/** Reads the record of the adopted server. The record remains on disk even after `understudy release`. Returns null if Understudy created all servers of this cluster. Throws `state-corrupt`. */
+/**
+ * Reads the record of the adopted server. The record remains on disk even after `understudy release`. Returns null if
+ * Understudy created all servers of this cluster. Throws `state-corrupt`.
+ */
 export function readAdoptedServer({ adoptedServerFile: path }: ClusterPaths): AdoptedServer | null {
   if (!existsSync(path)) return null;
   try {
@@ -32,19 +38,29 @@ export function writeAdoptedServer(paths: ClusterPaths, server: AdoptedServer): 
   writeFileDurably(paths.adoptedServerFile, `${JSON.stringify(server, null, 2)}\n`, 0o600);
 }
 
-/** Returns true if the server's files are still set up for this cluster, and false after `understudy release` has handed the server back. */
+/**
+ * Returns true if the server's files are still set up for this cluster, and false after `understudy release` has handed
+ * the server back.
+ */
 export function isAdoptedServerStillManaged(paths: ClusterPaths, { member }: AdoptedServer): boolean {
   return isAdopted(memberDirectory(paths, member));
 }
 
-/** Throws `adopted-server` if the cluster manages an adopted server. This guards against commands that would replace or delete the user's data, such as `restore`. It also guards against `destroy`, which would delete the synchronous standbys and thus block commits on the adopted server. */
-export function requireNoAdoptedServer(paths: ClusterPaths, command: string): void {
+/**
+ * Throws `adopted-server` if the cluster manages an adopted server. This guards against commands that would replace or
+ * delete the user's data, such as `restore`. It also guards against `destroy`, which would delete the synchronous
+ * standbys and thus block commits on the adopted server.
+ */
+export function requireNoManagedAdoptedServer(paths: ClusterPaths, command: string): void {
   const server = readAdoptedServer(paths);
   if (server !== null && isAdoptedServerStillManaged(paths, server))
     throw new UnderstudyError('adopted-server', { command, id: server.member, path: server.dataDirectory });
 }
 
-/** Checks that a cluster with an adopted server may start. Throws `adoption-unfinished` if the adoption is incomplete, and `server-returned` if `understudy release` has handed the server back to the user. */
+/**
+ * Checks that a cluster with an adopted server may start. Throws `adoption-unfinished` if the adoption is incomplete,
+ * and `server-returned` if `understudy release` has handed the server back to the user.
+ */
 export function requireCompleteAdoption(paths: ClusterPaths): void {
   const server = readAdoptedServer(paths);
   if (server === null) return;

@@ -5,7 +5,10 @@ import { dirname } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { type Account, canAccess } from '../postgres/os/account.ts';
 
-/** The parent of a cluster directory counts as Understudy's if all its entries match this pattern. The pattern matches the data directories of etcd nodes, members and proxies (e1, n1, p1, …), `bin`, and the file system's lost+found. */
+/**
+ * The parent of a cluster directory counts as Understudy's if all its entries match this pattern. The pattern matches
+ * the data directories of etcd nodes, members and proxies (e1, n1, p1, …), `bin`, and the file system's lost+found.
+ */
 const MANAGED_ENTRY_PATTERN = /^([enp]\d+|bin|lost\+found)$/;
 /** Execute permission for all: the directory can be traversed but not listed. */
 const TRAVERSE_BITS = 0o111;
@@ -18,7 +21,7 @@ const TRAVERSE_BITS = 0o111;
 export async function ensureDirectoryTraversable(account: Account | null, root: string): Promise<readonly string[]> {
   if (account === null) return [];
   const changedDirectories: string[] = [];
-  for (const directory of listAncestors(root)) {
+  for (const directory of listPathAndAncestors(root)) {
     if (await canAccess(account, directory, 'enter')) continue;
     const isManaged =
       directory === root ||
@@ -31,6 +34,6 @@ export async function ensureDirectoryTraversable(account: Account | null, root: 
 }
 
 /** Returns the path and all its ancestors, starting at the file system root. */
-function listAncestors(path: string): readonly string[] {
-  return dirname(path) === path ? [path] : [...listAncestors(dirname(path)), path];
+function listPathAndAncestors(path: string): readonly string[] {
+  return dirname(path) === path ? [path] : [...listPathAndAncestors(dirname(path)), path];
 }

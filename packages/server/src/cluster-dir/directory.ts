@@ -38,12 +38,15 @@ const schema: z.ZodType<DirectoryMarker> = z.strictObject({
 /** The disk space that a new, empty member needs, including its first WAL segments. */
 const NEW_MEMBER_DISK_BYTES = 150 * 1024 * 1024;
 
-export type ClusterDirectoryContent =
+export type ClusterDirectoryStatus =
   | { readonly kind: 'new' }
   | { readonly kind: 'ours'; readonly marker: DirectoryMarker };
 
-/** Returns `new` if the directory is missing or unused, and `ours` if it holds an Understudy cluster. Modifies nothing. Throws `not-our-directory`, `plain-data-directory`, `state-corrupt` or `state-newer`. */
-export function inspectClusterDirectory(paths: ClusterPaths): ClusterDirectoryContent {
+/**
+ * Returns `new` if the directory is missing or unused, and `ours` if it holds an Understudy cluster. Modifies nothing.
+ * Throws `not-our-directory`, `plain-data-directory`, `state-corrupt` or `state-newer`.
+ */
+export function inspectClusterDirectory(paths: ClusterPaths): ClusterDirectoryStatus {
   if (!existsSync(paths.root)) return { kind: 'new' };
   let entries: string[];
   try {
@@ -105,8 +108,11 @@ export function writeDirectoryMarker(paths: ClusterPaths, marker: DirectoryMarke
   writeFileDurably(paths.marker, `${JSON.stringify(marker, null, 2)}\n`, 0o644);
 }
 
-/** Returns true if any member has a complete PostgreSQL data directory. If such a directory exists but the state file does not, the cluster is not new: its state was lost. */
-export function hasMemberData(paths: ClusterPaths): boolean {
+/**
+ * Returns true if any member has a complete PostgreSQL data directory. If such a directory exists but the state file
+ * does not, the cluster is not new: its state was lost.
+ */
+export function hasMemberDataDirectory(paths: ClusterPaths): boolean {
   return (
     existsSync(paths.members) &&
     readdirSync(paths.members).some(id => existsSync(join(paths.members, id, 'data', 'PG_VERSION')))
@@ -116,7 +122,7 @@ export function hasMemberData(paths: ClusterPaths): boolean {
 /** Returns true if the directory holds a cluster with data. The leftovers of an interrupted copy do not count. */
 export function hasClusterData(paths: ClusterPaths): boolean {
   if (existsSync(paths.adoptedServerFile)) return true;
-  return hasMemberData(paths) && (existsSync(paths.state) || !existsSync(paths.copyMarker));
+  return hasMemberDataDirectory(paths) && (existsSync(paths.state) || !existsSync(paths.copyMarker));
 }
 
 /** Throws `wrong-pg-version` if a member's data directory has a different major version than the binaries. */
@@ -135,8 +141,11 @@ export function requireMajorVersion(paths: ClusterPaths, major: number, binaries
   }
 }
 
-/** Builds the marker file's content for a member of a multi-machine cluster, where each member has a cluster directory of its own. */
-export function createMemberDirectoryMarker(
+/**
+ * Builds the marker file's content for a member of a multi-machine cluster, where each member has a cluster directory
+ * of its own.
+ */
+export function createMultiMachineDirectoryMarker(
   settings: Settings,
   provider: PostgresProvider,
 ): Parameters<typeof writeDirectoryMarker>[1] {

@@ -11,14 +11,18 @@ export interface DirectoryLock {
 
 const MAX_ATTEMPTS = 5;
 
-/** Takes the lock, or throws `already-running`. If the previous holder has exited without unlocking, the lock is taken over. */
+/**
+ * Takes the lock, or throws `already-running`. If the previous holder has exited without unlocking, the lock is taken
+ * over.
+ */
 export function lockDirectory(path: string): DirectoryLock {
   const content = `${process.pid} ${readProcStat(process.pid)?.startTicks ?? ''}\n`;
   const tempPath = `${path}.${process.pid}`;
   writeFileSync(tempPath, content, { mode: 0o600 });
   try {
     for (let attempt = 0; attempt < MAX_ATTEMPTS; attempt++) {
-      // Create the lock file as a hard link to the temporary file. The link appears atomically with its content, so no process ever reads an empty lock file.
+      // Create the lock file as a hard link to the temporary file. The link appears atomically with its content, so no
+      // process ever reads an empty lock file.
       if (tryLink(tempPath, path) || takeOverStaleLock(path, tempPath))
         return { release: () => removeLockIfUnchanged(path, content) };
       const holder = findLockHolderPid(path);
@@ -31,11 +35,14 @@ export function lockDirectory(path: string): DirectoryLock {
 }
 
 /**
- * Takes over the lock of a dead holder, and returns true on success. Several processes may find the same stale lock, so they must agree on one winner:
+ * Takes over the lock of a dead holder, and returns true on success. Several processes may find the same stale lock, so
+ * they must agree on one winner:
  *
  * 1. Each process tries to create a claim file named after the dead holder. Only one process can succeed.
- * 2. If the claim file exists and its creator has died as well, step 1 is repeated with a claim file named after that creator.
- * 3. The winner reads the lock file again, and replaces the file only if its content is unchanged. A change would mean that another process took over first.
+ * 2. If the claim file exists and its creator has died as well, step 1 is repeated with a claim file named after that
+ *    creator.
+ * 3. The winner reads the lock file again, and replaces the file only if its content is unchanged. A change would mean
+ *    that another process took over first.
  */
 function takeOverStaleLock(path: string, tempPath: string): boolean {
   const staleContent = readOrNull(path);

@@ -3,11 +3,14 @@
 import type { ClusterState, DurabilitySettings, MemberId, MemberSpec, Settings } from '@understudy/core/cluster';
 
 /** The options that an operator can set when adding a member. */
-export type NewMemberOptions = Pick<MemberSpec, 'applyDelayMs' | 'follows'>;
+export type AddMemberOptions = Pick<MemberSpec, 'applyDelayMs' | 'follows'>;
 
-const DEFAULT_MEMBER_OPTIONS: NewMemberOptions = { applyDelayMs: 0, follows: null };
+const DEFAULT_MEMBER_OPTIONS: AddMemberOptions = { applyDelayMs: 0, follows: null };
 
-/** Returns a new member's weight in the load balancing of reads. A delayed replica exists to recover from mistakes, so by default it serves no reads. */
+/**
+ * Returns a new member's weight in the load balancing of reads. A delayed replica exists to recover from mistakes, so
+ * by default it serves no reads.
+ */
 export function defaultReadWeight(applyDelayMs: number): number {
   return applyDelayMs > 0 ? 0 : 100;
 }
@@ -17,7 +20,7 @@ export function createMemberSpec(
   id: MemberId,
   host: string,
   port: number,
-  options: NewMemberOptions = DEFAULT_MEMBER_OPTIONS,
+  options: AddMemberOptions = DEFAULT_MEMBER_OPTIONS,
 ): MemberSpec {
   const readWeight = defaultReadWeight(options.applyDelayMs);
   return {

@@ -11,7 +11,11 @@ import { clusterPaths } from './paths.ts';
 
 const POLL_MS = 20;
 
-/** Requests a fast shutdown of this cluster's orphaned servers and waits up to `timeoutMs` in total. Returns the number of postmasters found. A server that does not stop in time keeps running, and the next `understudy up` attaches to that server. */
+/**
+ * Requests a fast shutdown of this cluster's orphaned servers and waits up to `timeoutMs` in total. Returns the number
+ * of postmasters found. A server that does not stop in time keeps running, and the next `understudy up` attaches to
+ * that server.
+ */
 export async function stopOrphanedServers(directory: string, timeoutMs = 30_000): Promise<number> {
   const { members } = clusterPaths(directory);
   return existsSync(members)
@@ -30,7 +34,8 @@ export async function stopServersInDirectories(
   const postmasters: number[] = [];
   for (const directory of memberDirectories) {
     const paths = { ...memberPaths(directory), dataDirectory: await resolveDataDirectory(directory) };
-    // Check the staging directory too, because an unfinished import (`up --from … --follow`) runs its PostgreSQL server in that directory.
+    // Check the staging directory too, because an unfinished import (`up --from … --follow`) runs its PostgreSQL server
+    // in that directory.
     const processes = (
       await Promise.all([paths.dataDirectory, stagingDirectoryPath(paths)].map(listServerProcesses))
     ).flat();

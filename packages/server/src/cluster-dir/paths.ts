@@ -3,8 +3,11 @@
 import { join } from 'node:path';
 import type { MemberId } from '@understudy/core/cluster';
 
-/** Where the embedded PostgreSQL binaries are copied if the OS account that runs PostgreSQL cannot access them in their original location. */
-export const BINARY_COPY_DIRECTORY = '/var/lib/understudy/bin';
+/**
+ * Where the embedded PostgreSQL binaries are copied if the OS account that runs PostgreSQL cannot access them in their
+ * original location.
+ */
+export const COPIED_BINARIES_DIRECTORY = '/var/lib/understudy/bin';
 
 /** The paths within one cluster's directory. */
 export interface ClusterPaths {
@@ -22,8 +25,10 @@ export interface ClusterPaths {
   readonly lock: string;
   /** Exists while a new cluster's data is being copied or restored. Contains the name of the data's source. */
   readonly copyMarker: string;
-  /** Exists while an import replicates from its source server and waits for the cutover (see import-cutover-file.ts). */
-  readonly followFile: string;
+  /**
+   * Exists while an import replicates from its source server and waits for the cutover (see import-cutover-file.ts).
+   */
+  readonly importCutoverFile: string;
   /** The lock held by a running `restore` command. */
   readonly restoreLock: string;
   /** Exists while the members' data is being swapped for restored data (see swap.ts). */
@@ -54,7 +59,7 @@ export function clusterPaths(root: string): ClusterPaths {
     runtimeFile: join(root, 'run', 'supervisor.json'),
     lock: join(root, 'run', 'supervisor.lock'),
     copyMarker: join(root, 'run', 'copying'),
-    followFile: join(root, 'run', 'following'),
+    importCutoverFile: join(root, 'run', 'following'),
     restoreLock: join(root, 'run', 'restore.lock'),
     swapMarker: join(root, 'run', 'exchange'),
     restartRequest: join(root, 'run', 'start-again'),

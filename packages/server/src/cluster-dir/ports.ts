@@ -33,7 +33,10 @@ export function isPortFree(host: string, port: number): Promise<boolean> {
   });
 }
 
-/** Returns the requested port if it is free. Otherwise returns the next free port, unless the user chose the port explicitly. Throws `port-taken`, `no-free-port`, or `bad-option` if the address cannot be bound. */
+/**
+ * Returns the requested port if it is free. Otherwise returns the next free port, unless the user chose the port
+ * explicitly. Throws `port-taken`, `no-free-port`, or `bad-option` if the address cannot be bound.
+ */
 export async function choosePort(
   host: string,
   request: PortRequest,

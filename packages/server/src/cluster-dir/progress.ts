@@ -2,10 +2,16 @@
 
 import type { MemberId } from '@understudy/core/cluster';
 
-/** The slow steps of `up`, in the order in which a new cluster goes through them. In the `follow` step, an import replicates from its source server until the cutover. */
+/**
+ * The slow steps of `up`, in the order in which a new cluster goes through them. In the `follow` step, an import
+ * replicates from its source server until the cutover.
+ */
 export type ProgressStep = 'install' | 'restore' | 'follow' | 'initdb' | 'start' | 'clone' | 'ready' | 'router' | 'api';
 
-/** A progress update for the command that is waiting for the cluster. It holds only plain data, because it may be sent over IPC. */
+/**
+ * A progress update for the command that is waiting for the cluster. It holds only plain data, because it may be sent
+ * over IPC.
+ */
 export interface ProgressEvent {
   readonly kind: 'step';
   readonly member?: MemberId;

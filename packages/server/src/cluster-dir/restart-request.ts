@@ -1,4 +1,6 @@
-// The restart request: a file that `understudy restore` writes before it stops the cluster, so that the supervisor starts the cluster again afterwards. The supervisor process does not exit in between. Its options and environment are therefore preserved, and a service manager such as systemd sees no exit.
+// The restart request: a file that `understudy restore` writes before it stops the cluster, so that the supervisor
+// starts the cluster again afterwards. The supervisor process does not exit in between. Its options and environment are
+// therefore preserved, and a service manager such as systemd sees no exit.
 
 import { existsSync, rmSync, writeFileSync } from 'node:fs';
 import { sleep } from '../waiting.ts';
@@ -11,17 +13,26 @@ const POLL_MS = 20;
 
 type Paths = Pick<ClusterPaths, 'restoreLock' | 'restartRequest'>;
 
-/** Asks the supervisor to restart the cluster after the next stop. The restart happens once the restore has finished or failed. */
+/**
+ * Asks the supervisor to restart the cluster after the next stop. The restart happens once the restore has finished or
+ * failed.
+ */
 export function requestRestart({ restartRequest }: Paths): void {
   writeFileSync(restartRequest, '', { mode: 0o600 });
 }
 
-/** Removes the restart request, if there is one. A supervisor that was killed before restarting the cluster leaves the request behind. */
+/**
+ * Removes the restart request, if there is one. A supervisor that was killed before restarting the cluster leaves the
+ * request behind.
+ */
 export function clearRestartRequest({ restartRequest }: Paths): void {
   rmSync(restartRequest, { force: true });
 }
 
-/** Called after the cluster has stopped. Returns true if the cluster should restart. If a restart was requested, first waits until the `restore` command has released its lock. */
+/**
+ * Called after the cluster has stopped. Returns true if the cluster should restart. If a restart was requested, first
+ * waits until the `restore` command has released its lock.
+ */
 export async function waitForRequestedRestart(paths: Paths, signal: AbortSignal): Promise<boolean> {
   if (!existsSync(paths.restartRequest)) return false;
   const deadlineMs = performance.now() + SWAP_TIMEOUT_MS;

@@ -7,7 +7,10 @@ import * as z from 'zod';
 import { DEFAULT_SUPERUSER } from '../postgres/client/credentials.ts';
 import { writeFileDurably } from '../store/durable-file.ts';
 
-/** The cluster's credentials, stored in one file with mode 0600. `superuser`, `replication` and `router` are the passwords of those roles. `superuserRole` is the superuser's name, and `token` is the API token. */
+/**
+ * The cluster's credentials, stored in one file with mode 0600. `superuser`, `replication` and `router` are the
+ * passwords of those roles. `superuserRole` is the superuser's name, and `token` is the API token.
+ */
 export interface ClusterSecrets {
   readonly superuser: string;
   readonly superuserRole: string;
@@ -47,7 +50,10 @@ function generatePassword(): string {
   return randomBytes(18).toString('base64url').replaceAll('-', 'x').replaceAll('_', 'y');
 }
 
-/** Creates the secrets file. If the cluster is created from another cluster's data, its roles already have passwords, which the caller passes as `existingPasswords`. The API token is always newly generated. */
+/**
+ * Creates the secrets file. If the cluster is created from another cluster's data, its roles already have passwords,
+ * which the caller passes as `existingPasswords`. The API token is always newly generated.
+ */
 export function createSecrets(
   path: string,
   superuserRole: string = DEFAULT_SUPERUSER,
@@ -92,7 +98,10 @@ export function rotateSecrets(path: string, scope: 'except-superuser' | 'all' = 
   writeFileDurably(path, `${JSON.stringify(content, null, 2)}\n`, 0o600);
 }
 
-/** Returns the secrets of the generation that the cluster state marks as active. Falls back to the newest secrets if the file does not contain that generation. */
+/**
+ * Returns the secrets of the generation that the cluster state marks as active. Falls back to the newest secrets if the
+ * file does not contain that generation.
+ */
 export function selectActiveSecrets(
   { generation, newest, earlier }: SecretGenerations,
   { secretsGeneration = 0 }: Pick<ClusterState, 'secretsGeneration'>,

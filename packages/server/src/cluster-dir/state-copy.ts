@@ -1,11 +1,12 @@
-// Keeps a copy of the cluster state on each member's disk. If etcd loses its data, `understudy machine recover` restores the state from that copy.
+// Keeps a copy of the cluster state on each member's disk. If etcd loses its data, `understudy machine recover`
+// restores the state from that copy.
 
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type { ClusterState, MemberId } from '@understudy/core/cluster';
 import type { PersistedMemberState } from '@understudy/core/failover';
 import { parseClusterState } from '@understudy/core/schemas';
-import { TermPromiseFile } from '../agent/state/promise-file.ts';
+import { PromisedTermFile } from '../agent/state/promise-file.ts';
 import type { Logger } from '../log/log.ts';
 import { writeFileAtomically } from '../postgres/os/files.ts';
 import { CoalescingWriter } from '../store/etcd/coalescing-writer.ts';
@@ -14,7 +15,10 @@ import { type ClusterPaths, memberDirectory } from './paths.ts';
 
 const stateCopyPath = ({ root }: ClusterPaths): string => join(root, 'state-copy.json');
 
-/** Watches the store, and writes each new cluster state to disk in the background. Returns a function that stops watching. */
+/**
+ * Watches the store, and writes each new cluster state to disk in the background. Returns a function that stops
+ * watching.
+ */
 export function mirrorStateToDisk(paths: ClusterPaths, store: EtcdStore, log: Logger): () => void {
   const writer = new CoalescingWriter<ClusterState>(state =>
     writeFileAtomically(null, stateCopyPath(paths), `${JSON.stringify(state)}\n`),
@@ -28,9 +32,13 @@ export function mirrorStateToDisk(paths: ClusterPaths, store: EtcdStore, log: Lo
   });
 }
 
-/** Reads two things from the member's disk: its copy of the cluster state, and `promisedTerm`, the highest election term that the member has accepted. An unreadable state copy is returned as null, because the other members have copies too. Throws `state-corrupt` if the file that holds `promisedTerm` is unreadable. */
+/**
+ * Reads two things from the member's disk: its copy of the cluster state, and `promisedTerm`, the highest election term
+ * that the member has accepted. An unreadable state copy is returned as null, because the other members have copies
+ * too. Throws `state-corrupt` if the file that holds `promisedTerm` is unreadable.
+ */
 export function readPersistedState(paths: ClusterPaths, id: MemberId): PersistedMemberState {
-  const promisedTerm = new TermPromiseFile(memberDirectory(paths, id)).term;
+  const promisedTerm = new PromisedTermFile(memberDirectory(paths, id)).term;
   try {
     return { savedState: parseClusterState(JSON.parse(readFileSync(stateCopyPath(paths), 'utf8'))), promisedTerm };
   } catch {

@@ -17,16 +17,20 @@ export interface RestoredMemberDirectory {
   readonly directory: string;
 }
 
-/** Saves all member directories and a copy of the state file in `previousDataDirectory`, then moves `replacement` into the emptied members directory. The cluster directory must be locked. Until `commitDataSwap` is called, `rollBackDataSwap` can undo the swap, even after a crash. */
+/**
+ * Saves all member directories and a copy of the state file in `previousDataDirectory`, then moves `replacement` into
+ * the emptied members directory. The cluster directory must be locked. Until `commitDataSwap` is called,
+ * `rollBackDataSwap` can undo the swap, even after a crash.
+ */
 export function beginDataSwap(
   { swapMarker, members, state }: SwapPaths,
   replacement: RestoredMemberDirectory,
-  backupDirectory: string,
+  previousDataDirectory: string,
 ): void {
-  ensureDirectory(backupDirectory);
-  writeFileDurably(join(backupDirectory, 'state.json'), readFileSync(state, 'utf8'));
-  writeFileDurably(swapMarker, backupDirectory);
-  renameSync(members, join(backupDirectory, 'members'));
+  ensureDirectory(previousDataDirectory);
+  writeFileDurably(join(previousDataDirectory, 'state.json'), readFileSync(state, 'utf8'));
+  writeFileDurably(swapMarker, previousDataDirectory);
+  renameSync(members, join(previousDataDirectory, 'members'));
   ensureDirectory(members);
   renameSync(replacement.directory, join(members, replacement.id));
 }
@@ -39,16 +43,19 @@ export async function commitDataSwap({ swapMarker }: Pick<ClusterPaths, 'swapMar
   await syncDirectory(join(swapMarker, '..'));
 }
 
-/** Undoes an uncommitted swap: deletes the swapped-in data, and puts back the previous member directories and state file. Does nothing if there is no uncommitted swap. The cluster directory must be locked. */
+/**
+ * Undoes an uncommitted swap: deletes the swapped-in data, and puts back the previous member directories and state
+ * file. Does nothing if there is no uncommitted swap. The cluster directory must be locked.
+ */
 export function rollBackDataSwap({ swapMarker, members, state }: SwapPaths): void {
   if (!existsSync(swapMarker)) return;
-  const backupDirectory = readFileSync(swapMarker, 'utf8');
-  const savedMembersDirectory = join(backupDirectory, 'members');
+  const previousDataDirectory = readFileSync(swapMarker, 'utf8');
+  const savedMembersDirectory = join(previousDataDirectory, 'members');
   if (existsSync(savedMembersDirectory)) {
     rmSync(members, { recursive: true, force: true });
     renameSync(savedMembersDirectory, members);
   }
-  writeFileDurably(state, readFileSync(join(backupDirectory, 'state.json'), 'utf8'));
+  writeFileDurably(state, readFileSync(join(previousDataDirectory, 'state.json'), 'utf8'));
   rmSync(swapMarker);
-  rmSync(backupDirectory, { recursive: true, force: true });
+  rmSync(previousDataDirectory, { recursive: true, force: true });
 }

@@ -9,21 +9,24 @@ import type { CertificateWithKey } from '../certificates/authority.ts';
 import type { ClientTlsOptions } from '../proxy/auth/client-tls.ts';
 import { writeFileDurably } from '../store/durable-file.ts';
 
-const LOOPBACK = /^(localhost|127\.\d+\.\d+\.\d+|::1)$/;
+const LOOPBACK_PATTERN = /^(localhost|127\.\d+\.\d+\.\d+|::1)$/;
 
 /** Returns true if only this machine can connect to the address. */
 export function isLoopback(host: string): boolean {
-  return LOOPBACK.test(host);
+  return LOOPBACK_PATTERN.test(host);
 }
 
-const WILDCARD: ReadonlySet<string> = new Set(['0.0.0.0', '::', '*']);
+const WILDCARD_ADDRESSES: ReadonlySet<string> = new Set(['0.0.0.0', '::', '*']);
 
 /** Returns true if the address stands for all interfaces. */
 export function isWildcardAddress(host: string): boolean {
-  return WILDCARD.has(host);
+  return WILDCARD_ADDRESSES.has(host);
 }
 
-/** Returns the router's certificate, key and client CA, or null if the router does not offer TLS. Throws `bad-certificate`. */
+/**
+ * Returns the router's certificate, key and client CA, or null if the router does not offer TLS. Throws
+ * `bad-certificate`.
+ */
 export async function loadRouterTls(
   { tls, host, cluster }: Settings,
   directory: string,
@@ -58,7 +61,7 @@ export async function loadRouterTls(
 }
 
 /** Returns the certificate files that `loadRouterTls` uses. They may not exist if TLS is off. */
-export function listRouterCertificates({ tls }: Settings, directory: string): readonly string[] {
+export function listRouterCertificatePaths({ tls }: Settings, directory: string): readonly string[] {
   return [tls.cert ?? join(directory, 'server.crt'), ...(tls.clientCa === null ? [] : [tls.clientCa])];
 }
 
@@ -70,7 +73,10 @@ function readPem(path: string): string {
   }
 }
 
-/** Returns a certificate signed by the cluster's own authority. The certificate is generated on first use, and regenerated when the machine gets a new name or address. */
+/**
+ * Returns a certificate signed by the cluster's own authority. The certificate is generated on first use, and
+ * regenerated when the machine gets a new name or address.
+ */
 async function ensureGeneratedCertificate(
   directory: string,
   cluster: string,
@@ -81,7 +87,8 @@ async function ensureGeneratedCertificate(
     '../certificates/authority.ts'
   );
   if (!existsSync(directory)) mkdirSync(directory, { recursive: true });
-  // Make the directory world-readable, because clients need to copy the CA certificate. The private key files have mode 0600.
+  // Make the directory world-readable, because clients need to copy the CA certificate. The private key files have mode
+  // 0600.
   chmodSync(directory, 0o755);
   const authority = await loadOrCreateCertificate(
     directory,

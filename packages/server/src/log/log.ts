@@ -23,7 +23,10 @@ export interface LogSink {
   readonly formatEvent: (event: UnsavedEvent) => string;
 }
 
-/** Logs a process's messages and the cluster's events. The logger uses no logging library, to keep startup fast. Lines are not queued: each line is passed to the sink before the call returns. */
+/**
+ * Logs a process's messages and the cluster's events. The logger uses no logging library, to keep startup fast. Lines
+ * are not queued: each line is passed to the sink before the call returns.
+ */
 export class Logger {
   readonly #options: LogOptions;
   readonly #sink: LogSink;

@@ -13,11 +13,17 @@ export interface ClusterLayout {
   /** The directory for data on each machine. */
   readonly dataDirectory: string;
   readonly provider: 'embedded' | 'system';
-  /** The archive and the recovery target from which the new cluster's data is restored. Absent if the cluster starts empty. */
+  /**
+   * The archive and the recovery target from which the new cluster's data is restored. Absent if the cluster starts
+   * empty.
+   */
   readonly restore?: { readonly from: string; readonly at: string };
 }
 
-/** Returns the contents of the configuration files for the machine at `address`, keyed by file name. The files refer to the certificates, the CA and the secrets by relative path, so all must be in the same directory. */
+/**
+ * Returns the contents of the configuration files for the machine at `address`, keyed by file name. The files refer to
+ * the certificates, the CA and the secrets by relative path, so all must be in the same directory.
+ */
 export function generateConfigFiles(layout: ClusterLayout, address: string): ReadonlyMap<string, string> {
   const files = new Map<string, string>();
   const etcdIndex = layout.etcd.indexOf(address);
@@ -51,16 +57,22 @@ function etcdFile(layout: ClusterLayout, address: string, name: string): string 
     'advertise-client-urls': `https://${formatHostPort(address, 2379)}`,
     'listen-peer-urls': `https://${formatHostPort(listenHost, 2380)}`,
     'initial-advertise-peer-urls': `https://${formatHostPort(address, 2380)}`,
-    'initial-cluster': layout.etcd.map((each, i) => `e${i + 1}=https://${formatHostPort(each, 2380)}`).join(','),
+    'initial-cluster': layout.etcd
+      .map((etcdAddress, i) => `e${i + 1}=https://${formatHostPort(etcdAddress, 2380)}`)
+      .join(','),
     'initial-cluster-state': 'new',
     'initial-cluster-token': `understudy-${layout.cluster}`,
-    // etcd's timeouts are short for the following reason. If a failed machine ran both the PostgreSQL primary and etcd's leader, the failover must wait until etcd has elected a new leader. A spurious etcd election is harmless, because a primary is not demoted when etcd is unavailable. Machines with 10 ms or more of latency between them need higher values.
+    // etcd's timeouts are short for the following reason. If a failed machine ran both the PostgreSQL primary and
+    // etcd's leader, the failover must wait until etcd has elected a new leader. A spurious etcd election is harmless,
+    // because a primary is not demoted when etcd is unavailable. Machines with 10 ms or more of latency between them
+    // need higher values.
     'heartbeat-interval': 100,
     'election-timeout': 500,
     'pre-vote': true,
     'auto-compaction-mode': 'periodic',
     'auto-compaction-retention': '1h',
-    // Must be set explicitly: in etcd 3.4 the gRPC gateway is on by default with command-line flags, but off by default with a configuration file.
+    // Must be set explicitly: in etcd 3.4 the gRPC gateway is on by default with command-line flags, but off by default
+    // with a configuration file.
     'enable-grpc-gateway': true,
     logger: 'zap',
     'log-level': 'warn',
@@ -97,7 +109,7 @@ function commonSettings(layout: ClusterLayout, address: string, name: string): R
     secrets: 'secrets.json',
     machineTls: { ca: 'ca.crt', cert: 'machine.crt', key: 'machine.key' },
     etcd: {
-      endpoints: layout.etcd.map(each => `https://${formatHostPort(each, 2379)}`),
+      endpoints: layout.etcd.map(etcdAddress => `https://${formatHostPort(etcdAddress, 2379)}`),
       ca: 'ca.crt',
       cert: 'machine.crt',
       key: 'machine.key',

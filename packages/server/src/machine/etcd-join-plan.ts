@@ -13,7 +13,9 @@ export interface LocalEtcdNode {
  * What this machine's etcd node must do to join the etcd cluster.
  *
  * - `no-change`: nothing. The node is already a member, or all nodes bootstrap together from their configuration files.
- * - `join-existing`: join a running etcd cluster. First `nodeToRemove`, if any, is removed from the membership. It is either this node's old entry, whose data is lost, or a node with the same name on another machine. Then this node is added, if `mustAdd` is true.
+ * - `join-existing`: join a running etcd cluster. First `nodeToRemove`, if any, is removed from the membership. It is
+ *   either this node's old entry, whose data is lost, or a node with the same name on another machine. Then this node
+ *   is added, if `mustAdd` is true.
  */
 export type EtcdJoinPlan =
   | { readonly kind: 'no-change' }
@@ -21,7 +23,10 @@ export type EtcdJoinPlan =
   /** The node cannot join, because its name is registered for another machine, and that machine may come back. */
   | { readonly kind: 'name-conflict'; readonly existingNode: EtcdMember };
 
-/** Plans the join. `members` is the membership that the other etcd nodes report, or null if no node responds. `mayReplace` allows replacing a node of the same name, because its machine is permanently lost. */
+/**
+ * Plans the join. `members` is the membership that the other etcd nodes report, or null if no node responds.
+ * `mayReplace` allows replacing a node of the same name, because its machine is permanently lost.
+ */
 export function planEtcdJoin(
   local: LocalEtcdNode,
   members: readonly EtcdMember[] | null,

@@ -8,12 +8,16 @@ import { callEtcd, type EtcdMember, listEtcdMembers } from '../store/etcd/nodes.
 import { type EtcdJoinPlan, formatInitialCluster, planEtcdJoin } from './etcd-join-plan.ts';
 import type { EtcdNode, MachineConfig } from './files.ts';
 
-/** How long a membership change is retried. Retries are needed after the leader has been removed: the remaining nodes refuse further changes until they have elected a new leader and have been connected for a while (etcd's strict-reconfig-check). */
+/**
+ * How long a membership change is retried. Retries are needed after the leader has been removed: the remaining nodes
+ * refuse further changes until they have elected a new leader and have been connected for a while (etcd's
+ * strict-reconfig-check).
+ */
 const CHANGE_TIMEOUT_MS = 30_000;
 const RETRY_MS = 500;
 
 /** Asks the other etcd nodes for the current membership, and decides what this machine's node must do to join them. */
-export async function queryAndPlanEtcdJoin(
+export async function planEtcdJoinFromLiveMembership(
   { etcdNode, etcdEndpoints, tls }: MachineConfig,
   mayReplace: boolean,
 ): Promise<EtcdJoinPlan> {
@@ -22,7 +26,10 @@ export async function queryAndPlanEtcdJoin(
   return planEtcdJoin(etcdNode, etcdNode.hasData ? null : await listEtcdMembers(otherEndpoints, tls), mayReplace);
 }
 
-/** Adds the node to the membership of the running etcd cluster. Then writes that membership into the node's configuration file, so that the node starts as part of the existing cluster. Throws `store-unreachable`. */
+/**
+ * Adds the node to the membership of the running etcd cluster. Then writes that membership into the node's
+ * configuration file, so that the node starts as part of the existing cluster. Throws `store-unreachable`.
+ */
 export async function joinEtcd(
   { etcdEndpoints, tls }: MachineConfig,
   node: EtcdNode,

@@ -77,13 +77,17 @@ function readEtcdNode(file: string): EtcdNode {
   };
 }
 
-/** Derives the client URLs of all etcd nodes. This is needed on a machine that runs only etcd, because etcd's configuration file lists only the nodes' peer URLs. Every node is assumed to use the same client port as the local node. */
+/**
+ * Derives the client URLs of all etcd nodes. This is needed on a machine that runs only etcd, because etcd's
+ * configuration file lists only the nodes' peer URLs. Every node is assumed to use the same client port as the local
+ * node.
+ */
 function deriveClientUrls({ file, clientUrl }: EtcdNode): readonly string[] {
   const { port } = new URL(clientUrl);
   const { 'initial-cluster': nodes } = readYaml<EtcdFile>(file);
   return nodes
     .split(',')
-    .map(each => new URL(each.slice(each.indexOf('=') + 1)))
+    .map(entry => new URL(entry.slice(entry.indexOf('=') + 1)))
     .map(url => `${url.protocol}//${url.hostname}:${port}`);
 }
 

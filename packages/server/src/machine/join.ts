@@ -5,11 +5,11 @@ import { chmodSync, existsSync, mkdirSync, statSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import type { EtcdJoinPlan } from './etcd-join-plan.ts';
-import { joinEtcd, queryAndPlanEtcdJoin } from './etcd-nodes.ts';
+import { joinEtcd, planEtcdJoinFromLiveMembership } from './etcd-nodes.ts';
 import type { EtcdNode, MachineConfig } from './files.ts';
 import {
   checkUnitFiles,
-  findInactiveServices,
+  findStoppedOrDisabledServices,
   hasSystemd,
   installUnits,
   serviceNames,
@@ -37,7 +37,7 @@ const TRAVERSABLE_MODE = 0o711;
  */
 export async function planMachineJoin(machine: MachineConfig, mayReplace: boolean): Promise<MachineJoinPlan> {
   const { components, etcdNode } = machine;
-  const etcdPlan = await queryAndPlanEtcdJoin(machine, mayReplace);
+  const etcdPlan = await planEtcdJoinFromLiveMembership(machine, mayReplace);
   if (etcdPlan.kind === 'name-conflict')
     throw new UnderstudyError('node-taken', {
       name: etcdPlan.existingNode.name ?? '',
@@ -55,7 +55,7 @@ export async function planMachineJoin(machine: MachineConfig, mayReplace: boolea
       ),
     };
   const { missing, modified } = checkUnitFiles(components);
-  const inactive = findInactiveServices(serviceNames(components));
+  const inactive = findStoppedOrDisabledServices(serviceNames(components));
   return {
     steps: [
       ...preparationSteps,

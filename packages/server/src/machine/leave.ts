@@ -6,12 +6,19 @@ import { listEtcdMembers } from '../store/etcd/nodes.ts';
 import { removeEtcdNode } from './etcd-nodes.ts';
 import type { MachineConfig } from './files.ts';
 import type { MachineSetupStep } from './join.ts';
-import { findActiveUnits, hasSystemd, stopServices } from './systemd.ts';
+import { findRunningOrEnabledUnits, hasSystemd, stopServices } from './systemd.ts';
 
-/** Removes this machine's member from the cluster and deletes the member's data. If the member is the primary, a switchover is performed first. */
+/**
+ * Removes this machine's member from the cluster and deletes the member's data. If the member is the primary, a
+ * switchover is performed first.
+ */
 export type RemoveMemberCallback = () => Promise<void>;
 
-/** Returns the steps that remove this machine from its cluster: first its member, then its etcd node. The configuration files are kept. Throws `last-node` if this machine runs the only etcd node, and `store-unreachable` if etcd cannot be reached. */
+/**
+ * Returns the steps that remove this machine from its cluster: first its member, then its etcd node. The configuration
+ * files are kept. Throws `last-node` if this machine runs the only etcd node, and `store-unreachable` if etcd cannot be
+ * reached.
+ */
 export async function planMachineLeave(
   machine: MachineConfig,
   removeMember: RemoveMemberCallback | null,
@@ -41,7 +48,7 @@ export async function planMachineLeave(
           },
         ]
       : []),
-    ...(hasSystemd() && findActiveUnits(components).length > 0
+    ...(hasSystemd() && findRunningOrEnabledUnits(components).length > 0
       ? [{ description: `Stop ${components.join(', ')} permanently.`, run: () => stopServices(components) }]
       : []),
     ...(etcdNode?.hasData

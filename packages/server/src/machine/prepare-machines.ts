@@ -15,7 +15,10 @@ import { type ClusterLayout, generateConfigFiles, listMachineAddresses } from '.
 
 export interface GeneratedMachineDirectories {
   readonly addresses: readonly string[];
-  /** Files that were not overwritten because an operator has edited them. The newly generated version of each is written next to it, with the suffix `.new`. */
+  /**
+   * Files that were not overwritten because an operator has edited them. The newly generated version of each is written
+   * next to it, with the suffix `.new`.
+   */
   readonly editedFiles: readonly string[];
 }
 
@@ -69,14 +72,21 @@ export async function generateMachineDirectories(
 
 const layoutPath = (directory: string): string => join(directory, 'ca', 'layout.json');
 
-/** Returns the layout that the last `understudy init` saved in this directory, or null if there is none. A later `init` takes its defaults from the saved layout. Otherwise a forgotten flag could change a member's cluster name or data directory, and the member would start an empty cluster. */
+/**
+ * Returns the layout that the last `understudy init` saved in this directory, or null if there is none. A later `init`
+ * takes its defaults from the saved layout. Otherwise a forgotten flag could change a member's cluster name or data
+ * directory, and the member would start an empty cluster.
+ */
 export function readSavedClusterLayout(directory: string): ClusterLayout | null {
   return existsSync(layoutPath(directory))
     ? (JSON.parse(readFileSync(layoutPath(directory), 'utf8')) as ClusterLayout)
     : null;
 }
 
-/** Writes generated files without overwriting an operator's edits. The hash of each written file is recorded, so that a later run can detect whether the file was edited. */
+/**
+ * Writes generated files without overwriting an operator's edits. The hash of each written file is recorded, so that a
+ * later run can detect whether the file was edited.
+ */
 class GeneratedFiles {
   readonly #directory: string;
   readonly #hashFilePath: string;

@@ -2,7 +2,12 @@
 
 import { ROUTER_ROLE } from '../postgres/client/credentials.ts';
 
-/** Creates the router's role, and a function with which the router looks up password verifiers. For PostgreSQL servers that Understudy does not manage, a superuser runs this SQL once on the primary, in the database named by --router-database. Only superusers can read pg_authid, so the function is SECURITY DEFINER with a fixed search_path, and only the router's role may call it. */
+/**
+ * Creates the router's role, and a function with which the router looks up password verifiers. For PostgreSQL servers
+ * that Understudy does not manage, a superuser runs this SQL once on the primary, in the database named by
+ * --router-database. Only superusers can read pg_authid, so the function is SECURITY DEFINER with a fixed search_path,
+ * and only the router's role may call it.
+ */
 export const ROUTER_SETUP_SQL: string = `-- The role with which the proxy asks the servers where they are. Choose a password, and give it to the proxy in UNDERSTUDY_ROUTER_PASSWORD.
 CREATE ROLE ${ROUTER_ROLE} LOGIN PASSWORD 'choose-a-password';
 -- To see how far replicas are, also right after a failover.

@@ -16,7 +16,10 @@ const UNITS_BY_COMPONENT: Readonly<Record<MachineComponent, readonly string[]>> 
   proxy: ['understudy-proxy.service', 'understudy-proxy.socket'],
 };
 
-/** Returns the directory of the unit files that ship with this version of Understudy, in a source checkout or in the published package. */
+/**
+ * Returns the directory of the unit files that ship with this version of Understudy, in a source checkout or in the
+ * published package.
+ */
 function shippedUnitsDirectory(): string {
   const inCheckout = fileURLToPath(new URL('../../../../packaging/systemd', import.meta.url));
   return existsSync(inCheckout) ? inCheckout : fileURLToPath(new URL('../systemd', import.meta.url));
@@ -33,7 +36,10 @@ export function serviceNames(components: readonly MachineComponent[]): readonly 
 
 export interface UnitFileCheck {
   readonly missing: readonly string[];
-  /** Installed unit files that differ from the ones shipped with this version of Understudy, because they were edited or installed by another version. */
+  /**
+   * Installed unit files that differ from the ones shipped with this version of Understudy, because they were edited or
+   * installed by another version.
+   */
   readonly modified: readonly string[];
 }
 
@@ -57,12 +63,12 @@ const unitIs = (query: 'is-active' | 'is-enabled', unit: string): boolean =>
   spawnSync('systemctl', ['--quiet', query, unit]).status === 0;
 
 /** Returns the services that are stopped, disabled, or both. */
-export function findInactiveServices(services: readonly string[]): readonly string[] {
+export function findStoppedOrDisabledServices(services: readonly string[]): readonly string[] {
   return services.filter(service => !unitIs('is-active', service) || !unitIs('is-enabled', service));
 }
 
 /** Returns the units that are running or enabled. */
-export function findActiveUnits(components: readonly MachineComponent[]): readonly string[] {
+export function findRunningOrEnabledUnits(components: readonly MachineComponent[]): readonly string[] {
   return components
     .flatMap(component => UNITS_BY_COMPONENT[component])
     .filter(unit => unitIs('is-active', unit) || unitIs('is-enabled', unit));
@@ -72,7 +78,10 @@ export function startServices(services: readonly string[]): void {
   systemctl('enable', '--now', ...services);
 }
 
-/** Stops and disables the components' units. This includes the proxy's socket unit, which would otherwise start the proxy again. */
+/**
+ * Stops and disables the components' units. This includes the proxy's socket unit, which would otherwise start the
+ * proxy again.
+ */
 export function stopServices(components: readonly MachineComponent[]): void {
   const names = components
     .flatMap(component => UNITS_BY_COMPONENT[component])

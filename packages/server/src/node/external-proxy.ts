@@ -1,4 +1,6 @@
-// Runs a proxy for PostgreSQL servers that Understudy does not manage (`proxy --servers` or `--patroni`). This mode has no cluster state store and no child process. The proxy runs in the current process, and is controlled through a message channel.
+// Runs a proxy for PostgreSQL servers that Understudy does not manage (`proxy --servers` or `--patroni`). This mode has
+// no cluster state store and no child process. The proxy runs in the current process, and is controlled through a
+// message channel.
 
 import { MessageChannel } from 'node:worker_threads';
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
@@ -13,7 +15,7 @@ import { type ProxyOptions, resolveWorkerCount, type VerifierSource } from '../p
 import { WorkerHub, workerThreadUrl } from '../proxy/workers/hub.ts';
 import { createMessagePortLink } from '../proxy/workers/port-link.ts';
 import { runProxyWorker } from '../proxy/workers/serve.ts';
-import { singleWorkerContext } from '../proxy/workers/worker-context.ts';
+import { createSingleWorkerContext } from '../proxy/workers/worker-context.ts';
 import { watchForReload } from '../settings/reloads.ts';
 import { openChannel } from '../store/link.ts';
 import { sleep } from '../waiting.ts';
@@ -22,7 +24,10 @@ import { buildProxyOptions } from './proxy-options.ts';
 import { checkExternalServer, evaluateServerChecks } from './server-check.ts';
 
 const RETRY_MS = 500;
-/** How long to keep waiting for the proxy to stop after the drain timeout has expired. After that, this process exits, which ends the proxy too. */
+/**
+ * How long to keep waiting for the proxy to stop after the drain timeout has expired. After that, this process exits,
+ * which ends the proxy too.
+ */
 const STOP_TIMEOUT_MS = 5_000;
 
 /** The configuration of a proxy for external servers. */
@@ -30,7 +35,10 @@ export interface ExternalProxyConfig {
   /** How the servers are found: from a list of addresses, or through Patroni. */
   readonly source: ServerDiscoveryConfig;
   readonly router: ProxyOptions['router'];
-  /** The roles that may log in, with their passwords. If null, clients are authenticated against the roles defined on the servers. */
+  /**
+   * The roles that may log in, with their passwords. If null, clients are authenticated against the roles defined on
+   * the servers.
+   */
   readonly passwords: Readonly<Record<string, string>> | null;
   /** Only the `routing`, `proxy` and `tls` settings and the listen address are used. */
   readonly settings: Settings;
@@ -40,7 +48,11 @@ export interface ExternalProxyConfig {
   readonly file: string | null;
 }
 
-/** Runs the proxy until it is stopped. The proxy discovers the primary and the replicas by querying the servers. The proxy stores no state and changes nothing on the servers. If the servers are unsuitable, throws `router-refused`, `no-user-secrets`, `different-clusters` or `server-too-old`. */
+/**
+ * Runs the proxy until it is stopped. The proxy discovers the primary and the replicas by querying the servers. The
+ * proxy stores no state and changes nothing on the servers. If the servers are unsuitable, throws `router-refused`,
+ * `no-user-secrets`, `different-clusters` or `server-too-old`.
+ */
 export async function runProxyForExternalServers(
   config: ExternalProxyConfig,
   { stopSignal, info }: Pick<ServiceContext, 'stopSignal' | 'info'>,
@@ -96,7 +108,7 @@ function startWorkers(
 ): void {
   const link = createMessagePortLink(port);
   const workerCount = resolveWorkerCount(startMessage.options);
-  if (workerCount === 1) runProxyWorker(startMessage, link, singleWorkerContext(startMessage.listenFd), onEnd);
+  if (workerCount === 1) runProxyWorker(startMessage, link, createSingleWorkerContext(startMessage.listenFd), onEnd);
   else void new WorkerHub({ startMessage, link, workerCount, threadModuleUrl: workerThreadUrl(), exit: onEnd }).start();
 }
 
@@ -147,7 +159,10 @@ async function reloadOptions(
   return toProxyOptions(config, await loadTls(config), nextSecrets);
 }
 
-/** Polls the servers until one responds, then returns where the proxy should look up password verifiers. Returns null if `stop` is aborted first. */
+/**
+ * Polls the servers until one responds, then returns where the proxy should look up password verifiers. Returns null if
+ * `stop` is aborted first.
+ */
 async function waitForServers(
   config: ExternalProxyConfig,
   stop: AbortSignal,
@@ -177,8 +192,8 @@ function logIfChanged(message: string, previousMessage: string, info: (message: 
 }
 
 /** Returns the servers' addresses, or an error message if Patroni cannot be queried. */
-async function resolveServers(source: ServerDiscoveryConfig): Promise<readonly Address[] | string> {
-  return source.kind === 'addresses'
-    ? source.addresses
-    : await fetchPatroniMembers(source.apis).catch((error: Error) => error.message);
+async function resolveServers(discovery: ServerDiscoveryConfig): Promise<readonly Address[] | string> {
+  return discovery.kind === 'addresses'
+    ? discovery.addresses
+    : await fetchPatroniMembers(discovery.apis).catch((error: Error) => error.message);
 }

@@ -12,7 +12,11 @@ export type HostResolver = (name: string) => Promise<readonly string[]>;
 const resolveLocally: HostResolver = async name =>
   (await lookup(name, { all: true }).catch(() => [])).map(({ address }) => address);
 
-/** Returns the address to bind for `host`. A machine often resolves its own host name to loopback (Debian writes 127.0.1.1 into /etc/hosts), or cannot resolve the name at all (in a pod that has just started). In both cases the result is 0.0.0.0, so that the service listens on all interfaces. */
+/**
+ * Returns the address to bind for `host`. A machine often resolves its own host name to loopback (Debian writes
+ * 127.0.1.1 into /etc/hosts), or cannot resolve the name at all (in a pod that has just started). In both cases the
+ * result is 0.0.0.0, so that the service listens on all interfaces.
+ */
 export async function resolveListenAddress(host: string, resolve: HostResolver = resolveLocally): Promise<string> {
   if (isIP(host) !== 0 || isLoopback(host)) return host;
   const addresses = await resolve(host);

@@ -13,7 +13,10 @@ import type { EtcdStore } from '../store/etcd/store.ts';
 
 const POLL_INTERVAL_MS = 2000;
 
-/** The secrets of a running service. A new generation may be added to the secrets file at any time. The cluster state determines which generation is in use (the current generation). */
+/**
+ * The secrets of a running service. A new generation may be added to the secrets file at any time. The cluster state
+ * determines which generation is in use (the current generation).
+ */
 export class MachineSecrets {
   readonly #path: string;
   readonly #store: EtcdStore;
@@ -45,7 +48,10 @@ export class MachineSecrets {
     return this.#generations.generation;
   }
 
-  /** Calls `onChange` immediately, and again whenever the file changes or the cluster switches to another generation. Returns a function that stops watching. */
+  /**
+   * Calls `onChange` immediately, and again whenever the file changes or the cluster switches to another generation.
+   * Returns a function that stops watching.
+   */
   watch(log: Logger, onChange: () => void): () => void {
     let activeGeneration: number | null = null;
     const unwatch = this.#store.watch({
@@ -61,7 +67,9 @@ export class MachineSecrets {
     const unwatchFile = watchFiles(this.#generations, {
       read: () => {
         const file = readSecretGenerations(this.#path);
-        // Reject a file that lacks the secrets in use, such as an outdated file or another cluster's file. With the wrong secrets, this machine could not log in to the other members. If this machine runs the primary, it would also set the roles' passwords from the wrong file, which would lock out all other machines.
+        // Reject a file that lacks the secrets in use, such as an outdated file or another cluster's file. With the
+        // wrong secrets, this machine could not log in to the other members. If this machine runs the primary, it would
+        // also set the roles' passwords from the wrong file, which would lock out all other machines.
         if (![file.newest, ...file.earlier].some(({ replication }) => replication === this.current.replication))
           throw new Error(`${this.#path} does not follow from the secrets that are in use`);
         return file;

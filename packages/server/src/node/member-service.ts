@@ -1,6 +1,9 @@
-// The long-running service behind `understudy member`. The service runs one member of a multi-machine cluster: its agent, its archiver and the HTTP API. It is the counterpart of the single-machine supervisor, but keeps the cluster state in etcd.
+// The long-running service behind `understudy member`. The service runs one member of a multi-machine cluster: its
+// agent, its archiver and the HTTP API. It is the counterpart of the single-machine supervisor, but keeps the cluster
+// state in etcd.
 //
-// `understudy release` makes Understudy stop managing the PostgreSQL servers. In that case the service exits and leaves its server running.
+// `understudy release` makes Understudy stop managing the PostgreSQL servers. In that case the service exits and leaves
+// its server running.
 
 import { rmSync } from 'node:fs';
 import {
@@ -25,7 +28,7 @@ import { ClusterOperator } from '../operations/operator.ts';
 import { agentLogin } from '../postgres/client/credentials.ts';
 import { type PostgresProvider } from '../postgres/index.ts';
 import { buildAgentOptions } from '../provision/agent-options.ts';
-import { buildArchiverOptions, selectArchiveSourceServers } from '../provision/archive-config.ts';
+import { buildArchiverOptions, selectServersToArchiveFrom } from '../provision/archive-config.ts';
 import { currentEtcdOptions } from '../provision/etcd-certificate.ts';
 import { buildMemberSpec, joinCluster } from '../provision/membership.ts';
 import { initialStandbyState } from '../provision/standby-source.ts';
@@ -43,7 +46,7 @@ import { resolveListenAddress } from './listen-address.ts';
 import type { MachineSecrets } from './machine-secrets.ts';
 import { PostgresSettingsReloader } from './postgres-reloader.ts';
 import { ArchiverProcess } from './processes/archiver-process.ts';
-import { createEventDraft, MemberProcess } from './processes/member-process.ts';
+import { createUnsavedEvent, MemberProcess } from './processes/member-process.ts';
 import { EVENTS_TOPIC, ROUTERS_TOPIC, RouterRegistry } from './router-registry.ts';
 import { runSecretRotation } from './secret-rotation.ts';
 
@@ -53,15 +56,21 @@ const SHUTDOWN_TIMEOUT_MS = 20_000;
 /** How long the switchover at shutdown may take before the primary is stopped anyway. */
 const SWITCHOVER_TIMEOUT_MS = 15_000;
 
-/** During `understudy release`, how long this service keeps its API up while it waits for the other members to stop managing their servers. `RELEASE_GRACE_MS` is added to the wait. */
+/**
+ * During `understudy release`, how long this service keeps its API up while it waits for the other members to stop
+ * managing their servers. `RELEASE_GRACE_MS` is added to the wait.
+ */
 const RELEASE_WAIT_MS = 60_000;
 const RELEASE_POLL_MS = 50;
 const RELEASE_GRACE_MS = 200;
 
 const monotonicMs = (): number => performance.now();
 
-/** Returns true if `understudy release` was requested and all the given members have stopped managing their PostgreSQL servers. */
-export function haveMembersCompletedRelease({ released }: ClusterState, members: readonly string[]): boolean {
+/**
+ * Returns true if `understudy release` was requested and all the given members have stopped managing their PostgreSQL
+ * servers.
+ */
+export function haveMembersStoppedManagingServers({ released }: ClusterState, members: readonly string[]): boolean {
   return released !== undefined && members.every(id => released.done.includes(id));
 }
 
@@ -104,9 +113,12 @@ export class MemberService {
   #agentProcess: MemberProcess | null = null;
   /** Null if the cluster has no archive. */
   #archiver: ArchiverProcess | null = null;
-  /** The ID of the last switchover for which the agent was sent a "drained" notification. Drained means that no router has an open transaction on the primary. */
+  /**
+   * The ID of the last switchover for which the agent was sent a "drained" notification. Drained means that no router
+   * has an open transaction on the primary.
+   */
   #lastDrainedSwitchoverId: string | null = null;
-  #isReleased = false;
+  #hasStoppedManagingServer = false;
   /** Makes `run` shut down and return. */
   #requestStop: () => void = () => undefined;
 
@@ -164,11 +176,11 @@ export class MemberService {
       readPersistedState(paths, name),
       stopSignal,
     );
-    this.#warnIfSourceIgnored(store.current.state);
+    this.#logIfStandbySettingIgnored(store.current.state);
     if (joinChange) this.#emitJoinEvents(joinChange.before, joinChange.after);
     const stopWatchers = [
       store.watch(this.#createStoreListener()),
-      store.watchNotices(notice => this.#onNotice(notice.topic, notice.from, notice)),
+      store.watchTopicMessages(notice => this.#onTopicMessage(notice.topic, notice.from, notice)),
     ];
     const api = await this.#startApi();
     this.#agentProcess = this.#startAgent();
@@ -182,13 +194,13 @@ export class MemberService {
     const stopTracing = await this.#startTracing();
     this.#context.info(`Member ${name} runs; its API listens on port ${api.port}.`);
     await stopRequested;
-    if (this.#isReleased) {
+    if (this.#hasStoppedManagingServer) {
       this.#context.info('The cluster was released: PostgreSQL keeps running, and this service exits.');
       await this.#agentProcess.killAgentOnly();
     } else {
       this.#context.info('Stopping…');
       await this.#switchOverIfPrimary();
-      this.#events.append(createEventDraft('cluster-stopping', name, `The service of ${name} is stopped.`));
+      this.#events.append(createUnsavedEvent('cluster-stopping', name, `The service of ${name} is stopped.`));
       await this.#agentProcess.stop(SHUTDOWN_TIMEOUT_MS);
     }
     await this.#archiver?.stop();
@@ -202,27 +214,39 @@ export class MemberService {
     return initialStandbyState(this.#config.settings).standby?.source ?? null;
   }
 
-  /** Logs a message if the configuration file sets `standby.of` although this cluster is not a standby. The setting is then ignored. This is typical after a standby cluster has been promoted. A null `rule` means that the cluster is new and has not elected a primary yet. */
-  #warnIfSourceIgnored({ standby, rule }: ClusterState): void {
+  /**
+   * Logs a message if the configuration file sets `standby.of` although this cluster is not a standby. The setting is
+   * then ignored. This is typical after a standby cluster has been promoted. A null `rule` means that the cluster is
+   * new and has not elected a primary yet.
+   */
+  #logIfStandbySettingIgnored({ standby, rule }: ClusterState): void {
     if (this.#configuredStandbySource === null || standby || rule === null) return;
     this.#context.info(
       'The file names a source (standby.of), but this cluster takes writes itself, so the setting is ignored. See `understudy demote`.',
     );
   }
 
-  /** During `understudy release`, waits until all members have stopped managing their servers. The API stays up meanwhile, so that a client that sent the request to this member receives its response. */
-  async #waitUntilAllReleased(): Promise<void> {
+  /**
+   * During `understudy release`, waits until all members have stopped managing their servers. The API stays up
+   * meanwhile, so that a client that sent the request to this member receives its response.
+   */
+  async #waitUntilAllMembersUnmanaged(): Promise<void> {
     const { store } = this.#deps;
     const deadlineMs = monotonicMs() + RELEASE_WAIT_MS;
     while (
       monotonicMs() < deadlineMs &&
-      !haveMembersCompletedRelease(store.current.state, Object.keys(store.current.state.members))
+      !haveMembersStoppedManagingServers(store.current.state, Object.keys(store.current.state.members))
     )
       await sleep(RELEASE_POLL_MS, this.#context.stopSignal);
     await sleep(RELEASE_GRACE_MS, this.#context.stopSignal);
   }
 
-  /** If this member is the primary, switches over before the shutdown, so that clients see a short pause instead of a failover. The switchover is attempted if any replica is running. A synchronous standby is not required, because asynchronous clusters have none. The agents decide whether a replica is eligible. If no replica is, the primary just stops. */
+  /**
+   * If this member is the primary, switches over before the shutdown, so that clients see a short pause instead of a
+   * failover. The switchover is attempted if any replica is running. A synchronous standby is not required, because
+   * asynchronous clusters have none. The agents decide whether a replica is eligible. If no replica is, the primary
+   * just stops.
+   */
   async #switchOverIfPrimary(): Promise<void> {
     const { primary, members } = this.#status();
     const hasRunningReplica = members.some(({ role, state }) => role === 'replica' && state === 'running');
@@ -250,20 +274,28 @@ export class MemberService {
     };
   }
 
-  #onNotice(topic: string, from: string, notice: Parameters<RouterRegistry['onNotice']>[0]): void {
+  #onTopicMessage(topic: string, from: string, notice: Parameters<RouterRegistry['onTopicMessage']>[0]): void {
     if (topic === ROUTERS_TOPIC) {
-      this.#routers.onNotice(notice);
+      this.#routers.onTopicMessage(notice);
       this.#notifyAgentIfRoutersDrained(this.#deps.store.current.state);
     } else if (topic === EVENTS_TOPIC && from !== this.#config.name)
-      this.#events.appendRemote(notice.content as UnsavedEvent);
+      this.#events.appendWithoutBroadcast(notice.content as UnsavedEvent);
   }
 
-  /** If a switchover is pending in the cluster state, notifies the agent once no router has an open transaction on the primary. If there are no routers, the agent is notified immediately. */
+  /**
+   * If a switchover is pending in the cluster state, notifies the agent once no router has an open transaction on the
+   * primary. If there are no routers, the agent is notified immediately.
+   */
   #notifyAgentIfRoutersDrained(state: ClusterState): void {
-    const intent = findOperationRequiringDrain(state);
-    if (intent === null || intent.id === this.#lastDrainedSwitchoverId || !this.#routers.haveDrained(intent.id)) return;
-    this.#lastDrainedSwitchoverId = intent.id;
-    this.#agentProcess?.notifyDrained(intent.id);
+    const operation = findOperationRequiringDrain(state);
+    if (
+      operation === null ||
+      operation.id === this.#lastDrainedSwitchoverId ||
+      !this.#routers.haveDrained(operation.id)
+    )
+      return;
+    this.#lastDrainedSwitchoverId = operation.id;
+    this.#agentProcess?.notifyDrained(operation.id);
   }
 
   #emitJoinEvents(before: ClusterState, after: ClusterState): void {
@@ -276,7 +308,10 @@ export class MemberService {
     for (const event of deriveStateChangeEvents(before, after, cause)) this.#events.append(event);
   }
 
-  /** Starts this member's part in secret rotation, and passes new secrets to the agent and the archiver. Returns a function that stops both activities. */
+  /**
+   * Starts this member's part in secret rotation, and passes new secrets to the agent and the archiver. Returns a
+   * function that stops both activities.
+   */
   #watchSecrets(apiPort: number): () => void {
     const { store, secrets } = this.#deps;
     const abortController = new AbortController();
@@ -303,7 +338,7 @@ export class MemberService {
     const credentials = {
       ...options.credentials,
       otherAgentPasswords: otherGenerations.map(other => agentLogin(other).password),
-      agentPasswordsBeforeSuperuser: olderGenerations
+      agentPasswordsBeforeSuperuserRotation: olderGenerations
         .filter(old => old.superuser !== current.superuser)
         .map(old => agentLogin(old).password),
     };
@@ -320,8 +355,8 @@ export class MemberService {
       agent: { ...this.#agentOptions, postgres: this.#postgresReloader.current },
       onEvent: event => void this.#events.append(event),
       onReleased: () => {
-        this.#isReleased = true;
-        void this.#waitUntilAllReleased().then(() => this.#requestStop());
+        this.#hasStoppedManagingServer = true;
+        void this.#waitUntilAllMembersUnmanaged().then(() => this.#requestStop());
       },
       onAgentExit: () => this.#view.recordAgentExit(name),
     });
@@ -344,12 +379,15 @@ export class MemberService {
     });
   }
 
-  /** Starts the archiver once the cluster state names an archive, and sends the archiver the current primary and replicas. An archive may be added to the state at any time, by any member that has one in its configuration file. */
+  /**
+   * Starts the archiver once the cluster state names an archive, and sends the archiver the current primary and
+   * replicas. An archive may be added to the state at any time, by any member that has one in its configuration file.
+   */
   #updateArchiver(): void {
     if (this.#agentProcess !== null) this.#archiver ??= this.#startArchiver();
     const { state } = this.#deps.store.current;
     this.#archiver?.setServers({
-      ...selectArchiveSourceServers(state, this.#view.reports(), this.#config.name),
+      ...selectServersToArchiveFrom(state, this.#view.reports(), this.#config.name),
       state,
     });
   }
@@ -405,7 +443,10 @@ export class MemberService {
     });
   }
 
-  /** Starts tracing if the environment variables enable it, and returns a function that stops tracing. A member traces only changes of primary. It traces no statements, because those pass through the proxies. */
+  /**
+   * Starts tracing if the environment variables enable it, and returns a function that stops tracing. A member traces
+   * only changes of primary. It traces no statements, because those pass through the proxies.
+   */
   async #startTracing(): Promise<() => Promise<void>> {
     const settings = readTraceSettings(process.env);
     if (settings === null) return async () => undefined;
@@ -427,7 +468,8 @@ export class MemberService {
     return this.#view.status({
       agentPids: new Map(pid === null ? [] : [[name, pid]]),
       router: this.#routers.status,
-      // Never report the router as down. A multi-machine cluster can have several routers, and if one is missing, clients can use the others.
+      // Never report the router as down. A multi-machine cluster can have several routers, and if one is missing,
+      // clients can use the others.
       isRouterDown: false,
       endpoints: {
         router: this.#operator.url('router'),

@@ -1,7 +1,7 @@
 // Applies reloaded PostgreSQL settings to the agents on this machine.
 
 import type { PostgresSettings, Settings, UnsavedEvent } from '@understudy/core/cluster';
-import { createEventDraft, type MemberProcess } from './processes/member-process.ts';
+import { createUnsavedEvent, type MemberProcess } from './processes/member-process.ts';
 
 export interface PostgresSettingsReloaderDeps {
   /** Throws if PostgreSQL would reject the settings. */
@@ -31,7 +31,7 @@ export class PostgresSettingsReloader {
       .then(() => this.#reload(readSettings()))
       .catch((error: Error) =>
         this.#deps.onEvent(
-          createEventDraft('decision', null, `PostgreSQL keeps its previous settings: ${error.message}`),
+          createUnsavedEvent('decision', null, `PostgreSQL keeps its previous settings: ${error.message}`),
         ),
       );
     return this.#reloadQueue;
@@ -44,7 +44,7 @@ export class PostgresSettingsReloader {
     this.#current = settings.postgres;
     for (const member of this.#deps.members()) member.setSettings(settings.postgres);
     const message = `PostgreSQL gets changed settings: ${names.join(', ')}. \`understudy status\` shows which of them need a restart.`;
-    this.#deps.onEvent(createEventDraft('settings-reloaded', null, message));
+    this.#deps.onEvent(createUnsavedEvent('settings-reloaded', null, message));
   }
 }
 

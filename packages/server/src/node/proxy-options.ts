@@ -6,7 +6,10 @@ import { AGENT_DATABASE, ROUTER_ROLE } from '../postgres/client/credentials.ts';
 import type { ClientTlsOptions } from '../proxy/auth/client-tls.ts';
 import { DEFAULT_PROXY_OPTIONS, type ProxyOptions } from '../proxy/options.ts';
 
-/** Builds the proxy's options. `tls` applies to client connections, and `serverTls` to connections to the servers. Null means that those connections are not encrypted. */
+/**
+ * Builds the proxy's options. `tls` applies to client connections, and `serverTls` to connections to the servers. Null
+ * means that those connections are not encrypted.
+ */
 export function buildProxyOptions(
   settings: Settings,
   port: number,

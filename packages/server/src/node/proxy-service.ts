@@ -21,7 +21,7 @@ import { ProxyProcess } from './processes/proxy-process.ts';
 import { buildProxyOptions } from './proxy-options.ts';
 import { ROUTERS_TOPIC, type RouterReport } from './router-registry.ts';
 import { RouterSettingsReloader } from './router-reloader.ts';
-import { type ActivatedSocket, withSocketAddress } from './socket-activation.ts';
+import { type ActivatedSocket, withActivatedSocketAddress } from './socket-activation.ts';
 
 /**
  * How often the router publishes its report. Each response from the store also confirms that the router's copy of the
@@ -73,7 +73,7 @@ async function superviseProxy(
   paths: ClusterPaths,
   readConfig: () => ServiceSettings,
 ): Promise<void> {
-  const settings = withSocketAddress(configuredSettings, socket);
+  const settings = withActivatedSocketAddress(configuredSettings, socket);
   const tls = await loadRouterTls(settings, paths.tls, Date.now());
   const serverTls = (): BackendTlsCredentials | null => (machineTls ? readTlsFiles(machineTls) : null);
   const routerPassword = secrets.current.router;
@@ -94,8 +94,8 @@ async function superviseProxy(
     store,
     logDirectory: paths.log,
     onEvent,
-    onDrained: intentId => {
-      drainedSwitchoverId = intentId;
+    onDrained: switchoverId => {
+      drainedSwitchoverId = switchoverId;
       void publishReport();
     },
   });
@@ -107,7 +107,7 @@ async function superviseProxy(
       status: proxy.status(),
       secretsGeneration: secrets.newestGeneration,
     };
-    await store.publishNotice(ROUTERS_TOPIC, name, report).catch(() => undefined);
+    await store.publishTopicMessage(ROUTERS_TOPIC, name, report).catch(() => undefined);
     proxy.confirmClusterView(performance.now() - store.syncedAtMs);
   };
   const routerReloader = new RouterSettingsReloader({
@@ -121,7 +121,7 @@ async function superviseProxy(
   watchForReload(
     configPath,
     stopSignal,
-    cause => void routerReloader.reload(proxy, () => withSocketAddress(readConfig().settings, socket), cause),
+    cause => void routerReloader.reload(proxy, () => withActivatedSocketAddress(readConfig().settings, socket), cause),
   );
   const stopWatching = secrets.watch(log, () =>
     proxy.setPasswords(

@@ -1,19 +1,26 @@
-// Tracks the routers of a multi-machine cluster. Each router publishes its report as a notice: a short-lived message that the store delivers to all machines.
+// Tracks the routers of a multi-machine cluster. Each router publishes its report as a notice: a short-lived message
+// that the store delivers to all machines.
 
 import { type RouterTraffic, sumTrafficMetrics } from '@understudy/core/routing';
 import type { RouterStatus } from '../api/types.ts';
-import type { StoreNotice } from '../store/etcd/key-cache.ts';
+import type { TopicMessage } from '../store/etcd/key-cache.ts';
 
 /** The notice topic under which routers publish their reports. */
 export const ROUTERS_TOPIC = 'routers';
-/** The notice topic under which each machine publishes its events, so that every member can add them to its own event log. */
+/**
+ * The notice topic under which each machine publishes its events, so that every member can add them to its own event
+ * log.
+ */
 export const EVENTS_TOPIC = 'news';
 
 /** A router's report, published periodically and whenever the router has drained for a switchover. */
 export interface RouterReport {
   readonly host: string;
   readonly port: number;
-  /** The ID of the last switchover for which this router has drained, or null if there was none. A router has drained once none of its clients has an open transaction on the primary. */
+  /**
+   * The ID of the last switchover for which this router has drained, or null if there was none. A router has drained
+   * once none of its clients has an open transaction on the primary.
+   */
   readonly drained: string | null;
   readonly status: RouterStatus;
   /**
@@ -27,21 +34,23 @@ export interface RouterReport {
 export class RouterRegistry {
   readonly #reports = new Map<string, RouterReport>();
 
-  onNotice({ from, content }: StoreNotice): void {
+  onTopicMessage({ from, content }: TopicMessage): void {
     if (content === null) this.#reports.delete(from);
     else this.#reports.set(from, content as RouterReport);
   }
 
   /** Returns true if every router has drained for this switchover, or if there are no routers. */
-  haveDrained(intentId: string): boolean {
-    return [...this.#reports.values()].every(({ drained }) => drained === intentId);
+  haveDrained(switchoverId: string): boolean {
+    return [...this.#reports.values()].every(({ drained }) => drained === switchoverId);
   }
 
   get secretsGenerations(): ReadonlyMap<string, number> {
     return new Map([...this.#reports].map(([name, report]) => [name, report.secretsGeneration ?? 0]));
   }
 
-  /** The address to use in connection strings: that of the router whose name sorts first. Null if there is no router. */
+  /**
+   * The address to use in connection strings: that of the router whose name sorts first. Null if there is no router.
+   */
   get address(): { readonly host: string; readonly port: number } | null {
     const first = [...this.#reports.keys()].toSorted()[0];
     return first === undefined ? null : this.#reports.get(first)!;

@@ -5,7 +5,7 @@ import type { BackendTlsCredentials } from '@understudy/router';
 import { loadRouterTls } from '../cluster-dir/tls.ts';
 import { describeSettingsDiff, diffSettings } from '../settings/changes.ts';
 import type { ReloadCause } from '../settings/reloads.ts';
-import { createEventDraft } from './processes/member-process.ts';
+import { createUnsavedEvent } from './processes/member-process.ts';
 import type { ProxyProcess } from './processes/proxy-process.ts';
 import { buildProxyOptions } from './proxy-options.ts';
 
@@ -34,13 +34,16 @@ export class RouterSettingsReloader {
     this.#settings = options.settings;
   }
 
-  /** Applies the settings that can change at runtime. Reloads run one at a time. If the new settings are invalid, the router keeps the old ones and a warning event is emitted. */
+  /**
+   * Applies the settings that can change at runtime. Reloads run one at a time. If the new settings are invalid, the
+   * router keeps the old ones and a warning event is emitted.
+   */
   reload(proxy: ProxyProcess, readSettings: () => Settings, cause: ReloadCause): Promise<void> {
     this.#reloadQueue = this.#reloadQueue
       .then(() => this.#reload(proxy, readSettings(), cause))
       .catch((error: Error) =>
         this.#options.onEvent(
-          createEventDraft('router-warning', null, `The router keeps its previous settings: ${error.message}`),
+          createUnsavedEvent('router-warning', null, `The router keeps its previous settings: ${error.message}`),
         ),
       );
     return this.#reloadQueue;
@@ -49,7 +52,8 @@ export class RouterSettingsReloader {
   async #reload(proxy: ProxyProcess, settings: Settings, cause: ReloadCause): Promise<void> {
     const { port, routerPassword, tlsDirectory, serverTls, onEvent } = this.#options;
     const description = describeSettingsDiff(diffSettings(this.#settings, settings));
-    // A file change that leaves the settings the same needs no reload. SIGHUP always reloads, because the contents of the certificate files may have changed.
+    // A file change that leaves the settings the same needs no reload. SIGHUP always reloads, because the contents of
+    // the certificate files may have changed.
     if (description === null && cause === 'file') return;
     proxy.reload(
       buildProxyOptions(
@@ -62,7 +66,7 @@ export class RouterSettingsReloader {
     );
     this.#settings = settings;
     onEvent(
-      createEventDraft(
+      createUnsavedEvent(
         'settings-reloaded',
         null,
         description ?? 'The router has reloaded its settings and certificates.',

@@ -5,7 +5,7 @@ import { existsSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import {
-  createMemberDirectoryMarker,
+  createMultiMachineDirectoryMarker,
   ensureDirectory,
   requireMajorVersion,
   writeDirectoryMarker,
@@ -28,7 +28,7 @@ import type { EtcdStore } from '../store/etcd/store.ts';
 import { loadApiTls } from './api-certificate.ts';
 import { resolveListenAddress } from './listen-address.ts';
 import { MachineSecrets } from './machine-secrets.ts';
-import { haveMembersCompletedRelease, MemberService, type ServiceContext } from './member-service.ts';
+import { haveMembersStoppedManagingServers, MemberService, type ServiceContext } from './member-service.ts';
 import { serveStartupApi } from './startup-api.ts';
 
 /** Runs one member until it is stopped or removed from the cluster. Throws UnderstudyError. */
@@ -52,7 +52,7 @@ export async function runMemberService(
     );
   const lock = lockDirectory(paths.lock);
   try {
-    writeDirectoryMarker(paths, createMemberDirectoryMarker(config.settings, provider));
+    writeDirectoryMarker(paths, createMultiMachineDirectoryMarker(config.settings, provider));
     const listenHost = await resolveListenAddress(config.settings.host);
     const agent = buildAgentOptions(config, { paths, secrets, provider, listenHost });
     const store = await connectToStore(
@@ -64,7 +64,7 @@ export async function runMemberService(
     const stopWatching = watchEtcdCertificate(store, config, message => context.log.warn(message));
     try {
       rmSync(paths.copyMarker, { force: true });
-      if (haveMembersCompletedRelease(store.current.state, [config.name]))
+      if (haveMembersStoppedManagingServers(store.current.state, [config.name]))
         throw new UnderstudyError('cluster-released', { cluster: config.settings.cluster });
       await requireFreePort(paths, config);
       await new MemberService(config, context, {
@@ -110,7 +110,10 @@ async function connectToStore(
   }
 }
 
-/** Throws `port-taken` if the member has no data yet and its port is in use. A member without data would clone the primary, whereas the user may have intended to adopt the server that already runs on that port. */
+/**
+ * Throws `port-taken` if the member has no data yet and its port is in use. A member without data would clone the
+ * primary, whereas the user may have intended to adopt the server that already runs on that port.
+ */
 async function requireFreePort(
   paths: ClusterPaths,
   { name, settings: { host, memberPort: port } }: ServiceSettings,

@@ -1,10 +1,13 @@
-// Coordinates the rotation of secrets. Each rotation creates a generation: a numbered set of passwords and an API token. The operator copies the new secrets file to every machine, and each machine announces its newest generation number through the store. Once all machines have the new generation, the member service on the primary's machine activates that generation for the whole cluster. The secrets themselves never pass through the store.
+// Coordinates the rotation of secrets. Each rotation creates a generation: a numbered set of passwords and an API
+// token. The operator copies the new secrets file to every machine, and each machine announces its newest generation
+// number through the store. Once all machines have the new generation, the member service on the primary's machine
+// activates that generation for the whole cluster. The secrets themselves never pass through the store.
 
 import type { ClusterState, MemberId, UnsavedEvent } from '@understudy/core/cluster';
 import type { EtcdStore } from '../store/etcd/store.ts';
 import { sleep } from '../waiting.ts';
 import type { MachineSecrets } from './machine-secrets.ts';
-import { createEventDraft } from './processes/member-process.ts';
+import { createUnsavedEvent } from './processes/member-process.ts';
 import type { RouterRegistry } from './router-registry.ts';
 
 /** The notice topic under which a member announces its newest generation of secrets. */
@@ -14,7 +17,11 @@ const POLL_INTERVAL_MS = 1000;
 /** The newest generation of secrets that each member or router has. */
 type GenerationsByName = ReadonlyMap<string, number>;
 
-/** Returns the newest generation of secrets that any machine has, and the names of the machines that still lack it. Returns null if that generation is already in use. Unreachable members count as lacking it, because without the new passwords they could not log in when they return. */
+/**
+ * Returns the newest generation of secrets that any machine has, and the names of the machines that still lack it.
+ * Returns null if that generation is already in use. Unreachable members count as lacking it, because without the new
+ * passwords they could not log in when they return.
+ */
 export function findPendingRotation(
   { members, secretsGeneration = 0 }: Pick<ClusterState, 'members' | 'secretsGeneration'>,
   memberGenerations: GenerationsByName,
@@ -42,34 +49,38 @@ interface RotationDeps {
   readonly onEvent: (event: UnsavedEvent) => void;
 }
 
-/** Runs until `signal` is aborted. Announces this member's newest generation of secrets. If this member is the primary, also activates a new generation once all machines have it. */
+/**
+ * Runs until `signal` is aborted. Announces this member's newest generation of secrets. If this member is the primary,
+ * also activates a new generation once all machines have it.
+ */
 export async function runSecretRotation(
   { memberId, store, secrets, routers, onEvent }: RotationDeps,
   signal: AbortSignal,
 ): Promise<void> {
   const memberGenerations = new Map<string, number>();
-  const unwatch = store.watchNotices(({ topic, from, content }) => {
+  const unwatch = store.watchTopicMessages(({ topic, from, content }) => {
     if (topic === SECRETS_TOPIC) memberGenerations.set(from, Number(content));
   });
   let lastMessage = '';
   const pollOnce = async (): Promise<void> => {
     // Repeat the announcement at every poll, because etcd deletes an announcement when its lease expires.
     if (secrets.newestGeneration > (store.current.state.secretsGeneration ?? 0))
-      await store.publishNotice(SECRETS_TOPIC, memberId, secrets.newestGeneration);
+      await store.publishTopicMessage(SECRETS_TOPIC, memberId, secrets.newestGeneration);
     const { revision, state } = store.current;
     const pendingRotation = findPendingRotation(state, memberGenerations, routers.secretsGenerations);
-    // Only the primary activates a generation, and not while the cluster is paused, because a paused agent would not set the roles' new passwords.
+    // Only the primary activates a generation, and not while the cluster is paused, because a paused agent would not
+    // set the roles' new passwords.
     if (pendingRotation === null || state.rule?.primary !== memberId || state.paused) return;
     if (pendingRotation.machinesWithoutSecrets.length > 0) {
       const message = `New secrets (generation ${pendingRotation.generation}) are waiting: copy secrets.json to the machines of ${pendingRotation.machinesWithoutSecrets.join(', ')}.`;
-      if (message !== lastMessage) onEvent(createEventDraft('secrets-waiting', memberId, message));
+      if (message !== lastMessage) onEvent(createUnsavedEvent('secrets-waiting', memberId, message));
       lastMessage = message;
     } else if (
       (await store.compareAndSwap(revision, { ...state, secretsGeneration: pendingRotation.generation })).kind ===
       'done'
     )
       onEvent(
-        createEventDraft(
+        createUnsavedEvent(
           'secrets-rotated',
           memberId,
           `All machines have the new secrets (generation ${pendingRotation.generation}), and use them from now on.`,

@@ -1,4 +1,6 @@
-// Startup checks for a proxy in front of external servers, which Understudy does not manage. The checks determine whether the router's role can log in, whether the servers belong to one cluster, and how client passwords can be verified.
+// Startup checks for a proxy in front of external servers, which Understudy does not manage. The checks determine
+// whether the router's role can log in, whether the servers belong to one cluster, and how client passwords can be
+// verified.
 
 import { UnderstudyError } from '@understudy/core/cluster';
 import { type Address, formatAddress, SYSTEM_IDENTIFIER_QUERY } from '@understudy/core/routing';
@@ -17,8 +19,10 @@ const SECRET_PRIVILEGES_SQL = `SELECT
      FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_namespace n ON n.oid = p.pronamespace WHERE n.nspname = 'understudy' AND p.proname = 'user_secret'),
   pg_catalog.has_table_privilege('pg_catalog.pg_authid', 'SELECT')`;
 
-/** The result of connecting to one server as the router's role: no response, a rejected login, or the server's details. */
-export type ExternalServerCheck =
+/**
+ * The result of connecting to one server as the router's role: no response, a rejected login, or the server's details.
+ */
+export type ExternalServerCheckResult =
   | { readonly server: string; readonly kind: 'unreachable'; readonly reason: string }
   | { readonly server: string; readonly kind: 'rejected'; readonly reason: string }
   | {
@@ -35,7 +39,7 @@ export type ExternalServerCheck =
 export async function checkExternalServer(
   address: Address,
   { router, serverTls, connectTimeoutMs }: Pick<ProxyOptions, 'router' | 'serverTls' | 'connectTimeoutMs'>,
-): Promise<ExternalServerCheck> {
+): Promise<ExternalServerCheckResult> {
   const server = formatAddress(address);
   try {
     const connection = await connectAsRouterRole(address, { router, serverTls, connectTimeoutMs }, { member: server });
@@ -83,7 +87,7 @@ export type ProxyReadiness =
  * the --users file, or null. Throws `router-refused`, `no-user-secrets`, `different-clusters` or `server-too-old`.
  */
 export function evaluateServerChecks(
-  checks: readonly ExternalServerCheck[],
+  checks: readonly ExternalServerCheckResult[],
   role: string,
   passwords: Readonly<Record<string, string>> | null,
 ): ProxyReadiness {

@@ -43,11 +43,13 @@ export function takeActivatedSocket(env: Record<string, string | undefined>, pid
 }
 
 /**
- * Returns the settings with the port replaced by the socket's port. The configured host is normally left unchanged, because other machines use it to reach this machine.
+ * Returns the settings with the port replaced by the socket's port. The configured host is normally left unchanged,
+ * because other machines use it to reach this machine.
  *
- * The exception is a loopback host combined with a socket that accepts remote clients. TLS is off by default for a loopback host, which would leave those clients unencrypted, so the socket's address replaces the host.
+ * The exception is a loopback host combined with a socket that accepts remote clients. TLS is off by default for a
+ * loopback host, which would leave those clients unencrypted, so the socket's address replaces the host.
  */
-export function withSocketAddress(settings: Settings, socket: ActivatedSocket | null): Settings {
+export function withActivatedSocketAddress(settings: Settings, socket: ActivatedSocket | null): Settings {
   if (socket === null) return settings;
   const host = isLoopback(settings.host) && !isLoopback(socket.host) ? socket.host : settings.host;
   return { ...settings, host, port: socket.port };

@@ -9,7 +9,11 @@ export const STALL_TIMEOUT_MS = 120_000;
 /** A member's startup stage and its progress within that stage. For both numbers, higher means further along. */
 type MemberProgress = readonly [stage: number, done: number];
 
-/** Detects that a starting cluster has stalled. A clone or a recovery may take arbitrarily long, provided that it advances. Only progress beyond a member's previous maximum counts, so a server in a crash loop does not reset the timeout. */
+/**
+ * Detects that a starting cluster has stalled. A clone or a recovery may take arbitrarily long, provided that it
+ * advances. Only progress beyond a member's previous maximum counts, so a server in a crash loop does not reset the
+ * timeout.
+ */
 export class StallTimeout {
   readonly #timeoutMs: number;
   readonly #maxProgress = new Map<MemberId, MemberProgress>();
@@ -37,7 +41,7 @@ export class StallTimeout {
  * Creates the error that reports a stalled cluster. The cluster itself keeps running. `status` is null if the
  * supervisor did not respond.
  */
-export function createNotHealthyError(status: StatusDocument | null, waitedMs: number): UnderstudyError {
+export function createClusterStalledError(status: StatusDocument | null, waitedMs: number): UnderstudyError {
   const summary = status?.summary ?? 'its supervisor does not answer.';
   return new UnderstudyError('not-healthy-yet', { waited: formatDuration(waitedMs), summary });
 }

@@ -13,7 +13,10 @@ export interface StartupApi {
   close(): Promise<void>;
 }
 
-/** Starts an API that serves /liveness and answers every other request with 503 and the reason for waiting. Without this API, a liveness probe would keep restarting the member while etcd is down. Throws `port-taken`. */
+/**
+ * Starts an API that serves /liveness and answers every other request with 503 and the reason for waiting. Without this
+ * API, a liveness probe would keep restarting the member while etcd is down. Throws `port-taken`.
+ */
 export async function serveStartupApi({ settings, httpTls, machineTls, etcd }: ServiceSettings): Promise<StartupApi> {
   let waitReason = `no response yet from ${etcd.endpoints.join(', ')}`;
   const app = new Hono();

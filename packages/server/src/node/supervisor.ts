@@ -15,33 +15,36 @@ import { type ApiServer, createApi, serveApi } from '../api/index.ts';
 import type { StatusDocument } from '../api/types.ts';
 import { type AdoptedServer, readAdoptedServer } from '../cluster-dir/adopted-server.ts';
 import { stopOrphanedServers, stopServersInDirectories } from '../cluster-dir/orphans.ts';
-import { BINARY_COPY_DIRECTORY, memberDirectory } from '../cluster-dir/paths.ts';
+import { COPIED_BINARIES_DIRECTORY, memberDirectory } from '../cluster-dir/paths.ts';
 import { formatHostPort } from '../cluster-dir/ports.ts';
 import type { ProgressListener } from '../cluster-dir/progress.ts';
 import { removeRuntimeFile, writeRuntimeFile } from '../cluster-dir/runtime-file.ts';
-import { listRouterCertificates, loadRouterTls } from '../cluster-dir/tls.ts';
+import { listRouterCertificatePaths, loadRouterTls } from '../cluster-dir/tls.ts';
 import { ClusterOperator } from '../operations/operator.ts';
-import { buildArchiverOptions, selectArchiveSourceServers } from '../provision/archive-config.ts';
+import { buildArchiverOptions, selectServersToArchiveFrom } from '../provision/archive-config.ts';
 import { describeRecoveredData } from '../provision/origin.ts';
 import { type PreparedCluster, requireValidPostgresSettings } from '../provision/prepare-cluster.ts';
 import { readStandbySourcePassword } from '../provision/standby-source.ts';
 import type { ReloadCause } from '../settings/reloads.ts';
 import { ClusterView } from '../status/cluster-view.ts';
 import { EventLog } from '../status/event-log.ts';
-import { isStandbyMissingOnlyItsSource } from '../status/standby-status.ts';
+import { isStandbyHealthyExceptForSource } from '../status/standby-status.ts';
 import { sleep } from '../waiting.ts';
 import { PostgresSettingsReloader } from './postgres-reloader.ts';
 import { ArchiverProcess } from './processes/archiver-process.ts';
-import { createEventDraft, MemberProcess } from './processes/member-process.ts';
+import { createUnsavedEvent, MemberProcess } from './processes/member-process.ts';
 import { ProxyProcess } from './processes/proxy-process.ts';
 import { ProgressReporter } from './progress-reporter.ts';
 import { buildProxyOptions } from './proxy-options.ts';
 import { RouterSettingsReloader } from './router-reloader.ts';
-import { createNotHealthyError, STALL_TIMEOUT_MS, StallTimeout } from './stall-timeout.ts';
+import { createClusterStalledError, STALL_TIMEOUT_MS, StallTimeout } from './stall-timeout.ts';
 
 /** How long PostgreSQL gets to shut down cleanly when the cluster stops. */
 const SHUTDOWN_TIMEOUT_MS = 20_000;
-/** In a new cluster the first member starts alone, because the others have nothing to do until it is up. The others start once the first member has published a report, or at the latest after this time. */
+/**
+ * In a new cluster the first member starts alone, because the others have nothing to do until it is up. The others
+ * start once the first member has published a report, or at the latest after this time.
+ */
 const FIRST_MEMBER_HEAD_START_MS = 2000;
 
 /** How often `whenHealthy` emits a progress event with the current status while it waits. */
@@ -54,8 +57,11 @@ const WAIT_REPORT_INTERVAL_MS = 5000;
  */
 const IDLE_INTERVAL_MS = { primary: 1000, replica: 2000 };
 
-/** `understudy release` hands an adopted server back to the user and ends the supervisor. The supervisor waits this long before stopping, so that the API can still respond to that request. */
-const RELEASE_GRACE_MS = 1000;
+/**
+ * `understudy release` hands an adopted server back to the user and ends the supervisor. The supervisor waits this long
+ * before stopping, so that the API can still respond to that request.
+ */
+const STOP_DELAY_AFTER_RELEASE_MS = 1000;
 
 const monotonicMs = (): number => performance.now();
 
@@ -122,7 +128,7 @@ export class Supervisor {
       directory: cluster.paths.root,
       machineTls: null,
       infrastructureProbes: {
-        certificates: () => listRouterCertificates(options.settings, cluster.paths.tls),
+        certificates: () => listRouterCertificatePaths(options.settings, cluster.paths.tls),
         etcd: async () => [],
       },
       routerAddress: () => ({ host: options.settings.host, port: cluster.ports.router }),
@@ -139,7 +145,7 @@ export class Supervisor {
   async start(): Promise<void> {
     const { store, isNewCluster, recoveryOutcome } = this.#cluster;
     this.#emit(
-      createEventDraft(
+      createUnsavedEvent(
         isNewCluster ? 'decision' : 'cluster-resumed',
         null,
         isNewCluster ? 'A new cluster is being created.' : 'An existing cluster is starting.',
@@ -147,7 +153,7 @@ export class Supervisor {
     );
     if (recoveryOutcome)
       this.#emit(
-        createEventDraft(
+        createUnsavedEvent(
           'cluster-restored',
           null,
           `The cluster starts with data from an archive: ${describeRecoveredData(recoveryOutcome)}.`,
@@ -187,24 +193,29 @@ export class Supervisor {
     });
   }
 
-  /** Applies those settings of the router and the servers that can change without a restart, and reports the result as events. No client is disconnected. */
+  /**
+   * Applies those settings of the router and the servers that can change without a restart, and reports the result as
+   * events. No client is disconnected.
+   */
   async reload(readSettings: () => Settings, cause: ReloadCause): Promise<void> {
     await this.#postgresReloader.reload(readSettings);
     if (this.#proxy !== null) await this.#routerReloader.reload(this.#proxy, readSettings, cause);
   }
 
-  /** Waits until the cluster is healthy. Throws `not-healthy-yet` if the cluster makes no progress for `stallTimeoutMs`. */
+  /**
+   * Waits until the cluster is healthy. Throws `not-healthy-yet` if the cluster makes no progress for `stallTimeoutMs`.
+   */
   async whenHealthy(stallTimeoutMs: number = STALL_TIMEOUT_MS): Promise<StatusDocument> {
     const stallTimeout = new StallTimeout(monotonicMs(), stallTimeoutMs);
     let reportedAtMs = monotonicMs();
     for (;;) {
       const status = this.status();
       const nowMs = monotonicMs();
-      if (status.verdict === 'healthy' || isStandbyMissingOnlyItsSource(status)) {
+      if (status.verdict === 'healthy' || isStandbyHealthyExceptForSource(status)) {
         this.#progress.emit({ kind: 'step', step: 'ready', state: 'done', message: status.summary });
         return status;
       }
-      if (stallTimeout.hasStalled(status, nowMs)) throw createNotHealthyError(status, stallTimeoutMs);
+      if (stallTimeout.hasStalled(status, nowMs)) throw createClusterStalledError(status, stallTimeoutMs);
       if (nowMs - reportedAtMs > WAIT_REPORT_INTERVAL_MS) {
         reportedAtMs = nowMs;
         this.#progress.emit({
@@ -220,7 +231,10 @@ export class Supervisor {
     }
   }
 
-  /** Stops the proxy, then the primary, then the replicas. In this order the replicas receive all of the primary's WAL. Never rejects; a failure shows in the exit code of `whenStopped`. */
+  /**
+   * Stops the proxy, then the primary, then the replicas. In this order the replicas receive all of the primary's WAL.
+   * Never rejects; a failure shows in the exit code of `whenStopped`.
+   */
   stop(): Promise<void> {
     this.#stopping ??= this.#stop().then(
       () => this.#resolveStopped(0),
@@ -234,7 +248,7 @@ export class Supervisor {
 
   async #stop(): Promise<void> {
     const { store, paths, lock } = this.#cluster;
-    this.#emit(createEventDraft('cluster-stopping', null, 'The cluster is stopped.'));
+    this.#emit(createUnsavedEvent('cluster-stopping', null, 'The cluster is stopped.'));
     if (this.#remainingMembersTimer !== null) clearTimeout(this.#remainingMembersTimer);
     try {
       await this.#proxy?.stop();
@@ -254,7 +268,8 @@ export class Supervisor {
   async #stopMembers(): Promise<void> {
     const { store, paths } = this.#cluster;
     if (store.current.state.released?.done.length) {
-      // `understudy release` has handed the adopted server back to the user. That server must keep running, so only the agents are killed.
+      // `understudy release` has handed the adopted server back to the user. That server must keep running, so only the
+      // agents are killed.
       await Promise.all([
         ...[...this.#members.values()].map(member => member.killAgentOnly()),
         ...this.#pendingRemovals.values(),
@@ -263,7 +278,8 @@ export class Supervisor {
     }
     const primary = store.current.state.rule?.primary;
     const primaryProcess = primary === undefined ? undefined : this.#members.get(primary);
-    // First stop the agents from making failover decisions. Otherwise they would start a failover if the primary is slow to stop.
+    // First stop the agents from making failover decisions. Otherwise they would start a failover if the primary is
+    // slow to stop.
     for (const member of this.#members.values()) member.stopDecisions();
     await primaryProcess?.stop(SHUTDOWN_TIMEOUT_MS);
     await Promise.all(
@@ -272,7 +288,8 @@ export class Supervisor {
         .map(member => member.stop(SHUTDOWN_TIMEOUT_MS)),
     );
     await Promise.all(this.#pendingRemovals.values());
-    // A server is still running at this point if its agent was down during the shutdown, or if its agent was killed after the timeout.
+    // A server is still running at this point if its agent was down during the shutdown, or if its agent was killed
+    // after the timeout.
     await stopOrphanedServers(paths.root, SHUTDOWN_TIMEOUT_MS);
   }
 
@@ -331,7 +348,7 @@ export class Supervisor {
             provider.kind === 'embedded'
               ? { kind: 'embedded' }
               : { kind: 'system', binDirectory: provider.binDirectory },
-          binaryCopyDirectory: BINARY_COPY_DIRECTORY,
+          binaryCopyDirectory: COPIED_BINARIES_DIRECTORY,
           credentials: {
             superuser,
             superuserRole,
@@ -347,7 +364,7 @@ export class Supervisor {
           tls: null,
         },
         onEvent: event => this.#emit(event),
-        onReleased: () => void setTimeout(() => void this.stop(), RELEASE_GRACE_MS).unref(),
+        onReleased: () => void setTimeout(() => void this.stop(), STOP_DELAY_AFTER_RELEASE_MS).unref(),
         onAgentExit: () => this.#view.recordAgentExit(spec.id),
       }),
     );
@@ -358,7 +375,7 @@ export class Supervisor {
     this.#members.delete(id);
     const removal = this.#stopAndDelete(id, member)
       .catch((error: Error) =>
-        this.#emit(createEventDraft('decision', id, `${id} could not be removed: ${error.message}`)),
+        this.#emit(createUnsavedEvent('decision', id, `${id} could not be removed: ${error.message}`)),
       )
       .finally(() => {
         this.#pendingRemovals.delete(id);
@@ -367,7 +384,10 @@ export class Supervisor {
     this.#pendingRemovals.set(id, removal);
   }
 
-  /** Stops a member's processes and deletes its directory. Called after the agents have removed the member from the cluster state. */
+  /**
+   * Stops a member's processes and deletes its directory. Called after the agents have removed the member from the
+   * cluster state.
+   */
   async #stopAndDelete(id: MemberId, member: MemberProcess | undefined): Promise<void> {
     const directory = memberDirectory(this.#cluster.paths, id);
     await member?.stop(SHUTDOWN_TIMEOUT_MS);
@@ -391,8 +411,8 @@ export class Supervisor {
       store,
       logDirectory: paths.log,
       onEvent: event => this.#emit(event),
-      onDrained: intentId => {
-        for (const member of this.#members.values()) member.notifyDrained(intentId);
+      onDrained: switchoverId => {
+        for (const member of this.#members.values()) member.notifyDrained(switchoverId);
       },
     });
   }
@@ -412,7 +432,7 @@ export class Supervisor {
 
   #updateArchiver(): void {
     this.#archiver?.setServers(
-      selectArchiveSourceServers(this.#cluster.store.current.state, this.#view.reports(), null),
+      selectServersToArchiveFrom(this.#cluster.store.current.state, this.#view.reports(), null),
     );
   }
 

@@ -1,4 +1,5 @@
-// Builds the connection URLs that are shown to users, and the endpoints through which this process connects to the servers as superuser.
+// Builds the connection URLs that are shown to users, and the endpoints through which this process connects to the
+// servers as superuser.
 
 import { UnderstudyError } from '@understudy/core/cluster';
 import type { ConnectionUrlRole } from '../api/facade.ts';
@@ -29,14 +30,20 @@ export class ConnectionUrls {
     this.#deps = deps;
   }
 
-  /** Returns a URL that logs in as superuser with the generated password. `role` selects the server to connect to. Throws `no-such-role` if no running member has that role. */
+  /**
+   * Returns a URL that logs in as superuser with the generated password. `role` selects the server to connect to.
+   * Throws `no-such-role` if no running member has that role.
+   */
   superuserUrl(role: 'router' | 'primary' | 'replica'): string {
     const secrets = this.#deps.secrets();
     const address = role === 'router' ? this.#deps.routerAddress() : this.#findMember(role);
     return `postgres://${secrets.superuserRole}:${encodeURIComponent(secrets.superuser)}@${formatHostPort(address.host, address.port)}/postgres`;
   }
 
-  /** Like `superuserUrl`, but omits the password if a DBA has changed it. If `role` is `agent`, returns instead the URL with which the agent logs in to the primary. Throws `no-such-role`. */
+  /**
+   * Like `superuserUrl`, but omits the password if a DBA has changed it. If `role` is `agent`, returns instead the URL
+   * with which the agent logs in to the primary. Throws `no-such-role`.
+   */
   async verifiedUrl(role: ConnectionUrlRole): Promise<string> {
     if (role === 'agent') {
       const { user, password } = agentLogin(this.#deps.secrets());
@@ -64,7 +71,10 @@ export class ConnectionUrls {
     return found;
   }
 
-  /** Returns true if the superuser role still has the password that Understudy generated. Also returns true if the primary cannot be queried. */
+  /**
+   * Returns true if the superuser role still has the password that Understudy generated. Also returns true if the
+   * primary cannot be queried.
+   */
   async #isSuperuserPasswordUnchanged(): Promise<boolean> {
     const { superuserRole, superuser } = this.#deps.secrets();
     const primary = this.primaryEndpoint();

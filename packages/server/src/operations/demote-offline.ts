@@ -1,8 +1,8 @@
 // Demotes a stopped single-machine cluster by editing its state file.
 
 import { formatSourceHosts, standbyClusterSlotName, UnderstudyError } from '@understudy/core/cluster';
-import { createDemotedState } from '@understudy/core/failover';
-import { requireNoAdoptedServer } from '../cluster-dir/adopted-server.ts';
+import { createDemotedClusterState } from '@understudy/core/failover';
+import { requireNoManagedAdoptedServer } from '../cluster-dir/adopted-server.ts';
 import { inspectClusterDirectory } from '../cluster-dir/directory.ts';
 import { lockDirectory } from '../cluster-dir/lock.ts';
 import { clusterPaths } from '../cluster-dir/paths.ts';
@@ -12,13 +12,18 @@ import { EventLog } from '../status/event-log.ts';
 import { EmbeddedStore } from '../store/embedded.ts';
 import { findDemotionBlocker } from './standby-operations.ts';
 
-/** Turns a stopped cluster into a standby cluster that replicates from the source cluster named by `standbyOf`. The stopped cluster is not started for this, so its former primary has no chance to accept another write. The source cluster must be reachable. Returns a message for the user. Throws `demotion-refused`, `source-unusable`, `already-running` or `no-cluster`. */
+/**
+ * Turns a stopped cluster into a standby cluster that replicates from the source cluster named by `standbyOf`. The
+ * stopped cluster is not started for this, so its former primary has no chance to accept another write. The source
+ * cluster must be reachable. Returns a message for the user. Throws `demotion-refused`, `source-unusable`,
+ * `already-running` or `no-cluster`.
+ */
 export async function demoteStoppedCluster(directory: string, standbyOf: string): Promise<string> {
   const source = parseStandbyOfOption(standbyOf);
   const paths = clusterPaths(directory);
   const content = inspectClusterDirectory(paths);
   if (content.kind === 'new') throw new UnderstudyError('no-cluster', { path: directory });
-  requireNoAdoptedServer(paths, 'demote');
+  requireNoManagedAdoptedServer(paths, 'demote');
   const lock = lockDirectory(paths.lock);
   try {
     const store = EmbeddedStore.open(paths.state);
@@ -33,7 +38,7 @@ export async function demoteStoppedCluster(directory: string, standbyOf: string)
       slotName: standbyClusterSlotName(state.name),
     };
     await checkSourceCluster(source, { password, tls: null, requirements });
-    const demotedState = createDemotedState(state, source, Date.now());
+    const demotedState = createDemotedClusterState(state, source, Date.now());
     await store.compareAndSwap(revision, demotedState);
     const message = `The cluster in ${directory} is now a standby of ${formatSourceHosts(source)}.`;
     new EventLog(paths.events).appendStateChange(state, demotedState, message);

@@ -27,26 +27,26 @@ import type {
 import { OPERATIONS_REQUIRING_PRIMARY } from '../api/plan.ts';
 import { StatusSampler } from '../api/status-samples.ts';
 import type { StatusDocument, StatusSample } from '../api/types.ts';
-import { type AdoptedServer, readAdoptedServer, requireNoAdoptedServer } from '../cluster-dir/adopted-server.ts';
+import { type AdoptedServer, readAdoptedServer, requireNoManagedAdoptedServer } from '../cluster-dir/adopted-server.ts';
 import { type ClusterPaths, clusterPaths } from '../cluster-dir/paths.ts';
 import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
 import type { TlsFilePaths } from '../postgres/client/tls-files.ts';
 import { listSwitchoverWarnings } from '../postgres/instance/unlogged.ts';
 import { checkSourceCluster, parseStandbyOfOption, readStandbySourcePassword } from '../provision/standby-source.ts';
-import { ClusterLoadCache, type InfrastructureProbes } from '../status/load-cache.ts';
+import { type InfrastructureProbes, ResourceUsageCache } from '../status/resource-usage-cache.ts';
 import { Tour } from '../tour/tour.ts';
 import { ConnectionUrls } from './connection-urls.ts';
 import { OperationContext, type OperationContextDeps } from './context.ts';
 import { moveMember } from './member-move.ts';
 import { PrimaryChanger } from './primary-change.ts';
-import { findClusterReleaseError, releaseAdoptedServer, releaseAllMembers } from './release.ts';
+import { findStopManagingError, stopManagingAdoptedServer, stopManagingAllMembers } from './release.ts';
 import { addReplica, type MemberPlacement, removeReplica } from './replica-operations.ts';
 import { RollingRestart } from './rolling-restart.ts';
 import {
   demoteToStandbyCluster,
   findDemotionBlocker,
   promoteStandbyCluster,
-  requirePromotable,
+  requireStandbyClusterPromotable,
 } from './standby-operations.ts';
 
 export interface ClusterOperatorDeps extends OperationContextDeps {
@@ -82,7 +82,7 @@ export class ClusterOperator implements ClusterFacade {
   readonly #primaryChanger: PrimaryChanger;
   readonly #statusSampler: StatusSampler;
   readonly #rollingRestart: RollingRestart;
-  readonly #loadCache: ClusterLoadCache;
+  readonly #loadCache: ResourceUsageCache;
 
   constructor(deps: ClusterOperatorDeps) {
     this.#deps = deps;
@@ -93,7 +93,7 @@ export class ClusterOperator implements ClusterFacade {
     this.#urls = new ConnectionUrls(deps);
     this.#primaryChanger = new PrimaryChanger(this.#context, deps.events, () => this.#urls.primaryEndpoint());
     this.#rollingRestart = new RollingRestart(this.#context, this.#primaryChanger);
-    this.#loadCache = new ClusterLoadCache({
+    this.#loadCache = new ResourceUsageCache({
       servers: () =>
         this.status().members.flatMap(member =>
           member.state === 'running' ? [[member.id, this.#urls.memberEndpoint(member)] as const] : [],
@@ -168,7 +168,7 @@ export class ClusterOperator implements ClusterFacade {
   }
 
   async perform(request: OperationRequest, timeoutMs: number): Promise<OperationResult> {
-    this.#requirePrimaryIfNeeded(request);
+    this.#rejectIfUnsupportedOnStandbyCluster(request);
     switch (request.kind) {
       case 'switchover':
       case 'failover':
@@ -191,7 +191,7 @@ export class ClusterOperator implements ClusterFacade {
           timeoutMs,
         );
       case 'remove-replica':
-        if (request.id === this.adoptedServer?.member) requireNoAdoptedServer(this.#paths, 'replica remove');
+        if (request.id === this.adoptedServer?.member) requireNoManagedAdoptedServer(this.#paths, 'replica remove');
         return removeReplica(this.#context, request.id, null, timeoutMs);
       case 'restart':
       case 'upgrade':
@@ -203,11 +203,11 @@ export class ClusterOperator implements ClusterFacade {
       case 'promote':
         return promoteStandbyCluster(this.#context, request, timeoutMs);
       case 'demote':
-        requireNoAdoptedServer(this.#paths, 'demote');
+        requireNoManagedAdoptedServer(this.#paths, 'demote');
         return demoteToStandbyCluster(
           this.#context,
           parseStandbyOfOption(request.standbyOf),
-          (source, slot) => this.#checkSource(source, slot),
+          (source, slot) => this.#checkSourceCluster(source, slot),
           timeoutMs,
         );
       case 'shutdown':
@@ -223,18 +223,22 @@ export class ClusterOperator implements ClusterFacade {
   }
 
   checkPromotion(options: ClusterPromotionOptions): Extract<ClusterPromotionCheck, { kind: 'ready' }> {
-    return requirePromotable(this.state(), this.#context.reports, options);
+    return requireStandbyClusterPromotable(this.state(), this.#context.reports, options);
   }
 
   checkDemotion(standbyOf: string): void {
-    requireNoAdoptedServer(this.#paths, 'demote');
+    requireNoManagedAdoptedServer(this.#paths, 'demote');
     if (this.state().paused) throw new UnderstudyError('cluster-paused');
     const blocker = findDemotionBlocker(this.state(), parseStandbyOfOption(standbyOf));
     if (blocker !== null) throw new UnderstudyError('demotion-refused', { why: blocker });
   }
 
-  /** Checks from this machine that the source cluster (the cluster to replicate from) is reachable and compatible. The member that will stream from the source cluster may be able to reach more of its servers than this machine can. That does not matter, because any one server reveals an incompatibility. */
-  async #checkSource(source: SourceConnectionSpec, slotName: string): Promise<void> {
+  /**
+   * Checks from this machine that the source cluster (the cluster to replicate from) is reachable and compatible. The
+   * member that will stream from the source cluster may be able to reach more of its servers than this machine can.
+   * That does not matter, because any one server reveals an incompatibility.
+   */
+  async #checkSourceCluster(source: SourceConnectionSpec, slotName: string): Promise<void> {
     const { secrets, settings, machineTls, major } = this.#deps;
     const { systemId } = this.state();
     const password = readStandbySourcePassword(settings).source ?? secrets().replication;
@@ -246,7 +250,7 @@ export class ClusterOperator implements ClusterFacade {
   }
 
   /** Throws `standby-cluster` if the operation needs a primary but this is a standby cluster, which has none. */
-  #requirePrimaryIfNeeded({ kind }: OperationRequest): void {
+  #rejectIfUnsupportedOnStandbyCluster({ kind }: OperationRequest): void {
     const { standby } = this.state();
     if (standby && OPERATIONS_REQUIRING_PRIMARY.has(kind))
       throw new UnderstudyError('standby-cluster', { source: formatSourceHosts(standby.source), what: kind });
@@ -261,18 +265,21 @@ export class ClusterOperator implements ClusterFacade {
 
   async #release(timeoutMs: number): Promise<OperationResult> {
     if (this.adoptedServer)
-      return await releaseAdoptedServer(this.#context, this.#paths, this.adoptedServer, timeoutMs);
+      return await stopManagingAdoptedServer(this.#context, this.#paths, this.adoptedServer, timeoutMs);
     if (this.newMemberLocation === 'here') throw new UnderstudyError('release-here');
-    return await releaseAllMembers(this.#context, timeoutMs);
+    return await stopManagingAllMembers(this.#context, timeoutMs);
   }
 
   findReleaseRefusal(): UnderstudyError | null {
     if (this.newMemberLocation === 'here' && !this.adoptedServer) return new UnderstudyError('release-here');
-    return findClusterReleaseError(this.#context, this.state(), this.adoptedServer?.member ?? null);
+    return findStopManagingError(this.#context, this.state(), this.adoptedServer?.member ?? null);
   }
 }
 
-/** Returns the state with the pause lifted. Also cancels a pending `understudy release`, unless some member has already become an unmanaged server. */
+/**
+ * Returns the state with the pause lifted. Also cancels a pending `understudy release`, unless some member has already
+ * become an unmanaged server.
+ */
 function withoutPause(state: ClusterState): ClusterState {
   return { ...state, paused: null, released: state.released?.done.length === 0 ? undefined : state.released };
 }

@@ -1,4 +1,5 @@
-// Implements `switchover` and `failover`. The operator's request is written to the cluster state, where it is called the intent, and the agents carry it out by electing a new primary.
+// Implements `switchover` and `failover`. The operator's request is written to the cluster state, where it is called
+// the intent, and the agents carry it out by electing a new primary.
 //
 // Each election starts a new, higher-numbered term. `state.rule` records the current term and its primary.
 
@@ -66,7 +67,8 @@ export class PrimaryChanger {
       },
       `An operator asked for a ${request.kind}${request.to ? ` to ${request.to}` : ''}.`,
     );
-    // The intent is removed from the state on both success and refusal, so its removal does not reveal the outcome. The agent that handled the intent reports the outcome in an event a moment later.
+    // The intent is removed from the state on both success and refusal, so its removal does not reveal the outcome. The
+    // agent that handled the intent reports the outcome in an event a moment later.
     let outcome: ClusterEvent | undefined;
     const hasNewTerm = ({ intent, rule }: ClusterState): boolean => intent?.id !== id && (rule?.term ?? 0) > fromTerm;
     await context.waitUntil(

@@ -1,15 +1,19 @@
-// Implements `understudy release`: stops managing the servers and leaves them running as plain PostgreSQL. `state.released` is set when the command is requested, and lists the members that are no longer managed.
+// Implements `understudy release`: stops managing the servers and leaves them running as plain PostgreSQL.
+// `state.released` is set when the command is requested, and lists the members that are no longer managed.
 
 import { type ClusterState, type MemberId, UnderstudyError } from '@understudy/core/cluster';
-import { findClusterReleaseBlocker } from '@understudy/core/failover';
+import { findReleaseCommandBlocker } from '@understudy/core/failover';
 import type { OperationResult } from '../api/facade.ts';
 import { type AdoptedServer, isAdoptedServerStillManaged } from '../cluster-dir/adopted-server.ts';
 import type { ClusterPaths } from '../cluster-dir/paths.ts';
 import type { OperationContext } from './context.ts';
 import { removeReplica } from './replica-operations.ts';
 
-/** Returns the error that prevents `understudy release` in this state, or null. If only an adopted server is to be kept, `remainingMember` is its ID. If all servers are to be kept, `remainingMember` is null. */
-export function findClusterReleaseError(
+/**
+ * Returns the error that prevents `understudy release` in this state, or null. If only an adopted server is to be kept,
+ * `remainingMember` is its ID. If all servers are to be kept, `remainingMember` is null.
+ */
+export function findStopManagingError(
   context: OperationContext,
   state: ClusterState,
   remainingMember: MemberId | null,
@@ -19,23 +23,26 @@ export function findClusterReleaseError(
   const blocker =
     remainingMember !== null && state.rule?.primary !== remainingMember
       ? `your own server, ${remainingMember}, is not the primary. Run \`understudy switchover --to ${remainingMember}\` first`
-      : findClusterReleaseBlocker(state, context.reports);
+      : findReleaseCommandBlocker(state, context.reports);
   return blocker === null ? null : new UnderstudyError('release-refused', { why: blocker });
 }
 
-/** Turns every member into a plain PostgreSQL server. If that is already in progress, only waits for the remaining members. Throws the error from `findStopManagingError`, or `timed-out`. */
-export async function releaseAllMembers(context: OperationContext, timeoutMs: number): Promise<OperationResult> {
+/**
+ * Turns every member into a plain PostgreSQL server. If that is already in progress, only waits for the remaining
+ * members. Throws the error from `findStopManagingError`, or `timed-out`.
+ */
+export async function stopManagingAllMembers(context: OperationContext, timeoutMs: number): Promise<OperationResult> {
   await context.updateState(state => {
     if (state.released) return state;
-    const refusal = findClusterReleaseError(context, state, null);
+    const refusal = findStopManagingError(context, state, null);
     if (refusal) throw refusal;
     return { ...state, released: { atMs: Date.now(), done: [] } };
   }, 'An operator asked to release the cluster.');
-  const unreleasedMembers = (): readonly MemberId[] =>
+  const stillManagedMembers = (): readonly MemberId[] =>
     Object.keys(context.state.members).filter(id => !context.state.released?.done.includes(id));
   await context.waitUntil(
-    () => unreleasedMembers().length === 0,
-    `The release of all members (${unreleasedMembers().join(', ')})`,
+    () => stillManagedMembers().length === 0,
+    `The release of all members (${stillManagedMembers().join(', ')})`,
     timeoutMs,
   );
   return context.buildResult(
@@ -44,11 +51,13 @@ export async function releaseAllMembers(context: OperationContext, timeoutMs: nu
 }
 
 /**
- * Hands an adopted server back to the user. An adopted server is one that the user ran before the cluster was built around it.
+ * Hands an adopted server back to the user. An adopted server is one that the user ran before the cluster was built
+ * around it.
  *
- * The replicas are removed first. Without Understudy they would not be restarted, and their replication slots would retain WAL until the adopted server's disk is full. Throws the same errors as `stopManagingAllMembers`.
+ * The replicas are removed first. Without Understudy they would not be restarted, and their replication slots would
+ * retain WAL until the adopted server's disk is full. Throws the same errors as `stopManagingAllMembers`.
  */
-export async function releaseAdoptedServer(
+export async function stopManagingAdoptedServer(
   context: OperationContext,
   paths: ClusterPaths,
   server: AdoptedServer,
@@ -56,13 +65,13 @@ export async function releaseAdoptedServer(
 ): Promise<OperationResult> {
   await context.updateState(state => {
     if (state.released) return state;
-    const refusal = findClusterReleaseError(context, state, server.member);
+    const refusal = findStopManagingError(context, state, server.member);
     if (refusal) throw refusal;
     return { ...state, durability: { ...state.durability, whenAlone: 'continue' } };
   }, 'An operator asked to release the cluster: writes must continue without replicas.');
   for (const id of Object.keys(context.state.members))
     if (id !== server.member) await removeReplica(context, id, null, timeoutMs);
-  await releaseAllMembers(context, timeoutMs);
+  await stopManagingAllMembers(context, timeoutMs);
   await context.waitUntil(
     () => !isAdoptedServerStillManaged(paths, server),
     `The release of ${server.member}`,

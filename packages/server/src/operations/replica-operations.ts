@@ -10,11 +10,14 @@ import {
 } from '@understudy/core/cluster';
 import { reassignCascadingReplicas } from '@understudy/core/failover';
 import type { OperationResult } from '../api/facade.ts';
-import { createMemberSpec, type NewMemberOptions, nextMemberId } from '../cluster-dir/members.ts';
+import { type AddMemberOptions, createMemberSpec, nextMemberId } from '../cluster-dir/members.ts';
 import { choosePort } from '../cluster-dir/ports.ts';
 import { MAX_STATE_UPDATE_ATTEMPTS, type OperationContext, requireMember } from './context.ts';
 
-/** Where new members run. With `here` they run on this machine and must not use any of `reservedPorts`. With `elsewhere` they run on other machines, where an operator must start them. */
+/**
+ * Where new members run. With `here` they run on this machine and must not use any of `reservedPorts`. With `elsewhere`
+ * they run on other machines, where an operator must start them.
+ */
 export type MemberPlacement =
   | { readonly where: 'here'; readonly reservedPorts: () => readonly number[] }
   | { readonly where: 'elsewhere' };
@@ -27,7 +30,7 @@ export async function addReplica(
   context: OperationContext,
   placement: MemberPlacement,
   settings: Settings,
-  options: NewMemberOptions,
+  options: AddMemberOptions,
   timeoutMs: number,
 ): Promise<OperationResult> {
   if (placement.where === 'elsewhere') throw new UnderstudyError('member-elsewhere');
@@ -47,7 +50,7 @@ async function addMemberToState(
   context: OperationContext,
   reservedPorts: () => readonly number[],
   settings: Settings,
-  options: NewMemberOptions,
+  options: AddMemberOptions,
 ): Promise<MemberSpec> {
   const usedPorts = (state: ClusterState): readonly number[] => Object.values(state.members).map(m => m.port);
   for (let attempt = 0; attempt < MAX_STATE_UPDATE_ATTEMPTS; attempt++) {
@@ -72,7 +75,11 @@ async function addMemberToState(
   throw new UnderstudyError('timed-out', { what: 'A change of the state', limitMs: 0 });
 }
 
-/** Marks a member as leaving and waits until the agents have removed it. If `successor` is given, the replicas that stream from the member are switched to `successor`. Throws `unknown-member`, `remove-primary`, `cluster-paused` or `timed-out`. */
+/**
+ * Marks a member as leaving and waits until the agents have removed it. If `successor` is given, the replicas that
+ * stream from the member are switched to `successor`. Throws `unknown-member`, `remove-primary`, `cluster-paused` or
+ * `timed-out`.
+ */
 export async function removeReplica(
   context: OperationContext,
   id: MemberId,
@@ -81,9 +88,11 @@ export async function removeReplica(
 ): Promise<OperationResult> {
   await context.updateState(state => {
     const spec = requireMember(state, id);
-    // The primary cannot be removed. In a standby cluster, however, `rule.primary` names the standby leader: the member that replicates from the other cluster. The standby leader can be removed, because another member takes over its role and it then leaves like any replica.
+    // The primary cannot be removed. In a standby cluster, however, `rule.primary` names the standby leader: the member
+    // that replicates from the other cluster. The standby leader can be removed, because another member takes over its
+    // role and it then leaves like any replica.
     const canReplaceStandbyLeader =
-      state.standby && Object.values(state.members).some(each => each.id !== id && each.lifecycle === 'member');
+      state.standby && Object.values(state.members).some(member => member.id !== id && member.lifecycle === 'member');
     if (state.rule?.primary === id && !canReplaceStandbyLeader) throw new UnderstudyError('remove-primary', { id });
     if (state.paused) throw new UnderstudyError('cluster-paused');
     const members: ClusterState['members'] = { ...state.members, [id]: { ...spec, lifecycle: 'leaving' } };

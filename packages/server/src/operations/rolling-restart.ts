@@ -1,6 +1,8 @@
-// Implements `restart` and `upgrade`: restarts the servers one at a time. The primary goes last, and is restarted by a switchover where possible.
+// Implements `restart` and `upgrade`: restarts the servers one at a time. The primary goes last, and is restarted by a
+// switchover where possible.
 //
-// The scope of a restart is the set of servers to restart. In the cluster state, `intent` is the operator's pending request to the agents, and `rule` records the current primary and its election term.
+// The scope of a restart is the set of servers to restart. In the cluster state, `intent` is the operator's pending
+// request to the agents, and `rule` records the current primary and its election term.
 
 import { randomUUID } from 'node:crypto';
 import { setTimeout } from 'node:timers/promises';
@@ -11,8 +13,8 @@ import {
   type LiveMemberReports,
   nextRestartStep,
   planRestartSteps,
-  type RestartScope,
   type RestartStep,
+  type RollingRestartScope,
 } from '@understudy/core/failover';
 import { INSTALLED_VERSION_REPORT_DELAY_MS } from '../agent/monitoring/pending-restart.ts';
 import type { OperationResult, RestartRequest } from '../api/facade.ts';
@@ -74,14 +76,21 @@ export class RollingRestart {
       });
   }
 
-  /** Gives all agents time to report newly installed binaries. Without those reports, the upgrade could find nothing to restart, or could restart the primary while some replicas still run the old version. */
+  /**
+   * Gives all agents time to report newly installed binaries. Without those reports, the upgrade could find nothing to
+   * restart, or could restart the primary while some replicas still run the old version.
+   */
   async #waitForVersionReports(request: RestartRequest): Promise<void> {
     await setTimeout(INSTALLED_VERSION_REPORT_DELAY_MS);
     this.#requireRestartAllowed(request);
   }
 
-  /** Returns the restart's scope. For a restart of all servers, also stores each server's current start time in the cluster state. This lets an interrupted restart resume: a server whose start time still equals the stored value has not been restarted yet. */
-  async #resolveAndPersistScope(request: RestartRequest): Promise<RestartScope> {
+  /**
+   * Returns the restart's scope. For a restart of all servers, also stores each server's current start time in the
+   * cluster state. This lets an interrupted restart resume: a server whose start time still equals the stored value has
+   * not been restarted yet.
+   */
+  async #resolveAndPersistScope(request: RestartRequest): Promise<RollingRestartScope> {
     const context = this.#context;
     const scope = resolveRestartScope(request, context.state, context.reports);
     if (request.kind !== 'restart' || request.which.kind !== 'all' || scope.kind !== 'postmasters') return scope;
@@ -93,7 +102,7 @@ export class RollingRestart {
     return { kind: 'postmasters', startedAtMs: context.state.restarting ?? startedAtMs };
   }
 
-  async #runSteps(scope: RestartScope, timeoutMs: number): Promise<readonly MemberId[]> {
+  async #runSteps(scope: RollingRestartScope, timeoutMs: number): Promise<readonly MemberId[]> {
     const deadlineMs = performance.now() + timeoutMs;
     const context = this.#context;
     const restarted: MemberId[] = [];
@@ -126,7 +135,7 @@ export class RollingRestart {
   }
 
   /** Waits for a step that can be executed. Returns a `wait` step only when the deadline has passed. */
-  async #waitForNextStep(scope: RestartScope, deadlineMs: number): Promise<RestartStep> {
+  async #waitForNextStep(scope: RollingRestartScope, deadlineMs: number): Promise<RestartStep> {
     const context = this.#context;
     const computeStep = (): RestartStep =>
       nextRestartStep(buildRollingRestartView(context.state, context.reports, scope));
@@ -136,7 +145,7 @@ export class RollingRestart {
     return step;
   }
 
-  async #clearPersistedScope(scope: Extract<RestartScope, { kind: 'postmasters' }>): Promise<void> {
+  async #clearPersistedScope(scope: Extract<RollingRestartScope, { kind: 'postmasters' }>): Promise<void> {
     const isSameScope = ({ restarting }: ClusterState): boolean =>
       JSON.stringify(restarting) === JSON.stringify(scope.startedAtMs);
     await this.#context.updateState(
@@ -145,7 +154,11 @@ export class RollingRestart {
     );
   }
 
-  /** Asks the member's agent to restart its server, by writing an intent to the cluster state, and waits for the outcome. If the agent refuses and a new primary was elected in the meantime, no error is thrown, because the caller computes the next step from the new state. */
+  /**
+   * Asks the member's agent to restart its server, by writing an intent to the cluster state, and waits for the
+   * outcome. If the agent refuses and a new primary was elected in the meantime, no error is thrown, because the caller
+   * computes the next step from the new state.
+   */
   async #restartMember(member: MemberId, timeoutMs: number): Promise<void> {
     const context = this.#context;
     const startedAtMs = context.reports.get(member)?.startedAtMs ?? null;
@@ -184,11 +197,18 @@ export class RollingRestart {
   }
 }
 
-/** Determines which servers the request covers. If all servers are requested and such a restart is already in progress, returns the stored scope of that restart. */
-function resolveRestartScope(request: RestartRequest, state: ClusterState, reports: LiveMemberReports): RestartScope {
+/**
+ * Determines which servers the request covers. If all servers are requested and such a restart is already in progress,
+ * returns the stored scope of that restart.
+ */
+function resolveRestartScope(
+  request: RestartRequest,
+  state: ClusterState,
+  reports: LiveMemberReports,
+): RollingRestartScope {
   if (request.kind === 'upgrade') return { kind: 'upgrade' };
   const { which } = request;
-  const scopeFor = (ids: readonly MemberId[]): RestartScope => ({
+  const scopeFor = (ids: readonly MemberId[]): RollingRestartScope => ({
     kind: 'postmasters',
     startedAtMs: Object.fromEntries(ids.flatMap(id => [[id, reports.get(id)?.startedAtMs ?? 0] as const])),
   });

@@ -1,6 +1,9 @@
-// Promotes a standby cluster to a writable cluster, and demotes a writable cluster to a standby cluster. A standby cluster replicates from another cluster, called its source.
+// Promotes a standby cluster to a writable cluster, and demotes a writable cluster to a standby cluster. A standby
+// cluster replicates from another cluster, called its source.
 //
-// In the cluster state, `rule` records the current primary and its election term, and is `established` once enough synchronous standbys have flushed the WAL up to that primary's promotion. `intent` is an operator's pending request, such as a switchover.
+// In the cluster state, `rule` records the current primary and its election term, and is `established` once enough
+// synchronous standbys have flushed the WAL up to that primary's promotion. `intent` is an operator's pending request,
+// such as a switchover.
 
 import {
   type ClusterState,
@@ -13,9 +16,9 @@ import {
   type ClusterPromotionCheck,
   type ClusterPromotionOptions,
   checkClusterPromotion,
-  createDemotedState,
-  createPromotedState,
-  hasObservedSourceSince,
+  createDemotedClusterState,
+  createPromotedClusterState,
+  hasLeaderCheckedSourceSinceRequest,
   type LiveMemberReports,
   SOURCE_CLUSTER_LOST_ADVICE,
 } from '@understudy/core/failover';
@@ -36,7 +39,7 @@ type ReadyToPromote = Extract<ClusterPromotionCheck, { kind: 'ready' }>;
  * Checks that the cluster can be promoted now. A check that is still pending counts as a refusal. Throws
  * `promotion-refused` or `cluster-paused`.
  */
-export function requirePromotable(
+export function requireStandbyClusterPromotable(
   state: ClusterState,
   reports: LiveMemberReports,
   options: ClusterPromotionOptions,
@@ -66,20 +69,20 @@ export async function promoteStandbyCluster(
     return (
       kind === 'ready' ||
       (kind === 'refused' &&
-        hasObservedSourceSince(state, reportsAtRequest, reports, performance.now() - requestedAtMs))
+        hasLeaderCheckedSourceSinceRequest(state, reportsAtRequest, reports, performance.now() - requestedAtMs))
     );
   };
   // A timeout is ignored here, because `requireStandbyClusterPromotable` below throws with the actual reason.
   await context.waitUntil(isDecided, 'A verdict', Math.min(timeoutMs, CHECK_TIMEOUT_MS)).catch(() => undefined);
-  const { lag, loss } = requirePromotable(context.state, context.reports, options);
+  const { lag, loss } = requireStandbyClusterPromotable(context.state, context.reports, options);
   const details = [
     formatLagBehindSource(lag),
     ...formatPromotionWarnings(loss, source ? formatSourceHosts(source) : 'the source'),
   ];
   const reason = `An operator promoted the standby cluster. ${details.join(' ')}`;
   await context.updateState(state => {
-    requirePromotable(state, context.reports, options);
-    return createPromotedState(state, context.reports, Date.now());
+    requireStandbyClusterPromotable(state, context.reports, options);
+    return createPromotedClusterState(state, context.reports, Date.now());
   }, reason);
   const acceptsWrites = ({ primary, verdict }: StatusDocument): boolean => primary !== null && verdict !== 'no-primary';
   await context.waitUntil(() => acceptsWrites(context.status), 'An open primary', timeoutMs);
@@ -106,11 +109,14 @@ export function findDemotionBlocker(state: ClusterState, source: SourceConnectio
     : null;
 }
 
-/** Makes a writable cluster a standby of another cluster: the primary shuts down cleanly and then streams from the source. `verifySourceCluster` must throw `source-unusable` unless the source is reachable and compatible. */
+/**
+ * Makes a writable cluster a standby of another cluster: the primary shuts down cleanly and then streams from the
+ * source. `verifySourceCluster` must throw `source-unusable` unless the source is reachable and compatible.
+ */
 export async function demoteToStandbyCluster(
   context: OperationContext,
   source: SourceConnectionSpec,
-  checkSource: (source: SourceConnectionSpec, slot: string) => Promise<void>,
+  verifySourceCluster: (source: SourceConnectionSpec, slot: string) => Promise<void>,
   timeoutMs: number,
 ): Promise<OperationResult> {
   const requireDemotable = (state: ClusterState): void => {
@@ -119,11 +125,11 @@ export async function demoteToStandbyCluster(
     if (blocker !== null) throw new UnderstudyError('demotion-refused', { why: blocker });
   };
   requireDemotable(context.state);
-  await checkSource(source, standbyClusterSlotName(context.state.name));
+  await verifySourceCluster(source, standbyClusterSlotName(context.state.name));
   await context.updateState(
     state => {
       requireDemotable(state);
-      return createDemotedState(state, source, Date.now());
+      return createDemotedClusterState(state, source, Date.now());
     },
     `An operator made the cluster a standby of ${formatSourceHosts(source)}.`,
   );

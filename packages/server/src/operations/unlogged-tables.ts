@@ -1,4 +1,5 @@
-// Preserves the rows of unlogged tables across a switchover. Those rows are not replicated, so the tables are made LOGGED before the switchover and UNLOGGED again afterwards.
+// Preserves the rows of unlogged tables across a switchover. Those rows are not replicated, so the tables are made
+// LOGGED before the switchover and UNLOGGED again afterwards.
 
 import type { MemberId } from '@understudy/core/cluster';
 import type { MemberStatus } from '../api/types.ts';
@@ -12,7 +13,11 @@ import {
 import type { EventLog } from '../status/event-log.ts';
 import type { OperationContext } from './context.ts';
 
-/** Making the tables LOGGED writes their rows to the WAL, which increases the replicas' lag. A switchover to a replica that is far behind would be refused, so the switchover waits (up to a timeout) until a replica's lag is below this value. */
+/**
+ * Making the tables LOGGED writes their rows to the WAL, which increases the replicas' lag. A switchover to a replica
+ * that is far behind would be refused, so the switchover waits (up to a timeout) until a replica's lag is below this
+ * value.
+ */
 const CAUGHT_UP_BYTES = 1024 ** 2;
 const CATCH_UP_TIMEOUT_MS = 30_000;
 
@@ -29,7 +34,10 @@ export class UnloggedTablePreserver {
     this.#primaryEndpoint = primaryEndpoint;
   }
 
-  /** Runs `change` with the unlogged tables temporarily logged. If some tables cannot be made logged, an event names them and `change` runs anyway. Those tables lose their rows. */
+  /**
+   * Runs `change` with the unlogged tables temporarily logged. If some tables cannot be made logged, an event names
+   * them and `change` runs anyway. Those tables lose their rows.
+   */
   async preserveDuring<T>(targetMember: MemberId | null, change: () => Promise<T>): Promise<T> {
     const logged = await this.#makeLogged(targetMember);
     try {
@@ -46,7 +54,7 @@ export class UnloggedTablePreserver {
     const { preserved, lost } = await listUnloggedRelations(endpoint).catch(() => ({ preserved: [], lost: [] }));
     if (preserved.length + lost.length === 0) return [];
     const logged = await setRelationPersistence(endpoint, preserved, 'LOGGED');
-    const remaining = [...preserved, ...lost].filter(each => !logged.includes(each));
+    const remaining = [...preserved, ...lost].filter(relation => !logged.includes(relation));
     if (remaining.length > 0)
       this.#emit(
         `The next primary will not have the rows of ${formatRelationNames(remaining)}: unlogged, and too large or locked.`,
@@ -64,7 +72,7 @@ export class UnloggedTablePreserver {
   async #makeUnlogged(logged: readonly UnloggedRelation[]): Promise<void> {
     const endpoint = this.#primaryEndpoint();
     const restored = endpoint === null ? [] : await setRelationPersistence(endpoint, logged, 'UNLOGGED');
-    const remaining = logged.filter(each => !restored.includes(each));
+    const remaining = logged.filter(relation => !restored.includes(relation));
     if (remaining.length > 0)
       this.#emit(
         `${formatRelationNames(remaining)}: unlogged before, and logged now. ALTER … SET UNLOGGED changes that.`,

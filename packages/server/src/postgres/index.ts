@@ -1,7 +1,7 @@
 // Everything that operates on one PostgreSQL server: binaries, initdb, start, stop, fencing, observation, promotion,
 // replication, clone and rewind. This folder provides mechanisms only; core and the agent decide what to do.
 
-export { getAdoptedSettings, getServerLocation } from './adoption/take-over.ts';
+export { getPreAdoptionSettings, getServerLocation } from './adoption/take-over.ts';
 export { type Connection, withConnection } from './client/connection.ts';
 export { ConnectionCache } from './client/connection-cache.ts';
 export type { Credentials } from './client/credentials.ts';
@@ -25,11 +25,11 @@ export { initializeDataDirectory } from './datadir/initdb.ts';
 export { findDivergedWalRange } from './datadir/wal-fork.ts';
 export { memberPaths } from './formats/layout.ts';
 export {
+  createEmbeddedProvider,
+  createSystemProvider,
   detectPostgresVersion,
   embeddedPackageJsonPath,
-  embeddedProvider,
   type PostgresProvider,
-  systemProvider,
   toServerVersionNum,
 } from './install/provider.ts';
 export { ChecksumScan } from './instance/corruption.ts';
@@ -39,12 +39,12 @@ export { PostgresServer } from './instance/server.ts';
 export { dropSlot, ensureSlot } from './instance/slots.ts';
 export {
   classifySourceError,
-  maintainSourceSlot,
-  observeSource,
-  type SourceRequirements,
-  sourceEndpoint,
+  maintainSlotOnSourceServer,
+  observeSourceServer,
+  type SourceServerRequirements,
+  sourceServerEndpoint,
 } from './instance/standby-source.ts';
-export type { StartRole } from './instance/start.ts';
+export type { ServerStartRole } from './instance/start.ts';
 export {
   listLinkedTablespaces,
   moveTablespacesAside,
@@ -56,7 +56,7 @@ export {
 export { type Account, chooseAccount, chownToAccount } from './os/account.ts';
 export { type DiskReport, getDiskSizeBytes, isDiskFullError } from './os/disk.ts';
 export { PostgresError } from './os/errors.ts';
-export { exists, restrictMode } from './os/files.ts';
+export { exists, restrictPermissions } from './os/files.ts';
 export {
   cpuWaitBetweenMs,
   findWalFileBeingReplayed,

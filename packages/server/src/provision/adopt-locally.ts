@@ -6,13 +6,13 @@ import {
   checkSingleMachineAdoption,
   createAdoptedState,
   type InspectedServer,
-  selectInheritedSettings,
+  selectSettingsInheritedByReplicas,
 } from '@understudy/core/adoption';
 import { type ClusterState, type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { prepareServerSpec } from '../agent/server-spec.ts';
 import { type AdoptedServer, writeAdoptedServer } from '../cluster-dir/adopted-server.ts';
 import {
-  createMemberDirectoryMarker,
+  createMultiMachineDirectoryMarker,
   ensureDirectory,
   inspectClusterDirectory,
   requireDiskSpace,
@@ -26,7 +26,7 @@ import { buildAdoptionRecord } from '../postgres/adoption/take-over.ts';
 import { type Connection, withConnection } from '../postgres/client/connection.ts';
 import { type AdoptionRecord, readAdoptionRecord, writeAdoptionRecord } from '../postgres/config/adoption-record.ts';
 import { readPostmasterPidFile } from '../postgres/formats/postmaster-pid.ts';
-import { inspectServerForAdoption } from '../postgres/instance/inspect.ts';
+import { inspectServerForAdoption } from '../postgres/instance/adoption-inspection.ts';
 import type { LoadedSettings } from '../settings/load.ts';
 import { EmbeddedStore } from '../store/embedded.ts';
 import {
@@ -34,8 +34,8 @@ import {
   type AdoptionReport,
   type AdoptRequest,
   buildAdoptionOptions,
-  resolveAdoptedDirectory,
   resolveAdoptionEndpoint,
+  resolveDataDirectoryToAdopt,
   toAdoptionError,
 } from './adopt.ts';
 import { adoptPrimary, disableDebianAutostart } from './adoption-steps.ts';
@@ -80,7 +80,7 @@ export async function adoptAsSingleMachineCluster(
 ): Promise<AdoptionReport> {
   requireNoCluster(paths);
   const existingRecord = await readAdoptionRecord(memberDirectory(paths, ADOPTED_MEMBER_ID));
-  const dataDirectory = await resolveAdoptedDirectory(request, existingRecord);
+  const dataDirectory = await resolveDataDirectoryToAdopt(request, existingRecord);
   if (`${paths.root}/`.startsWith(`${dataDirectory}/`))
     throw adoptionRefusedError(`${paths.root} is inside its data directory. Choose another directory with --data`);
   if (existingRecord === null && existsSync(`${dataDirectory}/understudy.conf`))
@@ -139,11 +139,11 @@ async function checkAndAdopt(adoption: LocalAdoption): Promise<AdoptionReport> {
     port,
   });
   const record = adoption.existingRecord ?? (await buildAdoptionRecord(inspectedServer));
-  const facts = await readInheritedConfig(connection, record);
+  const inheritedConfig = await readInheritedConfig(connection, record);
   const findings = checkSingleMachineAdoption(
     inspectedServer,
     await buildAdoptionOptions(config, { ...adoption, secrets }, inspectedServer),
-    facts,
+    inheritedConfig,
   );
   const ports = await chooseClusterPorts(adoption.loadedSettings, null);
   const report = {
@@ -155,7 +155,11 @@ async function checkAndAdopt(adoption: LocalAdoption): Promise<AdoptionReport> {
   if (findings.some(({ level }) => level === 'stop')) return { ...report, outcome: 'refused' };
   requireDiskSpace(paths.root, replicas, Number((await connection.query(TOTAL_SIZE_SQL))[0]?.[0]?.['bytes']));
   if (adoption.request.mode === 'dry-run') return { ...report, outcome: 'possible' };
-  const server = { member: ADOPTED_MEMBER_ID, dataDirectory, settings: selectInheritedSettings(facts.fileSettings) };
+  const server = {
+    member: ADOPTED_MEMBER_ID,
+    dataDirectory,
+    settings: selectSettingsInheritedByReplicas(inheritedConfig.fileSettings),
+  };
   await applyPlan(adoption, {
     record,
     server,
@@ -182,7 +186,7 @@ async function applyPlan(
     // Another command may have created a cluster before the lock was taken.
     requireNoCluster(paths);
     writeDirectoryMarker(paths, {
-      ...createMemberDirectoryMarker(config.settings, provider),
+      ...createMultiMachineDirectoryMarker(config.settings, provider),
       binDir: provider.binDirectory,
       port: ports.router,
       httpPort: ports.http,
@@ -204,7 +208,10 @@ async function applyPlan(
   }
 }
 
-/** Builds the initial cluster state. It has the same members that `understudy up` would create, and the adopted server is the first of them. */
+/**
+ * Builds the initial cluster state. It has the same members that `understudy up` would create, and the adopted server
+ * is the first of them.
+ */
 async function buildInitialState(
   { loadedSettings, config }: LocalAdoption,
   { systemId, replication }: InspectedServer,

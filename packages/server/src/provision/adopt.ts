@@ -8,13 +8,13 @@ import {
   type AdoptionOptions,
   checkAdoption,
   createAdoptedState,
-  type IdentifyPrimaryResult,
   type InspectedServer,
+  type PrimaryProbeResult,
 } from '@understudy/core/adoption';
 import { type ClusterState, UnderstudyError } from '@understudy/core/cluster';
 import { prepareServerSpec } from '../agent/server-spec.ts';
-import { TermPromiseFile } from '../agent/state/promise-file.ts';
-import { createMemberDirectoryMarker, ensureDirectory, writeDirectoryMarker } from '../cluster-dir/directory.ts';
+import { PromisedTermFile } from '../agent/state/promise-file.ts';
+import { createMultiMachineDirectoryMarker, ensureDirectory, writeDirectoryMarker } from '../cluster-dir/directory.ts';
 import { lockDirectory } from '../cluster-dir/lock.ts';
 import { durabilityFromSettings } from '../cluster-dir/members.ts';
 import { type ClusterPaths, clusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
@@ -26,7 +26,7 @@ import { type AdoptionRecord, writeAdoptionRecord } from '../postgres/config/ado
 import { validateCompressionSupport } from '../postgres/config/validate.ts';
 import { readPostmasterPidFile } from '../postgres/formats/postmaster-pid.ts';
 import { type Account, PostgresError, type PostgresProvider, readAdoptionRecord } from '../postgres/index.ts';
-import { inspectServerForAdoption } from '../postgres/instance/inspect.ts';
+import { inspectServerForAdoption } from '../postgres/instance/adoption-inspection.ts';
 import { findPostmaster } from '../postgres/instance/postmaster.ts';
 import { canAccess } from '../postgres/os/account.ts';
 import type { ServiceSettings } from '../settings/service.ts';
@@ -47,7 +47,10 @@ export interface AdoptRequest {
   readonly dataDirectory: string | null;
   /** The superuser role to log in as. Null uses the name of PostgreSQL's operating system account. */
   readonly role: string | null;
-  /** The role's password. If it is given, the connection uses TCP to the member's address. If it is null, the connection uses the Unix socket with `peer` authentication. */
+  /**
+   * The role's password. If it is given, the connection uses TCP to the member's address. If it is null, the connection
+   * uses the Unix socket with `peer` authentication.
+   */
   readonly password: string | null;
   readonly mode: 'adopt' | 'dry-run';
   readonly onProgress: (message: string) => void;
@@ -61,7 +64,11 @@ export interface AdoptionReport {
   readonly outcome: 'adopted' | 'possible' | 'refused';
 }
 
-/** Inspects a running server that Understudy does not manage yet, and makes it this machine's cluster member. Changes nothing in a dry run or if a check fails. The server is not restarted and no data is copied. Calling this again resumes an interrupted adoption. Throws UnderstudyError. */
+/**
+ * Inspects a running server that Understudy does not manage yet, and makes it this machine's cluster member. Changes
+ * nothing in a dry run or if a check fails. The server is not restarted and no data is copied. Calling this again
+ * resumes an interrupted adoption. Throws UnderstudyError.
+ */
 export async function adoptAsClusterMember(config: ServiceSettings, request: AdoptRequest): Promise<AdoptionReport> {
   const paths = clusterPaths(config.settings.data);
   const secrets = readSecrets(config.secretsPath);
@@ -69,7 +76,7 @@ export async function adoptAsClusterMember(config: ServiceSettings, request: Ado
   await requireValidPostgresSettings(installation, config.settings, config.configPath);
   const directory = memberDirectory(paths, config.name);
   const existingRecord = await readAdoptionRecord(directory);
-  const dataDirectory = await resolveAdoptedDirectory(request, existingRecord);
+  const dataDirectory = await resolveDataDirectoryToAdopt(request, existingRecord);
   const endpoint = await resolveAdoptionEndpoint(dataDirectory, installation.account, config, request);
   try {
     return await withConnection(
@@ -150,7 +157,7 @@ class Adoption {
     for (const folder of [paths.root, paths.run, paths.log, paths.members]) ensureDirectory(folder);
     const lock = lockDirectory(paths.lock);
     try {
-      writeDirectoryMarker(paths, createMemberDirectoryMarker(config.settings, provider));
+      writeDirectoryMarker(paths, createMultiMachineDirectoryMarker(config.settings, provider));
       const options = buildAgentOptions(config, { paths, secrets, provider, listenHost: config.settings.host });
       const spec = await prepareServerSpec(options, provider, account, record);
       await writeAdoptionRecord(account, options.directory, record);
@@ -207,12 +214,15 @@ class Adoption {
     );
   }
 
-  /** The highest term (election number) that this member has recorded on disk, or 0 if it has never taken part in an election. */
+  /**
+   * The highest term (election number) that this member has recorded on disk, or 0 if it has never taken part in an
+   * election.
+   */
   get #promisedTerm(): number {
-    return new TermPromiseFile(memberDirectory(this.#inputs.paths, this.#config.name)).term;
+    return new PromisedTermFile(memberDirectory(this.#inputs.paths, this.#config.name)).term;
   }
 
-  async #queryPrimary(state: ClusterState | null): Promise<IdentifyPrimaryResult | null> {
+  async #queryPrimary(state: ClusterState | null): Promise<PrimaryProbeResult | null> {
     const primary = state?.rule ? state.members[state.rule.primary] : undefined;
     if (!primary || primary.id === this.#config.name) return null;
     const { host, port } = primary;
@@ -251,11 +261,15 @@ export async function buildAdoptionOptions(
     canEnterDirectory: await canAccess(account, paths.members, 'enter'),
     hasTls: machineTls !== null,
     isDelayedReplica: applyDelayMs > 0,
-    promisedTerm: new TermPromiseFile(directory).term,
+    promisedTerm: new PromisedTermFile(directory).term,
   };
 }
 
-/** Returns true if the stored cluster has a primary and is still managed by Understudy (`understudy release` has not been run). When a primary is being adopted into such a cluster, the adoption checks have already verified that the stored primary is this member. */
+/**
+ * Returns true if the stored cluster has a primary and is still managed by Understudy (`understudy release` has not
+ * been run). When a primary is being adopted into such a cluster, the adoption checks have already verified that the
+ * stored primary is this member.
+ */
 function hasActiveCluster(state: ClusterState | null): boolean {
   return state !== null && state.rule !== null && state.released === undefined;
 }
@@ -270,7 +284,7 @@ async function compareAndSwap(store: EtcdStore, expected: ClusterState | null, n
 }
 
 /** Returns the real path of the running server's data directory. Throws `bad-usage` or `adoption-refused`. */
-export async function resolveAdoptedDirectory(
+export async function resolveDataDirectoryToAdopt(
   { dataDirectory }: AdoptRequest,
   existingRecord: AdoptionRecord | null,
 ): Promise<string> {

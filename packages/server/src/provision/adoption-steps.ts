@@ -54,7 +54,11 @@ export async function adoptPrimary({
   await withRollback(undo, () => waitForLogin(memberEndpoint(spec)));
 }
 
-/** Makes a running replica stream from the cluster's primary, with the replica's member name in application_name. The new slot is created first, so that no needed WAL is removed, and the previous slot is dropped last. If streaming does not start in time, the configuration files are rolled back. */
+/**
+ * Makes a running replica stream from the cluster's primary, with the replica's member name in application_name. The
+ * new slot is created first, so that no needed WAL is removed, and the previous slot is dropped last. If streaming does
+ * not start in time, the configuration files are rolled back.
+ */
 export async function adoptReplica(
   { config, spec, record, inspectedServer, connection, onProgress }: AdoptionContext,
   state: ClusterState,
@@ -80,15 +84,16 @@ export async function adoptReplica(
   const formerSlot = record.formerSlot;
   if (formerSlot === null || formerSlot === slot) return;
   onProgress(`Dropping the slot ${formerSlot} on ${rule.primary}.`);
-  const tryDropSlot = async (primary: Connection): Promise<true | null> => {
-    const existing = (await listSlots(primary, inspectedServer.major)).find(
+  const tryDropSlot = async (primaryConnection: Connection): Promise<true | null> => {
+    const existing = (await listSlots(primaryConnection, inspectedServer.major)).find(
       ({ name, kind }) => name === formerSlot && kind === 'physical',
     );
     if (existing?.active) return null;
-    if (existing) await dropSlot(primary, formerSlot);
+    if (existing) await dropSlot(primaryConnection, formerSlot);
     return true;
   };
-  // The slot stays active until the previous walsender has exited, which takes a moment. A slot that is still active at the timeout is in use by another server, and is not dropped.
+  // The slot stays active until the previous walsender has exited, which takes a moment. A slot that is still active at
+  // the timeout is in use by another server, and is not dropped.
   await pollUntil(() => withConnection(primaryEndpoint, { timeoutMs: LOGIN_TIMEOUT_MS }, tryDropSlot), {
     intervalMs: POLL_MS,
     timeoutMs: LOGIN_TIMEOUT_MS,
@@ -118,7 +123,8 @@ async function waitForStreaming(
         "SELECT slot_name FROM pg_catalog.pg_stat_wal_receiver WHERE status = 'streaming'",
       );
       if (rows?.[0]?.['slot_name'] === slot) return true;
-      // Create the slot again if necessary. The replica is not in the cluster state yet, so the primary's agent drops the slot whenever the slot is inactive.
+      // Create the slot again if necessary. The replica is not in the cluster state yet, so the primary's agent drops
+      // the slot whenever the slot is inactive.
       await ensureMemberSlot();
       return null;
     },
@@ -135,7 +141,10 @@ function memberEndpoint({ settings, credentials }: AdoptionContext['spec']): End
   return { host: settings.listenAddress, port: settings.port, ...superuserLogin(credentials) };
 }
 
-/** Waits until a login succeeds. Early attempts may fail, because a reload takes a moment and a replica must first replay the creation of the role. Throws `adoption-failed` on timeout. */
+/**
+ * Waits until a login succeeds. Early attempts may fail, because a reload takes a moment and a replica must first
+ * replay the creation of the role. Throws `adoption-failed` on timeout.
+ */
 async function waitForLogin(endpoint: Endpoint): Promise<void> {
   let lastError = '';
   const login = (): Promise<true | null> =>

@@ -1,7 +1,7 @@
 // Builds the options of the agent process for a member of a multi-machine cluster.
 
 import type { AgentOptions } from '../agent/messages.ts';
-import { BINARY_COPY_DIRECTORY, type ClusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
+import { type ClusterPaths, COPIED_BINARIES_DIRECTORY, memberDirectory } from '../cluster-dir/paths.ts';
 import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
 import type { PostgresProvider } from '../postgres/index.ts';
 import type { ServiceSettings } from '../settings/service.ts';
@@ -31,7 +31,7 @@ export function buildAgentOptions(
     directory: memberDirectory(paths, name),
     provider:
       provider.kind === 'embedded' ? { kind: 'embedded' } : { kind: 'system', binDirectory: provider.binDirectory },
-    binaryCopyDirectory: BINARY_COPY_DIRECTORY,
+    binaryCopyDirectory: COPIED_BINARIES_DIRECTORY,
     credentials: { superuser, superuserRole, replication, router, ...readStandbySourcePassword(settings) },
     failover: settings.failover,
     extraIdleIntervalMs: { primary: 0, replica: 0 },

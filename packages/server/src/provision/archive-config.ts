@@ -18,7 +18,7 @@ import {
 import { Archive } from '../archive/archive.ts';
 import type { ArchiverOptions, ArchiverServerAddress, ArchiverTopology } from '../archive/messages.ts';
 import { openArchiveStorage } from '../archive/storage/open.ts';
-import { BINARY_COPY_DIRECTORY, type ClusterPaths } from '../cluster-dir/paths.ts';
+import { type ClusterPaths, COPIED_BINARIES_DIRECTORY } from '../cluster-dir/paths.ts';
 import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
 import type { TlsFilePaths } from '../postgres/client/tls-files.ts';
 import type { PostgresProvider } from '../postgres/install/provider.ts';
@@ -26,7 +26,10 @@ import type { PostgresProvider } from '../postgres/install/provider.ts';
 /** The value of `backups.to` that disables the archive. */
 const ARCHIVE_DISABLED = 'none';
 
-/** Returns the archive's entry for the cluster state. If the settings name no archive, the stored entry is returned unchanged, so that archiving continues when a later `understudy up` does not repeat the `backups.to` setting. */
+/**
+ * Returns the archive's entry for the cluster state. If the settings name no archive, the stored entry is returned
+ * unchanged, so that archiving continues when a later `understudy up` does not repeat the `backups.to` setting.
+ */
 export function resolveArchiveSpec(
   stored: ArchiveSpec | undefined,
   { backups: { to } }: Settings,
@@ -60,7 +63,10 @@ export async function rejectForeignArchive(archive: ArchiveSpec | undefined): Pr
     throw new UnderstudyError('archive-foreign', { path: archive.to, owner: existingArchive.owner.cluster });
 }
 
-/** Builds the archiver's options, or returns null if the cluster has no archive. `tls` is this machine's certificate, for connecting to members on other machines. */
+/**
+ * Builds the archiver's options, or returns null if the cluster has no archive. `tls` is this machine's certificate,
+ * for connecting to members on other machines.
+ */
 export function buildArchiverOptions(
   { archive, name }: ClusterState,
   { backups }: Settings,
@@ -82,7 +88,7 @@ export function buildArchiverOptions(
       directory: paths.restoreVerification,
       provider:
         provider.kind === 'embedded' ? { kind: 'embedded' } : { kind: 'system', binDirectory: provider.binDirectory },
-      binaryCopyDirectory: BINARY_COPY_DIRECTORY,
+      binaryCopyDirectory: COPIED_BINARIES_DIRECTORY,
     },
   };
 }
@@ -95,11 +101,13 @@ interface ArchiverResources {
 }
 
 /**
- * Returns the servers that the archiver may read from: the primary and the streaming replicas. A newly promoted primary is included only once enough synchronous standbys have flushed its promotion point (`rule.established`). Delayed replicas are excluded, so that no base backup is taken from them. After `understudy release`, no server is returned.
+ * Returns the servers that the archiver may read from: the primary and the streaming replicas. A newly promoted primary
+ * is included only once enough synchronous standbys have flushed its promotion point (`rule.established`). Delayed
+ * replicas are excluded, so that no base backup is taken from them. After `understudy release`, no server is returned.
  *
  * `localMember` is this machine's member, or null if all members run on this machine.
  */
-export function selectArchiveSourceServers(
+export function selectServersToArchiveFrom(
   { rule, members, released }: ClusterState,
   reports: ReadonlyMap<MemberId, MemberReport>,
   localMember: MemberId | null,

@@ -4,11 +4,11 @@ import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import type { Settings } from '@understudy/core/cluster';
 import type { DirectoryMarker } from '../cluster-dir/directory.ts';
-import { BINARY_COPY_DIRECTORY } from '../cluster-dir/paths.ts';
+import { COPIED_BINARIES_DIRECTORY } from '../cluster-dir/paths.ts';
 import type { ProgressListener } from '../cluster-dir/progress.ts';
 import { toUserError } from '../cluster-dir/user-errors.ts';
 import { condaEnvironmentPath, ensureCondaBinaries, findCondaInstaller } from '../postgres/install/conda.ts';
-import { embeddedProvider, type PostgresProvider, systemProvider } from '../postgres/install/provider.ts';
+import { createEmbeddedProvider, createSystemProvider, type PostgresProvider } from '../postgres/install/provider.ts';
 import { type Account, chooseAccount } from '../postgres/os/account.ts';
 import type { LoadedSettings } from '../settings/load.ts';
 
@@ -27,14 +27,20 @@ type BinarySettings = Pick<Settings, 'provider' | 'binDir' | 'postgresMajor'>;
 /** The default major version for conda-forge. The embedded provider has a separate default. */
 const DEFAULT_MAJOR = 18;
 
-/** Returns the settings that select the binaries with which the cluster was created, as recorded in the cluster directory's marker file. */
-export function binarySettingsFromMarker({ provider, binDir, major }: DirectoryMarker): BinarySettings {
+/**
+ * Returns the settings that select the binaries with which the cluster was created, as recorded in the cluster
+ * directory's marker file.
+ */
+export function recordedBinarySettings({ provider, binDir, major }: DirectoryMarker): BinarySettings {
   return { provider, binDir: binDir ?? null, postgresMajor: major };
 }
 
-/** Returns the loaded settings, changed to select the binaries that the cluster was created with. Binaries that the user has configured explicitly take precedence. */
+/**
+ * Returns the loaded settings, changed to select the binaries that the cluster was created with. Binaries that the user
+ * has configured explicitly take precedence.
+ */
 export function withRecordedBinaries({ settings, sources }: LoadedSettings, marker: DirectoryMarker): Settings {
-  const recorded = binarySettingsFromMarker(marker);
+  const recorded = recordedBinarySettings(marker);
   const isExplicit = sources.has('provider') || sources.has('binDir');
   return {
     ...settings,
@@ -43,7 +49,10 @@ export function withRecordedBinaries({ settings, sources }: LoadedSettings, mark
   };
 }
 
-/** Finds the account and the binaries. If the binaries must be installed first, installs them and reports the progress. Throws UnderstudyError. */
+/**
+ * Finds the account and the binaries. If the binaries must be installed first, installs them and reports the progress.
+ * Throws UnderstudyError.
+ */
 export async function findPostgresInstallation(
   settings: BinarySettings,
   progress: ProgressListener = () => undefined,
@@ -51,11 +60,11 @@ export async function findPostgresInstallation(
   let progressTimer: NodeJS.Timeout | null = null;
   try {
     const account = await chooseAccount();
-    const missingInstall = findMissingCondaInstall(settings, account);
+    const condaInstall = planCondaInstall(settings, account);
     const report = (state: 'begin' | 'progress' | 'done', message: string): void =>
       progress({ kind: 'step', step: 'install', state, message });
-    const packageDescription = `PostgreSQL ${missingInstall?.major} from conda-forge`;
-    if (missingInstall !== null) {
+    const packageDescription = `PostgreSQL ${condaInstall?.major} from conda-forge`;
+    if (condaInstall !== null) {
       report('begin', `installing ${packageDescription}`);
       progressTimer = setInterval(
         () => report('progress', `still installing ${packageDescription}`),
@@ -63,7 +72,7 @@ export async function findPostgresInstallation(
       );
     }
     const provider = await findProvider(settings, account);
-    if (missingInstall !== null) report('done', `${packageDescription} is installed`);
+    if (condaInstall !== null) report('done', `${packageDescription} is installed`);
     return { account, provider };
   } catch (error) {
     throw toUserError(error, {});
@@ -76,7 +85,7 @@ export async function findPostgresInstallation(
  * If PostgreSQL would first have to be installed from conda-forge, returns the major version and the installer program
  * (null if none is found). Otherwise returns null.
  */
-export function findMissingCondaInstall(
+export function planCondaInstall(
   { provider, postgresMajor }: BinarySettings,
   account: Account | null,
 ): { major: number; installer: string | null } | null {
@@ -91,19 +100,22 @@ async function findProvider(
 ): Promise<PostgresProvider> {
   switch (provider) {
     case 'embedded':
-      return await embeddedProvider({
+      return await createEmbeddedProvider({
         account,
-        copyDirectory: BINARY_COPY_DIRECTORY,
+        copyDirectory: COPIED_BINARIES_DIRECTORY,
         major: postgresMajor ?? undefined,
       });
     case 'system':
-      return await systemProvider(binDir ?? systemBinDirectory(postgresMajor), account);
+      return await createSystemProvider(binDir ?? systemBinDirectory(postgresMajor), account);
     case 'conda':
-      return await systemProvider(await ensureCondaBinaries(postgresMajor ?? DEFAULT_MAJOR, account), account);
+      return await createSystemProvider(await ensureCondaBinaries(postgresMajor ?? DEFAULT_MAJOR, account), account);
   }
 }
 
-/** Returns the bin directory of the given major version, or of the newest installed version if `major` is null. Searches Debian's locations first, then those of an installation from source. */
+/**
+ * Returns the bin directory of the given major version, or of the newest installed version if `major` is null. Searches
+ * Debian's locations first, then those of an installation from source.
+ */
 function systemBinDirectory(major: number | null): string {
   const candidates = (major === null ? [19, 18, 17, 16, 15, 14] : [major]).map(
     major => `/usr/lib/postgresql/${major}/bin`,

@@ -1,4 +1,5 @@
-// Decides what a member of a multi-machine cluster does when etcd is empty. The member either creates the initial cluster state (optionally after restoring data from an archive) or waits.
+// Decides what a member of a multi-machine cluster does when etcd is empty. The member either creates the initial
+// cluster state (optionally after restoring data from an archive) or waits.
 
 import { randomUUID } from 'node:crypto';
 import { existsSync } from 'node:fs';
@@ -36,7 +37,9 @@ export function planBootstrap(
   signal: AbortSignal,
 ): BootstrapPlan {
   const { name, restore, settings } = config;
-  // A member belonged to a cluster before if it has taken part in an election (`promisedTerm` > 0) or has a saved copy of the cluster state. Such a member must not create a new cluster, because that would lose data that only the other members have.
+  // A member belonged to a cluster before if it has taken part in an election (`promisedTerm` > 0) or has a saved copy
+  // of the cluster state. Such a member must not create a new cluster, because that would lose data that only the other
+  // members have.
   const { savedState, promisedTerm } = readPersistedState(resources.paths, name);
   if (promisedTerm > 0 || (savedState?.rule && existsSync(resources.agent.directory)))
     return {
@@ -73,7 +76,8 @@ async function restoreData(
 ): Promise<string> {
   await rejectForeignArchive(resolveArchiveSpec(undefined, settings));
   const origin = await resolveDataOrigin({ kind: 'archive', from, target: at });
-  // Data left by an earlier attempt may have been restored to another recovery target. No cluster has used that data, so it is safe to remove.
+  // Data left by an earlier attempt may have been restored to another recovery target. No cluster has used that data,
+  // so it is safe to remove.
   if (existsSync(paths.copyMarker)) await removeMemberDirectory(agent.directory);
   const spec = await prepareServerSpec(agent, provider, account, null);
   if (existsSync(spec.paths.dataDirectory)) throw new UnderstudyError('restore-into-existing', { path: paths.root });

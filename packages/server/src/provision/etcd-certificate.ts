@@ -1,23 +1,29 @@
 // Keeps the TLS certificates of the etcd connection up to date with their files.
 
 import { watchFiles } from '../cluster-dir/watch-files.ts';
-import { readEtcdTls, type ServiceSettings } from '../settings/service.ts';
+import { readEtcdTlsFiles, type ServiceSettings } from '../settings/service.ts';
 import type { EtcdTls } from '../store/etcd/gateway.ts';
 import type { EtcdStore, EtcdStoreOptions } from '../store/etcd/store.ts';
 
 type EtcdSettings = Pick<ServiceSettings, 'etcd' | 'etcdTls'>;
 
-/** Returns the etcd options with the current content of the certificate files. If the files cannot be read, returns the options as they were when the settings were loaded. */
+/**
+ * Returns the etcd options with the current content of the certificate files. If the files cannot be read, returns the
+ * options as they were when the settings were loaded.
+ */
 export function currentEtcdOptions({ etcd, etcdTls }: EtcdSettings): EtcdStoreOptions {
   if (etcdTls === null) return etcd;
   try {
-    return { ...etcd, tls: readEtcdTls(etcdTls) };
+    return { ...etcd, tls: readEtcdTlsFiles(etcdTls) };
   } catch {
     return etcd;
   }
 }
 
-/** Watches the certificate and CA files, and uses renewed certificates for new connections. If etcd rejects the renewed certificates, `warn` is called and the previous certificates stay in use. Returns a function that stops watching. */
+/**
+ * Watches the certificate and CA files, and uses renewed certificates for new connections. If etcd rejects the renewed
+ * certificates, `warn` is called and the previous certificates stay in use. Returns a function that stops watching.
+ */
 export function watchEtcdCertificate(
   store: Pick<EtcdStore, 'useTls'>,
   { etcd, etcdTls }: EtcdSettings,
@@ -26,7 +32,7 @@ export function watchEtcdCertificate(
 ): () => void {
   if (etcdTls === null || etcd.tls === null) return () => undefined;
   return watchFiles<EtcdTls>(etcd.tls, {
-    read: () => readEtcdTls(etcdTls),
+    read: () => readEtcdTlsFiles(etcdTls),
     apply: tls => store.useTls(tls),
     warn: reason => warn(`etcd is shown the certificate as it was: ${reason}`),
     ...(intervalMs === undefined ? {} : { intervalMs }),

@@ -1,24 +1,26 @@
-// Imports a running external server (the "source") into a new cluster (`up --from postgres://…`): inspects the source, chooses a physical or logical copy, and reports progress. With `followsSource`, the import keeps replicating from the source after the initial copy, until the user runs `understudy switch` to cut over.
+// Imports a running external server (the "source") into a new cluster (`up --from postgres://…`): inspects the source,
+// chooses a physical or logical copy, and reports progress. With `followsSource`, the import keeps replicating from the
+// source after the initial copy, until the user runs `understudy switch` to cut over.
 
 import { formatBytes, formatSourceAddress, UnderstudyError } from '@understudy/core/cluster';
 import {
-  type FollowFilePaths,
-  readFollowCommand,
-  removeFollowFiles,
-  writeFollowFile,
-} from '../cluster-dir/follow-file.ts';
+  type ImportCutoverPaths,
+  readImportCutoverRequest,
+  removeImportCutoverFiles,
+  writeImportCutoverFile,
+} from '../cluster-dir/import-cutover-file.ts';
 import type { ProgressEvent, ProgressListener } from '../cluster-dir/progress.ts';
 import type { Endpoint } from '../postgres/client/connection.ts';
 import type { ServerSpec } from '../postgres/config/spec.ts';
 import type { CloneProgress } from '../postgres/datadir/clone.ts';
-import type { FollowSourceOptions } from '../postgres/datadir/follow-source.ts';
+import type { ImportStreamingOptions } from '../postgres/datadir/import-streaming.ts';
 import { findPgDumpDirectory } from '../postgres/import/logical/dump-programs.ts';
-import { assertCanPublish, assertDatabasesReadable, importLogically } from '../postgres/import/logical/import.ts';
+import { assertCanPublish, assertDatabasesReadable, runLogicalImport } from '../postgres/import/logical/import.ts';
 import {
   assertCanTakeBaseBackup,
   type ExternalServerInfo,
-  importPhysically,
   inspectExternalServer,
+  runPhysicalImport,
 } from '../postgres/import/physical.ts';
 import { findMissingLocales, readLibcVersion } from '../postgres/install/locales.ts';
 import { PostgresError } from '../postgres/os/errors.ts';
@@ -28,11 +30,17 @@ export interface ImportSource extends ExternalServerInfo {
   readonly endpoint: Endpoint;
   /** The address for messages, such as `127.0.0.1:5432`. */
   readonly displayAddress: string;
-  /** Present only for a logical copy. `reason` explains why a physical copy is not possible, and `dumpPrograms` is the directory that contains pg_dump. */
+  /**
+   * Present only for a logical copy. `reason` explains why a physical copy is not possible, and `dumpPrograms` is the
+   * directory that contains pg_dump.
+   */
   readonly logicalCopy?: { readonly reason: string; readonly dumpPrograms: string };
 }
 
-/** Checks, before anything is created, that the server responds and that this machine has all the locales that the server uses. Throws `server-uncopyable`. */
+/**
+ * Checks, before anything is created, that the server responds and that this machine has all the locales that the
+ * server uses. Throws `server-uncopyable`.
+ */
 export async function inspectImportSource(endpoint: Endpoint): Promise<ImportSource> {
   const displayAddress = formatSourceAddress(endpoint);
   const server = await withImportErrors(displayAddress, () => inspectExternalServer(endpoint));
@@ -90,12 +98,15 @@ const PROGRESS_INTERVAL_MS = 10_000;
 
 interface ImportContext {
   readonly progress: ProgressListener;
-  readonly paths: FollowFilePaths;
+  readonly paths: ImportCutoverPaths;
   readonly followsSource: boolean;
   readonly signal?: AbortSignal;
 }
 
-/** Creates the member's data directory by copying the external server. Throws `server-uncopyable`, or the abort reason if the signal is aborted. */
+/**
+ * Creates the member's data directory by copying the external server. Throws `server-uncopyable`, or the abort reason
+ * if the signal is aborted.
+ */
 export async function importExternalServer(
   spec: ServerSpec,
   server: ImportSource,
@@ -107,11 +118,11 @@ export async function importExternalServer(
   const report = (state: ProgressEvent['state'], extraFields: Partial<ProgressEvent> = {}): void =>
     progress({ kind: 'step', ...step, state, ...extraFields });
   const beginFollowing = (refusal = ''): void => {
-    writeFollowFile(paths, displayAddress, refusal);
+    writeImportCutoverFile(paths, displayAddress, refusal);
     step = { step: 'follow', message: `following ${displayAddress}` };
     report('begin');
   };
-  const following: FollowSourceOptions = {
+  const following: ImportStreamingOptions = {
     onBegin: () => {
       report('done', {
         message: `${displayAddress} is copied. When no application writes there any more, run \`understudy switch\``,
@@ -122,7 +133,7 @@ export async function importExternalServer(
       report('progress', {
         message: `${step.message}: ${lagBytes === null ? 'no WAL arrives' : `${formatBytes(lagBytes)} behind`}`,
       }),
-    getCommand: () => readFollowCommand(paths),
+    getCommand: () => readImportCutoverRequest(paths),
     onCutoverRefused: refusalReason => {
       report('failed', { message: `there was no switch: ${displayAddress} ${refusalReason}` });
       beginFollowing(refusalReason);
@@ -137,10 +148,10 @@ export async function importExternalServer(
   };
   const copy = (): Promise<number | null> => {
     const common = { followOptions: followsSource ? following : null, signal };
-    if (!logicalCopy) return importPhysically(spec, endpoint, { ...common, onProgress, maxPreparedTransactions });
+    if (!logicalCopy) return runPhysicalImport(spec, endpoint, { ...common, onProgress, maxPreparedTransactions });
     onNote(`${displayAddress} is copied logically: ${logicalCopy.reason}`);
     const onCopySize = (bytesDone: number): void => onProgress({ bytesDone, bytesTotal: server.bytes });
-    return importLogically(spec, endpoint, {
+    return runLogicalImport(spec, endpoint, {
       ...common,
       pgDumpDirectory: logicalCopy.dumpPrograms,
       onCopySize,
@@ -164,11 +175,14 @@ export async function importExternalServer(
     throw error;
   } finally {
     clearInterval(progressTimer);
-    removeFollowFiles(paths);
+    removeImportCutoverFiles(paths);
   }
 }
 
-/** Describes the finished import. `remainingSessions` is the number of sessions still connected to the source at the cutover, or null if the import was a one-time copy. */
+/**
+ * Describes the finished import. `remainingSessions` is the number of sessions still connected to the source at the
+ * cutover, or null if the import was a one-time copy.
+ */
 export function describeImportResult(displayAddress: string, remainingSessions: number | null): string {
   if (remainingSessions === null)
     return `${displayAddress} is copied. What is written there from now on is not in this cluster`;
@@ -178,7 +192,11 @@ export function describeImportResult(displayAddress: string, remainingSessions: 
   return `${completeMessage}. ${sessions} still connected to it: what they write from now on is not in this cluster`;
 }
 
-/** Returns a warning if the source and this machine sort text with different C libraries, and null otherwise. An index that was built under other collation rules can miss rows. `localVersion` is this machine's glibc version, or null if this machine has no glibc. */
+/**
+ * Returns a warning if the source and this machine sort text with different C libraries, and null otherwise. An index
+ * that was built under other collation rules can miss rows. `localVersion` is this machine's glibc version, or null if
+ * this machine has no glibc.
+ */
 export function describeCollationRisk(
   { usesLibcCollation, libcVersion: sourceVersion }: Pick<ImportSource, 'usesLibcCollation' | 'libcVersion'>,
   localVersion: string | null,

@@ -1,4 +1,5 @@
-// Registers a member in the cluster state in etcd when the member's service starts, and applies the settings from the member's configuration file to that state.
+// Registers a member in the cluster state in etcd when the member's service starts, and applies the settings from the
+// member's configuration file to that state.
 
 import {
   type ClusterState,
@@ -60,8 +61,11 @@ export function withMemberUpserted(state: ClusterState, spec: MemberSpec): Clust
   return { ...state, members: { ...state.members, [spec.id]: mergedSpec } };
 }
 
-/** For a standby cluster, returns the state with new connection settings for the source cluster (the cluster that it replicates from). The state of any other cluster is returned unchanged. */
-export function withStandbySource(state: ClusterState, source: SourceConnectionSpec | null): ClusterState {
+/**
+ * For a standby cluster, returns the state with new connection settings for the source cluster (the cluster that it
+ * replicates from). The state of any other cluster is returned unchanged.
+ */
+export function withSourceCluster(state: ClusterState, source: SourceConnectionSpec | null): ClusterState {
   const { standby } = state;
   if (!standby || source === null || JSON.stringify(standby.source) === JSON.stringify(source)) return state;
   return { ...state, standby: { ...standby, source } };
@@ -73,7 +77,11 @@ export function withArchiveLocation(state: ClusterState, settings: Settings): Cl
   return archive === undefined || archive.to === state.archive?.to ? state : { ...state, archive };
 }
 
-/** Adds or updates this member in the store, retrying while the store is unreachable. Returns the states before and after, or null if nothing changed or the service was stopped. Throws `store-behind` if the store contradicts the state that the member has saved on its own disk. */
+/**
+ * Adds or updates this member in the store, retrying while the store is unreachable. Returns the states before and
+ * after, or null if nothing changed or the service was stopped. Throws `store-behind` if the store contradicts the
+ * state that the member has saved on its own disk.
+ */
 export async function joinCluster(
   store: EtcdStore,
   config: ServiceSettings,
@@ -85,7 +93,7 @@ export async function joinCluster(
     try {
       const { revision, state } = await store.read();
       const nextState = withArchiveLocation(
-        withStandbySource(
+        withSourceCluster(
           withMemberUpserted(mergeIntoRecoveredState(state, persistedState), buildMemberSpec(config)),
           source,
         ),

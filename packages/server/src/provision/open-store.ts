@@ -22,7 +22,7 @@ export async function waitForStore(
   config: Pick<ServiceSettings, 'etcd' | 'etcdTls'>,
   bootstrap: BootstrapPlan,
   signal: AbortSignal,
-  onWait: (storeOrReason: string) => void,
+  onWait: (reason: string) => void,
 ): Promise<EtcdStore | null> {
   let lastMessage = '';
   while (!signal.aborted) {

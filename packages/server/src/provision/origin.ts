@@ -10,11 +10,11 @@ import {
 } from '@understudy/core/archive';
 import { formatLsn, UnderstudyError } from '@understudy/core/cluster';
 import { Archive } from '../archive/archive.ts';
-import { type RecoveryOutcome, restoreToTarget } from '../archive/point-in-time-recovery.ts';
+import { type RecoveryOutcome, restoreToPointInTime } from '../archive/point-in-time-recovery.ts';
 import { formatWalGapError } from '../archive/recovery-plan.ts';
 import { openArchiveStorage } from '../archive/storage/open.ts';
 import { ArchiveError } from '../archive/storage/storage.ts';
-import type { FollowFilePaths } from '../cluster-dir/follow-file.ts';
+import type { ImportCutoverPaths } from '../cluster-dir/import-cutover-file.ts';
 import type { ProgressListener } from '../cluster-dir/progress.ts';
 import { toBackupError } from '../cluster-dir/user-errors.ts';
 import type { Endpoint } from '../postgres/client/connection.ts';
@@ -126,13 +126,19 @@ export interface RestoreContext {
   readonly progress: ProgressListener;
   /** The lowest timeline on which data restored from an archive may continue; null for any. */
   readonly minTimeline: number | null;
-  readonly paths: FollowFilePaths;
-  /** The SQL to run on data restored from an archive. The default statements turn the restored data into a separate cluster. */
+  readonly paths: ImportCutoverPaths;
+  /**
+   * The SQL to run on data restored from an archive. The default statements turn the restored data into a separate
+   * cluster.
+   */
   readonly postRestoreSql?: readonly string[];
   readonly signal?: AbortSignal;
 }
 
-/** Creates the member's data directory from the origin. If the origin is an archive, returns the point at which recovery ended; otherwise returns null. Throws UnderstudyError. */
+/**
+ * Creates the member's data directory from the origin. If the origin is an archive, returns the point at which recovery
+ * ended; otherwise returns null. Throws UnderstudyError.
+ */
 export async function restoreFromOrigin(
   spec: ServerSpec,
   origin: ResolvedDataOrigin,
@@ -164,7 +170,7 @@ export async function restoreFromOrigin(
       ...(signal && { signal }),
     };
     const recovered = await withArchiveErrors(archive.storage.displayName, () =>
-      restoreToTarget(spec, archive, options),
+      restoreToPointInTime(spec, archive, options),
     );
     progress({
       kind: 'step',
@@ -206,16 +212,16 @@ export function describeRecoveryTarget(target: RecoveryTarget): string {
 
 const formatUtcTime = (ms: number): string => `${new Date(ms).toISOString().replace('T', ' ').slice(0, 19)} UTC`;
 
-function describePlanError(fault: RecoveryPlanError): string {
-  switch (fault.kind) {
+function describePlanError(error: RecoveryPlanError): string {
+  switch (error.kind) {
     case 'empty':
       return 'the archive does not have a complete base backup yet';
     case 'before-first':
-      return `the earliest possible moment is ${formatUtcTime(fault.firstMs)} (${formatLsn(fault.firstLsn)})`;
+      return `the earliest possible moment is ${formatUtcTime(error.firstMs)} (${formatLsn(error.firstLsn)})`;
     case 'after-last':
-      return `the archive ends at ${formatUtcTime(fault.lastMs)} (${formatLsn(fault.lastLsn)})`;
+      return `the archive ends at ${formatUtcTime(error.lastMs)} (${formatLsn(error.lastLsn)})`;
     default:
-      return fault satisfies never;
+      return error satisfies never;
   }
 }
 

@@ -11,13 +11,13 @@ import {
   type DirectoryMarker,
   ensureDirectory,
   hasClusterData,
-  hasMemberData,
+  hasMemberDataDirectory,
   inspectClusterDirectory,
   requireDiskSpace,
   requireMajorVersion,
   writeDirectoryMarker,
 } from '../cluster-dir/directory.ts';
-import { removeFollowFiles } from '../cluster-dir/follow-file.ts';
+import { removeImportCutoverFiles } from '../cluster-dir/import-cutover-file.ts';
 import { type DirectoryLock, findLockHolderPid, lockDirectory } from '../cluster-dir/lock.ts';
 import { createInitialState, createMemberSpec, durabilityFromSettings } from '../cluster-dir/members.ts';
 import { type ClusterPaths, clusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
@@ -77,7 +77,12 @@ export interface PrepareClusterOptions {
   readonly signal?: AbortSignal;
 }
 
-/** Resumes an existing cluster or creates the files of a new one. For a new cluster, all checks run before the first write, so invalid input changes nothing. An existing cluster's state is read only after the lock is taken, because until then another supervisor could change the state. If `options.origin` names a backup, server or archive, the first member's data is created from that origin. Throws UnderstudyError. */
+/**
+ * Resumes an existing cluster or creates the files of a new one. For a new cluster, all checks run before the first
+ * write, so invalid input changes nothing. An existing cluster's state is read only after the lock is taken, because
+ * until then another supervisor could change the state. If `options.origin` names a backup, server or archive, the
+ * first member's data is created from that origin. Throws UnderstudyError.
+ */
 export async function prepareCluster(
   loadedSettings: LoadedSettings,
   directory: string,
@@ -124,7 +129,7 @@ export async function prepareCluster(
   const lock = lockDirectory(paths.lock);
   try {
     // Clean up after a killed supervisor or an interrupted restore.
-    removeFollowFiles(paths);
+    removeImportCutoverFiles(paths);
     clearRestartRequest(paths);
     rollBackDataSwap(paths);
     if (findLockHolderPid(paths.restoreLock) === null) await removeStagedRestore(paths);
@@ -158,7 +163,7 @@ async function createOrResume(
   const marker = content.kind === 'ours' ? content.marker : null;
   const isNewCluster = marker === null || !existsSync(paths.state);
   if (isNewCluster && existsSync(paths.copyMarker)) await removeMemberDirectories(paths);
-  if (isNewCluster && hasMemberData(paths))
+  if (isNewCluster && hasMemberDataDirectory(paths))
     throw new UnderstudyError('state-corrupt', { path: paths.state, why: 'it is missing' });
   const existing = isNewCluster
     ? null
@@ -207,17 +212,25 @@ async function removeMemberDirectories({ members }: ClusterPaths): Promise<void>
   if (existsSync(members)) for (const id of readdirSync(members)) await removeMemberDirectory(join(members, id));
 }
 
-/** Creates the directory of the first member, into which the initial data is restored or imported. When the cluster starts, it bootstraps from that member, because no other member has data. */
+/**
+ * Creates the directory of the first member, into which the initial data is restored or imported. When the cluster
+ * starts, it bootstraps from that member, because no other member has data.
+ */
 async function prepareFirstMember(
   state: ClusterState,
-  { postgres: operator }: Settings,
+  { postgres: operatorSettings }: Settings,
   { paths, secrets, provider, account }: Pick<PreparedCluster, 'paths' | 'secrets' | 'provider' | 'account'>,
 ): Promise<ServerSpec> {
   const [first] = Object.values(state.members);
   const directory = memberDirectory(paths, first!.id);
   ensureDirectory(directory);
   await chownToAccount(account, directory);
-  const settings = { ...DEFAULT_SETTINGS, operatorSettings: operator, port: first!.port, listenAddress: first!.host };
+  const settings = {
+    ...DEFAULT_SETTINGS,
+    operatorSettings: operatorSettings,
+    port: first!.port,
+    listenAddress: first!.host,
+  };
   const { superuser, superuserRole, replication, router } = secrets;
   return {
     provider,
@@ -228,7 +241,10 @@ async function prepareFirstMember(
   };
 }
 
-/** Throws `bad-config` if PostgreSQL rejects the parameters under the `postgres` key of the settings. A server would not start with those parameters. */
+/**
+ * Throws `bad-config` if PostgreSQL rejects the parameters under the `postgres` key of the settings. A server would not
+ * start with those parameters.
+ */
 export async function requireValidPostgresSettings(
   { provider, account }: PostgresInstallation,
   settings: Settings,
@@ -239,7 +255,11 @@ export async function requireValidPostgresSettings(
     throw new UnderstudyError('bad-config', { path: file ?? 'of `postgres`', why: `postgres: ${validationError}` });
 }
 
-/** Chooses the ports of the router and the HTTP API. An explicitly configured port must be free, or `port-taken` is thrown. Any other port is the first free one, counting up from the port of the previous run, or from the default on the first run. */
+/**
+ * Chooses the ports of the router and the HTTP API. An explicitly configured port must be free, or `port-taken` is
+ * thrown. Any other port is the first free one, counting up from the port of the previous run, or from the default on
+ * the first run.
+ */
 export async function chooseClusterPorts(
   { settings, sources }: LoadedSettings,
   marker: DirectoryMarker | null,

@@ -1,6 +1,9 @@
-// Implements `restore --before 'drop table …'`: searches the archived WAL for the transaction that dropped a table, and restores the data from just before that transaction into a staging directory.
+// Implements `restore --before 'drop table …'`: searches the archived WAL for the transaction that dropped a table, and
+// restores the data from just before that transaction into a staging directory.
 //
-// The WAL records which relation files a transaction removed, but not the names of their tables. Every transaction that removed files is therefore a candidate. The data from just before each candidate is restored in turn, newest first, and the restored catalog shows whether the files belonged to the table.
+// The WAL records which relation files a transaction removed, but not the names of their tables. Every transaction that
+// removed files is therefore a candidate. The data from just before each candidate is restored in turn, newest first,
+// and the restored catalog shows whether the files belonged to the table.
 
 import type { RelationDrop } from '@understudy/core/archive';
 import { UnderstudyError } from '@understudy/core/cluster';
@@ -47,7 +50,10 @@ export interface StagedRestoreBeforeDrop {
   readonly relationDrop: RelationDrop;
 }
 
-/** Finds the most recent drop of the table in the archived WAL, and stages the data from just before that drop. Throws `drop-not-found`, and the errors of `stageRestore`. */
+/**
+ * Finds the most recent drop of the table in the archived WAL, and stages the data from just before that drop. Throws
+ * `drop-not-found`, and the errors of `stageRestore`.
+ */
 export async function stageRestoreBeforeDrop(
   basePlan: RestorePlan,
   table: DroppedTableName,
@@ -76,7 +82,10 @@ interface FoundTable {
   readonly oid: number;
 }
 
-/** Returns the named table if the candidate transaction removed one of the table's files, and null otherwise. The files of a partition count as files of the partitioned table. */
+/**
+ * Returns the named table if the candidate transaction removed one of the table's files, and null otherwise. The files
+ * of a partition count as files of the partitioned table.
+ */
 async function findDroppedTable(
   { account, provider, paths }: ServerSpec,
   { files }: RelationDrop,
@@ -101,16 +110,17 @@ async function findDroppedTable(
        JOIN pg_class t ON t.oid = a.relid JOIN pg_namespace n ON n.oid = t.relnamespace
       WHERE c.relkind = 'r' AND pg_relation_filenode(c.oid) IN (${files.map(({ relfilenode }) => relfilenode).join(', ')})`,
   );
-  const found = tables.find(each =>
-    schema === null ? each.endsWith(`.${name}`) : each.endsWith(` ${schema}.${name}`),
-  );
+  const found = tables.find(row => (schema === null ? row.endsWith(`.${name}`) : row.endsWith(` ${schema}.${name}`)));
   return found === undefined ? null : { database, oid: Number.parseInt(found, 10) };
 }
 
 /**
- * Returns true if the running cluster still has a table with this OID. In that case the candidate transaction only replaced the table's files (by TRUNCATE or a rewrite) and did not drop the table.
+ * Returns true if the running cluster still has a table with this OID. In that case the candidate transaction only
+ * replaced the table's files (by TRUNCATE or a rewrite) and did not drop the table.
  *
- * If the table is gone, this candidate dropped it: candidates are examined newest first, so the search would already have stopped at a later drop. Also returns false if the cluster is unreachable, so that the candidate counts as the drop.
+ * If the table is gone, this candidate dropped it: candidates are examined newest first, so the search would already
+ * have stopped at a later drop. Also returns false if the cluster is unreachable, so that the candidate counts as the
+ * drop.
  */
 async function tableStillExists(
   { state }: RestorePlan,

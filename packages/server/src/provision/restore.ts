@@ -32,10 +32,13 @@ import { memberPaths } from '../postgres/formats/layout.ts';
 import { removeMemberDirectory } from '../postgres/instance/fence.ts';
 import { chownToAccount } from '../postgres/os/account.ts';
 import { EmbeddedStore } from '../store/embedded.ts';
-import { binarySettingsFromMarker, findPostgresInstallation } from './binaries.ts';
+import { findPostgresInstallation, recordedBinarySettings } from './binaries.ts';
 import { type ResolvedDataOrigin, resolveDataOrigin, restoreFromOrigin } from './origin.ts';
 
-/** The restored data continues on a timeline that is this much higher than the newest existing timeline. The numbers in between are left for failovers of the running cluster while the restore is staged. */
+/**
+ * The restored data continues on a timeline that is this much higher than the newest existing timeline. The numbers in
+ * between are left for failovers of the running cluster while the restore is staged.
+ */
 const TIMELINE_GAP = 10;
 
 /** A plan for restoring a cluster to a recovery target in its archive. */
@@ -66,7 +69,10 @@ export async function planRestore(paths: ClusterPaths, target: RecoveryTarget): 
   return { paths, state, origin: origin as RestorePlan['origin'] };
 }
 
-/** Plans the recovery to the latest state, after waiting for everything committed so far to be archived. For a stopped cluster, the plan recovers to the end of the archive. Throws like `planRestore`. */
+/**
+ * Plans the recovery to the latest state, after waiting for everything committed so far to be archived. For a stopped
+ * cluster, the plan recovers to the end of the archive. Throws like `planRestore`.
+ */
 export async function planRestoreToLatest(paths: ClusterPaths): Promise<RestorePlan> {
   const now = { kind: 'time', atMs: Date.now(), microseconds: 0 } as const;
   return await planRestore(paths, now).catch(() => planRestore(paths, { kind: 'newest' }));
@@ -103,7 +109,7 @@ export async function stageRestore(
   const { paths, state, origin } = plan;
   const content = inspectClusterDirectory(paths);
   const marker = content.kind === 'ours' ? content.marker : null;
-  const installation = await findPostgresInstallation(marker === null ? settings : binarySettingsFromMarker(marker));
+  const installation = await findPostgresInstallation(marker === null ? settings : recordedBinarySettings(marker));
   requireMajorVersion(paths, installation.provider.version.major, installation.provider.version.text);
   await removeStagedRestore(paths);
   // Check the free space first, because filling the disk would also disrupt the running cluster.
@@ -144,7 +150,10 @@ export async function removeStagedRestore({ restoreStaging }: ClusterPaths): Pro
   await rm(restoreStaging, { recursive: true, force: true });
 }
 
-/** Takes the lock that allows only one restore at a time, since restores share the staging directory. Throws `restore-running`. */
+/**
+ * Takes the lock that allows only one restore at a time, since restores share the staging directory. Throws
+ * `restore-running`.
+ */
 export function acquireRestoreLock({ restoreLock, root }: ClusterPaths): DirectoryLock {
   try {
     return lockDirectory(restoreLock);
@@ -154,8 +163,14 @@ export function acquireRestoreLock({ restoreLock, root }: ClusterPaths): Directo
   }
 }
 
-/** Tries out the writes that `swapInRestoredData` needs, so that a failure shows before the cluster is stopped. Disks are often full when a restore is needed. Throws `set-back-failed`. */
-export async function preflightDataSwap({ paths, origin }: RestorePlan, { recovered }: StagedRestore): Promise<void> {
+/**
+ * Tries out the writes that `swapInRestoredData` needs, so that a failure shows before the cluster is stopped. Disks
+ * are often full when a restore is needed. Throws `set-back-failed`.
+ */
+export async function checkCanSwapInRestoredData(
+  { paths, origin }: RestorePlan,
+  { recovered }: StagedRestore,
+): Promise<void> {
   await withRestoreErrors(paths, async () => {
     // Recording the restore's timeline in the archive is harmless if the swap never happens, because the cluster then
     // stays on a lower timeline.
@@ -168,9 +183,12 @@ export async function preflightDataSwap({ paths, origin }: RestorePlan, { recove
 }
 
 /**
- * Replaces the current data with the staged data, and returns the directory to which the current data was moved. The cluster must be stopped. The cluster state is reset, so the next start is like that of a new cluster: one member already has data, and the other members clone it.
+ * Replaces the current data with the staged data, and returns the directory to which the current data was moved. The
+ * cluster must be stopped. The cluster state is reset, so the next start is like that of a new cluster: one member
+ * already has data, and the other members clone it.
  *
- * Throws `already-running` or `set-back-failed`. Throws `set-back-overtaken` if failovers have meanwhile brought the cluster to the restored data's timeline. Nothing is changed when an error is thrown.
+ * Throws `already-running` or `set-back-failed`. Throws `set-back-overtaken` if failovers have meanwhile brought the
+ * cluster to the restored data's timeline. Nothing is changed when an error is thrown.
  */
 export async function swapInRestoredData(plan: RestorePlan, { recovered, spec }: StagedRestore): Promise<string> {
   const { paths, origin } = plan;

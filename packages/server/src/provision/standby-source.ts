@@ -19,13 +19,21 @@ import type { Credentials } from '../postgres/client/credentials.ts';
 import type { TlsFilePaths } from '../postgres/client/tls-files.ts';
 import { HOT_STANDBY_DEFAULTS, REPLICATION_ROLE } from '../postgres/config/settings.ts';
 import type { PostgresProvider } from '../postgres/install/provider.ts';
-import { classifySourceError, observeSource, type SourceRequirements } from '../postgres/instance/standby-source.ts';
+import {
+  classifySourceError,
+  observeSourceServer,
+  type SourceServerRequirements,
+} from '../postgres/instance/standby-source.ts';
 import type { SettingSource } from '../settings/load.ts';
 import type { DataOrigin } from './origin.ts';
 
 const CHECK_TIMEOUT_MS = 5000;
 
-/** Returns the connection settings and the secrets of a new standby cluster's source. The standby cluster needs those secrets because it replicates the source's roles. Both fields are null for an ordinary cluster. Throws `bad-option` or `state-corrupt`. */
+/**
+ * Returns the connection settings and the secrets of a new standby cluster's source. The standby cluster needs those
+ * secrets because it replicates the source's roles. Both fields are null for an ordinary cluster. Throws `bad-option`
+ * or `state-corrupt`.
+ */
 export function readStandbySettings({ standby }: Settings): {
   readonly source: SourceConnectionSpec | null;
   readonly secrets: ClusterSecrets | null;
@@ -70,7 +78,10 @@ export function readStandbySourcePassword({ standby }: Settings): Pick<Credentia
   }
 }
 
-/** Checks, before anything is created, that the source responds and that this machine's binaries can replicate from it. Throws `source-unusable`, and the errors of `readStandbySettings`. */
+/**
+ * Checks, before anything is created, that the source responds and that this machine's binaries can replicate from it.
+ * Throws `source-unusable`, and the errors of `readStandbySettings`.
+ */
 export async function requireUsableStandbySource(
   settings: Settings,
   provider: PostgresProvider,
@@ -102,12 +113,18 @@ export async function requireUsableStandbySource(
 
 interface SourceCheckOptions {
   readonly password: string;
-  /** The TLS files used between this cluster's members. They are also used to connect to the source if the source's connection settings name no TLS files. */
+  /**
+   * The TLS files used between this cluster's members. They are also used to connect to the source if the source's
+   * connection settings name no TLS files.
+   */
   readonly tls: TlsFilePaths | null;
-  readonly requirements: SourceRequirements;
+  readonly requirements: SourceServerRequirements;
 }
 
-/** Throws `source-unusable` if no server of the source cluster accepts a connection, or if any of its servers is incompatible. */
+/**
+ * Throws `source-unusable` if no server of the source cluster accepts a connection, or if any of its servers is
+ * incompatible.
+ */
 export async function checkSourceCluster(
   source: SourceConnectionSpec,
   { password, tls, requirements }: SourceCheckOptions,
@@ -117,7 +134,7 @@ export async function checkSourceCluster(
       const endpoint = { ...address, user: source.user ?? REPLICATION_ROLE, password, tls: source.tls ?? tls };
       try {
         await withConnection(endpoint, { timeoutMs: CHECK_TIMEOUT_MS }, connection =>
-          observeSource(connection, address, requirements, new Map()),
+          observeSourceServer(connection, address, requirements, new Map()),
         );
         return null;
       } catch (error) {
@@ -137,17 +154,19 @@ export async function checkSourceCluster(
 /**
  * Applies the `standby.of` setting to an existing cluster, and returns the new `standby` field of the cluster state.
  *
- * For a standby cluster, the setting updates the source's addresses. A writable cluster is never demoted, because the setting may be left over in the configuration file from before a promotion. Throws `not-a-standby` if the setting is given as a command-line flag for a writable cluster.
+ * For a standby cluster, the setting updates the source's addresses. A writable cluster is never demoted, because the
+ * setting may be left over in the configuration file from before a promotion. Throws `not-a-standby` if the setting is
+ * given as a command-line flag for a writable cluster.
  */
 export function updateStandbySpec(
   { standby }: ClusterState,
   settings: Settings,
-  settingSource: SettingSource | undefined,
+  settingOrigin: SettingSource | undefined,
   path: string,
 ): StandbyClusterSpec | null {
-  if (settingSource === undefined || settings.standby.of === null) return standby ?? null;
+  if (settingOrigin === undefined || settings.standby.of === null) return standby ?? null;
   if (!standby) {
-    if (settingSource === 'flag') throw new UnderstudyError('not-a-standby', { path });
+    if (settingOrigin === 'flag') throw new UnderstudyError('not-a-standby', { path });
     return null;
   }
   return { ...standby, source: parseStandbyOfOption(settings.standby.of) };

@@ -10,7 +10,11 @@ import type { BackendCancelKey } from '@understudy/wire';
 import type { ClientTableRow } from './admin/tables.ts';
 import type { WorkerContext } from './workers/worker-context.ts';
 
-/** The largest PID on Linux (PID_MAX_LIMIT). The proxy gives its clients made-up process IDs from this number upward. A NOTIFY message carries the real PID of the sending backend, and a client may compare that PID with its own. Because the two ranges do not overlap, a client never mistakes another session's notification for its own. */
+/**
+ * The largest PID on Linux (PID_MAX_LIMIT). The proxy gives its clients made-up process IDs from this number upward. A
+ * NOTIFY message carries the real PID of the sending backend, and a client may compare that PID with its own. Because
+ * the two ranges do not overlap, a client never mistakes another session's notification for its own.
+ */
 const MAX_REAL_PROCESS_ID = 4_194_304;
 
 /** A client that has logged in. */
@@ -26,7 +30,10 @@ export interface ConnectedClient {
   readonly end: (failure: RouterFailure) => void;
 }
 
-/** The clients of one worker, indexed by the process ID in their cancel key. `processId % workerCount` is the index of the worker that issued the key. */
+/**
+ * The clients of one worker, indexed by the process ID in their cancel key. `processId % workerCount` is the index of
+ * the worker that issued the key.
+ */
 export class ClientRegistry {
   readonly #clients = new Map<number, ConnectedClient>();
   readonly #worker: WorkerContext;

@@ -1,15 +1,16 @@
-// Entry point of the proxy process. With one worker, the main thread serves the clients. With several, the main thread starts and coordinates the worker threads. The process exits when its supervisor exits.
+// Entry point of the proxy process. With one worker, the main thread serves the clients. With several, the main thread
+// starts and coordinates the worker threads. The process exits when its supervisor exits.
 
 import { openChannel } from '../store/link.ts';
-import { linkToParent } from '../store/process-link.ts';
+import { createLinkToParent } from '../store/process-link.ts';
 import type { MessageToProxy } from './messages.ts';
 import { resolveWorkerCount } from './options.ts';
 import { WorkerHub, workerThreadUrl } from './workers/hub.ts';
 import { runProxyWorker } from './workers/serve.ts';
-import { singleWorkerContext } from './workers/worker-context.ts';
+import { createSingleWorkerContext } from './workers/worker-context.ts';
 
 function main(): void {
-  const link = linkToParent();
+  const link = createLinkToParent();
   for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP'] as const) process.on(signal, () => undefined);
   let started = false;
   openChannel(link, 'control').onMessage(message => {
@@ -17,7 +18,7 @@ function main(): void {
     if (started || (received.kind !== 'begin' && received.kind !== 'begin-polling')) return;
     started = true;
     const workerCount = resolveWorkerCount(received.options);
-    if (workerCount === 1) runProxyWorker(received, link, singleWorkerContext(received.listenFd));
+    if (workerCount === 1) runProxyWorker(received, link, createSingleWorkerContext(received.listenFd));
     else
       void new WorkerHub({
         startMessage: received,

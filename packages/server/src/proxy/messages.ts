@@ -10,7 +10,10 @@ import type { ProxyStats } from './proxy-stats.ts';
 /** The first message to a proxy: its options, where it gets the topology from, and the socket to listen on. */
 export type ProxyStartMessage = {
   readonly options: ProxyOptions;
-  /** The file descriptor of an already bound socket that the proxy process should listen on. If null, the proxy binds the address in its options. */
+  /**
+   * The file descriptor of an already bound socket that the proxy process should listen on. If null, the proxy binds
+   * the address in its options.
+   */
   readonly listenFd: number | null;
 } & (
   | {
@@ -27,7 +30,10 @@ export type ProxyStartMessage = {
 
 export type MessageToProxy =
   | ProxyStartMessage
-  /** New options for a running proxy. A reload cannot change the listen address, the number of workers or the PostgreSQL role that the router logs in as. */
+  /**
+   * New options for a running proxy. A reload cannot change the listen address, the number of workers or the PostgreSQL
+   * role that the router logs in as.
+   */
   | { readonly kind: 'reload'; readonly options: ProxyOptions }
   /**
    * All store updates up to `atNs` have been delivered. The time is on this machine's monotonic clock
@@ -36,7 +42,10 @@ export type MessageToProxy =
   | { readonly kind: 'view-confirmed'; readonly atNs: bigint }
   /** Starts or stops the sampling of routed statements. */
   | { readonly kind: 'watch'; readonly active: boolean }
-  /** Stop accepting clients, and disconnect each client as soon as it is idle. After `drainMs`, disconnect the remaining clients and exit. */
+  /**
+   * Stop accepting clients, and disconnect each client as soon as it is idle. After `drainMs`, disconnect the remaining
+   * clients and exit.
+   */
   | { readonly kind: 'stop'; readonly drainMs: number };
 
 export type MessageFromProxy =
@@ -44,7 +53,10 @@ export type MessageFromProxy =
   | { readonly kind: 'stats'; readonly stats: ProxyStats }
   | { readonly kind: 'statements'; readonly sample: StatementSample }
   | { readonly kind: 'event'; readonly event: UnsavedEvent }
-  /** No client has a transaction open on the primary any longer, so the switchover request whose ID is `intentId` can proceed. */
+  /**
+   * No client has a transaction open on the primary any longer, so the switchover request whose ID is `intentId` can
+   * proceed.
+   */
   | { readonly kind: 'drained'; readonly intentId: string }
   | { readonly kind: 'failed'; readonly message: string }
   /** The new options were rejected. The proxy keeps running with its previous options. */

@@ -4,7 +4,10 @@ import type { ConsistencyLevelName } from '@understudy/core/sql';
 import { DEFAULT_ROUTER_OPTIONS, type RouterOptions } from '@understudy/router';
 import type { ClientTlsOptions } from './auth/client-tls.ts';
 
-/** Where the proxy gets the SCRAM verifiers for client logins. These verifiers must match the ones on the servers, because the proxy logs in to the servers with the keys from the client's login. */
+/**
+ * Where the proxy gets the SCRAM verifiers for client logins. These verifiers must match the ones on the servers,
+ * because the proxy logs in to the servers with the keys from the client's login.
+ */
 export type VerifierSource =
   /** The function understudy.user_secret, which the router's role may call. */
   | { readonly kind: 'function' }
@@ -60,7 +63,10 @@ export function resolveWorkerCount({ workers }: Pick<ProxyOptions, 'workers'>): 
   return workers ?? 1;
 }
 
-/** Returns the options for one of several workers. Limits on backend connections and queues are divided among the workers. The client limit is not divided, because it is enforced on the total of all workers. */
+/**
+ * Returns the options for one of several workers. Limits on backend connections and queues are divided among the
+ * workers. The client limit is not divided, because it is enforced on the total of all workers.
+ */
 export function divideLimitsAmongWorkers(options: ProxyOptions, workers: number): ProxyOptions {
   const perWorker = (total: number): number => Math.ceil(total / workers);
   return {

@@ -1,4 +1,5 @@
-// The TCP server of one proxy worker. It accepts PostgreSQL clients, authenticates them, and gives each client a router session.
+// The TCP server of one proxy worker. It accepts PostgreSQL clients, authenticates them, and gives each client a router
+// session.
 
 import { type AddressInfo, createServer, type Server, type Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
@@ -7,7 +8,7 @@ import type { RouterEvent, SessionContext, TopologySource } from '@understudy/ro
 import {
   encodeStartupError,
   loadSqlParser,
-  moveLoginSensitiveSettings,
+  markLoginSensitiveSettingsStartupOnly,
   noServerAvailableError,
   parseStartupSettings,
   Router,
@@ -19,7 +20,7 @@ import {
 import { backend } from '@understudy/wire';
 import { sleep } from '../waiting.ts';
 import { AdminConsole } from './admin/console.ts';
-import type { AdminTableSources, ServerTableRow } from './admin/tables.ts';
+import type { AdminRowProviders, ServerTableRow } from './admin/tables.ts';
 import { type AuthenticatedClient, ClientAcceptor } from './auth/client-acceptor.ts';
 import { ClientTls } from './auth/client-tls.ts';
 import { pipeReplicationClientToPrimary } from './auth/replication-passthrough.ts';
@@ -28,7 +29,7 @@ import { ClientRegistry, type ConnectedClient } from './client-registry.ts';
 import type { ProxyOptions } from './options.ts';
 import type { ProxyStats } from './proxy-stats.ts';
 import { WorkerPeerHandler } from './workers/peer-handler.ts';
-import { singleWorkerContext, type WorkerContext } from './workers/worker-context.ts';
+import { createSingleWorkerContext, type WorkerContext } from './workers/worker-context.ts';
 
 const DRAIN_POLL_MS = 20;
 
@@ -53,12 +54,12 @@ export class ProxyServer {
 
   constructor(
     options: ProxyOptions,
-    source: TopologySource,
+    topologySource: TopologySource,
     onEvent: (event: RouterEvent) => void = () => undefined,
-    workerContext: WorkerContext = singleWorkerContext(),
+    workerContext: WorkerContext = createSingleWorkerContext(),
   ) {
     this.#options = { ...options };
-    this.#topologySource = source;
+    this.#topologySource = topologySource;
     this.#onEvent = onEvent;
     this.#worker = workerContext;
     this.#clients = new ClientRegistry(workerContext);
@@ -69,7 +70,7 @@ export class ProxyServer {
    */
   async start(): Promise<{ readonly host: string; readonly port: number }> {
     const adminConsole = new AdminConsole(
-      this.#tableSources(() => router.context),
+      this.#adminRowProviders(() => router.context),
       this.#worker,
     );
     const router = new Router({
@@ -111,7 +112,11 @@ export class ProxyServer {
     return this.#address(server);
   }
 
-  /** Applies new options to current and future clients. A reload cannot change the listen address, the number of workers, or the settings that a session received at login. If the certificate is invalid, the promise rejects and nothing changes. */
+  /**
+   * Applies new options to current and future clients. A reload cannot change the listen address, the number of
+   * workers, or the settings that a session received at login. If the certificate is invalid, the promise rejects and
+   * nothing changes.
+   */
   async reload(newOptions: ProxyOptions): Promise<void> {
     const tls = newOptions.tls === null ? null : await ClientTls.create(newOptions.tls);
     const { host, port, workers } = this.#options;
@@ -148,14 +153,19 @@ export class ProxyServer {
     await closed;
   }
 
-  /** Number of clients with a transaction or statement in progress on the primary. A switchover waits for these clients. */
-  get countBusyOnPrimary(): number {
+  /**
+   * Number of clients with a transaction or statement in progress on the primary. A switchover waits for these clients.
+   */
+  get busyOnPrimaryCount(): number {
     let busy = 0;
     for (const session of this.#clients.sessions()) if (session.busyOnPrimary) busy += 1;
     return busy;
   }
 
-  /** Returns this worker's statistics. In the field names, a "lane" is a backend connection on which the reads of many clients are multiplexed, and a request is "held" while it waits for a primary to become available. */
+  /**
+   * Returns this worker's statistics. In the field names, a "lane" is a backend connection on which the reads of many
+   * clients are multiplexed, and a request is "held" while it waits for a primary to become available.
+   */
   stats(): ProxyStats {
     const components = this.#components;
     const context = components?.router.context;
@@ -180,7 +190,7 @@ export class ProxyServer {
     };
   }
 
-  #tableSources(context: () => SessionContext): AdminTableSources {
+  #adminRowProviders(context: () => SessionContext): AdminRowProviders {
     const stats = this.#stats;
     return {
       clients: () => this.#clients.tableRows(),
@@ -256,7 +266,7 @@ export class ProxyServer {
     const components = this.#components;
     if (components === null) throw shutdownError();
     const key = this.#clients.createCancelKey(protocolMinorVersion);
-    const { settings, startupOnly: fixedParameters } = moveLoginSensitiveSettings(
+    const { settings, startupOnly: fixedParameters } = markLoginSensitiveSettingsStartupOnly(
       parseStartupSettings(parameters),
       login,
     );
@@ -279,7 +289,7 @@ export class ProxyServer {
     });
     this.#clients.add({ ...toClientInfo(authenticated, key), session, end: failure => session.fail(failure) });
     try {
-      await session.begin(backend.backendKeyData(key), unreadBytes);
+      await session.begin(backend.encodeBackendKeyData(key), unreadBytes);
     } catch (error) {
       this.#clients.remove(key);
       throw error;

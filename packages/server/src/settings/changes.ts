@@ -2,7 +2,9 @@
 
 import type { Settings } from '@understudy/core/cluster';
 
-/** The keys of changed settings, such as `proxy.poolSize`. PostgreSQL's own settings (`postgres.*`) are not included. */
+/**
+ * The keys of changed settings, such as `proxy.poolSize`. PostgreSQL's own settings (`postgres.*`) are not included.
+ */
 export interface SettingsDiff {
   /** Changes that the router applies while it runs. */
   readonly reloadable: readonly string[];

@@ -5,7 +5,10 @@ import { describeSettings } from '@understudy/core/schemas';
 
 const PREFIX = 'UNDERSTUDY_';
 
-/** UNDERSTUDY_* variables that are not settings. They hold paths, addresses, and secrets that must not appear on a command line. */
+/**
+ * UNDERSTUDY_* variables that are not settings. They hold paths, addresses, and secrets that must not appear on a
+ * command line.
+ */
 const NON_SETTING_VARIABLES: readonly string[] = [
   'UNDERSTUDY_CONFIG',
   'UNDERSTUDY_URL',
@@ -16,16 +19,19 @@ const NON_SETTING_VARIABLES: readonly string[] = [
 ];
 
 /** Returns the environment variable of a setting: `failover.leaseMs` becomes UNDERSTUDY_FAILOVER_LEASE_MS. */
-export function toEnvironmentVariable(key: string): string {
+export function toEnvironmentVariableName(key: string): string {
   const snakeCaseKey = key.replaceAll('.', '_').replaceAll(/[A-Z]/g, letter => `_${letter}`);
   return PREFIX + snakeCaseKey.toUpperCase();
 }
 
-/** Returns the unparsed values of the UNDERSTUDY_* variables, indexed by setting key. An empty variable counts as unset. Throws `unknown-key`. */
+/**
+ * Returns the unparsed values of the UNDERSTUDY_* variables, indexed by setting key. An empty variable counts as unset.
+ * Throws `unknown-key`.
+ */
 export function settingsFromEnvironment(
   env: Readonly<Record<string, string | undefined>>,
 ): ReadonlyMap<string, string> {
-  const keysByVariable = new Map(describeSettings().map(({ key }) => [toEnvironmentVariable(key), key]));
+  const keysByVariable = new Map(describeSettings().map(({ key }) => [toEnvironmentVariableName(key), key]));
   const valuesByKey = new Map<string, string>();
   for (const [name, value] of Object.entries(env)) {
     if (!name.startsWith(PREFIX) || value === undefined || value === '' || NON_SETTING_VARIABLES.includes(name))

@@ -4,7 +4,10 @@ import { describeSettings, type SettingDescription } from '@understudy/core/sche
 
 type ConfigKind = 'up' | 'member' | 'proxy';
 
-/** Patterns for the settings of `understudy up` that are left out of the member example and of the proxy example, respectively. */
+/**
+ * Patterns for the settings of `understudy up` that are left out of the member example and of the proxy example,
+ * respectively.
+ */
 const UNUSED_BY_MEMBER =
   /^(port|replicas|consistency|logLevel|logFormat|routing\.|proxy\.|tls\.|standby\.secrets$|cluster$|data$|host$)/;
 const UNUSED_BY_PROXY =
@@ -68,7 +71,7 @@ const PROXY_EXAMPLE = `# A view of the cluster that nobody has confirmed for thi
 /**
  * Returns an example file with the required settings first, then every other setting with its default, commented out.
  */
-export function exampleConfigFile(kind: ConfigKind): string {
+export function formatExampleConfig(kind: ConfigKind): string {
   const all = describeSettings();
   if (kind === 'up') return `# Settings of \`understudy up\`, with their defaults.\n${formatAsComments(all)}`;
   const unused = kind === 'member' ? UNUSED_BY_MEMBER : UNUSED_BY_PROXY;
@@ -79,13 +82,13 @@ function formatAsComments(settings: readonly SettingDescription[]): string {
   const lines: string[] = [];
   let group: string | null = null;
   for (const { key, description, default: value, values } of settings) {
-    const [first, second] = key.split('.') as [string, string | undefined];
-    if (second !== undefined && group !== first) lines.push(`# ${first}:`);
-    group = second === undefined ? null : first;
-    const indent = second === undefined ? '' : '  ';
+    const [topLevelKey, nestedKey] = key.split('.') as [string, string | undefined];
+    if (nestedKey !== undefined && group !== topLevelKey) lines.push(`# ${topLevelKey}:`);
+    group = nestedKey === undefined ? null : topLevelKey;
+    const indent = nestedKey === undefined ? '' : '  ';
     lines.push(
       `# ${indent}# ${description}${values === '' ? '' : ` (${values})`}`,
-      `# ${indent}${second ?? first}: ${JSON.stringify(value)}`,
+      `# ${indent}${nestedKey ?? topLevelKey}: ${JSON.stringify(value)}`,
     );
   }
   return `${lines.join('\n')}\n`;

@@ -3,7 +3,7 @@
 
 import { didYouMean, type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { describeSettings, parseSettings, type SettingsIssue } from '@understudy/core/schemas';
-import { settingsFromEnvironment, toEnvironmentVariable } from './environment.ts';
+import { settingsFromEnvironment, toEnvironmentVariableName } from './environment.ts';
 import { type ConfigFile, readConfigFile } from './file.ts';
 
 export type SettingSource = 'flag' | 'environment' | 'file';
@@ -21,7 +21,10 @@ export interface SettingsInput {
 
 export interface LoadedSettings {
   readonly settings: Settings;
-  /** Where each explicitly set key was set. Keys left at their default are absent. The distinction matters when a port is in use: an explicitly set port causes an error, while a default port is replaced by the next free one. */
+  /**
+   * Where each explicitly set key was set. Keys left at their default are absent. The distinction matters when a port
+   * is in use: an explicitly set port causes an error, while a default port is replaced by the next free one.
+   */
   readonly sources: ReadonlyMap<string, SettingSource>;
   readonly configPath: string | null;
 }
@@ -62,11 +65,11 @@ function setKey(
   value: unknown,
   source: SettingSource,
 ): void {
-  const [first, second] = key.split('.') as [string, string | undefined];
-  if (second === undefined) target[first] = value;
+  const [topLevelKey, nestedKey] = key.split('.') as [string, string | undefined];
+  if (nestedKey === undefined) target[topLevelKey] = value;
   else {
-    const group = target[first];
-    target[first] = { ...(isGroup(group) ? group : {}), [second]: value };
+    const group = target[topLevelKey];
+    target[topLevelKey] = { ...(isGroup(group) ? group : {}), [nestedKey]: value };
   }
   sources.set(key, source);
 }
@@ -89,7 +92,7 @@ function toSettingsError(
     case 'flag':
       return new UnderstudyError('bad-option', { option: toFlagName(key), why: issue.message, command });
     case 'environment':
-      return new UnderstudyError('bad-option', { option: toEnvironmentVariable(key), why: issue.message, command });
+      return new UnderstudyError('bad-option', { option: toEnvironmentVariableName(key), why: issue.message, command });
     case 'file':
     case undefined:
       return new UnderstudyError('bad-config', { path, why: `${key} ${issue.message}` });

@@ -23,7 +23,7 @@ export function watchForReload(path: string | null, signal: AbortSignal, reload:
   const onSignal = (): void => reload('signal');
   // On a terminal, SIGHUP means that the terminal was closed and should terminate the process.
   if (!process.stdin.isTTY) process.on('SIGHUP', onSignal);
-  const watcher = path === null ? null : watchFolder(dirname(path), onFileChange);
+  const watcher = path === null ? null : watchDirectory(dirname(path), onFileChange);
   signal.addEventListener(
     'abort',
     () => {
@@ -35,10 +35,14 @@ export function watchForReload(path: string | null, signal: AbortSignal, reload:
   );
 }
 
-/** Watches the file's directory instead of the file, because a watch on a file ends when an editor replaces the file with a new inode. Returns null if the system's limit on watches is reached. Reloading by SIGHUP still works in that case. */
-function watchFolder(folder: string, onFileChange: (name: string | null) => void): FSWatcher | null {
+/**
+ * Watches the file's directory instead of the file, because a watch on a file ends when an editor replaces the file
+ * with a new inode. Returns null if the system's limit on watches is reached. Reloading by SIGHUP still works in that
+ * case.
+ */
+function watchDirectory(directory: string, onFileChange: (name: string | null) => void): FSWatcher | null {
   try {
-    const watcher = watch(folder, { persistent: false }, (_event, name) => onFileChange(name));
+    const watcher = watch(directory, { persistent: false }, (_event, name) => onFileChange(name));
     watcher.on('error', () => watcher.close());
     return watcher;
   } catch {

@@ -1,4 +1,5 @@
-// Loads and validates the configuration file of `understudy member` and `understudy proxy`. The file holds the settings of `understudy up`, plus settings for etcd, certificates and the member's role.
+// Loads and validates the configuration file of `understudy member` and `understudy proxy`. The file holds the settings
+// of `understudy up`, plus settings for etcd, certificates and the member's role.
 
 import { dirname, resolve } from 'node:path';
 import { parseRecoveryTarget, type RecoveryTarget } from '@understudy/core/archive';
@@ -82,7 +83,10 @@ export interface ServiceSettings {
   readonly etcd: EtcdStoreOptions;
   /** Paths of the files from which `etcd.tls` was read. The files may be renewed while the service runs. */
   readonly etcdTls: EtcdTlsFiles | null;
-  /** Certificates for traffic between the cluster's machines, or null to leave that traffic unencrypted. (`settings.tls` covers the traffic between clients and a router.) */
+  /**
+   * Certificates for traffic between the cluster's machines, or null to leave that traffic unencrypted. (`settings.tls`
+   * covers the traffic between clients and a router.)
+   */
   readonly machineTls: TlsFiles | null;
   /** TLS for the API: `machine` uses the certificate of `machineTls`, and `off` is plain HTTP. */
   readonly httpTls: 'off' | 'machine';
@@ -99,13 +103,19 @@ export interface ServiceSettings {
   readonly follows: string | null;
   readonly zone: string | null;
   readonly readWeight: number;
-  /** Restores a new cluster from an archive: `from` is the archive, `at` the recovery target, and `by` the member that runs the restore. Ignored once the cluster exists. If null, a new cluster starts empty. */
+  /**
+   * Restores a new cluster from an archive: `from` is the archive, `at` the recovery target, and `by` the member that
+   * runs the restore. Ignored once the cluster exists. If null, a new cluster starts empty.
+   */
   readonly restore: { readonly from: string; readonly at: RecoveryTarget; readonly by: string } | null;
   /** The settings shared with `understudy up`. */
   readonly settings: Settings;
 }
 
-/** Reads the configuration file of a member or proxy. Environment variables override the file. Throws `bad-config` or `unknown-key`. */
+/**
+ * Reads the configuration file of a member or proxy. Environment variables override the file. Throws `bad-config` or
+ * `unknown-key`.
+ */
 export function loadServiceSettings(
   cwd: string,
   fileName: string,
@@ -148,7 +158,7 @@ export function loadServiceSettings(
     etcd: {
       endpoints: etcd.endpoints,
       prefix: `/understudy/${settings.cluster}/`,
-      tls: etcdTls && readEtcdTls(etcdTls),
+      tls: etcdTls && readEtcdTlsFiles(etcdTls),
       login:
         etcd.user === undefined || etcd.passwordFile === undefined
           ? null
@@ -169,7 +179,7 @@ export function readTlsFiles({ ca, cert, key }: TlsFiles): TlsFiles {
 }
 
 /** Returns the current content of the certificate files for etcd. Throws `bad-config`. */
-export function readEtcdTls({ ca, cert, key }: EtcdTlsFiles): EtcdTls {
+export function readEtcdTlsFiles({ ca, cert, key }: EtcdTlsFiles): EtcdTls {
   return { ca: readReferencedFile(ca), cert: readOptionalFile(cert), key: readOptionalFile(key) };
 }
 
@@ -184,9 +194,9 @@ function parseCommonSettings(commonKeys: Record<string, unknown>, file: string):
 }
 
 function setKey(target: Record<string, unknown>, key: string, value: string): void {
-  const [first, second] = key.split('.') as [string, string | undefined];
-  if (second === undefined) target[first] = value;
-  else target[first] = { ...(target[first] as object | undefined), [second]: value };
+  const [topLevelKey, nestedKey] = key.split('.') as [string, string | undefined];
+  if (nestedKey === undefined) target[topLevelKey] = value;
+  else target[topLevelKey] = { ...(target[topLevelKey] as object | undefined), [nestedKey]: value };
 }
 
 function readOptionalFile(file: string | null): string | null {

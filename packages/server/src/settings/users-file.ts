@@ -1,8 +1,9 @@
-// Reads the `--users` file, which a proxy uses when it runs in front of servers that Understudy does not manage. The file has the format of PgBouncer's auth_file.
+// Reads the `--users` file, which a proxy uses when it runs in front of servers that Understudy does not manage. The
+// file has the format of PgBouncer's auth_file.
 
 import { readFileSync } from 'node:fs';
 import { UnderstudyError } from '@understudy/core/cluster';
-import { parseVerifier } from '@understudy/wire';
+import { parseScramVerifier } from '@understudy/wire';
 
 const MAX_FILE_BYTES = 4 * 1024 * 1024;
 
@@ -34,7 +35,7 @@ export function parseUsersFile(text: string): Readonly<Record<string, string>> |
     const password = secret.replaceAll('""', '"');
     if (/^md5[0-9a-f]{32}$/.test(password))
       return `line ${index + 1} has an MD5 hash; a password or a SCRAM-SHA-256 verifier is needed`;
-    if (password.startsWith('SCRAM-SHA-256$') && parseVerifier(password) === null)
+    if (password.startsWith('SCRAM-SHA-256$') && parseScramVerifier(password) === null)
       return `line ${index + 1} has a SCRAM-SHA-256 verifier that is none`;
     users[name.replaceAll('""', '"')] = password;
   }

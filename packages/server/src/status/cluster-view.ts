@@ -57,7 +57,10 @@ export class ClusterView {
     return new Map(recent.map(([id, { report }]) => [id, report]));
   }
 
-  /** Builds the topology for display. `state.intent` is a pending operator request, such as a switchover. Its drain deadline is set to a dummy value, because only routers need the deadline and each router computes its own. */
+  /**
+   * Builds the topology for display. `state.intent` is a pending operator request, such as a switchover. Its drain
+   * deadline is set to a dummy value, because only routers need the deadline and each router computes its own.
+   */
   topology(): Topology {
     const { state } = this.#store.current;
     return buildTopology(state, this.reports(), state.intent ? { intentId: state.intent.id, untilMs: 0 } : null);

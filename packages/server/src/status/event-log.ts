@@ -36,14 +36,14 @@ export class EventLog {
     this.#nextId = (this.#recentEvents.at(-1)?.id ?? 0) + 1;
   }
 
-  append(draft: UnsavedEvent): ClusterEvent {
-    this.#broadcast(draft);
-    return this.appendRemote(draft);
+  append(unsavedEvent: UnsavedEvent): ClusterEvent {
+    this.#broadcast(unsavedEvent);
+    return this.appendWithoutBroadcast(unsavedEvent);
   }
 
   /** Appends an event to this machine's log only. Events received from other machines are appended this way. */
-  appendRemote(draft: UnsavedEvent): ClusterEvent {
-    const event: ClusterEvent = { id: this.#nextId++, ...draft };
+  appendWithoutBroadcast(unsavedEvent: UnsavedEvent): ClusterEvent {
+    const event: ClusterEvent = { id: this.#nextId++, ...unsavedEvent };
     this.#recentEvents.push(event);
     if (this.#recentEvents.length > MAX_EVENTS_IN_MEMORY) this.#recentEvents.shift();
     this.#write(event);
@@ -71,7 +71,10 @@ export class EventLog {
     return () => this.#listeners.delete(listener);
   }
 
-  /** Appends the event to the file. A write error is only printed, because it must not interrupt a failover. The event remains in memory. */
+  /**
+   * Appends the event to the file. A write error is only printed, because it must not interrupt a failover. The event
+   * remains in memory.
+   */
   #write(event: ClusterEvent): void {
     try {
       if ((statSync(this.#path, { throwIfNoEntry: false })?.size ?? 0) > FILE_LIMIT_BYTES)
@@ -91,7 +94,10 @@ function rotatedPath(path: string): string {
   return `${path}.1`;
 }
 
-/** Returns an empty string if the file cannot be read, because an unreadable log must not prevent the cluster from starting. */
+/**
+ * Returns an empty string if the file cannot be read, because an unreadable log must not prevent the cluster from
+ * starting.
+ */
 function readOrEmpty(path: string): string {
   try {
     return readFileSync(path, 'utf8');

@@ -1,4 +1,6 @@
-// Builds the parts of the status document that are specific to a standby cluster: its replication status, its lag and its overall health (the `verdict` field). The "source" is the cluster from which the standby cluster replicates. The "leader" is the member of the standby cluster that connects to the source.
+// Builds the parts of the status document that are specific to a standby cluster: its replication status, its lag and
+// its overall health (the `verdict` field). The "source" is the cluster from which the standby cluster replicates. The
+// "leader" is the member of the standby cluster that connects to the source.
 
 import {
   formatSourceAddress,
@@ -9,13 +11,18 @@ import {
   type QuorumRule,
   type StandbyClusterSpec,
 } from '@understudy/core/cluster';
-import { findNewestSourcePosition, type LiveMemberReports } from '@understudy/core/failover';
+import { findFurthestSourceWalPosition, type LiveMemberReports } from '@understudy/core/failover';
 import type { LagTracker } from '@understudy/core/routing';
 import type { MemberStatus, StandbyStatus, StatusDocument } from '../api/types.ts';
-import { computeLagMs, type StatusInputs, visibleLsn } from './status-inputs.ts';
+import { computeReplicationLagMs, type StatusInputs, visibleLsn } from './status-inputs.ts';
 
-/** Returns the source's highest WAL position that any member has observed, and the age of that observation. Returns null if no member has reached the source. */
-export function latestSourcePosition({ reports }: StatusInputs): { readonly lsn: Lsn; readonly ageMs: number } | null {
+/**
+ * Returns the source's highest WAL position that any member has observed, and the age of that observation. Returns null
+ * if no member has reached the source.
+ */
+export function latestSourceClusterPosition({
+  reports,
+}: StatusInputs): { readonly lsn: Lsn; readonly ageMs: number } | null {
   const agedReports: LiveMemberReports = new Map(
     [...reports].map(([id, { report, ageMs }]) => {
       const newest = report.source?.newest;
@@ -27,7 +34,7 @@ export function latestSourcePosition({ reports }: StatusInputs): { readonly lsn:
       ];
     }),
   );
-  return findNewestSourcePosition(agedReports);
+  return findFurthestSourceWalPosition(agedReports);
 }
 
 export function buildStandbyStatus(inputs: StatusInputs, { source }: StandbyClusterSpec): StandbyStatus {
@@ -35,7 +42,7 @@ export function buildStandbyStatus(inputs: StatusInputs, { source }: StandbyClus
   const report = leader === null ? undefined : inputs.reports.get(leader)?.report;
   const upstreamAddress = streamsFrom(report);
   const role = report?.source?.servers.find(server => formatSourceAddress(server) === upstreamAddress)?.role ?? null;
-  const sourcePosition = latestSourcePosition(inputs);
+  const sourcePosition = latestSourceClusterPosition(inputs);
   const replayed = visibleLsn(report?.server);
   const isLagKnown = sourcePosition !== null && replayed !== null && leader !== null;
   return {
@@ -44,7 +51,7 @@ export function buildStandbyStatus(inputs: StatusInputs, { source }: StandbyClus
     streamsFrom: upstreamAddress,
     streamsFromRole: upstreamAddress === null ? null : role,
     lagBytes: isLagKnown ? lagBytes(sourcePosition.lsn, replayed) : null,
-    lagMs: isLagKnown ? computeLagMs(inputs, leader, replayed) : null,
+    lagMs: isLagKnown ? computeReplicationLagMs(inputs, leader, replayed) : null,
     sourceSeenMs: sourcePosition === null ? null : Math.max(0, Math.round(sourcePosition.ageMs)),
     lastCommitAtMs: report?.server.kind === 'replica' ? (report.server.replayedCommitAtMs ?? null) : null,
   };
@@ -76,7 +83,7 @@ export function computeStandbyHealth(
  * that waits for a healthy cluster stops waiting then, because the source may be lost and the operator may need to
  * promote the cluster.
  */
-export function isStandbyMissingOnlyItsSource({ standby, members, alarms }: StatusDocument): boolean {
+export function isStandbyHealthyExceptForSource({ standby, members, alarms }: StatusDocument): boolean {
   if (!standby || standby.streamsFrom !== null || !alarms.some(({ code }) => code === 'source-unreachable'))
     return false;
   return members.every(member => isRunningReplica(member) && (member.standbyLeader || member.detail === null));
@@ -113,7 +120,12 @@ export function formatStandbySummary(
   return `Standby of ${source}: ${leader} is the standby leader and ${streamingText}${lag}; writes go to the source${problems}.`;
 }
 
-/** Records a WAL position with its time, so that a lag in bytes can be converted to milliseconds. A report from the primary gives the primary's flush position. A report from the standby leader gives the source's newest position. Other reports are ignored. `rule` is the record of the current term, and `rule.primary` names the primary or the standby leader. */
+/**
+ * Records a WAL position with its time, so that a lag in bytes can be converted to milliseconds. A report from the
+ * primary gives the primary's flush position. A report from the standby leader gives the source's newest position.
+ * Other reports are ignored. `rule` is the record of the current term, and `rule.primary` names the primary or the
+ * standby leader.
+ */
 export function recordLagSample(
   lagTracker: LagTracker,
   rule: QuorumRule | null,

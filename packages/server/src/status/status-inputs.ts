@@ -49,7 +49,7 @@ export interface StatusInputs {
  * Returns how many milliseconds `position` was behind the primary when `reporter` sent its latest report. Writes on the
  * primary after that report therefore do not count as lag.
  */
-export function computeLagMs(inputs: StatusInputs, reporter: MemberId, position: Lsn): number {
+export function computeReplicationLagMs(inputs: StatusInputs, reporter: MemberId, position: Lsn): number {
   return inputs.lagTracker.lagMs(position, inputs.nowMs - (inputs.reports.get(reporter)?.ageMs ?? 0));
 }
 

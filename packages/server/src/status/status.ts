@@ -31,16 +31,16 @@ import {
   buildStandbyStatus,
   computeStandbyHealth,
   formatStandbySummary,
-  latestSourcePosition,
+  latestSourceClusterPosition,
 } from './standby-status.ts';
-import { computeLagMs, type StatusInputs, visibleLsn } from './status-inputs.ts';
+import { computeReplicationLagMs, type StatusInputs, visibleLsn } from './status-inputs.ts';
 
 const ROUTER_DOWN_TEXT = ' The router is not listening yet: clients cannot connect.';
 
 export function buildStatusDocument(inputs: StatusInputs): StatusDocument {
   const { state, topology } = inputs;
   const primaryId = topology.primary.kind === 'absent' ? null : topology.primary.server.id;
-  const members = Object.values(state.members).map(spec => memberStatus(inputs, spec, primaryId));
+  const members = Object.values(state.members).map(spec => buildMemberStatus(inputs, spec, primaryId));
   const hasSyncReplication = (state.rule?.acks ?? 0) > 0;
   const verdict = computeClusterHealth(inputs, members);
   return {
@@ -76,7 +76,10 @@ function memberAlarms({ reports }: StatusInputs, member: MemberId): StatusDocume
   ];
 }
 
-/** Returns true if this member has lost contact with etcd. In that case its information about the other members is stale, and the member cannot take part in an election. */
+/**
+ * Returns true if this member has lost contact with etcd. In that case its information about the other members is
+ * stale, and the member cannot take part in an election.
+ */
 function hasLostStoreContact({ storeContact, unreachableAfterMs: limitMs }: StatusInputs): boolean {
   return storeContact !== null && storeContact.sinceContactMs > limitMs;
 }
@@ -94,11 +97,15 @@ function computeClusterHealth(inputs: StatusInputs, members: readonly MemberStat
   if (topology.primary.kind !== 'open' && topology.primary.kind !== 'draining') return 'no-primary';
   const wantsSyncReplication = state.durability.mode === 'quorum' && members.length > 1;
   if (hasLostStoreContact(inputs)) return 'degraded';
-  const allMembersHealthy = members.every(m => isMemberHealthy(inputs, m));
+  const allMembersHealthy = members.every(member => isMemberHealthy(inputs, member));
   return allMembersHealthy && (!wantsSyncReplication || (state.rule?.acks ?? 0) > 0) ? 'healthy' : 'degraded';
 }
 
-/** Returns true if the member is running and healthy for its role. A replica that should be a synchronous standby must currently be one (`inCohort`). Any other replica must be streaming, or be a delayed replica that is waiting to replay. The streaming check is needed because a replica can be running without receiving any WAL. */
+/**
+ * Returns true if the member is running and healthy for its role. A replica that should be a synchronous standby must
+ * currently be one (`inCohort`). Any other replica must be streaming, or be a delayed replica that is waiting to
+ * replay. The streaming check is needed because a replica can be running without receiving any WAL.
+ */
 function isMemberHealthy({ state, reports }: StatusInputs, member: MemberStatus): boolean {
   if (reports.get(member.id)?.report.diskFullForMs !== undefined) return false;
   if (member.role === 'primary') return member.state === 'running';
@@ -130,10 +137,12 @@ function formatSummary(
   }
   if (topology.primary.kind === 'unconfirmed')
     return `No primary: ${primary} was elected in term ${topology.term} and is waiting for its replicas.${pausedText}`;
-  const replicas = members.filter(m => m.role === 'replica' && m.state === 'running').length;
+  const replicas = members.filter(member => member.role === 'replica' && member.state === 'running').length;
   const headline = `${primary} is the primary of term ${topology.term} with ${replicas} replica${replicas === 1 ? '' : 's'}`;
   if (verdict === 'healthy') return `${headline}; ${describeDurability(state)}.${pausedText}`;
-  const problems = members.filter(m => !isMemberHealthy(inputs, m)).map(m => `${m.id} is ${m.detail ?? m.state}`);
+  const problems = members
+    .filter(member => !isMemberHealthy(inputs, member))
+    .map(member => `${member.id} is ${member.detail ?? member.state}`);
   return `${headline}; ${[...problems, describeDurability(state)].join('; ')}.${pausedText}`;
 }
 
@@ -145,7 +154,7 @@ function describeDurability(state: ClusterState): string {
     : 'WRITES ARE NOT PROTECTED: commits do not wait for a replica';
 }
 
-function memberStatus(inputs: StatusInputs, spec: MemberSpec, primaryId: MemberId | null): MemberStatus {
+function buildMemberStatus(inputs: StatusInputs, spec: MemberSpec, primaryId: MemberId | null): MemberStatus {
   const latest = inputs.reports.get(spec.id);
   const server = latest?.report.server;
   const isUnreachable =
@@ -172,7 +181,7 @@ function memberStatus(inputs: StatusInputs, spec: MemberSpec, primaryId: MemberI
     ...restartStatus(latest?.report),
     ...(spec.applyDelayMs > 0 ? { applyDelayMs: spec.applyDelayMs } : {}),
     ...(spec.follows !== null && spec.id !== primaryId && !inputs.state.standby
-      ? { cascade: { upstream: spec.follows, from: isUnreachable ? null : streamsFrom(inputs, server) } }
+      ? { cascade: { upstream: spec.follows, from: isUnreachable ? null : findUpstreamMember(inputs, server) } }
       : {}),
     ...(inputs.state.standby && inputs.state.rule?.primary === spec.id ? { standbyLeader: true as const } : {}),
     inCohort: inputs.state.rule?.cohort.includes(spec.id) ?? false,
@@ -216,7 +225,7 @@ function formatVersion(version: number): string {
   return `${toMajorVersion(version)}.${version % 10_000}`;
 }
 
-function streamsFrom({ state }: StatusInputs, server: ServerReport | undefined): MemberId | null {
+function findUpstreamMember({ state }: StatusInputs, server: ServerReport | undefined): MemberId | null {
   if (server?.kind !== 'replica' || !server.receiver?.streaming) return null;
   const name = parseAnyApplicationName(server.receiver.applicationName);
   if (name === null || name.upstream === 'source') return null;
@@ -229,24 +238,26 @@ function computeLag(
   server: ServerReport | undefined,
 ): { bytes: number; ms: number } | null {
   const referenceLsn = inputs.state.standby
-    ? (latestSourcePosition(inputs)?.lsn ?? null)
-    : (primaryServer(inputs)?.flushLsn ?? null);
+    ? (latestSourceClusterPosition(inputs)?.lsn ?? null)
+    : (findPrimaryServerReport(inputs)?.flushLsn ?? null);
   const replayed = visibleLsn(server);
   if (server?.kind === 'primary' && inputs.state.rule?.primary === id) return { bytes: 0, ms: 0 };
   if (referenceLsn === null || replayed === null) return null;
-  return { bytes: lagBytes(referenceLsn, replayed), ms: computeLagMs(inputs, id, replayed) };
+  return { bytes: lagBytes(referenceLsn, replayed), ms: computeReplicationLagMs(inputs, id, replayed) };
 }
 
 /** Returns the replica's lag at each replication stage, as reported by the primary's walsender. */
 function computeLagStages(inputs: StatusInputs, id: MemberId): ReplicationLagByStage | null {
-  const primary = primaryServer(inputs);
+  const primary = findPrimaryServerReport(inputs);
   const sender = primary?.senders.find(
     ({ applicationName }) => parseReplicaApplicationName(applicationName)?.id === id,
   );
   const primaryId = inputs.state.rule?.primary;
   if (!primary || !sender || primaryId === undefined) return null;
   const stage = (lsn: Lsn | null): ReplicationStageLag | null =>
-    lsn === null ? null : { bytes: lagBytes(primary.flushLsn, lsn), ms: computeLagMs(inputs, primaryId, lsn) };
+    lsn === null
+      ? null
+      : { bytes: lagBytes(primary.flushLsn, lsn), ms: computeReplicationLagMs(inputs, primaryId, lsn) };
   return {
     sent: stage(sender.sentLsn),
     written: stage(sender.writeLsn),
@@ -256,7 +267,7 @@ function computeLagStages(inputs: StatusInputs, id: MemberId): ReplicationLagByS
 }
 
 /** Returns the latest server report of the current primary, or null if that server is not running as a primary. */
-function primaryServer({ state, reports }: StatusInputs): PrimaryServerReport | null {
+function findPrimaryServerReport({ state, reports }: StatusInputs): PrimaryServerReport | null {
   const server = state.rule ? reports.get(state.rule.primary)?.report.server : undefined;
   return server?.kind === 'primary' ? server : null;
 }

@@ -3,7 +3,11 @@
 import { closeSync, fsyncSync, openSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { dirname } from 'node:path';
 
-/** Replaces a file atomically, so that a crash leaves either the old or the new content. Writes a temporary file, fsyncs it, renames it, and fsyncs the directory. The function is synchronous on purpose: callers must not proceed until the content is durable, and the files are small. */
+/**
+ * Replaces a file atomically, so that a crash leaves either the old or the new content. Writes a temporary file, fsyncs
+ * it, renames it, and fsyncs the directory. The function is synchronous on purpose: callers must not proceed until the
+ * content is durable, and the files are small.
+ */
 export function writeFileDurably(path: string, content: string, mode = 0o600): void {
   const tempPath = `${path}.new`;
   try {
@@ -21,7 +25,10 @@ export function writeFileDurably(path: string, content: string, mode = 0o600): v
   }
 }
 
-/** Creates the file with O_EXCL, which does not follow symbolic links. PostgreSQL's system account may be able to write to the directory, and could otherwise redirect this write to another file with a link. */
+/**
+ * Creates the file with O_EXCL, which does not follow symbolic links. PostgreSQL's system account may be able to write
+ * to the directory, and could otherwise redirect this write to another file with a link.
+ */
 function writeTempFile(tempPath: string, content: string, mode: number): void {
   rmSync(tempPath, { force: true, recursive: true });
   const fd = openSync(tempPath, 'wx', mode);

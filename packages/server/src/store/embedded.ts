@@ -16,7 +16,10 @@ import { parseClusterState } from '@understudy/core/schemas';
 import { StoreCache } from './cache.ts';
 import { writeFileDurably } from './durable-file.ts';
 
-/** A store backed by a file, which only the supervisor writes (with fsync). Compare-and-swap needs no locking, because every change goes through this object. Agents access the store over IPC through `RemoteStore`. */
+/**
+ * A store backed by a file, which only the supervisor writes (with fsync). Compare-and-swap needs no locking, because
+ * every change goes through this object. Agents access the store over IPC through `RemoteStore`.
+ */
 export class EmbeddedStore implements Store {
   readonly #path: string;
   readonly #cache: StoreCache;
@@ -85,7 +88,10 @@ export class EmbeddedStore implements Store {
     writeFileDurably(this.#path, `${stringifyWithLsns(versioned)}\n`);
   }
 
-  /** Saves the previous state to a second file, as an aid for manual repair. The write is atomic but best-effort, and `compareAndSwap` does not wait for it. */
+  /**
+   * Saves the previous state to a second file, as an aid for manual repair. The write is atomic but best-effort, and
+   * `compareAndSwap` does not wait for it.
+   */
   #savePrevious(previous: VersionedState): void {
     if (this.#closed) return;
     const tempPath = `${this.#path}.previous.new`;

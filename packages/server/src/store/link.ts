@@ -5,7 +5,10 @@ import type { ClusterState, CompareAndSwapResult, MemberReport, VersionedState }
 
 /** One end of an ordered, bidirectional channel for structured-clone values between two processes on one machine. */
 export interface IpcLink {
-  /** Sends a message, which is buffered in memory until it has left this process. `onSent` is called at that point. `onSent` is never called if the link is closed. */
+  /**
+   * Sends a message, which is buffered in memory until it has left this process. `onSent` is called at that point.
+   * `onSent` is never called if the link is closed.
+   */
   send(message: unknown, onSent?: () => void): void;
   onMessage(listener: (message: unknown) => void): void;
   onClose(listener: () => void): void;

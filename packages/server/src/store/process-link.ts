@@ -7,7 +7,7 @@ import type { IpcLink } from './link.ts';
  * Returns the parent's end of the channel. Messages to a child that has exited are dropped, since its exit is handled
  * separately.
  */
-export function linkToChild(child: ChildProcess): IpcLink {
+export function createLinkToChild(child: ChildProcess): IpcLink {
   return {
     send: (message, onSent) => {
       if (child.connected) child.send(message as object, onSent ?? ignore);
@@ -18,7 +18,7 @@ export function linkToChild(child: ChildProcess): IpcLink {
 }
 
 /** Returns the child's end of the channel. Throws if this process was not started by a supervisor. */
-export function linkToParent(): IpcLink {
+export function createLinkToParent(): IpcLink {
   if (!process.send) throw new Error('this program is started by the supervisor only');
   return {
     send: (message, onSent) => {

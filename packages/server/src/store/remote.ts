@@ -21,7 +21,10 @@ interface PendingRequest {
 
 type RequestBody = StoreRequest extends infer R ? (R extends StoreRequest ? Omit<R, 'id'> : never) : never;
 
-/** Gives an agent process access to the supervisor's store, by forwarding each call over IPC. All requests are rejected once the link closes. */
+/**
+ * Gives an agent process access to the supervisor's store, by forwarding each call over IPC. All requests are rejected
+ * once the link closes.
+ */
 export class RemoteStore implements Store {
   readonly #link: IpcLink;
   readonly #pending = new Map<number, PendingRequest>();

@@ -2,7 +2,7 @@
 
 import type { TermRecord } from '@understudy/core/cluster';
 import type { RoutedStatement, StatementSample } from '@understudy/core/routing';
-import { computePhaseDurations } from '../api/metrics/failover-meter.ts';
+import { computePhaseDurations } from '../api/metrics/failover-metrics.ts';
 
 export type SpanKind = 'internal' | 'client';
 
@@ -21,14 +21,18 @@ export interface Span {
 /** Returns a random ID of the given number of bytes, in hex. */
 export type TraceIdGenerator = (bytes: 8 | 16) => string;
 
-/** Returns a root span for a change of primary, and a child span for each phase. The root span ends when the new primary became able to acknowledge writes (`establishedAtMs`). If that time is not recorded, the span ends at the promotion or, failing that, at the election. */
-export function buildFailoverSpans(record: TermRecord, newId: TraceIdGenerator): readonly Span[] {
+/**
+ * Returns a root span for a change of primary, and a child span for each phase. The root span ends when the new primary
+ * became able to acknowledge writes (`establishedAtMs`). If that time is not recorded, the span ends at the promotion
+ * or, failing that, at the election.
+ */
+export function buildFailoverSpans(record: TermRecord, createId: TraceIdGenerator): readonly Span[] {
   const phases = Object.entries(computePhaseDurations(record)).flatMap(([name, ms]) =>
     ms === null ? [] : [[name, ms] as const],
   );
   const root = {
-    traceId: newId(16),
-    spanId: newId(8),
+    traceId: createId(16),
+    spanId: createId(8),
     parentSpanId: null,
     name: record.trigger === 'switchover' ? 'switchover' : 'failover',
     kind: 'internal',
@@ -46,7 +50,15 @@ export function buildFailoverSpans(record: TermRecord, newId: TraceIdGenerator):
   const children = phases.map(([name, ms]): Span => {
     const startMs = phaseStartMs;
     phaseStartMs += ms;
-    return { ...root, spanId: newId(8), parentSpanId: root.spanId, name, startMs, endMs: phaseStartMs, attributes: {} };
+    return {
+      ...root,
+      spanId: createId(8),
+      parentSpanId: root.spanId,
+      name,
+      startMs,
+      endMs: phaseStartMs,
+      attributes: {},
+    };
   });
   return [root, ...children];
 }
@@ -57,20 +69,20 @@ export function buildFailoverSpans(record: TermRecord, newId: TraceIdGenerator):
  */
 export function buildStatementSampleSpans(
   { statements, seen }: StatementSample,
-  newId: TraceIdGenerator,
+  createId: TraceIdGenerator,
 ): readonly Span[] {
-  return statements.flatMap(statement => buildStatementSpans(statement, seen / statements.length, newId));
+  return statements.flatMap(statement => buildStatementSpans(statement, seen / statements.length, createId));
 }
 
 function buildStatementSpans(
   { text, kind, member, reason, waitMs, runMs, endedAtMs }: RoutedStatement,
   sampleWeight: number,
-  newId: TraceIdGenerator,
+  createId: TraceIdGenerator,
 ): readonly Span[] {
   const startMs = endedAtMs - runMs - waitMs;
   const root = {
-    traceId: newId(16),
-    spanId: newId(8),
+    traceId: createId(16),
+    spanId: createId(8),
     parentSpanId: null,
     name: `route ${kind}`,
     kind: 'internal',
@@ -79,10 +91,10 @@ function buildStatementSpans(
     attributes: { 'understudy.member': member, 'understudy.reason': reason, 'understudy.stands_for': sampleWeight },
   } satisfies Span;
   const child = { ...root, parentSpanId: root.spanId };
-  const wait: Span = { ...child, spanId: newId(8), name: 'wait', endMs: startMs + waitMs, attributes: {} };
+  const wait: Span = { ...child, spanId: createId(8), name: 'wait', endMs: startMs + waitMs, attributes: {} };
   const run: Span = {
     ...child,
-    spanId: newId(8),
+    spanId: createId(8),
     name: `run on ${member}`,
     kind: 'client',
     startMs: startMs + waitMs,

@@ -11,26 +11,33 @@ import { buildFailoverSpans, buildStatementSampleSpans, type TraceIdGenerator } 
 export interface TraceOptions {
   readonly settings: TraceSettings;
   readonly version: string;
-  /** The ID of the local member, or null in a single-machine cluster. Every machine sees each failover, so to avoid duplicates only the new primary's machine exports the failover's trace. */
+  /**
+   * The ID of the local member, or null in a single-machine cluster. Every machine sees each failover, so to avoid
+   * duplicates only the new primary's machine exports the failover's trace.
+   */
   readonly member: MemberId | null;
   readonly warn: (message: string) => void;
 }
 
-const newId: TraceIdGenerator = bytes => randomBytes(bytes).toString('hex');
+const createId: TraceIdGenerator = bytes => randomBytes(bytes).toString('hex');
 
-/** Exports a trace for every change of primary and for a representative sample of routed statements. The router samples statements only while something subscribes to them, so sampling costs nothing when tracing is off. Returns a function that flushes the remaining spans and stops tracing. */
+/**
+ * Exports a trace for every change of primary and for a representative sample of routed statements. The router samples
+ * statements only while something subscribes to them, so sampling costs nothing when tracing is off. Returns a function
+ * that flushes the remaining spans and stops tracing.
+ */
 export function startTracing(
   facade: Pick<ClusterFacade, 'state' | 'subscribe' | 'watchStatements'>,
   { settings, version, member, warn }: TraceOptions,
 ): () => Promise<void> {
   const exporter = new TraceExporter(settings, version, warn);
-  const terms = new PrimaryChangeTracker(facade);
+  const primaryChanges = new PrimaryChangeTracker(facade);
   const shouldExport = (record: TermRecord): boolean => member === null || record.primary === member;
   const unsubscribe = facade.subscribe(() => {
-    for (const record of terms.takeCompleted(facade.state().history))
-      if (shouldExport(record)) exporter.add(buildFailoverSpans(record, newId));
+    for (const record of primaryChanges.takeCompleted(facade.state().history))
+      if (shouldExport(record)) exporter.add(buildFailoverSpans(record, createId));
   });
-  const unwatch = facade.watchStatements(sample => exporter.add(buildStatementSampleSpans(sample, newId)));
+  const unwatch = facade.watchStatements(sample => exporter.add(buildStatementSampleSpans(sample, createId)));
   return async () => {
     unsubscribe();
     unwatch();

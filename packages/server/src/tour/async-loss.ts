@@ -1,8 +1,8 @@
 // The tour's chapter that shows how asynchronous replication loses acknowledged writes in a failover.
 
 import { type ChapterContext, requirePrimary, requireReplicas, waitFor } from './chapter-context.ts';
-import { memberUrl, withClient } from './connections.ts';
-import { runAndStopWriters, TrackedWriter, type TrackedWriterResult } from './tracked-writer.ts';
+import { memberConnectionUrl, withClient } from './connections.ts';
+import { runThenStopWriters, TrackedWriter, type TrackedWriterResult } from './tracked-writer.ts';
 
 const TIMEOUT_MS = 120_000;
 /**
@@ -11,7 +11,10 @@ const TIMEOUT_MS = 120_000;
  */
 const WRITES_PER_PHASE = 20;
 
-/** Kills the primary while two clients write, one with synchronous commits and one without. Shortly before the kill, the primary's walsenders are suspended, as if its machine had lost the network a moment before dying. */
+/**
+ * Kills the primary while two clients write, one with synchronous commits and one without. Shortly before the kill, the
+ * primary's walsenders are suspended, as if its machine had lost the network a moment before dying.
+ */
 export async function runAsyncLossChapter({ facade, report }: ChapterContext): Promise<void> {
   const initialStatus = facade.status();
   requireReplicas(initialStatus, 1);
@@ -22,9 +25,11 @@ export async function runAsyncLossChapter({ facade, report }: ChapterContext): P
     const targetCount = writer.acknowledgedCount + WRITES_PER_PHASE;
     return waitFor('more writes', TIMEOUT_MS, () => (writer.acknowledgedCount >= targetCount ? true : null));
   };
-  await runAndStopWriters([syncWriter, asyncWriter], async () => {
+  await runThenStopWriters([syncWriter, asyncWriter], async () => {
     await Promise.all([waitForWrites(syncWriter), waitForWrites(asyncWriter)]);
-    await isolateAndKill(memberUrl(facade, primary.id), primary.postmasterPid, () => waitForWrites(asyncWriter));
+    await isolateAndKill(memberConnectionUrl(facade, primary.id), primary.postmasterPid, () =>
+      waitForWrites(asyncWriter),
+    );
     report('killed', `${primary.id}, the primary, just after its replicas had stopped hearing from it`);
     const statusAfterFailover = await waitFor('an open primary of a new term', TIMEOUT_MS, () => {
       const status = facade.status();
@@ -37,7 +42,10 @@ export async function runAsyncLossChapter({ facade, report }: ChapterContext): P
   });
 }
 
-/** Suspends the walsenders, runs `action`, and then kills the postmaster and the walsenders. If `action` fails, the walsenders are resumed. */
+/**
+ * Suspends the walsenders, runs `action`, and then kills the postmaster and the walsenders. If `action` fails, the
+ * walsenders are resumed.
+ */
 async function isolateAndKill(
   url: string,
   postmasterPid: number | null,

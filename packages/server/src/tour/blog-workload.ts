@@ -27,7 +27,7 @@ export class BlogWorkload {
   readonly #url: string;
   readonly #stopController = new AbortController();
   readonly #recentStatements: { readonly kind: 'read' | 'write'; readonly atMs: number }[] = [];
-  #workers: Promise<unknown> = Promise.resolve();
+  #clientLoops: Promise<unknown> = Promise.resolve();
   #reads = 0;
   #writes = 0;
   #failed = 0;
@@ -42,21 +42,23 @@ export class BlogWorkload {
     await withClient(url, client => client.query(SETUP_SQL));
     const blog = new BlogWorkload(url);
     const readers = Array.from({ length: READER_COUNT }, () => blog.#runClient('read', READ_EVERY_MS));
-    blog.#workers = Promise.all([...readers, blog.#runClient('write', WRITE_EVERY_MS)]);
+    blog.#clientLoops = Promise.all([...readers, blog.#runClient('write', WRITE_EVERY_MS)]);
     return blog;
   }
 
   /** Stops the clients and drops the tables. */
   async stop(): Promise<void> {
     this.#stopController.abort();
-    await this.#workers;
+    await this.#clientLoops;
     await withClient(this.#url, client => client.query(`drop schema if exists ${TOUR_SCHEMA_NAME} cascade`));
   }
 
   get stats(): TourWorkloadStats {
     this.#pruneRecent();
     const rate = (kind: 'read' | 'write'): number =>
-      Math.round((this.#recentStatements.filter(each => each.kind === kind).length * 10_000) / RATE_WINDOW_MS) / 10;
+      Math.round(
+        (this.#recentStatements.filter(statement => statement.kind === kind).length * 10_000) / RATE_WINDOW_MS,
+      ) / 10;
     return {
       readsPerSecond: rate('read'),
       writesPerSecond: rate('write'),

@@ -1,16 +1,17 @@
-// The actions of the tour's chapters. Each action runs an experiment on the live cluster and reports its measurements. The chapters' texts are in chapter-texts.ts.
+// The actions of the tour's chapters. Each action runs an experiment on the live cluster and reports its measurements.
+// The chapters' texts are in chapter-texts.ts.
 
 import { formatBytes, parseLsn, UnderstudyError } from '@understudy/core/cluster';
 import pg from 'pg';
-import { computePhaseDurations } from '../api/metrics/failover-meter.ts';
+import { computePhaseDurations } from '../api/metrics/failover-metrics.ts';
 import type { RouterStatus } from '../api/types.ts';
 import { runAsyncLossChapter } from './async-loss.ts';
 import { TOUR_SCHEMA_NAME } from './blog-workload.ts';
 import { type ChapterContext, healthyReplicas, requirePrimary, requireReplicas, waitFor } from './chapter-context.ts';
 import type { ChapterId } from './chapter-texts.ts';
-import { memberUrl, queryLastRoute, withClient } from './connections.ts';
+import { memberConnectionUrl, queryLastRoute, withClient } from './connections.ts';
 import { withReplayDelay } from './replay-delay.ts';
-import { runAndStopWriters, TrackedWriter } from './tracked-writer.ts';
+import { runThenStopWriters, TrackedWriter } from './tracked-writer.ts';
 import { runViralPostChapter } from './viral-post.ts';
 import { measureWritesPerSecond, WRITER_COUNT } from './write-rate.ts';
 
@@ -75,7 +76,7 @@ function reportReadShares({ facade, report }: ChapterContext, { reads, writes }:
 async function runRefusedWriteChapter({ facade, report }: ChapterContext): Promise<void> {
   const [replica] = requireReplicas(facade.status(), 1);
   const insert = `insert into ${TOUR_SCHEMA_NAME}.comments(post, words) values (1, 'hello')`;
-  const insertError = await withClient(memberUrl(facade, replica!.id), client =>
+  const insertError = await withClient(memberConnectionUrl(facade, replica!.id), client =>
     client.query(insert).then(
       () => null,
       (error: unknown) => error,
@@ -105,9 +106,11 @@ async function runAddReplicaChapter(context: ChapterContext): Promise<void> {
   );
   const { members } = await waitFor('replicas that have replayed all', RECOVERY_TIMEOUT_MS, () => {
     const status = facade.status();
-    return status.members.every(each => each.lagBytes !== null && each.lagBytes < 100_000) ? status : null;
+    return status.members.every(memberStatus => memberStatus.lagBytes !== null && memberStatus.lagBytes < 100_000)
+      ? status
+      : null;
   });
-  report('replayed by each', members.map(each => `${each.id} to ${each.replayLsn}`).join(', '));
+  report('replayed by each', members.map(memberStatus => `${memberStatus.id} to ${memberStatus.replayLsn}`).join(', '));
   report(
     `with ${healthyReplicas(facade.status()).length} replicas`,
     `${await measureWritesPerSecond(facade)} writes a second ${workloadDescription}`,
@@ -127,7 +130,7 @@ async function runLagChapter({ facade, report }: ChapterContext): Promise<void> 
       return waitFor('a replica that lags', RECOVERY_TIMEOUT_MS, async () => {
         // The replica lags only as long as there are new commits.
         await client.query(`${insertCommentsSql}(1, 1)`);
-        const member = facade.status().members.find(each => each.id === replica.id);
+        const member = facade.status().members.find(memberStatus => memberStatus.id === replica.id);
         return member && (member.lagBytes ?? 0) > 0 && (member.lagMs ?? 0) > 500 ? member : null;
       });
     });
@@ -137,7 +140,7 @@ async function runLagChapter({ facade, report }: ChapterContext): Promise<void> 
   });
   const startedAt = performance.now();
   await waitFor(`${replica.id} caught up`, RECOVERY_TIMEOUT_MS, () => {
-    const member = facade.status().members.find(each => each.id === replica.id);
+    const member = facade.status().members.find(memberStatus => memberStatus.id === replica.id);
     return member && member.lagBytes !== null && member.lagBytes < 100_000 ? member : null;
   });
   report('caught up', `${formatElapsed(performance.now() - startedAt)} after the delay was taken away`);
@@ -156,13 +159,13 @@ async function runStaleReadChapter({ facade, report }: ChapterContext): Promise<
     const { rows } = await client.query<{ lsn: string }>('select pg_current_wal_insert_lsn() as lsn');
     const writeLsn = parseLsn(rows[0]?.lsn ?? '0/0');
     await waitFor(`${replica.id} with the draft`, RECOVERY_TIMEOUT_MS, () => {
-      const replayed = facade.status().members.find(each => each.id === replica.id)?.replayLsn;
+      const replayed = facade.status().members.find(memberStatus => memberStatus.id === replica.id)?.replayLsn;
       return replayed && parseLsn(replayed) >= writeLsn ? replayed : null;
     });
     await withReplayDelay(facade, replica.id, async () => {
       await write(newTitle);
       // Query the delayed replica directly, because the router might send all of the reads below to other servers.
-      const onReplica = await withClient(memberUrl(facade, replica.id), direct =>
+      const onReplica = await withClient(memberConnectionUrl(facade, replica.id), direct =>
         direct.query<{ title: string }>(selectTitleSql),
       );
       await client.query("set understudy.consistency = 'eventual'");
@@ -205,7 +208,7 @@ async function runKillTwoServersChapter({ facade, report }: ChapterContext): Pro
 /** Kills the given members, including the primary, while a client writes, and reports the effect on that client. */
 async function measureFailover({ facade, report }: ChapterContext, memberIdsToKill: readonly string[]): Promise<void> {
   const writer = new TrackedWriter(facade.url('router'));
-  await runAndStopWriters([writer], () => killAndMeasure(writer, { facade, report }, memberIdsToKill));
+  await runThenStopWriters([writer], () => killAndMeasure(writer, { facade, report }, memberIdsToKill));
 }
 
 async function killAndMeasure(
@@ -241,7 +244,7 @@ async function killAndMeasure(
 }
 
 function reportPhases({ facade, report }: ChapterContext, term: number): void {
-  const record = facade.state().history.find(each => each.term === term);
+  const record = facade.state().history.find(termRecord => termRecord.term === term);
   if (!record) return;
   const phases = Object.entries(computePhaseDurations(record)).flatMap(([name, ms]) =>
     ms === null ? [] : [`${name} ${Math.round(ms)} ms`],
@@ -264,7 +267,7 @@ async function runOldPrimaryRejoinsChapter({ facade, report }: ChapterContext): 
     });
   }
   const rejoined = await waitFor(`${formerPrimary} as a replica`, RECOVERY_TIMEOUT_MS, () => {
-    const member = facade.status().members.find(each => each.id === formerPrimary);
+    const member = facade.status().members.find(memberStatus => memberStatus.id === formerPrimary);
     return member?.role === 'replica' && member.state === 'running' && member.detail === null ? member : null;
   });
   const events = facade
@@ -284,7 +287,7 @@ async function runRoleNamesChapter({ facade, report }: ChapterContext): Promise<
   const status = facade.status();
   const primary = requirePrimary(status);
   for (const { id } of [primary, ...healthyReplicas(status)]) {
-    const inRecovery = await withClient(memberUrl(facade, id), async client => {
+    const inRecovery = await withClient(memberConnectionUrl(facade, id), async client => {
       const { rows } = await client.query<{ answer: boolean }>('select pg_is_in_recovery() as answer');
       return rows[0]?.answer;
     });

@@ -13,7 +13,10 @@ export interface ChapterContext {
   report(label: string, value: string): void;
 }
 
-/** Polls until `probe` returns a value other than null. Throws `timed-out` after `limitMs`. The `what` argument describes the awaited condition in the error message. */
+/**
+ * Polls until `probe` returns a value other than null. Throws `timed-out` after `limitMs`. The `what` argument
+ * describes the awaited condition in the error message.
+ */
 export async function waitFor<T>(what: string, limitMs: number, probe: () => Promise<T | null> | T | null): Promise<T> {
   const deadlineMs = performance.now() + limitMs;
   for (;;) {

@@ -4,7 +4,10 @@ import pg from 'pg';
 import type { ClusterFacade } from '../api/facade.ts';
 
 const CONNECT_TIMEOUT_MS = 10_000;
-/** Exceeds the time for which the router holds a statement during a failover, so that the tour's queries do not time out while a new primary is elected. */
+/**
+ * Exceeds the time for which the router holds a statement during a failover, so that the tour's queries do not time out
+ * while a new primary is elected.
+ */
 const QUERY_TIMEOUT_MS = 60_000;
 
 /** Runs `use` on a new connection and closes the connection afterwards. Server errors propagate. */
@@ -27,8 +30,8 @@ export async function withClient<T>(url: string, use: (client: pg.Client) => Pro
 }
 
 /** Returns the URL for connecting directly to a member, bypassing the router. */
-export function memberUrl(facade: ClusterFacade, id: string): string {
-  const member = facade.status().members.find(each => each.id === id);
+export function memberConnectionUrl(facade: ClusterFacade, id: string): string {
+  const member = facade.status().members.find(candidate => candidate.id === id);
   const url = new URL(facade.url('router'));
   if (member) {
     url.hostname = member.host;

@@ -21,7 +21,10 @@ interface ChapterRun {
 /** The guided tour of a running cluster: a small real workload, and chapters that the user plays one at a time. */
 export class Tour implements TourController {
   readonly #facade: ClusterFacade;
-  /** Whether all members run on this machine (`here`) or not (`elsewhere`). The tour runs only with `here`, because chapters kill processes by PID. */
+  /**
+   * Whether all members run on this machine (`here`) or not (`elsewhere`). The tour runs only with `here`, because
+   * chapters kill processes by PID.
+   */
   readonly #memberLocation: 'here' | 'elsewhere';
   readonly #runs = new Map<ChapterId, ChapterRun>();
   #state: TourStatus['state'] = 'off';
@@ -33,7 +36,7 @@ export class Tour implements TourController {
     this.#memberLocation = memberLocation;
   }
 
-  document(): TourStatus {
+  status(): TourStatus {
     return {
       state: this.#state,
       workload: this.#blog?.stats ?? null,
@@ -42,7 +45,7 @@ export class Tour implements TourController {
   }
 
   async start(): Promise<TourStatus> {
-    if (this.#state === 'on') return this.document();
+    if (this.#state === 'on') return this.status();
     if (this.#memberLocation === 'elsewhere') {
       const why = 'The tour kills servers, so it is played only on a cluster whose members all run on this machine.';
       throw new UnderstudyError('intent-refused', { why });
@@ -61,11 +64,11 @@ export class Tour implements TourController {
         { cause: error },
       );
     }
-    return this.document();
+    return this.status();
   }
 
   async play(id: string): Promise<TourChapter> {
-    const chapter = CHAPTER_IDS.find(each => each === id);
+    const chapter = CHAPTER_IDS.find(candidate => candidate === id);
     if (!chapter) throw new UnderstudyError('no-such-chapter', { id, chapters: CHAPTER_IDS.join(', ') });
     if (this.#playing) throw new UnderstudyError('intent-pending', { kind: 'chapter' });
     const run: ChapterRun = { state: 'running', findings: [], failure: null };
@@ -90,7 +93,7 @@ export class Tour implements TourController {
   }
 
   async stop(): Promise<TourStatus> {
-    if (this.#state === 'off') return this.document();
+    if (this.#state === 'off') return this.status();
     if (this.#playing || this.#state !== 'on') throw new UnderstudyError('intent-pending', { kind: 'chapter' });
     this.#state = 'stopping';
     try {
@@ -102,11 +105,11 @@ export class Tour implements TourController {
       this.#blog = null;
       this.#state = 'off';
     }
-    return this.document();
+    return this.status();
   }
 
   #describeChapter(id: ChapterId): TourChapter {
-    const text = CHAPTER_TEXTS.find(each => each.id === id)!;
+    const text = CHAPTER_TEXTS.find(candidate => candidate.id === id)!;
     const { state, findings, failure } = this.#runs.get(id) ?? { state: 'ready', findings: [], failure: null };
     return { ...text, state, findings: [...findings], failure };
   }

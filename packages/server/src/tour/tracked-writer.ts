@@ -21,11 +21,14 @@ export interface TrackedWriterResult {
   readonly reconnects: number;
 }
 
-/** With `as-configured`, commits use the cluster's durability setting. With `async`, commits are acknowledged before any replica has them, as with `durability: async`. */
+/**
+ * With `as-configured`, commits use the cluster's durability setting. With `async`, commits are acknowledged before any
+ * replica has them, as with `durability: async`.
+ */
 export type CommitMode = 'as-configured' | 'async';
 
 /** Runs `action` while the writers are writing, then stops the writers, even if `action` fails. */
-export async function runAndStopWriters<T>(writers: readonly TrackedWriter[], action: () => Promise<T>): Promise<T> {
+export async function runThenStopWriters<T>(writers: readonly TrackedWriter[], action: () => Promise<T>): Promise<T> {
   try {
     return await action();
   } finally {

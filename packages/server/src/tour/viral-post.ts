@@ -13,7 +13,7 @@ const READS_PER_WRITE = 100;
  * busy machine, and logins and cold caches would then distort the first measurement.
  */
 const WARM_UP_READS = 100;
-const MEASURED_MS = 1000;
+const MEASUREMENT_DURATION_MS = 1000;
 
 const READ_SQL = `select title, body from ${TOUR_SCHEMA_NAME}.posts where id = 1`;
 const WRITE_SQL = `insert into ${TOUR_SCHEMA_NAME}.comments(post, words) values (1, 'Well said.')`;
@@ -50,11 +50,14 @@ interface StatementCounts {
   readonly readsByMember: Map<string, number>;
 }
 
-const perSecond = (count: number): number => Math.round((count * 1000) / MEASURED_MS);
+const perSecond = (count: number): number => Math.round((count * 1000) / MEASUREMENT_DURATION_MS);
 const formatRates = ({ reads, writes }: StatementCounts): string =>
   `${perSecond(reads)} reads and ${perSecond(writes)} writes a second`;
 
-/** Counts the statements completed during the measurement. The promise settles only after all clients have finished, even if one of them failed. */
+/**
+ * Counts the statements completed during the measurement. The promise settles only after all clients have finished,
+ * even if one of them failed.
+ */
 async function measureThroughput(url: string, route: 'primary' | 'auto'): Promise<StatementCounts> {
   const counts: StatementCounts = { reads: 0, writes: 0, readsByMember: new Map() };
   let warmingUpClients = READER_COUNT;
@@ -67,7 +70,8 @@ async function measureThroughput(url: string, route: 'primary' | 'auto'): Promis
       // Ask the router which server ran this read. The router's counters cannot be used, because they are reported in
       // batches and include the blog's other readers.
       const [member = ''] = (await queryLastRoute(client)).split(':');
-      if (reads === WARM_UP_READS && --warmingUpClients === 0) measurementEndMs = performance.now() + MEASURED_MS;
+      if (reads === WARM_UP_READS && --warmingUpClients === 0)
+        measurementEndMs = performance.now() + MEASUREMENT_DURATION_MS;
       if (warmingUpClients > 0 || performance.now() > measurementEndMs) continue;
       counts.readsByMember.set(member, (counts.readsByMember.get(member) ?? 0) + 1);
       counts.reads += 1;

@@ -3,7 +3,7 @@
 import { setTimeout as pause } from 'node:timers/promises';
 import type { ClusterFacade } from '../api/facade.ts';
 import { waitFor } from './chapter-context.ts';
-import { runAndStopWriters, TrackedWriter } from './tracked-writer.ts';
+import { runThenStopWriters, TrackedWriter } from './tracked-writer.ts';
 
 export const WRITER_COUNT = 4;
 /**
@@ -12,14 +12,14 @@ export const WRITER_COUNT = 4;
  */
 const WARM_UP_MS = 2000;
 const SAMPLE_COUNT = 4;
-const MEASURED_MS = 1000;
+const SAMPLE_DURATION_MS = 1000;
 const START_TIMEOUT_MS = 60_000;
 
 /** Returns the acknowledged writes per second of a few clients that write as fast as they can. */
 export async function measureWritesPerSecond(facade: ClusterFacade): Promise<number> {
   const writers = Array.from({ length: WRITER_COUNT }, () => new TrackedWriter(facade.url('router')));
   const totalAcknowledged = (): number => writers.reduce((sum, writer) => sum + writer.acknowledgedCount, 0);
-  return await runAndStopWriters(writers, async () => {
+  return await runThenStopWriters(writers, async () => {
     await waitFor('a first write of each client', START_TIMEOUT_MS, () =>
       writers.every(writer => writer.acknowledgedCount > 0) ? true : null,
     );
@@ -27,7 +27,7 @@ export async function measureWritesPerSecond(facade: ClusterFacade): Promise<num
     let bestRate = 0;
     for (let i = 0; i < SAMPLE_COUNT; i++) {
       const [countAtStart, beganAtMs] = [totalAcknowledged(), performance.now()];
-      await pause(MEASURED_MS);
+      await pause(SAMPLE_DURATION_MS);
       bestRate = Math.max(bestRate, ((totalAcknowledged() - countAtStart) * 1000) / (performance.now() - beganAtMs));
     }
     return Math.round(bestRate);

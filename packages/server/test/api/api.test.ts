@@ -1,5 +1,5 @@
 import { EVENT_KINDS, UnderstudyError } from '@understudy/core/cluster';
-import { newHistogram, type RouterTraffic, recordDuration } from '@understudy/core/routing';
+import { createHistogram, type RouterTraffic, recordDuration } from '@understudy/core/routing';
 import { describe, expect, it } from 'vitest';
 import { createApi, type StatusDocument, serveApi } from '../../src/api/index.ts';
 import { METRICS } from '../../src/api/metrics/catalogue.ts';
@@ -11,9 +11,9 @@ import { FakeClusterFacade } from './facade.ts';
 
 const TOKEN = { authorization: 'Bearer right-token' };
 
-const hold = newHistogram();
+const hold = createHistogram();
 for (const ms of [300, 400]) recordDuration(hold, ms);
-const quick = newHistogram();
+const quick = createHistogram();
 recordDuration(quick, 0.7);
 
 /** Router statistics beyond reads and writes. */

@@ -166,7 +166,7 @@ export class FakeClusterFacade implements ClusterFacade {
   }
 
   readonly tour: TourController = {
-    document: () => TOUR,
+    status: () => TOUR,
     start: async () => ({ ...TOUR, state: 'on' }),
     play: async id => {
       if (id !== 'lag') throw new UnderstudyError('no-such-chapter', { id, chapters: 'lag' });

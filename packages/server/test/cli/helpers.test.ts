@@ -5,7 +5,7 @@ import { completionScript, listCompletionEntries, SHELLS } from '../../src/cli/c
 import { parsePsqlArguments } from '../../src/cli/commands/psql-fallback.ts';
 import type { CommandContext } from '../../src/cli/context/command-context.ts';
 import { formatCommand } from '../../src/cli/context/command-hints.ts';
-import { withCommandHints, withHintsForCluster } from '../../src/cli/context/hint-terminal.ts';
+import { withCommandHintsForCluster, withRewrittenCommandHints } from '../../src/cli/context/hint-terminal.ts';
 import { createProgressView, formatProgressStep } from '../../src/cli/output/progress-view.ts';
 import { formatTable, wrapText } from '../../src/cli/output/table.ts';
 import { createProgram } from '../../src/cli/program/program.ts';
@@ -58,10 +58,10 @@ describe('a command that refers to another cluster', () => {
     const terminal = new RecordedTerminal();
     const invocation = { program: 'understudy', dataDirectory: '/srv/shop' };
     const context = {
-      terminal: withCommandHints(terminal, invocation),
+      terminal: withRewrittenCommandHints(terminal, invocation),
       invocation,
     } as Partial<CommandContext> as CommandContext;
-    const copy = withHintsForCluster(context, '/srv/copy');
+    const copy = withCommandHintsForCluster(context, '/srv/copy');
     copy.terminal.err('Stop it with `understudy down`.');
     expect(terminal.errText).toBe('Stop it with `understudy down --data /srv/copy`.');
     expect(formatCommand(copy.invocation, 'down')).toBe('understudy down --data /srv/copy');

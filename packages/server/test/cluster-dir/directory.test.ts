@@ -4,7 +4,7 @@ import { describe, expect, test } from 'vitest';
 import {
   type DirectoryMarker,
   ensureDirectory,
-  hasMemberData,
+  hasMemberDataDirectory,
   inspectClusterDirectory,
   requireDiskSpace,
   requireMajorVersion,
@@ -81,11 +81,11 @@ describe('inspecting a directory', () => {
 
 test('a member has data only if its data directory has PG_VERSION', () => {
   const p = paths();
-  expect(hasMemberData(p)).toBe(false);
+  expect(hasMemberDataDirectory(p)).toBe(false);
   mkdirSync(join(p.members, 'n1', 'data'), { recursive: true });
-  expect(hasMemberData(p)).toBe(false);
+  expect(hasMemberDataDirectory(p)).toBe(false);
   writeFileSync(join(p.members, 'n1', 'data', 'PG_VERSION'), '18\n');
-  expect(hasMemberData(p)).toBe(true);
+  expect(hasMemberDataDirectory(p)).toBe(true);
 });
 
 test('data of another major version is refused, with both versions', () => {

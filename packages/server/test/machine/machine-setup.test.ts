@@ -6,7 +6,7 @@ import { parse } from 'yaml';
 import { ensureDirectoryTraversable } from '../../src/cluster-dir/directory-access.ts';
 import { generateConfigFiles } from '../../src/machine/config-files.ts';
 import { resolveListenAddress } from '../../src/node/listen-address.ts';
-import { restrictMode } from '../../src/postgres/os/files.ts';
+import { restrictPermissions } from '../../src/postgres/os/files.ts';
 import { testDirectory } from '../store/fixture.ts';
 
 /** An account that is neither root nor the user who runs the tests. */
@@ -61,15 +61,15 @@ test('modes that Kubernetes widens at each mount are restricted again, and stric
     const path = join(directory, name);
     mkdirSync(path);
     chmodSync(path, mode);
-    await restrictMode(path, most);
+    await restrictPermissions(path, most);
     expect(modeOf(path), name).toBe(expected);
   }
   const key = join(directory, 'machine.key');
   writeFileSync(key, '');
   chmodSync(key, 0o660);
-  await restrictMode(key, 0o600);
+  await restrictPermissions(key, 0o600);
   expect(modeOf(key)).toBe(0o600);
-  await restrictMode(join(directory, 'nothing'), 0o600);
+  await restrictPermissions(join(directory, 'nothing'), 0o600);
 });
 
 describe('machines with DNS names', () => {

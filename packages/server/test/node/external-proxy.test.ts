@@ -1,12 +1,12 @@
 import { UnderstudyError } from '@understudy/core/cluster';
 import { describe, expect, it } from 'vitest';
-import { type ExternalServerCheck, evaluateServerChecks } from '../../src/node/server-check.ts';
+import { type ExternalServerCheckResult, evaluateServerChecks } from '../../src/node/server-check.ts';
 import { parseUsersFile } from '../../src/settings/users-file.ts';
 
 const answer = (
   server: string,
-  part: Partial<Extract<ExternalServerCheck, { kind: 'connected' }>> = {},
-): ExternalServerCheck => ({
+  part: Partial<Extract<ExternalServerCheckResult, { kind: 'connected' }>> = {},
+): ExternalServerCheckResult => ({
   server,
   kind: 'connected',
   version: '16.4',
@@ -14,9 +14,13 @@ const answer = (
   verifierSource: 'function',
   ...part,
 });
-const unreachable: ExternalServerCheck = { server: 'c:5432', kind: 'unreachable', reason: 'connect ECONNREFUSED' };
+const unreachable: ExternalServerCheckResult = {
+  server: 'c:5432',
+  kind: 'unreachable',
+  reason: 'connect ECONNREFUSED',
+};
 
-function refusalOf(checks: readonly ExternalServerCheck[]): string {
+function refusalOf(checks: readonly ExternalServerCheckResult[]): string {
   try {
     evaluateServerChecks(checks, 'r', null);
   } catch (error) {
@@ -49,7 +53,7 @@ describe('the startup check of external servers', () => {
     );
   });
 
-  it.each<[string, ExternalServerCheck[]]>([
+  it.each<[string, ExternalServerCheckResult[]]>([
     [
       'router-refused: The servers rejected the login of the role r: b:5432: no.',
       [answer('a:5432'), { server: 'b:5432', kind: 'rejected', reason: 'no' }],

@@ -1,7 +1,11 @@
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { parseSettings } from '@understudy/core/schemas';
 import { describe, expect, test } from 'vitest';
-import { countActivatedSockets, takeActivatedSocket, withSocketAddress } from '../../src/node/socket-activation.ts';
+import {
+  countActivatedSockets,
+  takeActivatedSocket,
+  withActivatedSocketAddress,
+} from '../../src/node/socket-activation.ts';
 
 function settingsOf(given: Record<string, unknown>): Settings {
   const result = parseSettings(given);
@@ -46,12 +50,12 @@ describe('settings with an activated socket', () => {
 
   test("use the socket's port and keep the machine's address", () => {
     const settings = settingsOf({ host: '10.0.0.1', port: 5432 });
-    expect(withSocketAddress(settings, passed('::'))).toEqual({ ...settings, port: 6432 });
-    expect(withSocketAddress(settings, null)).toBe(settings);
+    expect(withActivatedSocketAddress(settings, passed('::'))).toEqual({ ...settings, port: 6432 });
+    expect(withActivatedSocketAddress(settings, null)).toBe(settings);
   });
 
   test("use the socket's address if it accepts remote clients, so that TLS is offered", () => {
-    expect(withSocketAddress(settingsOf({}), passed('0.0.0.0')).host).toBe('0.0.0.0');
-    expect(withSocketAddress(settingsOf({}), passed('127.0.0.1')).host).toBe('127.0.0.1');
+    expect(withActivatedSocketAddress(settingsOf({}), passed('0.0.0.0')).host).toBe('0.0.0.0');
+    expect(withActivatedSocketAddress(settingsOf({}), passed('127.0.0.1')).host).toBe('127.0.0.1');
   });
 });

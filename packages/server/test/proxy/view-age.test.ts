@@ -1,7 +1,7 @@
 import type { ClusterState, MemberReport, Store, StoreListener } from '@understudy/core/cluster';
 import { DEFAULT_FAILOVER_CONFIG } from '@understudy/core/cluster';
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest';
-import { standbyNamesMatchTerm } from '../../src/proxy/topology/leadership-proof.ts';
+import { synchronousStandbysAreAllInTerm } from '../../src/proxy/topology/leadership-proof.ts';
 import { StoreTopologySource } from '../../src/proxy/topology/store-topology.ts';
 import { makeReport, threeMembers } from '../store/fixture.ts';
 
@@ -104,5 +104,5 @@ test.each([
   ['', false],
   ['*', false],
 ])('a commit under the names %j proves term 7: %s', (names, proves) => {
-  expect(standbyNamesMatchTerm(names, 7)).toBe(proves);
+  expect(synchronousStandbysAreAllInTerm(names, 7)).toBe(proves);
 });

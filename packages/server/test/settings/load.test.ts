@@ -3,7 +3,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { afterAll, describe, expect, it } from 'vitest';
-import { toEnvironmentVariable } from '../../src/settings/environment.ts';
+import { toEnvironmentVariableName } from '../../src/settings/environment.ts';
 import { loadSettings, type SettingsInput } from '../../src/settings/load.ts';
 
 const directories: string[] = [];
@@ -95,7 +95,7 @@ describe('loadSettings', () => {
   });
 
   it('names variables after keys', () => {
-    expect(toEnvironmentVariable('port')).toBe('UNDERSTUDY_PORT');
-    expect(toEnvironmentVariable('failover.hangTimeoutMs')).toBe('UNDERSTUDY_FAILOVER_HANG_TIMEOUT_MS');
+    expect(toEnvironmentVariableName('port')).toBe('UNDERSTUDY_PORT');
+    expect(toEnvironmentVariableName('failover.hangTimeoutMs')).toBe('UNDERSTUDY_FAILOVER_HANG_TIMEOUT_MS');
   });
 });

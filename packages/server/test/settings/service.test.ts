@@ -5,7 +5,7 @@ import { describe, expect, test } from 'vitest';
 import { createSecrets } from '../../src/cluster-dir/secrets.ts';
 import { runMemberService } from '../../src/node/run-member.ts';
 import { buildMemberSpec, withMemberUpserted } from '../../src/provision/membership.ts';
-import { exampleConfigFile } from '../../src/settings/example.ts';
+import { formatExampleConfig } from '../../src/settings/example.ts';
 import { loadServiceSettings, type ServiceSettings } from '../../src/settings/service.ts';
 import { testDirectory, threeMembers } from '../store/fixture.ts';
 
@@ -96,7 +96,7 @@ describe("a service's configuration file", () => {
   test.each(['member', 'proxy'] as const)('has an example that is valid as generated: %s', kind => {
     const directory = testDirectory();
     for (const name of ['ca.crt', 'machine.crt', 'machine.key']) writeFileSync(join(directory, name), 'PEM');
-    const text = exampleConfigFile(kind);
+    const text = formatExampleConfig(kind);
     writeFileSync(join(directory, 'a.yaml'), text);
     // Uncommenting every setting must give the same result.
     writeFileSync(

@@ -4,7 +4,7 @@ import { join } from 'node:path';
 import { describe, expect, onTestFinished, test } from 'vitest';
 import { EmbeddedStore } from '../../src/store/embedded.ts';
 import { type IpcLink, openChannel, type StoreRequest } from '../../src/store/link.ts';
-import { linkToChild } from '../../src/store/process-link.ts';
+import { createLinkToChild } from '../../src/store/process-link.ts';
 import { RemoteStore } from '../../src/store/remote.ts';
 import { serveStore } from '../../src/store/serve.ts';
 import { RecordingListener, testStoreContract } from './contract.ts';
@@ -109,7 +109,7 @@ describe('serveStore', () => {
     onTestFinished(() => void child.kill('SIGKILL'));
     await new Promise(resolve => child.once('message', resolve));
     child.kill('SIGSTOP');
-    const wire = linkToChild(child);
+    const wire = createLinkToChild(child);
     let unsent = 0;
     let maxUnsent = 0;
     const counted: IpcLink = {

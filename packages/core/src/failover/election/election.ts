@@ -31,7 +31,7 @@ import {
   hasElectionQuorum,
   isWalAncestor,
   lagBytes,
-  MAX_TERM_HISTORY,
+  MAX_TERM_RECORDS,
 } from '../../cluster/index.ts';
 import type { AgentDecision } from '../model/action.ts';
 import { createAlarmDecision } from '../model/alarms.ts';
@@ -58,7 +58,9 @@ import {
 import { filterSyncStandbysByZone } from '../replication/zones.ts';
 import { collectVotes, type ElectionVote, estimateLostWalBytes, findFurthestWalEnd, getVoterIds } from './votes.ts';
 
-/** Returns this member's steps in a running election: conclude the election if possible, and prepare this member's vote. */
+/**
+ * Returns this member's steps in a running election: conclude the election if possible, and prepare this member's vote.
+ */
 export function participateInElection(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
   return [...concludeElection(view, rule, nowMs), ...prepareVote(view, rule, nowMs)];
 }
@@ -89,11 +91,12 @@ function prepareVote(view: AgentView, rule: QuorumRule, nowMs: number): readonly
   if (server?.kind !== 'stopped' || !hasRepairBackoffElapsed(view, nowMs)) return [];
   // Delay starting the server in two cases:
   // 1. The server was shut down cleanly. It counts as a vote while it is stopped, but not while it is starting.
-  // 2. The server is the crashed primary, and the replicas can elect a successor without its vote. Crash recovery would compete with the replicas for CPU, and would keep this agent too busy to conclude the election.
+  // 2. The server is the crashed primary, and the replicas can elect a successor without its vote. Crash recovery would
+  //    compete with the replicas for CPU, and would keep this agent too busy to conclude the election.
   const isBeingReplaced =
     rule.primary === view.self && !isStalledTermRetry(view) && canReplacePrimary(view, rule, nowMs);
-  const canDelayStart = (server.cleanShutdown && !server.crashed) || isBeingReplaced;
-  const waitMs = canDelayStart ? view.config.electionTimeoutMs / 2 : 0;
+  const shouldDelayStart = (server.cleanShutdown && !server.crashed) || isBeingReplaced;
+  const waitMs = shouldDelayStart ? view.config.electionTimeoutMs / 2 : 0;
   if (nowMs - view.local.observed.proposalAtMs < waitMs) return [];
   return [
     createDecision(
@@ -104,7 +107,10 @@ function prepareVote(view: AgentView, rule: QuorumRule, nowMs: number): readonly
   ];
 }
 
-/** Concludes the election if there is a winner, or raises an alarm if the election has timed out. Any agent may do this, using only the cluster state and the reports. */
+/**
+ * Concludes the election if there is a winner, or raises an alarm if the election has timed out. Any agent may do this,
+ * using only the cluster state and the reports.
+ */
 function concludeElection(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
   const term = getHighestTerm(view.state);
   const votes = collectVotes(view, term, nowMs);
@@ -128,7 +134,8 @@ function concludeElection(view: AgentView, rule: QuorumRule, nowMs: number): rea
 
 /**
  * Returns true if the election should wait for more votes although it already has a winner. It waits for:
- * - The old primary, if that member stepped down only to get a different cohort. If another member won, the old primary's most recent WAL would be discarded.
+ * - The old primary, if that member stepped down only to get a different cohort. If another member won, the old
+ *   primary's most recent WAL would be discarded.
  * - The target of a switchover.
  * - Briefly, any live replica that has not voted, because only voters are put in the new term's initial cohort.
  */
@@ -165,7 +172,10 @@ function canBePrimaryOrSyncStandby(spec: MemberSpec | undefined): boolean {
   return canBecomePrimary(spec) || canBeSyncStandby(spec);
 }
 
-/** Returns true if this election started because the previous term was not established in time, and not because a primary failed. */
+/**
+ * Returns true if this election started because the previous term was not established in time, and not because a
+ * primary failed.
+ */
 function isStalledTermRetry(view: AgentView): boolean {
   return view.state.proposal?.trigger === 'election-stalled';
 }
@@ -192,8 +202,10 @@ type ElectionOutcome =
   | { readonly kind: 'none' };
 
 /**
- * Chooses the voter with the most advanced WAL. The winner comes from the first of these sets that forms a quorum and whose most advanced WAL is on a promotable member:
- * 1. The electable voters except the old primary. This set is skipped if the election retries a term that was not established in time.
+ * Chooses the voter with the most advanced WAL. The winner comes from the first of these sets that forms a quorum and
+ * whose most advanced WAL is on a promotable member:
+ * 1. The electable voters except the old primary. This set is skipped if the election retries a term that was not
+ *    established in time.
  * 2. All electable voters.
  * 3. All voters.
  *
@@ -242,7 +254,11 @@ function breakTie(view: AgentView, mostAdvancedVotes: readonly ElectionVote[]): 
   return mostAdvancedVotes.toSorted((a, b) => rank(b.id) - rank(a.id) || (a.id < b.id ? -1 : 1))[0] ?? null;
 }
 
-/** Chooses a winner without a quorum, if the data loss is within the limit of `async` durability or an operator has accepted the loss. If the old primary has not voted, its lease must expire first, because only then is that server certain to have been fenced. Returns null if there is no such winner yet. */
+/**
+ * Chooses a winner without a quorum, if the data loss is within the limit of `async` durability or an operator has
+ * accepted the loss. If the old primary has not voted, its lease must expire first, because only then is that server
+ * certain to have been fenced. Returns null if there is no such winner yet.
+ */
 function chooseWinnerWithDataLoss(
   view: AgentView,
   rule: QuorumRule,
@@ -295,7 +311,10 @@ function isFullyAsync(view: AgentView, rule: QuorumRule): boolean {
   );
 }
 
-/** Returns true if `async` durability would allow a failover, because an electable live replica lags by at most `maxLossBytes`. */
+/**
+ * Returns true if `async` durability would allow a failover, because an electable live replica lags by at most
+ * `maxLossBytes`.
+ */
 export function canReplacePrimaryWithDataLoss(view: AgentView, rule: QuorumRule, nowMs: number): boolean {
   if (!isFullyAsync(view, rule)) return false;
   return listPotentialVoters(view, rule, nowMs).some(id => {
@@ -350,7 +369,11 @@ function buildNextRule(
   };
 }
 
-/** Returns the new term's cohort: the running voters that can stream from the winner without a rewind. A member that needs a rewind would delay establishing the term. If no voter qualifies and the `whenAlone` setting is `block`, all eligible members form the cohort, so that commits wait until a replica returns. */
+/**
+ * Returns the new term's cohort: the running voters that can stream from the winner without a rewind. A member that
+ * needs a rewind would delay establishing the term. If no voter qualifies and the `whenAlone` setting is `block`, all
+ * eligible members form the cohort, so that commits wait until a replica returns.
+ */
 function chooseInitialCohort(
   view: AgentView,
   winner: ElectionVote,
@@ -397,5 +420,5 @@ function buildElectedState(
     establishedAtMs: null,
     lostBytes,
   };
-  return { ...state, rule, intent: null, history: [...state.history, record].slice(-MAX_TERM_HISTORY) };
+  return { ...state, rule, intent: null, history: [...state.history, record].slice(-MAX_TERM_RECORDS) };
 }

@@ -1,8 +1,11 @@
-// The two safeguards against split brain. They take priority over all other actions and need no agreement from other members.
-// - Promise: when a new term (election epoch) is proposed, the member records on disk that it will reject WAL from the primaries of older terms.
+// The two safeguards against split brain. They take priority over all other actions and need no agreement from other
+// members.
+// - Promise: when a new term (election epoch) is proposed, the member records on disk that it will reject WAL from the
+//   primaries of older terms.
 // - Fence: the agent kills a server that must not keep running.
 //
-// The `rule` in the cluster state names the current primary, and `rule.acks` is the number of replicas that must acknowledge each commit.
+// The `rule` in the cluster state names the current primary, and `rule.acks` is the number of replicas that must
+// acknowledge each commit.
 
 import type { QuorumRule } from '../../cluster/index.ts';
 import type { AgentDecision } from '../model/action.ts';
@@ -12,7 +15,7 @@ import { createDecision, getHighestTerm, getLocalMemberReport } from '../model/v
 /**
  * Returns the promise and fence actions that are due. They apply even while the agent is busy with another operation.
  */
-export function decideTermPromiseAndFencing(view: AgentView, nowMs: number): readonly AgentDecision[] {
+export function decideSplitBrainSafeguards(view: AgentView, nowMs: number): readonly AgentDecision[] {
   const highestTerm = getHighestTerm(view.state);
   const decisions: AgentDecision[] = [];
   if (highestTerm > view.local.promisedTerm)
@@ -48,23 +51,29 @@ function findFenceReason(view: AgentView, nowMs: number): string | null {
     case 'replica':
       return null;
     case 'starting':
-      return rule.primary === view.self ? checkLeaseExpired(view, rule, nowMs) : null;
+      return rule.primary === view.self ? describeExpiredLease(view, rule, nowMs) : null;
     case 'primary':
       if (rule.primary === view.self && server.timeline !== rule.timeline)
         return `This server writes timeline ${server.timeline}, but term ${rule.term} was given timeline ${rule.timeline}.`;
-      return checkStalePrimary(view, rule) ?? checkLeaseExpired(view, rule, nowMs);
+      return describeStalePrimary(view, rule) ?? describeExpiredLease(view, rule, nowMs);
     case 'unresponsive':
-      if (server.was === 'replica') return checkHungReplica(view, rule, server.forMs);
-      return checkStalePrimary(view, rule) ?? checkLeaseExpired(view, rule, nowMs);
+      if (server.was === 'replica') return describeHungReplica(view, rule, server.forMs);
+      return describeStalePrimary(view, rule) ?? describeExpiredLease(view, rule, nowMs);
     case 'failing':
-      return server.was === 'primary' ? (checkStalePrimary(view, rule) ?? checkLeaseExpired(view, rule, nowMs)) : null;
+      return server.was === 'primary'
+        ? (describeStalePrimary(view, rule) ?? describeExpiredLease(view, rule, nowMs))
+        : null;
     default:
       return server satisfies never;
   }
 }
 
-/** Returns the reason to kill and restart a hung replica, or null to keep waiting. During an election the replica's vote is needed, so the timeout is the same as for a primary. At other times the timeout is longer, because the replica may still be streaming and acknowledging commits, and a restart would cost more than waiting. */
-function checkHungReplica(view: AgentView, rule: QuorumRule, unresponsiveForMs: number): string | null {
+/**
+ * Returns the reason to kill and restart a hung replica, or null to keep waiting. During an election the replica's vote
+ * is needed, so the timeout is the same as for a primary. At other times the timeout is longer, because the replica may
+ * still be streaming and acknowledging commits, and a restart would cost more than waiting.
+ */
+function describeHungReplica(view: AgentView, rule: QuorumRule, unresponsiveForMs: number): string | null {
   const { hangTimeoutMs, replicaTimeoutMs } = view.config;
   const timeoutMs = getHighestTerm(view.state) > rule.term ? hangTimeoutMs : Math.max(hangTimeoutMs, replicaTimeoutMs);
   return unresponsiveForMs >= timeoutMs
@@ -72,8 +81,11 @@ function checkHungReplica(view: AgentView, rule: QuorumRule, unresponsiveForMs: 
     : null;
 }
 
-/** Returns the reason to fence a server that runs as a primary, if another member is the primary now or a higher term has been proposed. Otherwise returns null. */
-function checkStalePrimary(view: AgentView, rule: QuorumRule): string | null {
+/**
+ * Returns the reason to fence a server that runs as a primary, if another member is the primary now or a higher term
+ * has been proposed. Otherwise returns null.
+ */
+function describeStalePrimary(view: AgentView, rule: QuorumRule): string | null {
   const highestTerm = Math.max(getHighestTerm(view.state), view.local.promisedTerm);
   if (highestTerm > rule.term) return `Term ${highestTerm} was proposed: the primary of term ${rule.term} steps down.`;
   return rule.primary === view.self
@@ -81,14 +93,20 @@ function checkStalePrimary(view: AgentView, rule: QuorumRule): string | null {
     : `Member ${rule.primary} leads term ${rule.term}: this primary belongs to an older term.`;
 }
 
-/** Returns the reason to fence the primary if its lease has expired, or null. With `acks` 0 a primary commits without any replica, so only the lease prevents split brain. */
-function checkLeaseExpired(view: AgentView, rule: QuorumRule, nowMs: number): string | null {
+/**
+ * Returns the reason to fence the primary if its lease has expired, or null. With `acks` 0 a primary commits without
+ * any replica, so only the lease prevents split brain.
+ */
+function describeExpiredLease(view: AgentView, rule: QuorumRule, nowMs: number): string | null {
   return isPrimaryLeaseValid(view, rule, nowMs)
     ? null
     : `The lease expired, and no replica acknowledges the commits of this primary (acks 0).`;
 }
 
-/** Returns true if the primary needs no lease or its lease has not expired. A lease is needed only if `acks` is 0 and the cluster has other members. The lease counts from the time at which the last renewal was sent to the store. */
+/**
+ * Returns true if the primary needs no lease or its lease has not expired. A lease is needed only if `acks` is 0 and
+ * the cluster has other members. The lease counts from the time at which the last renewal was sent to the store.
+ */
 export function isPrimaryLeaseValid(view: AgentView, rule: QuorumRule, nowMs: number): boolean {
   if (rule.acks > 0) return true;
   const isOnlyMember = Object.keys(view.state.members).every(id => id === view.self);

@@ -16,7 +16,11 @@ import {
   msSinceTwoWayStoreContact,
 } from '../model/view-queries.ts';
 
-/** The maximum lag of a replica that is counted as a synchronous standby of the next primary. With more lag a failover would not pay off: waiting for that replica to catch up would block commits for longer than the current primary needs to drop its unreachable replicas. */
+/**
+ * The maximum lag of a replica that is counted as a synchronous standby of the next primary. With more lag a failover
+ * would not pay off: waiting for that replica to catch up would block commits for longer than the current primary needs
+ * to drop its unreachable replicas.
+ */
 const MAX_CATCH_UP_BYTES = 16 * 1024 * 1024;
 
 export interface PartitionedPrimary {
@@ -30,16 +34,18 @@ export interface PartitionedPrimary {
  * 1. Too few cohort members can reach the primary to acknowledge a commit.
  * 2. Enough replicas can reach every possible successor.
  *
- * Receiving no messages from the primary does not prove a partition, because a replica with a stalled disk receives none either. The replica must also have tried to connect, and got no response from the primary's machine.
+ * Receiving no messages from the primary does not prove a partition, because a replica with a stalled disk receives
+ * none either. The replica must also have tried to connect, and got no response from the primary's machine.
  */
 export function detectPartitionedPrimary(view: AgentView, rule: QuorumRule, nowMs: number): PartitionedPrimary | null {
   if (!rule.established || rule.acks === 0) return null;
-  // If a partition already caused a recent failover, the network may be flapping, so do not fail over again. The primary then blocks writes or continues without replicas, according to the `whenAlone` setting.
+  // If a partition already caused a recent failover, the network may be flapping, so do not fail over again. The
+  // primary then blocks writes or continues without replicas, according to the `whenAlone` setting.
   if (didTermBeginRecently(view, nowMs, trigger => trigger === 'primary-unheard')) return null;
   const cutOffReplicas = rule.cohort.filter(id => isCutOffFromPrimary(view, rule, id, nowMs));
   // A cohort member that has not reported a partition may still be acknowledging commits.
   if (rule.cohort.length - cutOffReplicas.length >= rule.acks) return null;
-  if (!canCandidatesReachQuorum(view, rule, nowMs)) return null;
+  if (!canEveryCandidateGetAcks(view, rule, nowMs)) return null;
   return { cutOffReplicas, silentMs: Math.min(...cutOffReplicas.map(id => getReachability(view, id)!.silentMs)) };
 }
 
@@ -52,20 +58,21 @@ function isCutOffFromPrimary(view: AgentView, rule: QuorumRule, id: MemberId, no
     parseReplicaApplicationName(replica.followsAs ?? '')?.term !== rule.term
   )
     return false;
-  // Ignore a replica that receives nothing from the store. That replica would not see the election or vote in it, and without its vote the election could only re-elect the current primary.
+  // Ignore a replica that receives nothing from the store. That replica would not see the election or vote in it, and
+  // without its vote the election could only re-elect the current primary.
   if (msSinceTwoWayStoreContact(view, id) > view.config.leaseMs) return false;
   return reachability.silentMs >= view.config.streamVetoMs && reachability.lost.includes(rule.primary);
 }
 
 /** Returns true if every possible successor is reachable by at least `acks` replicas that have caught up. */
-function canCandidatesReachQuorum(view: AgentView, rule: QuorumRule, nowMs: number): boolean {
+function canEveryCandidateGetAcks(view: AgentView, rule: QuorumRule, nowMs: number): boolean {
   const replicas = Object.keys(view.state.members).flatMap(id => {
     const server = id === rule.primary ? null : getLiveReplica(view, id, nowMs);
     return server === null || server.timeline !== rule.timeline ? [] : [{ id, lsn: getWalEndLsn(server) }];
   });
   const furthestLsn = replicas.reduce((max, { lsn }) => maxLsn(max, lsn), 0n);
   const caughtUp = replicas.filter(({ lsn }) => lagBytes(furthestLsn, lsn) <= MAX_CATCH_UP_BYTES).map(({ id }) => id);
-  const countReachingReplicas = (candidate: MemberId): number =>
+  const countReplicasThatReach = (candidate: MemberId): number =>
     caughtUp.filter(
       id =>
         id !== candidate &&
@@ -75,7 +82,7 @@ function canCandidatesReachQuorum(view: AgentView, rule: QuorumRule, nowMs: numb
   const electable = listPotentialVoters(view, rule, nowMs).filter(
     id => canBecomePrimary(view.state.members[id]) && caughtUp.includes(id),
   );
-  return electable.length > 0 && electable.every(id => countReachingReplicas(id) >= rule.acks);
+  return electable.length > 0 && electable.every(id => countReplicasThatReach(id) >= rule.acks);
 }
 
 function getLiveReplica(view: AgentView, id: MemberId, nowMs: number): ReplicaServerReport | null {

@@ -1,6 +1,9 @@
-// Decides when a replica probes the other members' servers, and summarizes the results for the `sight` field of the replica's report. A probe is a connection attempt, which the agent makes. Probes distinguish a network partition from a primary that is merely slow.
+// Decides when a replica probes the other members' servers, and summarizes the results for the `sight` field of the
+// replica's report. A probe is a connection attempt, which the agent makes. Probes distinguish a network partition from
+// a primary that is merely slow.
 //
-// The `rule` in the cluster state names the current primary, and `rule.acks` is the number of replicas that must acknowledge each commit.
+// The `rule` in the cluster state names the current primary, and `rule.acks` is the number of replicas that must
+// acknowledge each commit.
 
 import type { FailoverConfig, MemberId, PeerReachability } from '../../cluster/index.ts';
 import type { AgentView } from '../model/view.ts';
@@ -60,7 +63,10 @@ interface PeerProbeTimings {
   readonly timeoutMs: number;
 }
 
-/** Derives the probe timings from the configured timeouts, so that raising the timeouts for a slow network also relaxes the probes. */
+/**
+ * Derives the probe timings from the configured timeouts, so that raising the timeouts for a slow network also relaxes
+ * the probes.
+ */
 export function computePeerProbeTimings({ streamVetoMs, heartbeatMs, leaseMs }: FailoverConfig): PeerProbeTimings {
   return {
     silenceThresholdMs: streamVetoMs * 0.75,
@@ -70,7 +76,10 @@ export function computePeerProbeTimings({ streamVetoMs, heartbeatMs, leaseMs }: 
   };
 }
 
-/** Returns the monotonic time at which the primary's next report becomes overdue. Returns infinity if this member is the primary, or if the primary has never reported. */
+/**
+ * Returns the monotonic time at which the primary's next report becomes overdue. Returns infinity if this member is the
+ * primary, or if the primary has never reported.
+ */
 export function getPrimaryReportDeadlineMs({ state: { rule }, members, self, config }: AgentView): number {
   const primary = rule === null || rule.primary === self ? undefined : members[rule.primary];
   return primary === undefined

@@ -1,6 +1,10 @@
-// Failure detection: decides when a member starts an election by proposing the next term (election epoch). A wrong suspicion causes an unnecessary failover but loses no commits, because the election always picks a member that has them all.
+// Failure detection: decides when a member starts an election by proposing the next term (election epoch). A wrong
+// suspicion causes an unnecessary failover but loses no commits, because the election always picks a member that has
+// them all.
 //
-// The `rule` in the cluster state names the primary and its cohort (the synchronous standbys). `acks` members of the cohort must acknowledge each commit. A term is established once that many have caught up with the newly promoted primary.
+// The `rule` in the cluster state names the primary and its cohort (the synchronous standbys). `acks` members of the
+// cohort must acknowledge each commit. A term is established once that many have caught up with the newly promoted
+// primary.
 
 import type { ElectionTrigger, QuorumRule } from '../../cluster/index.ts';
 import { parseReplicaApplicationName } from '../../cluster/index.ts';
@@ -51,7 +55,10 @@ export function startElection(
 interface PrimaryFailure {
   readonly trigger: ElectionTrigger;
   readonly noticedMs: number;
-  /** Monotonic time from which an election may be started. Members take turns, so all but the first wait longer (see `hasStaggerDelayElapsed`). */
+  /**
+   * Monotonic time from which an election may be started. Members take turns, so all but the first wait longer (see
+   * `hasStaggerDelayElapsed`).
+   */
   readonly actionableAtMs: number;
   readonly reason: string;
 }
@@ -77,13 +84,15 @@ export function monitorPrimary(view: AgentView, rule: QuorumRule, nowMs: number)
 
 function detectPrimaryFailure(view: AgentView, rule: QuorumRule, nowMs: number): PrimaryFailure | null {
   const { config, local } = view;
-  // With `acks` 0, the primary can acknowledge commits until its lease expires. Any report that reached the store may have renewed the lease, so every report counts, even if the primary never received the store's response.
+  // With `acks` 0, the primary can acknowledge commits until its lease expires. Any report that reached the store may
+  // have renewed the lease, so every report counts, even if the primary never received the store's response.
   const primarySilentMs =
     rule.acks === 0 ? msSinceLastReport(view, rule.primary) : msSinceTwoWayStoreContact(view, rule.primary);
   const leaseMs = config.leaseMs + (rule.acks === 0 ? getLeaseClockDriftMarginMs(view) : 0);
   if (isPrimaryUnreachable(view, rule, nowMs) && canReplacePrimary(view, rule, nowMs)) {
     const reason = `The primary ${rule.primary} has been silent for ${Math.round(primarySilentMs)} ms, and no replica can connect to it.`;
-    // Act at once. Members normally take turns to start an election, but the unreachable primary still counts as live, so the replicas would waste time waiting for its turn to pass.
+    // Act at once. Members normally take turns to start an election, but the unreachable primary still counts as live,
+    // so the replicas would waste time waiting for its turn to pass.
     return { trigger: 'primary-lost', noticedMs: primarySilentMs, actionableAtMs: Number.NEGATIVE_INFINITY, reason };
   }
   if (primarySilentMs > leaseMs) {
@@ -99,7 +108,8 @@ function detectPrimaryFailure(view: AgentView, rule: QuorumRule, nowMs: number):
   if (!isMemberLive(view, rule.primary, nowMs)) return null;
   if (getActivePrimary(getMemberReport(view, rule.primary), rule)) return detectPartitionFailure(view, rule, nowMs);
   if (getMemberReport(view, rule.primary)?.server.kind === 'failing' && isInFailoverCooldown(view, nowMs)) return null;
-  // The primary's agent is live, but its server is not working as the primary. That agent normally starts an election itself, so the other members step in only after a timeout.
+  // The primary's agent is live, but its server is not working as the primary. That agent normally starts an election
+  // itself, so the other members step in only after a timeout.
   const actionableAtMs =
     Math.max(local.observed.primaryActiveAtMs, local.observed.ruleAtMs, local.startedAtMs) + config.electionTimeoutMs;
   if (nowMs < actionableAtMs) return null;
@@ -125,16 +135,20 @@ function detectPartitionFailure(view: AgentView, rule: QuorumRule, nowMs: number
 }
 
 /**
- * Returns a replica that vetoes the failover, or null. A live replica vetoes if it recently received a message from this term's primary, which proves that PostgreSQL is still running even if the primary's agent is not.
+ * Returns a replica that vetoes the failover, or null. A live replica vetoes if it recently received a message from
+ * this term's primary, which proves that PostgreSQL is still running even if the primary's agent is not.
  *
  * Two kinds of replica cannot veto:
  * 1. A replica on an older timeline. It may be streaming from a member that was elected but never promoted.
- * 2. A replica that cannot connect to the primary, if the primary has also been out of contact with the store for `streamVetoMs`. This indicates a one-way partition, in which the primary still sends keepalives but receives nothing.
+ * 2. A replica that cannot connect to the primary, if the primary has also been out of contact with the store for
+ *    `streamVetoMs`. This indicates a one-way partition, in which the primary still sends keepalives but receives
+ *    nothing.
  */
 function findVetoingReplica(view: AgentView, rule: QuorumRule, nowMs: number): string | null {
-  const isLongAbsent = rule.acks > 0 && msSinceTwoWayStoreContact(view, rule.primary) >= view.config.streamVetoMs;
+  const isPrimaryOutOfContact =
+    rule.acks > 0 && msSinceTwoWayStoreContact(view, rule.primary) >= view.config.streamVetoMs;
   for (const [id, member] of Object.entries(view.members)) {
-    if (isLongAbsent && member.report.sight?.lost.includes(rule.primary)) continue;
+    if (isPrimaryOutOfContact && member.report.sight?.lost.includes(rule.primary)) continue;
     const { server } = member.report;
     if (server.kind !== 'replica' || !server.receiver?.streaming || !isMemberLive(view, id, nowMs)) continue;
     if (parseReplicaApplicationName(server.followsAs ?? '')?.term !== rule.term || server.timeline < rule.timeline)
@@ -151,11 +165,18 @@ function findVetoingReplica(view: AgentView, rule: QuorumRule, nowMs: number): s
 const MAX_STALL_BACKOFF_FACTOR = 16;
 
 /**
- * Starts a new election if the cohort has not caught up with the new primary in time, so that the next term can have a different cohort. Returns null to keep waiting.
+ * Starts a new election if the cohort has not caught up with the new primary in time, so that the next term can have a
+ * different cohort. Returns null to keep waiting.
  *
- * If no other replica could join the cohort, the `whenAlone` setting decides. With `block`, no election is started. Otherwise the timeout doubles with each consecutive term, because every new term restarts any clone that is in progress.
+ * If no other replica could join the cohort, the `whenAlone` setting decides. With `block`, no election is started.
+ * Otherwise the timeout doubles with each consecutive term, because every new term restarts any clone that is in
+ * progress.
  */
-export function startElectionIfTermStalled(view: AgentView, rule: QuorumRule, nowMs: number): AgentDecision | null {
+export function retryElectionIfPromotionStalled(
+  view: AgentView,
+  rule: QuorumRule,
+  nowMs: number,
+): AgentDecision | null {
   const waitedMs = nowMs - view.local.observed.ruleAtMs;
   const minWaitMs = 2 * view.config.electionTimeoutMs;
   if (rule.established || waitedMs < minWaitMs) return null;

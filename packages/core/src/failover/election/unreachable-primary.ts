@@ -1,6 +1,8 @@
-// Detects a primary whose machine has gone down, so that a failover can start before the primary's lease expires. The evidence comes from connection probes, whose results each replica publishes in the `sight` field of its report.
+// Detects a primary whose machine has gone down, so that a failover can start before the primary's lease expires. The
+// evidence comes from connection probes, whose results each replica publishes in the `sight` field of its report.
 //
-// In the cluster state, `rule` names the primary and its cohort (the synchronous standbys), and is `established` once the last failover has completed. `intent` is a pending operator request.
+// In the cluster state, `rule` names the primary and its cohort (the synchronous standbys), and is `established` once
+// the last failover has completed. `intent` is a pending operator request.
 
 import type { MemberId, QuorumRule } from '../../cluster/index.ts';
 import type { AgentView } from '../model/view.ts';
@@ -8,9 +10,12 @@ import { getActivePrimary, getMemberReport, isMemberLive, msSinceTwoWayStoreCont
 import { computePeerProbeTimings } from './reachability.ts';
 
 /**
- * Returns true if the primary missed a report during normal operation, and every cohort member has tried and failed to connect to the primary. A machine that is merely overloaded does not meet this test, because its kernel still accepts connections.
+ * Returns true if the primary missed a report during normal operation, and every cohort member has tried and failed to
+ * connect to the primary. A machine that is merely overloaded does not meet this test, because its kernel still accepts
+ * connections.
  *
- * Always false if commits need no acknowledgement (`rule.acks` is 0). The old primary could then keep acknowledging commits until its lease expires.
+ * Always false if commits need no acknowledgement (`rule.acks` is 0). The old primary could then keep acknowledging
+ * commits until its lease expires.
  */
 export function isPrimaryUnreachable(view: AgentView, rule: QuorumRule, nowMs: number): boolean {
   if (!rule.established || rule.acks === 0 || view.state.intent !== null) return false;
@@ -40,7 +45,9 @@ function hasFailedToReachPrimary(view: AgentView, id: MemberId, primary: MemberI
   if (report?.server.kind !== 'replica' || !report.sight) return false;
   const { lost, refused = [], reached, silentMs } = report.sight;
   if (refused.includes(primary)) return !report.server.receiver?.streaming;
-  // The replica must have stopped receiving from the primary at about the time of the missed report; an older partition is handled in `partitioned-primary.ts`. The replica must also reach at least one other member. Otherwise the replica itself may be cut off.
+  // The replica must have stopped receiving from the primary at about the time of the missed report; an older partition
+  // is handled in `partitioned-primary.ts`. The replica must also reach at least one other member. Otherwise the
+  // replica itself may be cut off.
   const coincidesWithMissedReport =
     silentMs >= computePeerProbeTimings(view.config).reportOverdueMs &&
     silentMs <= msSinceTwoWayStoreContact(view, primary) + view.config.streamVetoMs;

@@ -1,6 +1,8 @@
 // Derives election votes from member reports, and estimates the data loss of electing a member without a quorum.
 //
-// Each election has a number, its term. A member promises a term by recording on disk that it will reject WAL from the primaries of older terms. During an election, the `rule` in the cluster state still holds the old term, its primary and its timeline.
+// Each election has a number, its term. A member promises a term by recording on disk that it will reject WAL from the
+// primaries of older terms. During an election, the `rule` in the cluster state still holds the old term, its primary
+// and its timeline.
 
 import type { MemberId, MemberReport, QuorumRule, WalPosition } from '../../cluster/index.ts';
 import { compareWalPositions, findLastCommonLsn, lagBytes, maxLsn } from '../../cluster/index.ts';
@@ -29,9 +31,11 @@ export interface ElectionVote {
 /**
  * Returns the vote that a report represents, or null if the report is not a vote in `term`.
  *
- * The member must have promised exactly this term, and must run no operation that could still promote its server or make it stream. The server must be one of these:
+ * The member must have promised exactly this term, and must run no operation that could still promote its server or
+ * make it stream. The server must be one of these:
  * - A replica that has no upstream and knows where its WAL ends.
- * - A primary that was shut down cleanly. Its WAL is known to end with the shutdown checkpoint, so it need not be started.
+ * - A primary that was shut down cleanly. Its WAL is known to end with the shutdown checkpoint, so it need not be
+ *   started.
  */
 export function getVoteFromReport(
   report: MemberReport,
@@ -83,7 +87,9 @@ export function findFurthestWalEnd(votes: readonly ElectionVote[]): WalPosition 
 /**
  * Returns how many bytes of WAL the old primary (`rule.primary`) is known to have had beyond `walEnd`.
  *
- * Returns null if the primary's position is unknown or the histories cannot be compared. Also returns null if the primary last reported while the cluster was paused. In a paused cluster an expired lease does not stop the primary, which may therefore have written any amount of WAL since that report.
+ * Returns null if the primary's position is unknown or the histories cannot be compared. Also returns null if the
+ * primary last reported while the cluster was paused. In a paused cluster an expired lease does not stop the primary,
+ * which may therefore have written any amount of WAL since that report.
  */
 export function estimateLostWalBytes(view: AgentView, rule: QuorumRule, walEnd: WalPosition): number | null {
   const { server, isPaused } = getMemberReport(view, rule.primary) ?? {};

@@ -10,12 +10,23 @@ export type AgentAction =
    * state.
    */
   | { readonly kind: 'change-store'; readonly nextState: ClusterState }
-  /** Record on disk, with fsync, that this member will reject WAL from the primaries of terms below `term`. In an election, this promise counts as a vote only once the server has also stopped streaming. */
+  /**
+   * Record on disk, with fsync, that this member will reject WAL from the primaries of terms below `term`. In an
+   * election, this promise counts as a vote only once the server has also stopped streaming.
+   */
   | { readonly kind: 'promise'; readonly term: number }
   | { readonly kind: 'initdb' }
-  /** Start the stopped server as a standby with no upstream. synchronous_standby_names is set to a value that no replica can satisfy, so that the server could not acknowledge commits even if it were promoted. */
+  /**
+   * Start the stopped server as a standby with no upstream. synchronous_standby_names is set to a value that no replica
+   * can satisfy, so that the server could not acknowledge commits even if it were promoted.
+   */
   | { readonly kind: 'start-isolated' }
-  /** Start the stopped server as the primary of its current term, without a promotion. `synchronousNames` is applied first, unless the configuration already has a synchronous_standby_names for this term. An existing value is kept because this agent may have sent the store a change that relies on that value, without learning whether the change was applied. */
+  /**
+   * Start the stopped server as the primary of its current term, without a promotion. `synchronousNames` is applied
+   * first, unless the configuration already has a synchronous_standby_names for this term. An existing value is kept
+   * because this agent may have sent the store a change that relies on that value, without learning whether the change
+   * was applied.
+   */
   | { readonly kind: 'start-primary'; readonly term: number; readonly synchronousNames: string }
   /** Clear primary_conninfo and wait for the walreceiver to exit. */
   | { readonly kind: 'isolate' }
@@ -49,7 +60,10 @@ export type AgentAction =
   | { readonly kind: 'fence' }
   /** Shut the server down cleanly, and kill it if the shutdown takes longer than `timeoutMs`. */
   | { readonly kind: 'shutdown'; readonly timeoutMs: number }
-  /** Repair a server whose WAL diverged at `fromLsn`. Save the diverged WAL, then rewind if that is safe, or else clone again. */
+  /**
+   * Repair a server whose WAL diverged at `fromLsn`. Save the diverged WAL, then rewind if that is safe, or else clone
+   * again.
+   */
   | {
       readonly kind: 'rejoin';
       readonly primary: MemberId;
@@ -59,7 +73,11 @@ export type AgentAction =
       /** The end of this member's WAL. */
       readonly walEndLsn: Lsn;
     }
-  /** On the leader of a standby cluster (the member that replicates another cluster, the source): create the standby cluster's slot on the given source server if the slot is missing, start the local server if necessary, and stream from that source server. */
+  /**
+   * On the leader of a standby cluster (the member that replicates another cluster, the source): create the standby
+   * cluster's slot on the given source server if the slot is missing, start the local server if necessary, and stream
+   * from that source server.
+   */
   | {
       readonly kind: 'follow-source';
       readonly host: string;
@@ -68,7 +86,10 @@ export type AgentAction =
       readonly applicationName: string;
       readonly slot: string;
     }
-  /** On the leader of a standby cluster: save any WAL after `forkLsn`, then clone the given server of the source cluster. The existing data is kept until the clone is complete. */
+  /**
+   * On the leader of a standby cluster: save any WAL after `forkLsn`, then clone the given server of the source
+   * cluster. The existing data is kept until the clone is complete.
+   */
   | {
       readonly kind: 'copy-source';
       readonly host: string;
@@ -83,7 +104,10 @@ export type AgentAction =
       readonly from: MemberId;
       readonly host: string;
       readonly port: number;
-      /** The primary's timeline and its history; absent on timeline 1. Before the clone, any local WAL that is not part of this history is saved. */
+      /**
+       * The primary's timeline and its history; absent on timeline 1. Before the clone, any local WAL that is not part
+       * of this history is saved.
+       */
       readonly primaryTimeline?: Omit<WalPosition, 'lsn'>;
     }
   /**
@@ -94,7 +118,10 @@ export type AgentAction =
   /** Alert the operator. An alarm is logged once, and stays active until its cause is gone. */
   | { readonly kind: 'alarm'; readonly code: string }
   | { readonly kind: 'leave' }
-  /** First step of releasing the cluster from Understudy's management: reconfigure the server as an ordinary PostgreSQL server, without a restart. */
+  /**
+   * First step of releasing the cluster from Understudy's management: reconfigure the server as an ordinary PostgreSQL
+   * server, without a restart.
+   */
   | { readonly kind: 'release' }
   /** Last step of releasing the cluster: stop managing the server and leave it running. */
   | { readonly kind: 'end-release' };

@@ -32,10 +32,10 @@ export type AlarmCode =
   | 'source-silent'
   | 'standby-leader-missing'
   | 'store-unheard'
-  | ServerProblemCode;
+  | ServerProblemAlarmCode;
 
 /** Alarms for problems that an agent finds on its own server. None of them triggers a failover. */
-export type ServerProblemCode =
+export type ServerProblemAlarmCode =
   | 'login-refused'
   | 'own-objects-lost'
   | 'replica-damaged'

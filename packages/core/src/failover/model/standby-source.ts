@@ -31,7 +31,11 @@ export interface ObservedSourceCluster {
   readonly faults: readonly SourceServerFault[];
 }
 
-/** Chooses the source server to stream from, or returns null if there is none. Only servers on the newest timeline qualify: a primary on an older timeline has been replaced, and its new WAL may not be part of the source's history. The order of preference is the primary, then the current upstream, then the server with the most WAL. */
+/**
+ * Chooses the source server to stream from, or returns null if there is none. Only servers on the newest timeline
+ * qualify: a primary on an older timeline has been replaced, and its new WAL may not be part of the source's history.
+ * The order of preference is the primary, then the current upstream, then the server with the most WAL.
+ */
 export function chooseSourceServer(
   servers: readonly ObservedSourceServer[],
   currentUpstream: SourceServerAddress | null,
@@ -49,7 +53,11 @@ export function isSameAddress(a: SourceServerAddress, b: SourceServerAddress): b
   return a.host === b.host && a.port === b.port;
 }
 
-/** Returns the LSN at which the local WAL diverged from the upstream's history, or null if it has not diverged. An upstream that is behind on the same timeline, or is on an older timeline, does not count as divergence, because that upstream only has to catch up. */
+/**
+ * Returns the LSN at which the local WAL diverged from the upstream's history, or null if it has not diverged. An
+ * upstream that is behind on the same timeline, or is on an older timeline, does not count as divergence, because that
+ * upstream only has to catch up.
+ */
 export function findForkPoint(localWalEnd: WalPosition, upstreamWalEnd: WalPosition): Lsn | null {
   if (localWalEnd.timeline >= upstreamWalEnd.timeline || isWalAncestor(localWalEnd, upstreamWalEnd)) return null;
   return findLastCommonLsn(localWalEnd, upstreamWalEnd);

@@ -1,6 +1,9 @@
-// Helpers shared by all failover logic: small queries on an agent's view (liveness, eligibility, backoff), and the constructors of decisions.
+// Helpers shared by all failover logic: small queries on an agent's view (liveness, eligibility, backoff), and the
+// constructors of decisions.
 //
-// In the cluster state, `rule` names the primary of the current term (election epoch), its cohort (the synchronous standbys), and the number of acknowledgements that a commit needs (`acks`). `proposal` is the most recently proposed term, and `intent` is a pending operator request.
+// In the cluster state, `rule` names the primary of the current term (election epoch), its cohort (the synchronous
+// standbys), and the number of acknowledgements that a commit needs (`acks`). `proposal` is the most recently proposed
+// term, and `intent` is a pending operator request.
 
 import type {
   ClusterState,
@@ -45,7 +48,10 @@ export function getLocalMemberReport(view: AgentView): MemberReport | null {
   return getMemberReport(view, view.self);
 }
 
-/** Returns the time since the member's last report, measured up to this agent's last synchronization with the store. For a member that has never reported, the time counts from this agent's start. */
+/**
+ * Returns the time since the member's last report, measured up to this agent's last synchronization with the store. For
+ * a member that has never reported, the time counts from this agent's start.
+ */
 export function msSinceLastReport(view: AgentView, id: MemberId): number {
   return msSinceSeen(view, id, view.members[id]?.lastSeenAtMs);
 }
@@ -72,7 +78,7 @@ export function isMemberLive(view: AgentView, id: MemberId, nowMs: number): bool
 }
 
 /** A member counts as lost if it sends no report for `replicaTimeoutMs` multiplied by this number. */
-const MEMBER_LOST_TIMEOUTS = 3;
+const MEMBER_LOST_TIMEOUT_MULTIPLIER = 3;
 
 /**
  * Returns true if the member has not reported for a long time, or has no data of this cluster. Only then may an alarm
@@ -81,10 +87,13 @@ const MEMBER_LOST_TIMEOUTS = 3;
 export function isMemberLost(view: AgentView, id: MemberId): boolean {
   const report = getMemberReport(view, id);
   if (report !== null && (report.server.kind === 'absent' || hasForeignSystemId(view.state, report))) return true;
-  return msSinceLastReport(view, id) >= MEMBER_LOST_TIMEOUTS * view.config.replicaTimeoutMs;
+  return msSinceLastReport(view, id) >= MEMBER_LOST_TIMEOUT_MULTIPLIER * view.config.replicaTimeoutMs;
 }
 
-/** Returns the margin for clock drift. A primary with `acks` 0 is fenced (killed) by its agent when its lease expires. The other members wait for the lease plus this margin before they assume that the primary has stopped. */
+/**
+ * Returns the margin for clock drift. A primary with `acks` 0 is fenced (killed) by its agent when its lease expires.
+ * The other members wait for the lease plus this margin before they assume that the primary has stopped.
+ */
 export function getLeaseClockDriftMarginMs(view: AgentView): number {
   return Math.max(view.config.heartbeatMs, view.config.leaseMs / 4);
 }
@@ -98,7 +107,10 @@ export function isElectionInProgress(state: ClusterState): boolean {
   return getHighestTerm(state) > (state.rule?.term ?? 0);
 }
 
-/** Returns the reported server if it is working as the current term's primary, and otherwise null. The member must be `rule.primary`, and its server must be writing the term's timeline. */
+/**
+ * Returns the reported server if it is working as the current term's primary, and otherwise null. The member must be
+ * `rule.primary`, and its server must be writing the term's timeline.
+ */
 export function getActivePrimary(report: MemberReport | null, rule: QuorumRule): PrimaryServerReport | null {
   if (report === null || report.id !== rule.primary || report.server.kind !== 'primary') return null;
   return report.server.timeline === rule.timeline ? report.server : null;
@@ -112,7 +124,10 @@ export function getWalEndIfDisconnected(server: ReplicaServerReport): WalPositio
   return server.followsAs === null && server.receiver === null ? server.walEnd : null;
 }
 
-/** Returns true for a delayed replica that still has local WAL to replay. PostgreSQL requests more WAL only after replaying all local WAL. Until then the replica may not be streaming, and its end of WAL may be unknown. */
+/**
+ * Returns true for a delayed replica that still has local WAL to replay. PostgreSQL requests more WAL only after
+ * replaying all local WAL. Until then the replica may not be streaming, and its end of WAL may be unknown.
+ */
 export function isDelayingReplay(
   spec: MemberSpec | undefined,
   { receiver, replayLsn, walEnd }: ReplicaServerReport,
@@ -159,7 +174,10 @@ export function listPotentialVoters(view: AgentView, rule: QuorumRule, nowMs: nu
     .sort();
 }
 
-/** Returns true if an election could succeed without the current primary. Check this before starting an election, because starting one fences (kills) the primary. */
+/**
+ * Returns true if an election could succeed without the current primary. Check this before starting an election,
+ * because starting one fences (kills) the primary.
+ */
 export function canReplacePrimary(view: AgentView, rule: QuorumRule, nowMs: number): boolean {
   const voters = listPotentialVoters(view, rule, nowMs);
   return (
@@ -173,7 +191,11 @@ export function hasForeignSystemId(state: ClusterState, report: MemberReport): b
   return state.systemId !== null && report.systemId !== null && report.systemId !== state.systemId;
 }
 
-/** Staggers a step that any agent may take, and returns true once it is this agent's turn. The live members are ordered by name, with `firstMember` in front. The first may act at `sinceMs`, and each further member one heartbeat later. Staggering only avoids needless races; compare-and-swap makes races harmless anyway. */
+/**
+ * Staggers a step that any agent may take, and returns true once it is this agent's turn. The live members are ordered
+ * by name, with `firstMember` in front. The first may act at `sinceMs`, and each further member one heartbeat later.
+ * Staggering only avoids needless races; compare-and-swap makes races harmless anyway.
+ */
 export function hasStaggerDelayElapsed(
   view: AgentView,
   sinceMs: number,
@@ -197,7 +219,10 @@ export function hasRepairBackoffElapsed(view: AgentView, nowMs: number): boolean
   return nowMs - lastAttemptAtMs >= Math.min(30_000, 250 * 2 ** Math.min(attempts, 10));
 }
 
-/** Returns true if the current term began with an automatic failover less than `flapBlockMs` ago. During this cooldown, callers do not replace a primary that still responds, which prevents flapping. */
+/**
+ * Returns true if the current term began with an automatic failover less than `flapBlockMs` ago. During this cooldown,
+ * callers do not replace a primary that still responds, which prevents flapping.
+ */
 export function isInFailoverCooldown(view: AgentView, nowMs: number): boolean {
   return didTermBeginRecently(view, nowMs, trigger => trigger.startsWith('primary-'));
 }

@@ -10,9 +10,15 @@ import type { ObservedSourceCluster } from './standby-source.ts';
 /** A member's newest report, and when this agent received it. */
 export interface ObservedMember {
   readonly report: MemberReport;
-  /** Arrival time of the newest report on this agent's monotonic clock. If the member is idle and has announced a pause before its next report, that pause is added. For the local member, this is the current time. */
+  /**
+   * Arrival time of the newest report on this agent's monotonic clock. If the member is idle and has announced a pause
+   * before its next report, that pause is added. For the local member, this is the current time.
+   */
   readonly lastSeenAtMs: number;
-  /** Like `lastSeenAtMs`, but ignores reports that the member sent while it was receiving no responses from the store. Defaults to `lastSeenAtMs`. */
+  /**
+   * Like `lastSeenAtMs`, but ignores reports that the member sent while it was receiving no responses from the store.
+   * Defaults to `lastSeenAtMs`.
+   */
   readonly lastTwoWayContactAtMs?: number;
 }
 
@@ -24,27 +30,39 @@ export type RepairFailureCause = 'environment' | 'unknown';
 
 /** The state that only the member's own agent has. */
 export interface LocalAgentState {
-  /** The highest term that this member has promised. A promise is a record on disk that the member accepts no WAL from the primaries of lower terms. */
+  /**
+   * The highest term that this member has promised. A promise is a record on disk that the member accepts no WAL from
+   * the primaries of lower terms.
+   */
   readonly promisedTerm: number;
   /**
    * True while the agent runs a long operation. The only actions requested then are promising a new term and fencing
    * (killing) the server.
    */
   readonly busy: boolean;
-  /** The state of the current repair (a start, rewind or clone): the number of failed attempts, the monotonic time at which the last attempt ended, and why that attempt failed. Reset on success. */
+  /**
+   * The state of the current repair (a start, rewind or clone): the number of failed attempts, the monotonic time at
+   * which the last attempt ended, and why that attempt failed. Reset on success.
+   */
   readonly repair: {
     readonly attempts: number;
     readonly lastAttemptAtMs: number;
     readonly failureCause: RepairFailureCause;
   };
-  /** Monotonic time at which this agent started. The silence of other members is counted from this time at the earliest. */
+  /**
+   * Monotonic time at which this agent started. The silence of other members is counted from this time at the earliest.
+   */
   readonly startedAtMs: number;
   /**
    * Monotonic time at which the last confirmed lease renewal was *sent*. The lease of a primary with `acks` 0 counts
    * from this time.
    */
   readonly leaseRenewalSentAtMs: number;
-  /** On a primary: the insert LSN recorded after the server started or was promoted. Clients may use the primary in this term only after the cohort has flushed up to that LSN, which sets `confirmed`. See the `begin-confirm` and `confirm` actions. */
+  /**
+   * On a primary: the insert LSN recorded after the server started or was promoted. Clients may use the primary in this
+   * term only after the cohort has flushed up to that LSN, which sets `confirmed`. See the `begin-confirm` and
+   * `confirm` actions.
+   */
   readonly startupBarrier: {
     readonly term: number;
     readonly barrierLsn: bigint;
@@ -58,7 +76,8 @@ export interface LocalAgentState {
   readonly appliedSynchronousNames: { readonly names: string; readonly lsn: bigint } | null;
   /**
    * When this agent observed certain events, on its monotonic clock.
-   * - `proposalAtMs`, `ruleAtMs`, `intentAtMs`: when it first saw the current proposal, the current rule's term, and the pending operator request. Each is the agent's start time if the item already existed then.
+   * - `proposalAtMs`, `ruleAtMs`, `intentAtMs`: when it first saw the current proposal, the current rule's term, and
+   *   the pending operator request. Each is the agent's start time if the item already existed then.
    * - `primaryActiveAtMs`: when it last saw a report in which the rule's primary was active (see `getActivePrimary`).
    */
   readonly observed: {
@@ -75,9 +94,15 @@ export interface LocalAgentState {
    * walreceiver last streamed in the current term.
    */
   readonly lastStreamedAtMs: Readonly<Record<MemberId, number>>;
-  /** On a cascading replica: when its configured upstream was last seen streaming in the current term, and when this replica last switched to a different upstream. Both are monotonic times. */
+  /**
+   * On a cascading replica: when its configured upstream was last seen streaming in the current term, and when this
+   * replica last switched to a different upstream. Both are monotonic times.
+   */
   readonly cascade: { readonly upstreamStreamedAtMs: number; readonly followingSinceMs: number };
-  /** The highest flush LSN that this term's primary has reported. An asynchronous failover estimates its data loss from this LSN. */
+  /**
+   * The highest flush LSN that this term's primary has reported. An asynchronous failover estimates its data loss from
+   * this LSN.
+   */
   readonly primaryFlush: { readonly term: number; readonly lsn: bigint } | null;
   /**
    * True if every router has reported that no transaction is open on the primary, as a switchover requires. False while
@@ -86,15 +111,24 @@ export interface LocalAgentState {
   readonly routersDrained: boolean;
   /** Names of the managed physical slots (understudy_*) on this server, or null while unknown. */
   readonly managedSlots: readonly string[] | null;
-  /** On a replica: the logical failover slots that remain from when this server was the primary. Such a slot retains WAL forever, and prevents the primary's slot of the same name from being synchronized. */
+  /**
+   * On a replica: the logical failover slots that remain from when this server was the primary. Such a slot retains WAL
+   * forever, and prevents the primary's slot of the same name from being synchronized.
+   */
   readonly leftoverFailoverSlots: readonly string[];
   /** When each member last reported a full disk. Members that never did are absent. */
   readonly diskFullAtMs?: Readonly<Record<MemberId, number>>;
   /** True if the local data is corrupt and must be cloned again. */
   readonly isDamaged?: boolean;
-  /** True if the server has already been reconfigured to run without Understudy, after an operator released the cluster from management. */
-  readonly isReleased: boolean;
-  /** In a standby cluster: this agent's last observation of the source (the cluster that is being replicated). Null or absent before the first observation. */
+  /**
+   * True if the server has already been reconfigured to run without Understudy, after an operator released the cluster
+   * from management.
+   */
+  readonly isReconfiguredAsUnmanaged: boolean;
+  /**
+   * In a standby cluster: this agent's last observation of the source (the cluster that is being replicated). Null or
+   * absent before the first observation.
+   */
   readonly sourceCluster?: ObservedSourceCluster | null;
 }
 
@@ -102,14 +136,19 @@ export interface LocalAgentState {
 export interface AgentView {
   readonly self: MemberId;
   readonly config: FailoverConfig;
-  /** The newest cluster state that this agent has received. It may be stale, in which case compare-and-swap rejects any change derived from it. */
+  /**
+   * The newest cluster state that this agent has received. It may be stale, in which case compare-and-swap rejects any
+   * change derived from it.
+   */
   readonly state: ClusterState;
   readonly members: Readonly<Record<MemberId, ObservedMember>>;
   readonly local: LocalAgentState;
   /**
-   * The monotonic time as of which `state` and `members` are known to be current. This is the *send* time of the newest request that the store has answered.
+   * The monotonic time as of which `state` and `members` are known to be current. This is the *send* time of the newest
+   * request that the store has answered.
    *
-   * The silence of other members is measured up to this time rather than up to now, so an agent that has lost the store declares no member dead. Losing the store does not demote a primary, except with `acks` 0.
+   * The silence of other members is measured up to this time rather than up to now, so an agent that has lost the store
+   * declares no member dead. Losing the store does not demote a primary, except with `acks` 0.
    */
   readonly storeSyncedAtMs: number;
   /**

@@ -56,7 +56,11 @@ export function nextMemberMoveStep(
   return { kind: 'remove', member: from };
 }
 
-/** Returns the members with their configured upstreams (`follows`) updated for a move. Replicas that streamed from the old member now stream from the new member. If the new member itself streamed from the old member, it inherits the old member's upstream. */
+/**
+ * Returns the members with their configured upstreams (`follows`) updated for a move. Replicas that streamed from the
+ * old member now stream from the new member. If the new member itself streamed from the old member, it inherits the old
+ * member's upstream.
+ */
 export function reassignCascadingReplicas(
   members: ClusterState['members'],
   { from, to }: MemberMoveRequest,

@@ -1,29 +1,40 @@
 // Releases a cluster from Understudy's management, leaving its servers running as ordinary PostgreSQL servers.
 //
-// In the cluster state, `released.done` lists the members that have finished their part. `rule` names the primary, and is `established` once the last failover has completed.
+// In the cluster state, `released.done` lists the members that have finished their part. `rule` names the primary, and
+// is `established` once the last failover has completed.
 
-import type { ClusterReleaseProgress, ClusterState } from '../../cluster/index.ts';
+import type { ClusterState, ReleaseCommandProgress } from '../../cluster/index.ts';
 import type { AgentDecision } from '../model/action.ts';
 import type { AgentView } from '../model/view.ts';
 import { createDecision, createStateChangeDecision, isElectionInProgress } from '../model/view-queries.ts';
 import { buildRollingRestartView, type LiveMemberReports } from './restart-view.ts';
 
-/** Returns this member's next step in releasing the cluster; the agent makes no other decisions meanwhile. Each member reconfigures its server, adds itself to `done` in the store, and stops managing the server. The primary goes first, because its new access rules determine how the replicas must be configured to connect to it. */
-export function decideClusterReleaseStep(view: AgentView, { done }: ClusterReleaseProgress): readonly AgentDecision[] {
+/**
+ * Returns this member's next step in releasing the cluster; the agent makes no other decisions meanwhile. Each member
+ * reconfigures its server, adds itself to `done` in the store, and stops managing the server. The primary goes first,
+ * because its new access rules determine how the replicas must be configured to connect to it.
+ */
+export function decideReleaseFromManagement(
+  view: AgentView,
+  { done }: ReleaseCommandProgress,
+): readonly AgentDecision[] {
   const { state, self, local } = view;
   if (local.busy) return [];
   const primary = state.rule?.primary ?? null;
   if (done.includes(self))
     return [createDecision({ kind: 'end-release' }, 'This server continues without Understudy.')];
   if (primary !== null && primary !== self && !done.includes(primary)) return [];
-  if (!local.isReleased)
+  if (!local.isReconfiguredAsUnmanaged)
     return [createDecision({ kind: 'release' }, 'An operator released the cluster: stop managing this server.')];
   const nextState = { ...state, released: { ...state.released!, done: [...done, self].sort() } };
   return [createStateChangeDecision(nextState, `${self} continues without Understudy.`, { member: self })];
 }
 
-/** Returns why the cluster cannot be released now, or null if it can. Every member must be healthy, because no agent will be left afterwards to reconnect an absent or diverged member to the primary. */
-export function findClusterReleaseBlocker(state: ClusterState, reports: LiveMemberReports): string | null {
+/**
+ * Returns why the cluster cannot be released now, or null if it can. Every member must be healthy, because no agent
+ * will be left afterwards to reconnect an absent or diverged member to the primary.
+ */
+export function findReleaseCommandBlocker(state: ClusterState, reports: LiveMemberReports): string | null {
   const { primary, members } = buildRollingRestartView(state, reports, { kind: 'postmasters', startedAtMs: {} });
   if (isElectionInProgress(state) || state.rule?.established !== true) return 'an election is in progress';
   const leaving = Object.values(state.members).find(({ lifecycle }) => lifecycle === 'leaving');

@@ -1,6 +1,8 @@
-// Condenses the cluster state and the members' reports into a `RollingRestartView`. That view is used to plan a rolling restart, to move a member, and to release a cluster from management.
+// Condenses the cluster state and the members' reports into a `RollingRestartView`. That view is used to plan a rolling
+// restart, to move a member, and to release a cluster from management.
 //
-// The `rule` in the state names the primary of the current term (election epoch) and its cohort (the synchronous standbys). The rule is `established` once the last failover has completed.
+// The `rule` in the state names the primary of the current term (election epoch) and its cohort (the synchronous
+// standbys). The rule is `established` once the last failover has completed.
 
 import type { ClusterState, MemberId, MemberReport, MemberSpec, QuorumRule } from '../../cluster/index.ts';
 import { parseAnyApplicationName } from '../../cluster/index.ts';
@@ -15,7 +17,7 @@ import { shouldBeSyncStandby } from '../replication/zones.ts';
 import type { RollingRestartMember, RollingRestartView } from './rolling-restart.ts';
 
 /** Which servers a rolling restart applies to. */
-export type RestartScope =
+export type RollingRestartScope =
   /** Servers that have settings pending a restart. */
   | { readonly kind: 'pending' }
   /** Servers that run a different minor version from the installed one. */
@@ -30,7 +32,7 @@ export type LiveMemberReports = ReadonlyMap<MemberId, MemberReport>;
 export function buildRollingRestartView(
   state: ClusterState,
   reports: LiveMemberReports,
-  scope: RestartScope,
+  scope: RollingRestartScope,
 ): RollingRestartView {
   const { rule } = state;
   const specs = Object.values(state.members).filter(({ lifecycle }) => lifecycle === 'member');
@@ -41,7 +43,7 @@ export function buildRollingRestartView(
     primary: writablePrimary,
     acks: rule?.acks ?? 0,
     usesQuorum: state.durability.mode === 'quorum',
-    members: rule === null ? [] : specs.map(spec => toRestartCandidate(state, rule, spec, reports, scope)),
+    members: rule === null ? [] : specs.map(spec => toRollingRestartMember(state, rule, spec, reports, scope)),
   };
 }
 
@@ -54,12 +56,12 @@ function isAcceptingWrites(state: ClusterState, rule: QuorumRule, report: Member
   );
 }
 
-function toRestartCandidate(
+function toRollingRestartMember(
   state: ClusterState,
   rule: QuorumRule,
   spec: MemberSpec,
   reports: LiveMemberReports,
-  scope: RestartScope,
+  scope: RollingRestartScope,
 ): RollingRestartMember {
   const report = reports.get(spec.id);
   const healthProblem =
@@ -74,12 +76,12 @@ function toRestartCandidate(
     isSyncStandby: rule.cohort.includes(spec.id),
     isElectable: canBecomePrimary(spec),
     limits: report?.limits ?? null,
-    hasReplayedPrimaryLimits: hasReplayedPrimaryStart(report, reports.get(rule.primary)),
+    hasReplayedPrimaryLimits: hasReplayedPrimaryStartup(report, reports.get(rule.primary)),
   };
 }
 
 /** Returns a message if the report does not show yet whether the member needs a restart, and otherwise null. */
-function describeMissingRestartInfo(scope: RestartScope, report: MemberReport): string | null {
+function describeMissingRestartInfo(scope: RollingRestartScope, report: MemberReport): string | null {
   return scope.kind === 'pending' && report.pendingRestart === undefined ? 'not checked yet' : null;
 }
 
@@ -101,7 +103,7 @@ function describeHealthProblem(
   return rule.cohort.includes(spec.id) || !shouldBeSyncStandby(state, rule, spec) ? null : 'not in the cohort yet';
 }
 
-function needsRestart(scope: RestartScope, report: MemberReport): boolean {
+function needsRestart(scope: RollingRestartScope, report: MemberReport): boolean {
   switch (scope.kind) {
     case 'pending':
       return (report.pendingRestart ?? []).length > 0;
@@ -118,8 +120,12 @@ function runsOutdatedVersion({ serverVersion, installedVersion = null }: MemberR
   return serverVersion !== null && installedVersion !== null && serverVersion !== installedVersion;
 }
 
-/** Returns false if the replica has not yet replayed up to `openLsn`, and true otherwise. The primary logs its values of settings such as max_connections at startup, before its `openLsn`. Until the replica has replayed that record, its own settings must be at least the primary's previous values. */
-function hasReplayedPrimaryStart(replica: MemberReport | undefined, primary: MemberReport | undefined): boolean {
+/**
+ * Returns false if the replica has not yet replayed up to `openLsn`, and true otherwise. The primary logs its values of
+ * settings such as max_connections at startup, before its `openLsn`. Until the replica has replayed that record, its
+ * own settings must be at least the primary's previous values.
+ */
+function hasReplayedPrimaryStartup(replica: MemberReport | undefined, primary: MemberReport | undefined): boolean {
   if (replica?.server.kind !== 'replica') return true;
   const openLsn = primary?.openLsn ?? null;
   return openLsn === null || (replica.server.replayLsn !== null && replica.server.replayLsn >= openLsn);
@@ -130,7 +136,10 @@ export function toMajorVersion(version: number): number {
   return Math.floor(version / 10_000);
 }
 
-/** Returns the first member whose installed binaries have a different major version from its running server, or null if there is none. After a restart, those binaries could not open the member's data directory. */
+/**
+ * Returns the first member whose installed binaries have a different major version from its running server, or null if
+ * there is none. After a restart, those binaries could not open the member's data directory.
+ */
 export function findMajorVersionMismatch(
   reports: LiveMemberReports,
 ): { readonly id: MemberId; readonly running: number; readonly installed: number } | null {

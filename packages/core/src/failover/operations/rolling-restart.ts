@@ -4,7 +4,7 @@
 // replica's limits (`HOT_STANDBY_SETTINGS`, such as max_connections) must never be below its primary's, so raised
 // limits reach the replicas first and lowered limits reach the primary first.
 
-import type { HotStandbyLimits, MemberId } from '../../cluster/index.ts';
+import type { HotStandbySettingValues, MemberId } from '../../cluster/index.ts';
 import { HOT_STANDBY_SETTINGS } from '../../cluster/index.ts';
 
 /** The state of one member, as far as it matters for a rolling restart. */
@@ -12,13 +12,17 @@ export interface RollingRestartMember {
   readonly id: MemberId;
   /** True if the member's server is in the restart's scope and has not been restarted yet. */
   readonly needsRestart: boolean;
-  /** True if the member runs no operation other than a reconfiguration, and is working in its role. A primary must accept writes. A replica must be streaming the current primary's WAL, and be a synchronous standby if it is meant to be one. */
+  /**
+   * True if the member runs no operation other than a reconfiguration, and is working in its role. A primary must
+   * accept writes. A replica must be streaming the current primary's WAL, and be a synchronous standby if it is meant
+   * to be one.
+   */
   readonly isHealthy: boolean;
   /** Why the member is not healthy, for display. Null if it is. */
   readonly healthProblem: string | null;
   readonly isSyncStandby: boolean;
   readonly isElectable: boolean;
-  readonly limits: HotStandbyLimits | null;
+  readonly limits: HotStandbySettingValues | null;
   /** False for a replica that has not yet replayed the WAL record in which the primary logged its limits at startup. */
   readonly hasReplayedPrimaryLimits: boolean;
 }
@@ -47,9 +51,11 @@ export type RestartStep =
   | { readonly kind: 'done' };
 
 /**
- * Returns the next step of a rolling restart. The step depends only on the view, so an interrupted restart can be resumed.
+ * Returns the next step of a rolling restart. The step depends only on the view, so an interrupted restart can be
+ * resumed.
  *
- * No step takes down a replica that commits depend on. No step restarts a replica with a limit below the primary's, because PostgreSQL would refuse to start. A primary whose limits are being lowered restarts first, in place.
+ * No step takes down a replica that commits depend on. No step restarts a replica with a limit below the primary's,
+ * because PostgreSQL would refuse to start. A primary whose limits are being lowered restarts first, in place.
  */
 export function nextRestartStep(view: RollingRestartView): RestartStep {
   const primaryMember = view.members.find(({ id }) => id === view.primary);
@@ -68,7 +74,11 @@ export function nextRestartStep(view: RollingRestartView): RestartStep {
   return { kind: 'done' };
 }
 
-/** Returns the member with the limits that it will actually start with. If a replica's configured limit is below the primary's value, the agent raises the limit to that value at startup. If the primary has yet to be restarted, its value is taken to be the lower of its running and configured values. */
+/**
+ * Returns the member with the limits that it will actually start with. If a replica's configured limit is below the
+ * primary's value, the agent raises the limit to that value at startup. If the primary has yet to be restarted, its
+ * value is taken to be the lower of its running and configured values.
+ */
 function withRaisedLimits(
   member: RollingRestartMember,
   primaryMember: RollingRestartMember | undefined,
@@ -92,7 +102,11 @@ function restartReplica(view: RollingRestartView, member: RollingRestartMember):
   return { kind: 'restart', member: member.id };
 }
 
-/** Returns true if the replica can restart without waiting for replay. A replica refuses to start with a limit below the last value that it has replayed from the primary. A replica whose limits are being lowered must therefore first replay the primary's new, lower values. That takes longest on a delayed replica. */
+/**
+ * Returns true if the replica can restart without waiting for replay. A replica refuses to start with a limit below the
+ * last value that it has replayed from the primary. A replica whose limits are being lowered must therefore first
+ * replay the primary's new, lower values. That takes longest on a delayed replica.
+ */
 function canStartWithConfiguredLimits(member: RollingRestartMember): boolean {
   return (
     member.hasReplayedPrimaryLimits ||
@@ -130,7 +144,10 @@ function restartInPlace(view: RollingRestartView, primaryMember: RollingRestartM
   return { kind: 'refused', reason };
 }
 
-/** Returns true if at least `acks` synchronous standbys remain without `excludedMember`, which is about to be restarted or promoted. */
+/**
+ * Returns true if at least `acks` synchronous standbys remain without `excludedMember`, which is about to be restarted
+ * or promoted.
+ */
 function keepsCommitQuorum(
   { usesQuorum, acks, members }: RollingRestartView,
   excludedMember: RollingRestartMember,

@@ -18,11 +18,14 @@ import {
   isDiskFull,
   isInFailoverCooldown,
 } from '../model/view-queries.ts';
-import { startSwitchoverElection } from '../operations/intents.ts';
+import { startSwitchoverElection } from '../operations/operator-requests.ts';
 import { formatSynchronousStandbyNames } from '../replication/synchronous-names.ts';
 
-/** If no replica can replace a hung primary, the primary is restarted after `hangTimeoutMs` multiplied by this number. The wait is long because a restart runs crash recovery and disconnects every client. */
-const LAST_RESORT_HANG_TIMEOUTS = 10;
+/**
+ * If no replica can replace a hung primary, the primary is restarted after `hangTimeoutMs` multiplied by this number.
+ * The wait is long because a restart runs crash recovery and disconnects every client.
+ */
+const LAST_RESORT_HANG_TIMEOUT_MULTIPLIER = 10;
 
 /**
  * Returns the next step when this member is the rule's primary but its server is not yet, or no longer, running as the
@@ -89,7 +92,8 @@ function promoteReplica(
     return [createDecision({ kind: 'isolate' }, `This member leads term ${rule.term}: stop streaming.`)];
   const walEnd = getWalEndIfDisconnected(server);
   if (walEnd === null || !isPrimaryLeaseValid(view, rule, nowMs)) return [];
-  // This server has already been on the rule's timeline. Promoting it onto that timeline again would create two histories with the same number, so start an election, which allocates a new timeline.
+  // This server has already been on the rule's timeline. Promoting it onto that timeline again would create two
+  // histories with the same number, so start an election, which allocates a new timeline.
   if (walEnd.timeline >= rule.timeline)
     return [
       startElection(
@@ -167,7 +171,7 @@ function handleHungPrimary(
   const reason = `PostgreSQL on the primary has not answered for ${Math.round(unresponsiveForMs)} ms.`;
   if (canReplacePrimary(view, rule, nowMs))
     return [startElection(view, 'primary-unresponsive', unresponsiveForMs, reason)];
-  return unresponsiveForMs >= LAST_RESORT_HANG_TIMEOUTS * view.config.hangTimeoutMs
+  return unresponsiveForMs >= LAST_RESORT_HANG_TIMEOUT_MULTIPLIER * view.config.hangTimeoutMs
     ? [createDecision({ kind: 'fence' }, `${reason} No replica can take over: restart it.`)]
     : [];
 }
@@ -185,7 +189,11 @@ function handleFailingDisk(
   return replacePrimaryOrAlarm(view, rule, nowMs, server.forMs, reason, 'primary-failing');
 }
 
-/** Handles a full disk on the primary by starting an election if a replica has free space. Otherwise the primary keeps its role and an alarm is raised: reads still work, and writers get PostgreSQL's own error. Returns null if the disk is not full, or has been full only briefly. */
+/**
+ * Handles a full disk on the primary by starting an election if a replica has free space. Otherwise the primary keeps
+ * its role and an alarm is raised: reads still work, and writers get PostgreSQL's own error. Returns null if the disk
+ * is not full, or has been full only briefly.
+ */
 export function handlePrimaryDiskFull(view: AgentView, rule: QuorumRule, nowMs: number): AgentDecision | null {
   const diskFullForMs = getLocalMemberReport(view)?.diskFullForMs;
   if (diskFullForMs === undefined) return null;
@@ -194,7 +202,8 @@ export function handlePrimaryDiskFull(view: AgentView, rule: QuorumRule, nowMs: 
   if (!canReplacePrimary(view, rule, nowMs)) return createAlarmDecision('primary-disk-full');
   const { hangTimeoutMs } = view.config;
   if (diskFullForMs < hangTimeoutMs) return null;
-  // Do not fail over if all other members also had a full disk a moment ago. The members then probably share one disk, so a failover would not help.
+  // Do not fail over if all other members also had a full disk a moment ago. The members then probably share one disk,
+  // so a failover would not help.
   const wereOthersRecentlyFull = Object.keys(view.state.members).every(
     id => id === view.self || nowMs - (view.local.diskFullAtMs?.[id] ?? Number.NEGATIVE_INFINITY) < 2 * hangTimeoutMs,
   );

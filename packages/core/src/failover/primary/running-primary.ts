@@ -4,7 +4,7 @@
 // cluster state.
 
 import type { ClusterState, MemberId, PrimaryServerReport, QuorumRule } from '../../cluster/index.ts';
-import { startElectionIfTermStalled } from '../election/triggers.ts';
+import { retryElectionIfPromotionStalled } from '../election/triggers.ts';
 import type { AgentDecision } from '../model/action.ts';
 import { createAlarmDecision } from '../model/alarms.ts';
 import type { AgentView } from '../model/view.ts';
@@ -14,12 +14,15 @@ import {
   getMemberReport,
   msSinceLastReport,
 } from '../model/view-queries.ts';
-import { handleOperatorRequest } from '../operations/intents.ts';
+import { handleOperatorRequest } from '../operations/operator-requests.ts';
 import { countMembersFlushedTo, reconcileSyncStandbys, setSynchronousStandbyNames } from '../replication/cohort.ts';
 import { isSameSyncQuorum } from '../replication/cohort-plan.ts';
 import { parseSyncQuorum } from '../replication/synchronous-names.ts';
 
-/** Returns the next steps for the primary of the current term. In order of priority: make sure that the cohort has the primary's earlier commits, handle operator requests, and update the cohort. */
+/**
+ * Returns the next steps for the primary of the current term. In order of priority: make sure that the cohort has the
+ * primary's earlier commits, handle operator requests, and update the cohort.
+ */
 export function runAsPrimary(
   view: AgentView,
   rule: QuorumRule,
@@ -36,7 +39,11 @@ export function runAsPrimary(
   return [...cohortSteps, ...removeDepartedMember(view, rule), ...leavingAlarms];
 }
 
-/** Waits until `acks` cohort members have flushed all WAL that the primary had when it started or was promoted. Until then, a commit that is visible on the primary could still be lost in the next failover (figure 8 of the Raft paper). Returns null once the wait is over and the `confirm` action has reported this to the routers. */
+/**
+ * Waits until `acks` cohort members have flushed all WAL that the primary had when it started or was promoted. Until
+ * then, a commit that is visible on the primary could still be lost in the next failover (figure 8 of the Raft paper).
+ * Returns null once the wait is over and the `confirm` action has reported this to the routers.
+ */
 function confirmEarlierCommits(
   view: AgentView,
   rule: QuorumRule,
@@ -57,7 +64,7 @@ function confirmEarlierCommits(
   if (!rule.established && (appliedQuorum === null || !isSameSyncQuorum(appliedQuorum, rule)))
     return [setSynchronousStandbyNames(rule, rule, `The synchronous replicas do not match term ${rule.term}.`)];
   if (flushedCount < rule.acks || server.flushLsn < barrier.barrierLsn) {
-    const electionDecision = startElectionIfTermStalled(view, rule, nowMs);
+    const electionDecision = retryElectionIfPromotionStalled(view, rule, nowMs);
     if (electionDecision !== null) return [electionDecision];
     return barrier.confirmed ? null : rule.established ? reconcileSyncStandbys(view, rule, server, nowMs) : [];
   }
@@ -93,7 +100,10 @@ function buildEstablishedState(
   return { ...state, rule: { ...rule, established: true, before: [] }, history };
 }
 
-/** Removes a leaving member from the cluster state once that member is out of the cohort and has stopped. Its replication slots are dropped afterwards. */
+/**
+ * Removes a leaving member from the cluster state once that member is out of the cohort and has stopped. Its
+ * replication slots are dropped afterwards.
+ */
 export function removeDepartedMember(view: AgentView, rule: QuorumRule): readonly AgentDecision[] {
   const departed = Object.values(view.state.members).find(
     spec => spec.lifecycle === 'leaving' && spec.id !== rule.primary && hasLeft(view, rule, spec.id),

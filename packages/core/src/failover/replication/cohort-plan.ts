@@ -20,17 +20,27 @@ export type SyncQuorumChangeStep =
   | { readonly kind: 'done' };
 
 /**
- * Returns true if every set of replicas that can acknowledge a commit under `inPostgres` intersects every set that can elect a primary under `inStore`.
+ * Returns true if every set of replicas that can acknowledge a commit under `inPostgres` intersects every set that can
+ * elect a primary under `inStore`.
  *
- * PostgreSQL's cohort must be a subset of the store's, even if a higher `acks` would compensate for an extra member. The reason is that walsenders reload the configuration one by one. Suppose that a later change removes the extra member and lowers `acks`. One walsender may already use the lower `acks` while the extra member's walsender still counts as synchronous, so the extra member's acknowledgement could complete a commit. (SyncRepGetCandidateStandbys in syncrep.c uses each walsender's own priority, but takes the required count from the walsender that wakes the waiting backends.)
+ * PostgreSQL's cohort must be a subset of the store's, even if a higher `acks` would compensate for an extra member.
+ * The reason is that walsenders reload the configuration one by one. Suppose that a later change removes the extra
+ * member and lowers `acks`. One walsender may already use the lower `acks` while the extra member's walsender still
+ * counts as synchronous, so the extra member's acknowledgement could complete a commit. (SyncRepGetCandidateStandbys in
+ * syncrep.c uses each walsender's own priority, but takes the required count from the walsender that wakes the waiting
+ * backends.)
  */
-export function isStoredQuorumSafeFor(inStore: SyncQuorum, inPostgres: SyncQuorum): boolean {
+export function doElectionAndCommitQuorumsOverlap(inStore: SyncQuorum, inPostgres: SyncQuorum): boolean {
   if (inStore.acks === 0) return true;
   return inPostgres.acks >= inStore.acks && inPostgres.cohort.every(id => inStore.cohort.includes(id));
 }
 
-/** Returns true if every set of voters that can elect a primary under `to` can also do so under `from`. The store can then be changed without waiting for replicas to flush, because each commit acknowledged so far will still be on at least one voter of any election. */
-export function requiresAtLeastSameVoters(from: SyncQuorum, to: SyncQuorum): boolean {
+/**
+ * Returns true if every set of voters that can elect a primary under `to` can also do so under `from`. The store can
+ * then be changed without waiting for replicas to flush, because each commit acknowledged so far will still be on at
+ * least one voter of any election.
+ */
+export function isElectionQuorumAtLeastAsStrict(from: SyncQuorum, to: SyncQuorum): boolean {
   if (to.acks === 0) return true;
   if (from.acks === 0) return false;
   const droppedCount = from.cohort.filter(id => !to.cohort.includes(id)).length;
@@ -55,10 +65,10 @@ export function nextSyncQuorumChangeStep(
 ): SyncQuorumChangeStep {
   if (isSameSyncQuorum(inStore, target))
     return isSameSyncQuorum(inPostgres, target) ? { kind: 'done' } : { kind: 'postgres', quorum: target };
-  if (requiresAtLeastSameVoters(inStore, target) && isStoredQuorumSafeFor(target, inPostgres))
+  if (isElectionQuorumAtLeastAsStrict(inStore, target) && doElectionAndCommitQuorumsOverlap(target, inPostgres))
     return { kind: 'store', quorum: target, waitsForFlush: false };
   if (isSameSyncQuorum(inPostgres, target)) return { kind: 'store', quorum: target, waitsForFlush: true };
-  if (isStoredQuorumSafeFor(inStore, target)) return { kind: 'postgres', quorum: target };
+  if (doElectionAndCommitQuorumsOverlap(inStore, target)) return { kind: 'postgres', quorum: target };
   const cohort = [...new Set([...inStore.cohort, ...target.cohort])].sort();
   return { kind: 'store', quorum: { cohort, acks: Math.min(inStore.acks, target.acks) }, waitsForFlush: false };
 }

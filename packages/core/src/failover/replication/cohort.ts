@@ -37,7 +37,10 @@ export function countMembersFlushedTo(
   return cohort.filter(id => (streaming.get(id)?.flushLsn ?? -1n) >= lsn).length;
 }
 
-/** Returns the cohort and `acks` that the primary should have. The cohort consists of its current members that have not been absent too long, plus the streaming replicas that have caught up. */
+/**
+ * Returns the cohort and `acks` that the primary should have. The cohort consists of its current members that have not
+ * been absent too long, plus the streaming replicas that have caught up.
+ */
 export function computeDesiredSyncQuorum(
   view: AgentView,
   rule: QuorumRule,
@@ -70,19 +73,21 @@ export function computeDesiredSyncQuorum(
     )
     .sort();
   const cohort = filterSyncStandbysByZone(view.state, rule.primary, eligible);
-  // If no replica is usable and the `whenAlone` setting is `block`, the current cohort is left in place, so that writes wait until a replica returns. Absent members stay in the cohort, but members excluded by their configuration or zone are dropped.
-  const currentEligible = filterSyncStandbysByZone(
+  // If no replica is usable and the `whenAlone` setting is `block`, the current cohort is left in place, so that writes
+  // wait until a replica returns. Absent members stay in the cohort, but members excluded by their configuration or
+  // zone are dropped.
+  const eligibleCurrentMembers = filterSyncStandbysByZone(
     view.state,
     rule.primary,
     rule.cohort.filter(id => canBeSyncStandby(members[id])),
   );
   const hasNoUsableStandby =
     cohort.length === 0 ||
-    !filterSyncStandbysByZone(view.state, rule.primary, [...cohort, ...currentEligible]).some(id =>
+    !filterSyncStandbysByZone(view.state, rule.primary, [...cohort, ...eligibleCurrentMembers]).some(id =>
       cohort.includes(id),
     );
   if (hasNoUsableStandby && durability.whenAlone === 'block')
-    return { cohort: currentEligible, acks: Math.min(rule.acks, currentEligible.length) };
+    return { cohort: eligibleCurrentMembers, acks: Math.min(rule.acks, eligibleCurrentMembers.length) };
   return { cohort, acks: Math.min(durability.acks, cohort.length) };
 }
 

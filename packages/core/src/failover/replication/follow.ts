@@ -1,6 +1,10 @@
-// Keeps a replica streaming in the current term (election epoch). The replica takes the least disruptive step that works: start the server, point it at its upstream, rewind it if its WAL has diverged, or clone it again.
+// Keeps a replica streaming in the current term (election epoch). The replica takes the least disruptive step that
+// works: start the server, point it at its upstream, rewind it if its WAL has diverged, or clone it again.
 //
-// The `rule` in the cluster state names the term's primary and its cohort (the synchronous standbys). The term is `established` once enough of the cohort has caught up with the newly promoted primary. In a replica's report, `followsAs` is the application_name that the replica streams under, or null if it has no upstream. That name includes the term.
+// The `rule` in the cluster state names the term's primary and its cohort (the synchronous standbys). The term is
+// `established` once enough of the cohort has caught up with the newly promoted primary. In a replica's report,
+// `followsAs` is the application_name that the replica streams under, or null if it has no upstream. That name includes
+// the term.
 
 import type {
   MemberId,
@@ -35,19 +39,27 @@ import {
   isMemberLive,
 } from '../model/view-queries.ts';
 import { memberSlotName } from './slots.ts';
-import { chooseCloneUpstream, chooseStreamSource, type StreamSource } from './upstream.ts';
+import { chooseCloneUpstream, chooseStreamingUpstream, type UpstreamChoice } from './upstream.ts';
 
-/** A replica is cloned again if a healthy primary sends it no WAL for `replicaTimeoutMs` multiplied by this number. The primary is then assumed to have removed the WAL that the replica needs. */
-export const NO_WAL_TIMEOUT_FACTOR = 6;
+/**
+ * A replica is cloned again if a healthy primary sends it no WAL for `replicaTimeoutMs` multiplied by this number. The
+ * primary is then assumed to have removed the WAL that the replica needs.
+ */
+export const WAL_WAIT_TIMEOUT_MULTIPLIER = 6;
 
-/** How many times a cascading replica tries to take its initial clone from its configured upstream before it clones the primary instead. */
+/**
+ * How many times a cascading replica tries to take its initial clone from its configured upstream before it clones the
+ * primary instead.
+ */
 const MAX_UPSTREAM_CLONE_ATTEMPTS = 2;
 
 /** Returns the next steps that make this member a replica of the current term's primary. */
 export function followPrimary(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
   const steps = chooseFollowSteps(view, rule, nowMs);
   if (!isDiskFull(getLocalMemberReport(view))) return steps;
-  // On a full disk, skip any clone or rewind: it would fail, whereas the existing data can still serve reads. An initial clone is still allowed, because the disk may be filled by files from an earlier attempt, which the next attempt removes.
+  // On a full disk, skip any clone or rewind: it would fail, whereas the existing data can still serve reads. An
+  // initial clone is still allowed, because the disk may be filled by files from an earlier attempt, which the next
+  // attempt removes.
   const hasData = getLocalMemberReport(view)?.server.kind !== 'absent';
   return [
     createAlarmDecision('replica-disk-full'),
@@ -107,7 +119,10 @@ function recloneCorruptReplica(
   return [cloneFromMember(view, rule.primary, 'Its own data is damaged.'), ...alarmIfRepairFailing(view)];
 }
 
-/** Starts the server without an upstream. Only a running server can report where its WAL ends, and that position determines whether a rewind is needed. */
+/**
+ * Starts the server without an upstream. Only a running server can report where its WAL ends, and that position
+ * determines whether a rewind is needed.
+ */
 function startReplica(
   view: AgentView,
   rule: QuorumRule,
@@ -116,7 +131,8 @@ function startReplica(
 ): readonly AgentDecision[] {
   const { attempts, failureCause } = view.local.repair;
   if (!hasRepairBackoffElapsed(view, nowMs)) return alarmIfRepairFailing(view);
-  // Clients must wait until the cohort has caught up with the new primary. A member outside the cohort delays its start so as not to slow the cohort down.
+  // Clients must wait until the cohort has caught up with the new primary. A member outside the cohort delays its start
+  // so as not to slow the cohort down.
   const isTermBeingEstablished =
     !rule.established && nowMs - view.local.observed.ruleAtMs < view.config.electionTimeoutMs / 2;
   if (isTermBeingEstablished && !rule.cohort.includes(view.self)) return [];
@@ -135,7 +151,10 @@ function startReplica(
   ];
 }
 
-/** Kills a replica that accepts no connections and is not configured to stream in the current term. Without a connection, the agent could not verify that a change of upstream took effect, so the server is restarted instead. */
+/**
+ * Kills a replica that accepts no connections and is not configured to stream in the current term. Without a
+ * connection, the agent could not verify that a change of upstream took effect, so the server is restarted instead.
+ */
 function restartIfStuckOnOldTerm(
   rule: QuorumRule,
   { closed }: Extract<ServerReport, { kind: 'starting' }>,
@@ -162,48 +181,55 @@ function followAsReplica(
       createDecision({ kind: 'isolate' }, `It streams as ${server.followsAs}, but the current term is ${rule.term}.`),
     ];
   if (primary === null) return server.receiver?.streaming ? [] : followElectedMember(view, rule, server, nowMs);
-  const source = chooseStreamSource(view, rule, server, nowMs);
-  if (source.kind === 'member' && server.followsAs !== null && server.followsAs !== source.applicationName)
+  const upstream = chooseStreamingUpstream(view, rule, server, nowMs);
+  if (upstream.kind === 'member' && server.followsAs !== null && server.followsAs !== upstream.applicationName)
     return [
-      createDecision({ kind: 'isolate' }, `It streams as ${server.followsAs}, but should now follow ${source.id}.`),
+      createDecision({ kind: 'isolate' }, `It streams as ${server.followsAs}, but should now follow ${upstream.id}.`),
     ];
   if (server.receiver?.streaming) return [];
   const primaryEnd = estimatePrimaryWalEnd(primary, server);
   const walEnd = server.walEnd;
   const hasUpstream = server.followsAs !== null;
   if (isDelayingReplay(view.state.members[view.self], server)) {
-    // Divergence cannot be detected until the delayed replica has replayed its local WAL. No commit depends on a delayed replica, so any repair can wait until then.
-    return hasUpstream ? [] : followStreamSource(view, rule, source, walEnd, 'once the local WAL has been replayed');
+    // Divergence cannot be detected until the delayed replica has replayed its local WAL. No commit depends on a
+    // delayed replica, so any repair can wait until then.
+    return hasUpstream
+      ? []
+      : streamFromChosenUpstream(view, rule, upstream, walEnd, 'once the local WAL has been replayed');
   }
   if (walEnd === null) return [];
   if (!isWalAncestor(walEnd, primaryEnd)) return rewindOrReclone(view, rule, walEnd, primaryEnd, nowMs);
   return hasUpstream
     ? recloneIfNoWalArrives(view, rule, nowMs)
-    : followStreamSource(view, rule, source, walEnd, 'this server has not diverged from it');
+    : streamFromChosenUpstream(view, rule, upstream, walEnd, 'this server has not diverged from it');
 }
 
-function followStreamSource(
+function streamFromChosenUpstream(
   view: AgentView,
   rule: QuorumRule,
-  source: StreamSource,
+  upstream: UpstreamChoice,
   walEnd: WalPosition | null,
   reasonDetail: string,
 ): readonly AgentDecision[] {
-  if (source.kind === 'wait-for-upstream') return [];
-  const description = source.id === rule.primary ? 'the primary' : 'its upstream';
+  if (upstream.kind === 'wait-for-upstream') return [];
+  const description = upstream.id === rule.primary ? 'the primary' : 'its upstream';
   return streamFromMember(
     view,
     rule,
-    source,
+    upstream,
     walEnd,
-    `Follow ${source.id}, ${description} in term ${rule.term}: ${reasonDetail}.`,
+    `Follow ${upstream.id}, ${description} in term ${rule.term}: ${reasonDetail}.`,
   );
 }
 
 /**
- * Connects a cohort member to the election's winner before the winner is promoted. This saves time, because connecting takes about as long as the promotion, and the stream continues across the promotion.
+ * Connects a cohort member to the election's winner before the winner is promoted. This saves time, because connecting
+ * takes about as long as the promotion, and the stream continues across the promotion.
  *
- * This step is skipped if the winner's WAL ends with an incomplete record. The new timeline would start before that fragment and overwrite it. A replica that had already flushed the fragment would then appear to have acknowledged the new WAL at those LSNs, because a walsender keeps the reported positions across a timeline switch (see StartReplication in walsender.c).
+ * This step is skipped if the winner's WAL ends with an incomplete record. The new timeline would start before that
+ * fragment and overwrite it. A replica that had already flushed the fragment would then appear to have acknowledged the
+ * new WAL at those LSNs, because a walsender keeps the reported positions across a timeline switch (see
+ * StartReplication in walsender.c).
  */
 function followElectedMember(
   view: AgentView,
@@ -225,16 +251,16 @@ function followElectedMember(
   const walEnd = getWalEndIfDisconnected(server);
   if (electedEnd === null || walEnd === null || !isWalAncestor(walEnd, electedEnd)) return [];
   if (replayLsn === null || (receiveLsn !== null && receiveLsn > replayLsn)) return [];
-  const source = { id: rule.primary, applicationName: formatReplicaApplicationName(view.self, rule.term) };
+  const upstream = { id: rule.primary, applicationName: formatReplicaApplicationName(view.self, rule.term) };
   const reason = `Follow ${rule.primary}, elected for term ${rule.term}, to be connected by the time it is promoted.`;
-  return streamFromMember(view, rule, source, walEnd, reason);
+  return streamFromMember(view, rule, upstream, walEnd, reason);
 }
 
 /** Returns the decision to stream from the given member, or nothing if that member is not in the cluster state. */
 export function streamFromMember(
   view: AgentView,
   rule: QuorumRule,
-  { id, applicationName }: Pick<Extract<StreamSource, { kind: 'member' }>, 'id' | 'applicationName'>,
+  { id, applicationName }: Pick<Extract<UpstreamChoice, { kind: 'member' }>, 'id' | 'applicationName'>,
   walEnd: WalPosition | null,
   reason: string,
 ): readonly AgentDecision[] {
@@ -282,7 +308,7 @@ function rewindOrReclone(
 ): readonly AgentDecision[] {
   const fromLsn = findLastCommonLsn(walEnd, primaryEnd);
   const divergedBytes = lagBytes(walEnd.lsn, fromLsn);
-  const lossUpdate = recordExactLoss(view, walEnd, fromLsn);
+  const lossUpdate = recordActualDataLoss(view, walEnd, fromLsn);
   if (lossUpdate !== null) return [lossUpdate];
   if (isAnotherMemberRebuilding(view, nowMs) || !hasRepairBackoffElapsed(view, nowMs))
     return alarmIfRepairFailing(view);
@@ -308,8 +334,12 @@ function rewindOrReclone(
   ];
 }
 
-/** Corrects the data loss in the history record of an asynchronous failover, which could only estimate the loss. This replica's diverged WAL is known to be lost, so the record is raised to that amount if the estimate was lower. Returns null if no update is needed. */
-function recordExactLoss(view: AgentView, walEnd: WalPosition, fromLsn: bigint): AgentDecision | null {
+/**
+ * Corrects the data loss in the history record of an asynchronous failover, which could only estimate the loss. This
+ * replica's diverged WAL is known to be lost, so the record is raised to that amount if the estimate was lower. Returns
+ * null if no update is needed.
+ */
+function recordActualDataLoss(view: AgentView, walEnd: WalPosition, fromLsn: bigint): AgentDecision | null {
   if (view.state.durability.mode !== 'async') return null;
   const failoverRecord = view.state.history.find(record => record.timeline > walEnd.timeline);
   const divergedBytes = lagBytes(walEnd.lsn, fromLsn);
@@ -328,7 +358,11 @@ function recordExactLoss(view: AgentView, walEnd: WalPosition, fromLsn: bigint):
   );
 }
 
-/** Returns the monotonic time since which a replica has been waiting for WAL. Time before the replica got its current upstream, or before the primary became active, does not count. Otherwise a long outage of the upstream or the primary would trigger a clone before the replica had a chance to connect. */
+/**
+ * Returns the monotonic time since which a replica has been waiting for WAL. Time before the replica got its current
+ * upstream, or before the primary became active, does not count. Otherwise a long outage of the upstream or the primary
+ * would trigger a clone before the replica had a chance to connect.
+ */
 export function getWalWaitStartMs({ local, self }: AgentView): number {
   const { observed, startedAtMs, lastStreamedAtMs, cascade } = local;
   return Math.max(
@@ -343,7 +377,7 @@ export function getWalWaitStartMs({ local, self }: AgentView): number {
 /** Clones the replica again if it has received nothing from a healthy primary for a long time. */
 function recloneIfNoWalArrives(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
   const sinceMs = getWalWaitStartMs(view);
-  const isWithinTimeout = nowMs - sinceMs < NO_WAL_TIMEOUT_FACTOR * view.config.replicaTimeoutMs;
+  const isWithinTimeout = nowMs - sinceMs < WAL_WAIT_TIMEOUT_MULTIPLIER * view.config.replicaTimeoutMs;
   if (isWithinTimeout || isAnotherMemberRebuilding(view, nowMs) || !hasRepairBackoffElapsed(view, nowMs))
     return alarmIfRepairFailing(view);
   return [
@@ -356,7 +390,10 @@ function recloneIfNoWalArrives(view: AgentView, rule: QuorumRule, nowMs: number)
   ];
 }
 
-/** Returns the decision to clone a member that has no data. A cascading replica clones its upstream, which spares the primary and its network link. After repeated failures the replica clones the primary instead. */
+/**
+ * Returns the decision to clone a member that has no data. A cascading replica clones its upstream, which spares the
+ * primary and its network link. After repeated failures the replica clones the primary instead.
+ */
 function cloneInitialData(view: AgentView, rule: QuorumRule, nowMs: number): AgentDecision {
   const upstream =
     view.local.repair.attempts < MAX_UPSTREAM_CLONE_ATTEMPTS ? chooseCloneUpstream(view, rule, nowMs) : null;

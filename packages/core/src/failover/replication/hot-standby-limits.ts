@@ -11,8 +11,12 @@ import {
   isMemberLive,
 } from '../model/view-queries.ts';
 
-/** Returns the decision to shut this replica down if its settings are too low. Replicas normally restart one at a time, so that commits continue. During an election they all restart at once, because the election is waiting for their votes. */
-export function restartForHotStandbyLimits(view: AgentView, nowMs: number): readonly AgentDecision[] {
+/**
+ * Returns the decision to shut this replica down if its settings are too low. Replicas normally restart one at a time,
+ * so that commits continue. During an election they all restart at once, because the election is waiting for their
+ * votes.
+ */
+export function restartIfHotStandbySettingsTooLow(view: AgentView, nowMs: number): readonly AgentDecision[] {
   const insufficientSettings = getInsufficientSettings(view, view.self);
   if (insufficientSettings === null || view.local.busy || getLocalMemberReport(view)?.operation != null) return [];
   const restartsBeforeThisMember = (id: string): boolean =>

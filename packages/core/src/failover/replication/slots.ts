@@ -1,4 +1,6 @@
-// Manages physical replication slots. Every member keeps a slot for every other member and for the archive, so that whichever member is promoted still has the WAL that the others need. The current primary and term (election epoch) come from the `rule` in the cluster state.
+// Manages physical replication slots. Every member keeps a slot for every other member and for the archive, so that
+// whichever member is promoted still has the WAL that the others need. The current primary and term (election epoch)
+// come from the `rule` in the cluster state.
 
 import type { MemberId, MemberReport, QuorumRule } from '../../cluster/index.ts';
 import { formatReplicaApplicationName } from '../../cluster/index.ts';
@@ -17,10 +19,17 @@ export function memberSlotName(id: MemberId): string {
   return `understudy_${id}`;
 }
 
-/** The name of the slot that every member keeps for the WAL archive. The double underscore prevents a collision with a member's slot, because member IDs contain no underscore. */
+/**
+ * The name of the slot that every member keeps for the WAL archive. The double underscore prevents a collision with a
+ * member's slot, because member IDs contain no underscore.
+ */
 export const ARCHIVE_SLOT = 'understudy__archive';
 
-/** Returns the decision to create missing slots and drop obsolete ones, or an empty list if the slots are as they should be. A physical slot is obsolete if its member has left or, for the archive's slot, if archiving is off. For obsolete logical slots, see `findStaleFailoverSlots`. */
+/**
+ * Returns the decision to create missing slots and drop obsolete ones, or an empty list if the slots are as they should
+ * be. A physical slot is obsolete if its member has left or, for the archive's slot, if archiving is off. For obsolete
+ * logical slots, see `findStaleFailoverSlots`.
+ */
 export function reconcileSlots(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
   const report = getLocalMemberReport(view);
   const existing = view.local.managedSlots;
@@ -45,7 +54,10 @@ export function reconcileSlots(view: AgentView, rule: QuorumRule, nowMs: number)
   ];
 }
 
-/** Returns the logical slots that remain from when this replica was the primary, and that also exist on the current primary. Such a slot is safe to drop, and prevents the primary's slot of the same name from being synchronized. */
+/**
+ * Returns the logical slots that remain from when this replica was the primary, and that also exist on the current
+ * primary. Such a slot is safe to drop, and prevents the primary's slot of the same name from being synchronized.
+ */
 function findStaleFailoverSlots(
   view: AgentView,
   { server }: MemberReport,

@@ -1,6 +1,8 @@
-// Chooses the member that a replica streams from. A cascading replica uses its configured upstream while that upstream works, and falls back to the primary otherwise.
+// Chooses the member that a replica streams from. A cascading replica uses its configured upstream while that upstream
+// works, and falls back to the primary otherwise.
 //
-// The primary and the current term (election epoch) come from the `rule` in the cluster state. In a replica's report, `followsAs` is the application_name that the replica streams under, or null if it has no upstream.
+// The primary and the current term (election epoch) come from the `rule` in the cluster state. In a replica's report,
+// `followsAs` is the application_name that the replica streams under, or null if it has no upstream.
 
 import {
   type ClusterState,
@@ -15,30 +17,38 @@ import {
 import type { AgentView } from '../model/view.ts';
 import { getMemberReport, isMemberLive } from '../model/view-queries.ts';
 
-/** After falling back to the primary, a cascading replica stays with it for at least `replicaTimeoutMs` multiplied by this number. Otherwise a replica that cannot reach its healthy upstream would keep switching between the upstream and the primary. */
-const RETURN_TO_UPSTREAM_TIMEOUTS = 6;
+/**
+ * After falling back to the primary, a cascading replica stays with it for at least `replicaTimeoutMs` multiplied by
+ * this number. Otherwise a replica that cannot reach its healthy upstream would keep switching between the upstream and
+ * the primary.
+ */
+const RETURN_TO_UPSTREAM_TIMEOUT_MULTIPLIER = 6;
 
 /** The member that a replica should stream from. */
-export type StreamSource =
+export type UpstreamChoice =
   | { readonly kind: 'member'; readonly id: MemberId; readonly applicationName: string }
   /** The configured upstream is not streaming yet, and the replica waits briefly for it. */
   | { readonly kind: 'wait-for-upstream'; readonly id: MemberId };
 
-/** Returns the member that this replica should stream from. That is the primary, unless the replica has a configured upstream that streams in the current term. A cascading replica falls back to the primary if, for `replicaTimeoutMs`, its upstream has not been streaming or has sent it nothing. */
-export function chooseStreamSource(
+/**
+ * Returns the member that this replica should stream from. That is the primary, unless the replica has a configured
+ * upstream that streams in the current term. A cascading replica falls back to the primary if, for `replicaTimeoutMs`,
+ * its upstream has not been streaming or has sent it nothing.
+ */
+export function chooseStreamingUpstream(
   view: AgentView,
   rule: QuorumRule,
   server: ReplicaServerReport,
   nowMs: number,
-): StreamSource {
-  const primarySource = {
+): UpstreamChoice {
+  const primaryChoice = {
     kind: 'member',
     id: rule.primary,
     applicationName: formatReplicaApplicationName(view.self, rule.term),
   } as const;
   const upstream = resolveCascadeUpstream(view.state, rule, view.self);
-  if (upstream === null) return primarySource;
-  const cascadeSource = {
+  if (upstream === null) return primaryChoice;
+  const cascadeChoice = {
     kind: 'member',
     id: upstream,
     applicationName: formatCascadingApplicationName(view.self, rule.term, upstream),
@@ -58,17 +68,17 @@ export function chooseStreamSource(
   switch (server.followsAs) {
     case null:
       return isUpstreamStreaming
-        ? cascadeSource
+        ? cascadeChoice
         : isUpstreamWithinTimeout
           ? { kind: 'wait-for-upstream', id: upstream }
-          : primarySource;
-    case cascadeSource.applicationName:
-      return isUpstreamWithinTimeout && isReceivingWal ? cascadeSource : primarySource;
+          : primaryChoice;
+    case cascadeChoice.applicationName:
+      return isUpstreamWithinTimeout && isReceivingWal ? cascadeChoice : primaryChoice;
     default:
       return isUpstreamStreaming &&
-        nowMs - local.cascade.followingSinceMs >= RETURN_TO_UPSTREAM_TIMEOUTS * config.replicaTimeoutMs
-        ? cascadeSource
-        : primarySource;
+        nowMs - local.cascade.followingSinceMs >= RETURN_TO_UPSTREAM_TIMEOUT_MULTIPLIER * config.replicaTimeoutMs
+        ? cascadeChoice
+        : primaryChoice;
   }
 }
 
@@ -107,7 +117,10 @@ export function resolveCascadeUpstream(
   return upstream === rule.primary ? null : upstream;
 }
 
-/** Returns true if the member is a replica that streams in `term`, from any upstream. The replica's WAL is then part of the history of that term's primary. */
+/**
+ * Returns true if the member is a replica that streams in `term`, from any upstream. The replica's WAL is then part of
+ * the history of that term's primary.
+ */
 export function isStreamingInTerm(report: MemberReport | null, term: number): boolean {
   if (report?.server.kind !== 'replica' || !report.server.receiver?.streaming) return false;
   return parseAnyApplicationName(report.server.followsAs ?? '')?.term === term;

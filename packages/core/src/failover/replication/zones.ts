@@ -8,7 +8,11 @@ import {
   type QuorumRule,
 } from '../../cluster/index.ts';
 
-/** Returns the members in `ids` whose zone allows them to acknowledge commits. With `acksFrom: other-zones` these are the members outside the primary's zone; if there are none, all of `ids` are returned. A member without a zone never counts as being in another zone. */
+/**
+ * Returns the members in `ids` whose zone allows them to acknowledge commits. With `acksFrom: other-zones` these are
+ * the members outside the primary's zone; if there are none, all of `ids` are returned. A member without a zone never
+ * counts as being in another zone.
+ */
 export function filterSyncStandbysByZone(
   { members, durability }: Pick<ClusterState, 'members' | 'durability'>,
   primary: MemberId,
@@ -23,7 +27,11 @@ export function filterSyncStandbysByZone(
   return inOtherZones.length > 0 ? inOtherZones : ids;
 }
 
-/** Returns true if the replica should be a synchronous standby once it has caught up, given the durability mode and the replica's configuration and zone. `rule` names the current primary and its synchronous standbys (`cohort`), and is null in a new cluster. */
+/**
+ * Returns true if the replica should be a synchronous standby once it has caught up, given the durability mode and the
+ * replica's configuration and zone. `rule` names the current primary and its synchronous standbys (`cohort`), and is
+ * null in a new cluster.
+ */
 export function shouldBeSyncStandby(
   state: Pick<ClusterState, 'members' | 'durability'>,
   rule: Pick<QuorumRule, 'primary' | 'cohort'> | null,

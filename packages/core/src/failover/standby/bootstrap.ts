@@ -41,8 +41,8 @@ export function bootstrapStandbyCluster(view: AgentView, nowMs: number): readonl
   const observation = view.local.sourceCluster ?? null;
   if (report.server.kind === 'absent') {
     if (observation === null || !hasRepairBackoffElapsed(view, nowMs)) return alarmIfRepairFailing(view);
-    const source = chooseSourceServer(observation.servers, null);
-    if (source === null || observation.systemId === null) return [createUnusableSourceAlarm(observation)];
+    const sourceServer = chooseSourceServer(observation.servers, null);
+    if (sourceServer === null || observation.systemId === null) return [createUnusableSourceAlarm(observation)];
     if (state.systemId === null)
       return [
         createStateChangeDecision(
@@ -54,7 +54,7 @@ export function bootstrapStandbyCluster(view: AgentView, nowMs: number): readonl
         ),
       ];
     return [
-      cloneSourceServer(view, source, null, 'The first member of the standby cluster.'),
+      cloneSourceServer(view, sourceServer, null, 'The first member of the standby cluster.'),
       ...alarmIfRepairFailing(view),
     ];
   }

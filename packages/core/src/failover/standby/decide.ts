@@ -1,6 +1,8 @@
-// Decides the next actions for a member of a standby cluster. Such a cluster replicates another cluster, called the source. One member, the standby leader, streams from the source, and the other members stream from the leader.
+// Decides the next actions for a member of a standby cluster. Such a cluster replicates another cluster, called the
+// source. One member, the standby leader, streams from the source, and the other members stream from the leader.
 //
-// In the cluster state, `rule.primary` names the standby leader, and `intent` is a pending operator request. Each change of leader starts a new term (epoch).
+// In the cluster state, `rule.primary` names the standby leader, and `intent` is a pending operator request. Each
+// change of leader starts a new term (epoch).
 //
 // No server is promoted here. Promoting the cluster removes `standby` from the state, and an ordinary election follows.
 
@@ -19,15 +21,18 @@ import {
   isMemberLive,
   msSinceLastReport,
 } from '../model/view-queries.ts';
-import { rejectOperatorRequest } from '../operations/intents.ts';
+import { rejectOperatorRequest } from '../operations/operator-requests.ts';
 import { removeDepartedMember } from '../primary/running-primary.ts';
 import { reconcileSlots } from '../replication/slots.ts';
 import { followStandbyLeader } from './follower.ts';
-import { followSourceCluster } from './leader.ts';
+import { streamFromSourceCluster } from './leader.ts';
 import { changeStandbyLeader, chooseNextStandbyLeader } from './succession.ts';
 
-/** A standby leader is replaced if it receives nothing from the source for `replicaTimeoutMs` multiplied by this number, and another member can reach the source. */
-const SOURCE_UNREACHABLE_TIMEOUTS = 3;
+/**
+ * A standby leader is replaced if it receives nothing from the source for `replicaTimeoutMs` multiplied by this number,
+ * and another member can reach the source.
+ */
+const SOURCE_UNREACHABLE_TIMEOUT_MULTIPLIER = 3;
 
 /** Returns what a member of a standby cluster should do next. `decideNextActions` delegates to this function. */
 export function decideStandbyClusterActions(
@@ -87,7 +92,7 @@ function decideAsLeader(view: AgentView, rule: QuorumRule, nowMs: number): reado
   if (successor !== null)
     return [changeStandbyLeader(view, successor, `${successor} is the standby leader: ${view.self} ${problem}.`)];
   return [
-    ...followSourceCluster(view, rule, server, nowMs),
+    ...streamFromSourceCluster(view, rule, server, nowMs),
     ...removeDepartedMember(view, rule),
     ...reconcileSlots(view, rule, nowMs),
   ];
@@ -122,7 +127,10 @@ function decideAsFollower(view: AgentView, rule: QuorumRule, nowMs: number): rea
   ];
 }
 
-/** Makes the most advanced replica the standby leader if the current leader is lost, or has failed without stepping down. */
+/**
+ * Makes the most advanced replica the standby leader if the current leader is lost, or has failed without stepping
+ * down.
+ */
 function replaceLeader(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
   const failure = detectLeaderFailure(view, rule, nowMs);
   if (failure === null) return [];
@@ -161,7 +169,7 @@ function detectLeaderFailure(
   const withoutWalMs = nowMs - Math.max(local.lastStreamedAtMs[leader] ?? 0, termSeenAtMs);
   const isLeaderCutOffFromSource =
     report?.source?.servers.length === 0 && (local.sourceCluster?.servers.length ?? 0) > 0;
-  const timeoutMs = SOURCE_UNREACHABLE_TIMEOUTS * config.replicaTimeoutMs;
+  const timeoutMs = SOURCE_UNREACHABLE_TIMEOUT_MULTIPLIER * config.replicaTimeoutMs;
   if (isLeaderCutOffFromSource && withoutWalMs >= timeoutMs && hasRepairBackoffElapsed(view, nowMs))
     return { sinceMs: nowMs - withoutWalMs + timeoutMs, reason: `${leader} does not reach the source, and others do` };
   return null;

@@ -1,6 +1,9 @@
-// In a standby cluster, one member (the standby leader) streams from another cluster (the source). This file keeps the other members streaming from the leader, and rewinds or clones them when necessary.
+// In a standby cluster, one member (the standby leader) streams from another cluster (the source). This file keeps the
+// other members streaming from the leader, and rewinds or clones them when necessary.
 //
-// The `rule` in the cluster state holds the leader (as `primary`) and the term, a number that grows with each change of leader. In a replica's report, `followsAs` is the application_name that the replica streams under, or null if it has no upstream.
+// The `rule` in the cluster state holds the leader (as `primary`) and the term, a number that grows with each change of
+// leader. In a replica's report, `followsAs` is the application_name that the replica streams under, or null if it has
+// no upstream.
 
 import {
   formatCascadingApplicationName,
@@ -25,8 +28,8 @@ import {
   alarmIfRepairFailing,
   cloneFromMember,
   getWalWaitStartMs,
-  NO_WAL_TIMEOUT_FACTOR,
   streamFromMember,
+  WAL_WAIT_TIMEOUT_MULTIPLIER,
 } from '../replication/follow.ts';
 import { getReplicaWalPosition } from './succession.ts';
 
@@ -92,22 +95,25 @@ function streamFromLeader(
       ),
     ];
   if (server.receiver?.streaming || leaderPosition === null) return [];
-  const source = { id: rule.primary, applicationName };
+  const leader = { id: rule.primary, applicationName };
   const hasUpstream = server.followsAs !== null;
   const walEnd = server.walEnd;
   const reason = `Follow ${rule.primary}, the standby leader of term ${rule.term}.`;
   if (walEnd === null)
     return hasUpstream || !isDelayingReplay(view.state.members[view.self], server)
       ? []
-      : streamFromMember(view, rule, source, null, reason);
+      : streamFromMember(view, rule, leader, null, reason);
   const forkLsn = findForkPoint(walEnd, leaderPosition);
   if (forkLsn !== null) return rewindOrReclone(view, rule, walEnd, forkLsn, nowMs);
   return hasUpstream
     ? recloneIfNoWalArrives(view, rule, walEnd, leaderPosition, nowMs)
-    : streamFromMember(view, rule, source, walEnd, reason);
+    : streamFromMember(view, rule, leader, walEnd, reason);
 }
 
-/** Rewinds or clones a diverged replica. Discarding the replica's WAL after the fork point is safe: the caller has just seen that the leader has the source's history, and the discarded WAL is not part of that history. */
+/**
+ * Rewinds or clones a diverged replica. Discarding the replica's WAL after the fork point is safe: the caller has just
+ * seen that the leader has the source's history, and the discarded WAL is not part of that history.
+ */
 function rewindOrReclone(
   view: AgentView,
   rule: QuorumRule,
@@ -147,7 +153,7 @@ function recloneIfNoWalArrives(
   const isBehind = leaderPosition.timeline > walEnd.timeline || leaderPosition.lsn > walEnd.lsn;
   if (
     !isBehind ||
-    nowMs - sinceMs < NO_WAL_TIMEOUT_FACTOR * view.config.replicaTimeoutMs ||
+    nowMs - sinceMs < WAL_WAIT_TIMEOUT_MULTIPLIER * view.config.replicaTimeoutMs ||
     !hasRepairBackoffElapsed(view, nowMs)
   )
     return alarmIfRepairFailing(view);

@@ -1,6 +1,8 @@
-// In a standby cluster, one member (the standby leader) replicates another cluster (the source). This file keeps the leader streaming from the best server of the source, and clones the source again when streaming cannot continue.
+// In a standby cluster, one member (the standby leader) replicates another cluster (the source). This file keeps the
+// leader streaming from the best server of the source, and clones the source again when streaming cannot continue.
 //
-// `rule.term` in the cluster state grows with each change of leader. In the leader's report, `followsAs` is the application_name that it streams under, and `followsAt` is the address of its upstream.
+// `rule.term` in the cluster state grows with each change of leader. In the leader's report, `followsAs` is the
+// application_name that it streams under, and `followsAt` is the address of its upstream.
 
 import {
   formatLsn,
@@ -22,10 +24,10 @@ import {
 } from '../model/standby-source.ts';
 import type { AgentView } from '../model/view.ts';
 import { createDecision, getWalEndIfDisconnected, hasRepairBackoffElapsed } from '../model/view-queries.ts';
-import { alarmIfRepairFailing, getWalWaitStartMs, NO_WAL_TIMEOUT_FACTOR } from '../replication/follow.ts';
+import { alarmIfRepairFailing, getWalWaitStartMs, WAL_WAIT_TIMEOUT_MULTIPLIER } from '../replication/follow.ts';
 
 /** Returns the least disruptive steps that make the standby leader stream from the source. */
-export function followSourceCluster(
+export function streamFromSourceCluster(
   view: AgentView,
   rule: QuorumRule,
   server: ServerReport,
@@ -37,7 +39,7 @@ export function followSourceCluster(
     case 'stopped':
       return startLeader(view, nowMs);
     case 'replica':
-      return streamFromSource(view, rule, server, nowMs);
+      return keepLeaderStreaming(view, rule, server, nowMs);
     case 'failing':
       return [createAlarmDecision('replica-failing')];
     case 'starting':
@@ -60,7 +62,7 @@ function startLeader(view: AgentView, nowMs: number): readonly AgentDecision[] {
   ];
 }
 
-function streamFromSource(
+function keepLeaderStreaming(
   view: AgentView,
   rule: QuorumRule,
   server: ReplicaServerReport,
@@ -78,7 +80,9 @@ function streamFromSource(
   if (observation === null) return [];
   const source = chooseSourceServer(observation.servers, server.followsAt ?? null);
   if (source === null) return server.receiver?.streaming ? [] : [createUnusableSourceAlarm(observation)];
-  // Do not switch to a replica of the source while still streaming. When the source's primary shuts down, it refuses new connections and so looks unavailable, but it still sends its last WAL record over the existing stream. A replica of the source might stop before passing that record on.
+  // Do not switch to a replica of the source while still streaming. When the source's primary shuts down, it refuses
+  // new connections and so looks unavailable, but it still sends its last WAL record over the existing stream. A
+  // replica of the source might stop before passing that record on.
   if (server.receiver?.streaming && source.role === 'replica' && source.timeline <= server.timeline) return [];
   const address = formatSourceAddress(source);
   if (server.followsAs !== null && !(server.followsAt && isSameAddress(server.followsAt, source)))
@@ -115,7 +119,10 @@ function streamFromSource(
   ];
 }
 
-/** Handles a source server that is reachable and ahead, but sends no WAL. The leader is cloned again only if its slot on that server shows that the needed WAL has been removed. Otherwise a clone would not help, and an alarm is raised. */
+/**
+ * Handles a source server that is reachable and ahead, but sends no WAL. The leader is cloned again only if its slot on
+ * that server shows that the needed WAL has been removed. Otherwise a clone would not help, and an alarm is raised.
+ */
 function handleSilentSource(
   view: AgentView,
   server: ReplicaServerReport,
@@ -127,7 +134,7 @@ function handleSilentSource(
   if (
     walEnd === null ||
     source.lsn <= walEnd.lsn ||
-    nowMs - sinceMs < NO_WAL_TIMEOUT_FACTOR * view.config.replicaTimeoutMs
+    nowMs - sinceMs < WAL_WAIT_TIMEOUT_MULTIPLIER * view.config.replicaTimeoutMs
   )
     return alarmIfRepairFailing(view);
   if (source.slotLsn === null || source.slotLsn <= walEnd.lsn)
@@ -135,7 +142,10 @@ function handleSilentSource(
   return cloneSourceOrAlarm(view, null, `The source no longer has the WAL after ${formatLsn(walEnd.lsn)}.`, nowMs);
 }
 
-/** Clones the source again, or raises an alarm if no server of the source is usable. The leader's existing data is kept until the clone is complete, and the other members keep running. */
+/**
+ * Clones the source again, or raises an alarm if no server of the source is usable. The leader's existing data is kept
+ * until the clone is complete, and the other members keep running.
+ */
 function cloneSourceOrAlarm(
   view: AgentView,
   forkLsn: bigint | null,
@@ -171,7 +181,10 @@ export function cloneSourceServer(
   });
 }
 
-/** Returns the alarm that explains why no server of the source is usable. An incompatible server is reported in preference to an unreachable one, because only an operator can fix an incompatibility. */
+/**
+ * Returns the alarm that explains why no server of the source is usable. An incompatible server is reported in
+ * preference to an unreachable one, because only an operator can fix an incompatibility.
+ */
 export function createUnusableSourceAlarm({ faults }: ObservedSourceCluster): AgentDecision {
   const incompatibleServerFault = faults.find(({ code }) => code !== 'unreachable');
   const fault = incompatibleServerFault ?? faults[0];

@@ -20,13 +20,20 @@ import { getHighestTerm } from '../model/view-queries.ts';
 import type { LiveMemberReports } from '../operations/restart-view.ts';
 import { getReplicaWalPosition, withStandbyLeader } from './succession.ts';
 
-/** How far the promoted cluster's timeline is above the newest known timeline of the source. A source that is still running may keep failing over, and so use the next timeline numbers. If both clusters used the same number, their histories could not be told apart when the source returns. */
+/**
+ * How far the promoted cluster's timeline is above the newest known timeline of the source. A source that is still
+ * running may keep failing over, and so use the next timeline numbers. If both clusters used the same number, their
+ * histories could not be told apart when the source returns.
+ */
 const TIMELINE_GAP = 10;
 
 /** The maximum age of an observation of the source on which a promotion may be based. */
 const MAX_OBSERVATION_AGE_MS = 10_000;
 
-/** For this long after the source was last seen with a primary, it may be in the middle of a failover, so a promotion waits. */
+/**
+ * For this long after the source was last seen with a primary, it may be in the middle of a failover, so a promotion
+ * waits.
+ */
 const SOURCE_FAILOVER_GRACE_MS = 5_000;
 
 /** The advice shown to the operator when the source cluster cannot be reached. */
@@ -109,12 +116,14 @@ export function checkClusterPromotion(
 }
 
 /**
- * Returns true if the standby leader has observed the source since the operator requested the promotion. An earlier observation may show a source primary that has since been shut down for this promotion. Also returns true if the leader reports nothing about the source, because there is then no observation to wait for.
+ * Returns true if the standby leader has observed the source since the operator requested the promotion. An earlier
+ * observation may show a source primary that has since been shut down for this promotion. Also returns true if the
+ * leader reports nothing about the source, because there is then no observation to wait for.
  *
  * @param reportsAtRequest The members' reports at the time of the request.
  * @param requestAgeMs The time since the request.
  */
-export function hasObservedSourceSince(
+export function hasLeaderCheckedSourceSinceRequest(
   { rule }: ClusterState,
   reportsAtRequest: LiveMemberReports,
   reports: LiveMemberReports,
@@ -149,7 +158,7 @@ export function computeLagBehindSource(
 ): LagBehindSource {
   const position = getReplicaWalPosition(report);
   const leaderLsn = position?.lsn ?? 0n;
-  const newest = findNewestSourcePosition(reports);
+  const newest = findFurthestSourceWalPosition(reports);
   return {
     leader,
     behindBytes: newest ? lagBytes(maxLsn(newest.lsn, leaderLsn), leaderLsn) : null,
@@ -159,7 +168,7 @@ export function computeLagBehindSource(
 }
 
 /** Returns the furthest source position that any member has seen, with its age. Returns null if there is none. */
-export function findNewestSourcePosition(
+export function findFurthestSourceWalPosition(
   reports: LiveMemberReports,
 ): NonNullable<SourceClusterReport['newest']> | null {
   const positions = [...reports.values()].flatMap(({ source }) => (source?.newest ? [source.newest] : []));
@@ -174,7 +183,11 @@ export function findNewestSourcePosition(
  * Returns the state that starts a promotion: an ordinary cluster with an election in progress. The cluster has no
  * synchronous standbys yet, so the election needs the standby leader's vote unless the operator accepts data loss.
  */
-export function createPromotedState(state: ClusterState, reports: LiveMemberReports, wallMs: number): ClusterState {
+export function createPromotedClusterState(
+  state: ClusterState,
+  reports: LiveMemberReports,
+  wallMs: number,
+): ClusterState {
   const { rule } = state;
   if (!rule) return state;
   const timelines = [...reports.values()].flatMap(({ source, server }) => [
@@ -183,7 +196,8 @@ export function createPromotedState(state: ClusterState, reports: LiveMemberRepo
     'timeline' in server ? server.timeline : 0,
   ]);
   const timeline = Math.max(rule.timeline, ...timelines) + TIMELINE_GAP;
-  // `rule.timeline` must not change within a term (election epoch), so two terms are used. The first only records the raised timeline, and no server is promoted in it. The election is held for the second.
+  // `rule.timeline` must not change within a term (election epoch), so two terms are used. The first only records the
+  // raised timeline, and no server is promoted in it. The election is held for the second.
   const term = getHighestTerm(state) + 1;
   const proposal = { term: term + 1, by: rule.primary, trigger: 'promotion', atMs: wallMs, noticedMs: 0 } as const;
   return { ...state, standby: null, intent: null, rule: { ...rule, term, timeline }, proposal };
@@ -193,7 +207,11 @@ export function createPromotedState(state: ClusterState, reports: LiveMemberRepo
  * Returns the state in which a writable cluster has become a standby of `source`. Its primary becomes the standby
  * leader.
  */
-export function createDemotedState(state: ClusterState, source: SourceConnectionSpec, wallMs: number): ClusterState {
+export function createDemotedClusterState(
+  state: ClusterState,
+  source: SourceConnectionSpec,
+  wallMs: number,
+): ClusterState {
   const { rule } = state;
   const standby = { source, sinceMs: wallMs };
   if (!rule) return { ...state, standby };

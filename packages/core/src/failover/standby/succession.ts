@@ -1,10 +1,12 @@
-// Replaces the leader of a standby cluster (the member that streams from the source cluster). No election is needed, because a standby cluster has no writes to lose. The `rule` in the cluster state names the leader in its `primary` field.
+// Replaces the leader of a standby cluster (the member that streams from the source cluster). No election is needed,
+// because a standby cluster has no writes to lose. The `rule` in the cluster state names the leader in its `primary`
+// field.
 
 import {
   type ClusterState,
   compareWalPositions,
   type ElectionTrigger,
-  MAX_TERM_HISTORY,
+  MAX_TERM_RECORDS,
   type MemberId,
   type MemberReport,
   maxLsn,
@@ -33,7 +35,10 @@ export function getReplicaWalPosition(report: MemberReport | null): WalPosition 
   return { timeline, history, lsn: maxLsn(receiveLsn ?? 0n, replayLsn ?? 0n) };
 }
 
-/** Returns the member that should replace the standby leader, or null if there is none. The live replica with the most advanced WAL is chosen, so that all other replicas can stream from it. */
+/**
+ * Returns the member that should replace the standby leader, or null if there is none. The live replica with the most
+ * advanced WAL is chosen, so that all other replicas can stream from it.
+ */
 export function chooseNextStandbyLeader(view: AgentView, rule: QuorumRule, nowMs: number): MemberId | null {
   const candidates = Object.values(view.state.members).flatMap(spec => {
     const report = getMemberReport(view, spec.id);
@@ -57,7 +62,11 @@ export function chooseNextStandbyLeader(view: AgentView, rule: QuorumRule, nowMs
   return best?.spec.id ?? null;
 }
 
-/** Returns the decision to make `newLeader` the standby leader. The old leader does not have to be stopped first: if both members stream from the source at once, the source simply has two replicas. The compare-and-swap on the cluster state decides which leader the other members stream from. */
+/**
+ * Returns the decision to make `newLeader` the standby leader. The old leader does not have to be stopped first: if
+ * both members stream from the source at once, the source simply has two replicas. The compare-and-swap on the cluster
+ * state decides which leader the other members stream from.
+ */
 export function changeStandbyLeader(view: AgentView, newLeader: MemberId, reason: string): AgentDecision {
   const nextState = withStandbyLeader(view.state, newLeader, 'standby-leader-lost', reason, view.wallMs);
   return createStateChangeDecision(nextState, reason, { term: nextState.rule?.term ?? null, leader: newLeader });
@@ -94,5 +103,5 @@ export function withStandbyLeader(
     establishedAtMs: null,
     lostBytes: 0,
   };
-  return { ...state, rule, history: [...state.history, record].slice(-MAX_TERM_HISTORY) };
+  return { ...state, rule, history: [...state.history, record].slice(-MAX_TERM_RECORDS) };
 }

@@ -30,16 +30,20 @@ export const TOPOLOGY_BEFORE_DISCOVERY: Topology = {
 /**
  * Returns the topology of an externally managed cluster.
  *
- * Such a cluster has no stored state that names the primary. Among the servers that claim to be primary, the server on the newest timeline is chosen. A claim is ignored if its timeline is older than the timeline of the last chosen primary, because the claim comes from a former primary that has come back. The topology's `term` is a counter that increases with each change of primary.
+ * Such a cluster has no stored state that names the primary. Among the servers that claim to be primary, the server on
+ * the newest timeline is chosen. A claim is ignored if its timeline is older than the timeline of the last chosen
+ * primary, because the claim comes from a former primary that has come back. The topology's `term` is a counter that
+ * increases with each change of primary.
  */
 export function inferTopology(servers: readonly DiscoveredServer[], previous: Topology): Topology {
-  const newestTimeline = previous.primary.kind === 'absent' ? lastTimeline(previous) : previous.primary.server.timeline;
+  const newestTimeline =
+    previous.primary.kind === 'absent' ? lastKnownPrimaryTimeline(previous) : previous.primary.server.timeline;
   const primary = selectPrimary(servers, previous, newestTimeline);
   const systemIdentifier = primary?.report?.systemIdentifier ?? null;
   const replicas = servers.filter(
     ({ report }) => report?.role === 'replica' && isSameCluster(report.systemIdentifier, systemIdentifier),
   );
-  const previousPrimary = lastPrimary(previous);
+  const previousPrimary = lastKnownPrimary(previous);
   const primaryChanged =
     primary !== null &&
     (previousPrimary === null ||
@@ -63,7 +67,7 @@ function selectPrimary(
   previous: Topology,
   newestTimeline: number,
 ): DiscoveredServer | null {
-  const previousPrimary = lastPrimary(previous);
+  const previousPrimary = lastKnownPrimary(previous);
   let best: DiscoveredServer | null = null;
   for (const server of servers) {
     if (server.report?.role !== 'primary' || server.report.timeline < newestTimeline) continue;
@@ -74,12 +78,12 @@ function selectPrimary(
 }
 
 /** Returns the current primary or, while there is none, the last known one. Null if there has never been one. */
-function lastPrimary(topology: Topology): RoutableServer | null {
+function lastKnownPrimary(topology: Topology): RoutableServer | null {
   return topology.primary.kind === 'absent' ? (topology.primary.last ?? null) : topology.primary.server;
 }
 
-function lastTimeline(topology: Topology): number {
-  return lastPrimary(topology)?.timeline ?? 0;
+function lastKnownPrimaryTimeline(topology: Topology): number {
+  return lastKnownPrimary(topology)?.timeline ?? 0;
 }
 
 function absentPrimaryState(
@@ -87,7 +91,7 @@ function absentPrimaryState(
   previous: Topology,
   newestTimeline: number,
 ): PrimaryState {
-  const last = lastPrimary(previous);
+  const last = lastKnownPrimary(previous);
   const formerPrimary = servers.find(server => server.report?.role === 'primary');
   const unreachable = servers.filter(server => server.report === null).map(server => server.id);
   const reason = formerPrimary

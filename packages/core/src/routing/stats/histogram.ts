@@ -12,7 +12,7 @@ export interface Histogram {
   sumMs: number;
 }
 
-export function newHistogram(): Histogram {
+export function createHistogram(): Histogram {
   return { counts: HISTOGRAM_BUCKETS_MS.map(() => 0).concat(0), sumMs: 0 };
 }
 

@@ -15,9 +15,15 @@ export interface PoolUsage {
   readonly waiting: number;
 }
 
-/** A router's detailed metrics, beyond the basic read and write counts. Counters hold totals since the router started. All values can be summed over workers and routers. */
+/**
+ * A router's detailed metrics, beyond the basic read and write counts. Counters hold totals since the router started.
+ * All values can be summed over workers and routers.
+ */
 export interface RouterTraffic {
-  /** `laneReads` counts the reads sent on lanes, and `lanes` is the current number of lanes. A lane is a backend connection on which the reads of many clients are multiplexed. */
+  /**
+   * `laneReads` counts the reads sent on lanes, and `lanes` is the current number of lanes. A lane is a backend
+   * connection on which the reads of many clients are multiplexed.
+   */
   readonly laneReads: number;
   readonly lanes: number;
   /**
@@ -35,11 +41,17 @@ export interface RouterTraffic {
     readonly pinned: number;
   };
   readonly pools: readonly PoolUsage[];
-  /** `sent` counts the Parse messages sent to a backend. `reused` counts the Parse messages that the router answered itself, because the backend had already prepared the statement. */
+  /**
+   * `sent` counts the Parse messages sent to a backend. `reused` counts the Parse messages that the router answered
+   * itself, because the backend had already prepared the statement.
+   */
   readonly prepared: { readonly sent: number; readonly reused: number };
   /** Response times by member. */
   readonly answers: Readonly<Record<string, Histogram>>;
-  /** How long reads waited, by kind of wait: for the primary to report its WAL position, or for a replica to replay up to that position. */
+  /**
+   * How long reads waited, by kind of wait: for the primary to report its WAL position, or for a replica to replay up
+   * to that position.
+   */
   readonly waits: Readonly<Record<string, Histogram>>;
   /** How long statements were held (queued in the router) while no primary was available. */
   readonly holds: Histogram;

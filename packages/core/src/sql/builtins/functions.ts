@@ -7,7 +7,10 @@ export type BuiltinCategory =
    * connection that multiplexes the reads of many clients.
    */
   | 'multiplexable'
-  /** Is volatile without side effects, or describes the server that runs the function. The function can run on any server, but not on a connection shared between clients. */
+  /**
+   * Is volatile without side effects, or describes the server that runs the function. The function can run on any
+   * server, but not on a connection shared between clients.
+   */
   | 'replicaSafe'
   | 'writes'
   /** Reads or changes session state in the backend. */
@@ -22,9 +25,12 @@ export type BuiltinCategory =
 /**
  * The pg_catalog functions of PostgreSQL 18 by category.
  *
- * The `multiplexable` list is generated from pg_proc. It holds the names whose overloads all have provolatile `i` or `s`, and omits operator implementations, type input and output functions and other internals. The other lists were written by hand from chapter 9 of the manual.
+ * The `multiplexable` list is generated from pg_proc. It holds the names whose overloads all have provolatile `i` or
+ * `s`, and omits operator implementations, type input and output functions and other internals. The other lists were
+ * written by hand from chapter 9 of the manual.
  *
- * pg_is_in_recovery() and inet_server_addr() are deliberately `replicaSafe`: a client calls these functions to find out which server handles its reads.
+ * pg_is_in_recovery() and inet_server_addr() are deliberately `replicaSafe`: a client calls these functions to find out
+ * which server handles its reads.
  */
 const FUNCTIONS_BY_CATEGORY: Readonly<Record<BuiltinCategory, string>> = {
   multiplexable: `
@@ -164,7 +170,10 @@ const SERVER_RELATIONS: ReadonlySet<string> = new Set(
 );
 const SESSION_RELATIONS: ReadonlySet<string> = new Set(['pg_cursors', 'pg_prepared_statements', 'pg_settings']);
 
-/** Returns true for the system columns cmin and cmax. WAL does not preserve these columns, so on a replica every row appears to come from the first command of its transaction. */
+/**
+ * Returns true for the system columns cmin and cmax. WAL does not preserve these columns, so on a replica every row
+ * appears to come from the first command of its transaction.
+ */
 export const isCommandIdColumn = (column: string): boolean => column === 'cmin' || column === 'cmax';
 
 /**

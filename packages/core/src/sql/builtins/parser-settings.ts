@@ -1,7 +1,10 @@
 // The settings that affect how PostgreSQL parses and plans a statement, and so limit which sessions can share a
 // prepared statement.
 
-/** The settings that affect parsing. Constants are converted to values at parse time, so sessions can share a prepared statement only if they have the same values for these settings. */
+/**
+ * The settings that affect parsing. Constants are converted to values at parse time, so sessions can share a prepared
+ * statement only if they have the same values for these settings.
+ */
 export const PARSER_SETTINGS: ReadonlySet<string> = new Set([
   'array_nulls',
   'backslash_quote',

@@ -1,6 +1,10 @@
 // Builds an immutable snapshot of what a database's functions, relations, operators and types mean for routing.
 //
-// The catalog rows become a dependency graph. A node ID is a letter followed by an OID or a name: `r` for reading a relation, `w` for writing to a relation, `f` for a function, `t` for a type and `b` for a built-in function. `*` stands for any statement and `d` for any DDL. PostgreSQL records no dependencies for most function bodies, so those edges come from matching the words in a function's source against the names in the catalog. The statement classifier's lookups are answered from the transitive closure of the graph.
+// The catalog rows become a dependency graph. A node ID is a letter followed by an OID or a name: `r` for reading a
+// relation, `w` for writing to a relation, `f` for a function, `t` for a type and `b` for a built-in function. `*`
+// stands for any statement and `d` for any DDL. PostgreSQL records no dependencies for most function bodies, so those
+// edges come from matching the words in a function's source against the names in the catalog. The statement
+// classifier's lookups are answered from the transitive closure of the graph.
 
 import { getLocalRelationScope } from '../builtins/functions.ts';
 import type { FunctionCall } from '../statement/parsed-query.ts';
@@ -15,7 +19,7 @@ import {
 } from './dependency-closure.ts';
 import {
   DYNAMIC_SQL_EXTENSION_FUNCTIONS,
-  HIDDEN_STATE_EXTENSION_FUNCTIONS,
+  EXTENSION_FUNCTIONS_WITH_HIDDEN_SESSION_STATE,
   REPLICA_SAFE_EXTENSION_FUNCTIONS,
 } from './extensions.ts';
 import {
@@ -44,7 +48,10 @@ const PRIMARY_REASON_BY_KIND: Readonly<Record<NonReplicatedRelationKind, string 
   storage: 'a table of an access method of its own',
 };
 
-/** Combines the effects of two objects, for example two objects with the same name. For each kind of effect, the more restrictive value wins. */
+/**
+ * Combines the effects of two objects, for example two objects with the same name. For each kind of effect, the more
+ * restrictive value wins.
+ */
 const mergeEffects = (a: TransitiveEffects, b: TransitiveEffects): TransitiveEffects => ({
   primaryReason: a.primaryReason ?? b.primaryReason,
   sideEffects: maxSideEffectLevel(a.sideEffects, b.sideEffects),
@@ -63,18 +70,27 @@ export class CatalogSnapshot implements CatalogFacts {
   readonly readsSettings: boolean;
   /** True if a function, policy, view or default calls currval() or lastval(). */
   readonly readsSequenceState: boolean;
-  /** True if a function or another object's definition calls statement_timestamp(). The result of that call depends on the protocol: it equals the transaction's start time in a simple query, but not in an extended query. */
+  /**
+   * True if a function or another object's definition calls statement_timestamp(). The result of that call depends on
+   * the protocol: it equals the transaction's start time in a simple query, but not in an extended query.
+   */
   readonly readsStatementTime: boolean;
   /**
-   * True if cached plans can contain values that were computed at planning time and depend on the session. That happens if a function:
+   * True if cached plans can contain values that were computed at planning time and depend on the session. That happens
+   * if a function:
    * - is wrongly declared immutable,
    * - contains a time literal such as `'today'`, or
    * - runs with other parser settings or as another role.
    *
-   * On a dedicated connection, such a value comes from the client's own session. On a shared connection, the value could come from another client.
+   * On a dedicated connection, such a value comes from the client's own session. On a shared connection, the value
+   * could come from another client.
    */
   readonly hasSessionDependentPlans: boolean;
-  /** True if some function may leave cached plans that other clients must not use, for example after a SET LOCAL ROLE. Unlike `hasSessionDependentPlans`, this affects only statements with session side effects, because every such function has a session side effect. */
+  /**
+   * True if some function may leave cached plans that other clients must not use, for example after a SET LOCAL ROLE.
+   * Unlike `hasSessionDependentPlans`, this affects only statements with session side effects, because every such
+   * function has a session side effect.
+   */
   readonly mayCacheUnshareablePlans: boolean;
   /**
    * True if code declares variables using a table or type name that exists in several schemas. PL/pgSQL resolves such a
@@ -84,36 +100,42 @@ export class CatalogSnapshot implements CatalogFacts {
   readonly hasAmbiguousDeclarations: boolean;
   /** The session side effects that any DDL may have through event triggers. */
   readonly ddlSideEffects: SideEffectLevel;
-  /** True if the database has foreign tables. A transaction may then commit on a foreign server before it commits locally. */
+  /**
+   * True if the database has foreign tables. A transaction may then commit on a foreign server before it commits
+   * locally.
+   */
   readonly hasForeignTables: boolean;
   readonly #nameIndex: NameIndex;
   readonly #closure: DependencyClosure;
-  /** The node IDs of the relations that need the primary because of an object they depend on, whether or not their own kind also needs the primary. An example is a table whose policy calls a function that writes. */
+  /**
+   * The node IDs of the relations that need the primary because of an object they depend on, whether or not their own
+   * kind also needs the primary. An example is a table whose policy calls a function that writes.
+   */
   readonly #idsWithPrimaryOnlyDependency: ReadonlySet<string>;
 
   constructor(catalog: CatalogRows) {
-    const names = new NameIndex(catalog);
-    const nodes = new Map<string, DirectEffects>(names.primaryOnlyRelations());
+    const nameIndex = new NameIndex(catalog);
+    const nodes = new Map<string, DirectEffects>(nameIndex.primaryOnlyRelations());
     const edges: [string, string][] = catalog.dependencies.map(([from, to]) => [
-      names.toNodeId(from),
-      names.toNodeId(to),
+      nameIndex.toNodeId(from),
+      nameIndex.toNodeId(to),
     ]);
-    const sources = [...catalog.sourceFacts.values()];
+    const allSourceFacts = [...catalog.sourceFacts.values()];
     const settingReaders = catalog.builtinCalls.filter(([, name]) => name === 'current_setting');
     this.readsSettings =
-      settingReaders.length > 0 || sources.some(({ calledNames }) => calledNames.has('current_setting'));
+      settingReaders.length > 0 || allSourceFacts.some(({ calledNames }) => calledNames.has('current_setting'));
     this.readsSequenceState =
       catalog.builtinCalls.some(([, name]) => SEQUENCE_STATE_READERS.has(name)) ||
-      sources.some(({ calledNames }) => calledNames.has('currval') || calledNames.has('lastval'));
+      allSourceFacts.some(({ calledNames }) => calledNames.has('currval') || calledNames.has('lastval'));
     this.readsStatementTime =
       catalog.builtinCalls.some(([, name]) => name === STATEMENT_TIMESTAMP_CALL_MARKER) ||
-      sources.some(({ calledNames }) => calledNames.has('statement_timestamp'));
+      allSourceFacts.some(({ calledNames }) => calledNames.has('statement_timestamp'));
     this.hasSessionDependentPlans =
-      sources.some(({ hasTimeLiteral, changesParseContext }) => hasTimeLiteral || changesParseContext) ||
-      hasMislabeledImmutableFunction(catalog, names);
-    this.mayCacheUnshareablePlans = sources.some(({ mayCacheUnshareablePlans }) => mayCacheUnshareablePlans);
-    this.hasAmbiguousDeclarations = sources.some(({ declaredNames }) =>
-      [...declaredNames].some(name => names.isAmbiguous(name)),
+      allSourceFacts.some(({ hasTimeLiteral, changesParseContext }) => hasTimeLiteral || changesParseContext) ||
+      hasMislabeledImmutableFunction(catalog, nameIndex);
+    this.mayCacheUnshareablePlans = allSourceFacts.some(({ mayCacheUnshareablePlans }) => mayCacheUnshareablePlans);
+    this.hasAmbiguousDeclarations = allSourceFacts.some(({ declaredNames }) =>
+      [...declaredNames].some(name => nameIndex.isAmbiguous(name)),
     );
     for (const [from, name] of catalog.builtinCalls) {
       if (name === 'current_setting' || name === CURRVAL_CALL_MARKER || name === STATEMENT_TIMESTAMP_CALL_MARKER)
@@ -124,7 +146,7 @@ export class CatalogSnapshot implements CatalogFacts {
           ? TIME_DEPENDENT_EFFECTS
           : { primaryReason: getBuiltinPrimaryOnlyReason(name) ?? name, sideEffects: getBuiltinSideEffect(name) },
       );
-      edges.push([names.toNodeId(from), `b${name}`]);
+      edges.push([nameIndex.toNodeId(from), `b${name}`]);
     }
     // Most relations have no effects or dependencies and can be left out of the graph.
     const relevantIds = new Set([...nodes.keys(), ...edges.map(([from]) => from)]);
@@ -134,18 +156,18 @@ export class CatalogSnapshot implements CatalogFacts {
     for (const row of catalog.functions) {
       const id = `f${row[0]}`;
       edges.push([ANY_FUNCTION, id]);
-      const source = catalog.sourceFacts.get(row[0]) ?? null;
-      nodes.set(id, getDirectFunctionEffects(row, source));
-      if (source === null) continue;
-      for (const to of names.findReferencedIds(source))
+      const sourceFacts = catalog.sourceFacts.get(row[0]) ?? null;
+      nodes.set(id, getDirectFunctionEffects(row, sourceFacts));
+      if (sourceFacts === null) continue;
+      for (const to of nameIndex.findReferencedIds(sourceFacts))
         if (to.startsWith('f') || WILDCARD_IDS.has(to) || relevantIds.has(to)) edges.push([id, to]);
-      for (const name of source.customSettingNames) settings.add(name);
+      for (const name of sourceFacts.customSettingNames) settings.add(name);
     }
     this.customSettingNames = settings;
-    this.resetSettingNames = new Set(sources.flatMap(({ resetSettingNames }) => [...resetSettingNames]));
+    this.resetSettingNames = new Set(allSourceFacts.flatMap(({ resetSettingNames }) => [...resetSettingNames]));
     this.hasForeignTables = catalog.relations.some(([, kind]) => kind === 'foreign');
-    this.#nameIndex = names;
-    this.#closure = computeDependencyClosure(nodes, edges, id => names.getDisplayName(id));
+    this.#nameIndex = nameIndex;
+    this.#closure = computeDependencyClosure(nodes, edges, id => nameIndex.getDisplayName(id));
     this.#idsWithPrimaryOnlyDependency = new Set(
       edges.flatMap(([from, to]) =>
         from.startsWith('r') && this.#closure.getEffects(to).primaryReason !== null ? [from] : [],
@@ -208,8 +230,8 @@ export class CatalogSnapshot implements CatalogFacts {
   }
 
   getCodeBlockEffects(text: string): TransitiveEffects {
-    const source = analyzeFunctionSource(text, 'plpgsql');
-    return mergeEffects(source, this.#mergeEffectsOf([...this.#nameIndex.findReferencedIds(source)]));
+    const sourceFacts = analyzeFunctionSource(text, 'plpgsql');
+    return mergeEffects(sourceFacts, this.#mergeEffectsOf([...this.#nameIndex.findReferencedIds(sourceFacts)]));
   }
 
   #mergeEffectsOf(ids: readonly string[]): TransitiveEffects {
@@ -226,18 +248,24 @@ const ANY_RELATION = 'anything';
 const ANY_FUNCTION = 'any function';
 const WILDCARD_IDS: ReadonlySet<string> = new Set([ANY_RELATION, ANY_FUNCTION]);
 
-function getDirectFunctionEffects([, , name, kind]: FunctionRow, source: FunctionSourceFacts | null): DirectEffects {
+function getDirectFunctionEffects(
+  [, , name, kind]: FunctionRow,
+  sourceFacts: FunctionSourceFacts | null,
+): DirectEffects {
   switch (kind) {
     case 'trusted':
       return DYNAMIC_SQL_EXTENSION_FUNCTIONS.has(name)
         ? { primaryReason: 'runs a text', sideEffects: 'state' }
         : NO_EFFECTS;
     case 'source':
-      return source ?? { primaryReason: 'too long to be read', sideEffects: 'unknown' };
+      return sourceFacts ?? { primaryReason: 'too long to be read', sideEffects: 'unknown' };
     case 'volatile':
       return REPLICA_SAFE_EXTENSION_FUNCTIONS.has(name)
         ? NO_EFFECTS
-        : { primaryReason: 'volatile', sideEffects: HIDDEN_STATE_EXTENSION_FUNCTIONS.has(name) ? 'unknown' : 'state' };
+        : {
+            primaryReason: 'volatile',
+            sideEffects: EXTENSION_FUNCTIONS_WITH_HIDDEN_SESSION_STATE.has(name) ? 'unknown' : 'state',
+          };
     case 'trigger':
       return { primaryReason: 'volatile', sideEffects: 'nothing' };
     case 'opaque':
@@ -290,7 +318,10 @@ class NameIndex {
       for (const candidate of [name, `_${name}`]) addToIndex(this.typeIdsByName, candidate, `t${id}`);
   }
 
-  /** Returns true if several relations or types have this name, so that the meaning of the name depends on the search path. */
+  /**
+   * Returns true if several relations or types have this name, so that the meaning of the name depends on the search
+   * path.
+   */
   isAmbiguous(name: string): boolean {
     return (this.schemasByRelation.get(name)?.length ?? 0) > 1 || (this.typeIdsByName.get(name)?.length ?? 0) > 1;
   }
@@ -312,8 +343,11 @@ class NameIndex {
     return letter === 'r' || letter === 'w' ? id.slice(1) : (this.#functionNamesById.get(id) ?? '');
   }
 
-  /** Yields the node ID and direct effects of each relation that needs the primary regardless of its dependencies: a server-specific or session-specific system view, a sequence, an unlogged table and so on. */
-  *primaryOnlyRelations(): IterableIterator<readonly [id: string, thing: DirectEffects]> {
+  /**
+   * Yields the node ID and direct effects of each relation that needs the primary regardless of its dependencies: a
+   * server-specific or session-specific system view, a sequence, an unlogged table and so on.
+   */
+  *primaryOnlyRelations(): IterableIterator<readonly [id: string, effects: DirectEffects]> {
     for (const [, schema, name] of this.#relationNameRows) {
       const scope = schema === 'pg_catalog' ? getLocalRelationScope(schema, name) : null;
       if (scope !== null)
@@ -324,28 +358,33 @@ class NameIndex {
     }
     for (const [qualifiedName, kind] of this.#relationKinds) {
       yield [`r${qualifiedName}`, { primaryReason: PRIMARY_REASON_BY_KIND[kind], sideEffects: 'nothing' }];
-      // The remote server may commit a write to a foreign table even if the local transaction is lost. Marking the write as a side effect prevents the router from replaying the write after a failover.
+      // The remote server may commit a write to a foreign table even if the local transaction is lost. Marking the
+      // write as a side effect prevents the router from replaying the write after a failover.
       if (kind === 'foreign')
         yield [`w${qualifiedName}`, { primaryReason: PRIMARY_REASON_BY_KIND[kind], sideEffects: 'state' }];
     }
   }
 
-  /** Yields the ID of every node that the words in a function's source may refer to. A function that needs the primary is assumed to write to every relation that its source names. */
-  *findReferencedIds(source: FunctionSourceFacts): IterableIterator<string> {
-    for (const word of source.identifiers) {
+  /**
+   * Yields the ID of every node that the words in a function's source may refer to. A function that needs the primary
+   * is assumed to write to every relation that its source names.
+   */
+  *findReferencedIds(sourceFacts: FunctionSourceFacts): IterableIterator<string> {
+    for (const word of sourceFacts.identifiers) {
       for (const schema of this.schemasByRelation.get(word) ?? []) {
         yield `r${schema}.${word}`;
-        // Write edges to pg_catalog are skipped. The only relevant write to pg_catalog is an UPDATE of pg_settings, and the source analysis already detects that.
-        if (source.primaryReason !== null && schema !== 'pg_catalog') yield `w${schema}.${word}`;
+        // Write edges to pg_catalog are skipped. The only relevant write to pg_catalog is an UPDATE of pg_settings, and
+        // the source analysis already detects that.
+        if (sourceFacts.primaryReason !== null && schema !== 'pg_catalog') yield `w${schema}.${word}`;
       }
       yield* this.typeIdsByName.get(word) ?? [];
     }
-    for (const name of source.calledNames) yield* this.functionIdsByName.get(name) ?? [];
-    for (const name of source.fieldNames) yield* this.fieldFunctionIdsByName.get(name) ?? [];
-    for (const name of source.operators) yield* this.operatorFunctionIdsByName.get(name) ?? [];
-    if (source.mayRunDdl) yield 'd';
-    if (source.mayUseAnyRelation) yield ANY_RELATION;
-    if (source.mayCallAnyFunction) yield ANY_FUNCTION;
+    for (const name of sourceFacts.calledNames) yield* this.functionIdsByName.get(name) ?? [];
+    for (const name of sourceFacts.fieldNames) yield* this.fieldFunctionIdsByName.get(name) ?? [];
+    for (const name of sourceFacts.operators) yield* this.operatorFunctionIdsByName.get(name) ?? [];
+    if (sourceFacts.mayRunDdl) yield 'd';
+    if (sourceFacts.mayUseAnyRelation) yield ANY_RELATION;
+    if (sourceFacts.mayCallAnyFunction) yield ANY_FUNCTION;
   }
 }
 

@@ -8,7 +8,10 @@ import type { SideEffectLevel } from '../statement/side-effects.ts';
 import { NO_EFFECTS, type TransitiveEffects } from './dependency-closure.ts';
 import { REPLICA_SAFE_EXTENSION_FUNCTIONS } from './extensions.ts';
 
-/** Facts from a database's catalog. An unqualified name is looked up in every schema, and the most restrictive match wins. Lookups run for every new statement, so they must be fast and must not throw. */
+/**
+ * Facts from a database's catalog. An unqualified name is looked up in every schema, and the most restrictive match
+ * wins. Lookups run for every new statement, so they must be fast and must not throw.
+ */
 export interface CatalogFacts {
   /** Returns the effects of a user-defined function, or null if no function of that name is known. */
   getFunctionEffects(call: FunctionCall): TransitiveEffects | null;
@@ -23,7 +26,10 @@ export interface CatalogFacts {
   getCodeBlockEffects(source: string): TransitiveEffects;
   /** The effects that any statement may have through implicit casts. */
   readonly implicitCastEffects: TransitiveEffects;
-  /** The worst session side effect of any object in the database. The classifier assumes this side effect for commands that may run arbitrary user-defined code. */
+  /**
+   * The worst session side effect of any object in the database. The classifier assumes this side effect for commands
+   * that may run arbitrary user-defined code.
+   */
   readonly worstSideEffect: SideEffectLevel;
   /** The session side effects that any DDL may have through event triggers. */
   readonly ddlSideEffects: SideEffectLevel;
@@ -70,7 +76,10 @@ export const EMPTY_CATALOG_FACTS: CatalogFacts = {
 };
 export const NO_FUNCTION_OVERRIDES: FunctionOverrides = { allow: new Set(), deny: new Set() };
 
-/** How a function call restricts its statement. A `multiplexable` read can share a backend with other clients' reads. A `replicaSafe` read can run on a replica, but needs a backend of its own. */
+/**
+ * How a function call restricts its statement. A `multiplexable` read can share a backend with other clients' reads. A
+ * `replicaSafe` read can run on a replica, but needs a backend of its own.
+ */
 export type FunctionClassification =
   | { readonly kind: 'multiplexable' }
   | { readonly kind: 'replicaSafe' }
@@ -91,12 +100,14 @@ export function classifyFunction(
   const qualifiedName = call.schema === null ? call.name : `${call.schema}.${call.name}`;
   if (overrides.deny.has(qualifiedName) || overrides.deny.has(call.name)) return primaryOnly('function-denied');
   if (overrides.allow.has(qualifiedName) || overrides.allow.has(call.name)) return REPLICA_SAFE_FUNCTION;
-  // The schema-qualified call goes to the primary, because tools use that form and act on the result. For example, pg_dump omits the rows of unlogged tables if the function returns true.
+  // The schema-qualified call goes to the primary, because tools use that form and act on the result. For example,
+  // pg_dump omits the rows of unlogged tables if the function returns true.
   if (qualifiedName === 'pg_catalog.pg_is_in_recovery') return primaryOnly('function-of-server');
   const userFunction = facts.getFunctionEffects(call);
   if (call.schema === null || call.schema === 'pg_catalog') {
     const builtin = classifyBuiltin(call.name);
-    // A user-defined function may have the same name as the built-in, and the argument types decide which function is called. The stricter of the two classifications therefore applies.
+    // A user-defined function may have the same name as the built-in, and the argument types decide which function is
+    // called. The stricter of the two classifications therefore applies.
     if (
       builtin !== null &&
       (builtin.kind === 'primary' || userFunction === null || userFunction.primaryReason === null)

@@ -1,4 +1,6 @@
-// Computes the transitive closure of a database's dependency graph. For example, if a function writes, then a view that calls the function needs the primary, and so does everything that uses the view. Session side effects and dependence on the current time propagate in the same way.
+// Computes the transitive closure of a database's dependency graph. For example, if a function writes, then a view that
+// calls the function needs the primary, and so does everything that uses the view. Session side effects and dependence
+// on the current time propagate in the same way.
 
 import { maxSideEffectLevel, type SideEffectLevel } from '../statement/side-effects.ts';
 import type { DependencyRow } from './queries.ts';
@@ -14,7 +16,10 @@ export interface DirectEffects {
 
 /** The effects of using a database object, including the effects of everything that the object depends on. */
 export interface TransitiveEffects {
-  /** Why the object needs the primary, as a human-readable dependency path to the cause. Null if the object can be used on a replica. */
+  /**
+   * Why the object needs the primary, as a human-readable dependency path to the cause. Null if the object can be used
+   * on a replica.
+   */
   readonly primaryReason: string | null;
   readonly sideEffects: SideEffectLevel;
   /** True if the result depends on the current time. */
@@ -35,7 +40,9 @@ export interface DependencyClosure {
 }
 
 /**
- * Propagates effects from each object to the objects that depend on it, in time linear in the number of edges. All objects in a cycle get the effects of the whole cycle. If several paths lead to an object that needs the primary, the shortest path is reported.
+ * Propagates effects from each object to the objects that depend on it, in time linear in the number of edges. All
+ * objects in a cycle get the effects of the whole cycle. If several paths lead to an object that needs the primary, the
+ * shortest path is reported.
  *
  * @param getDisplayName Returns an object's display name, or an empty string if the object has none.
  */
@@ -69,7 +76,10 @@ export function computeDependencyClosure(
   };
 }
 
-/** Maps each object that needs the primary to the next object on the path to the cause. The object that is the cause maps to null. */
+/**
+ * Maps each object that needs the primary to the next object on the path to the cause. The object that is the cause
+ * maps to null.
+ */
 function findPathsToPrimaryOnly(
   nodes: ReadonlyMap<string, DirectEffects>,
   dependents: ReadonlyMap<string, readonly string[]>,

@@ -27,7 +27,10 @@ export const DYNAMIC_SQL_EXTENSION_FUNCTIONS: ReadonlySet<string> = new Set([
 ]);
 
 /** Functions that create session state that no system view shows (dblink). */
-export const HIDDEN_STATE_EXTENSION_FUNCTIONS: ReadonlySet<string> = new Set(['dblink_connect', 'dblink_connect_u']);
+export const EXTENSION_FUNCTIONS_WITH_HIDDEN_SESSION_STATE: ReadonlySet<string> = new Set([
+  'dblink_connect',
+  'dblink_connect_u',
+]);
 
 /** Functions that are declared stable but whose result does not vary from one client to the next (unaccent). */
 export const EFFECTIVELY_IMMUTABLE_FUNCTIONS: ReadonlySet<string> = new Set(['unaccent']);

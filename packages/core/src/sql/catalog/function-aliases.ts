@@ -1,4 +1,6 @@
-// Finds the aliases of functions in FROM clauses. PostgreSQL can treat `x.f` as the call `f(x)`. Usually `x` is a table row, so only functions that take a row can be called this way. But if `x` is the alias of a function in FROM, then `x` can have any type, and `x.f` may call any one-argument function.
+// Finds the aliases of functions in FROM clauses. PostgreSQL can treat `x.f` as the call `f(x)`. Usually `x` is a table
+// row, so only functions that take a row can be called this way. But if `x` is the alias of a function in FROM, then
+// `x` can have any type, and `x.f` may call any one-argument function.
 
 import type { SqlToken } from '../syntax/tokenizer.ts';
 

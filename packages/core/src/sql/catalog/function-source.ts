@@ -1,6 +1,10 @@
-// Analyzes the source of a SQL or PL/pgSQL function to find out whether the function needs the primary and which session side effects it may have.
+// Analyzes the source of a SQL or PL/pgSQL function to find out whether the function needs the primary and which
+// session side effects it may have.
 //
-// The analysis works on tokens rather than a parse tree, and errs on the safe side: any word that looks like a command counts as a command. The analysis also collects the names in the source, which the catalog snapshot later resolves to other objects. If the function uses EXECUTE, the function's string literals are analyzed as possible fragments of SQL.
+// The analysis works on tokens rather than a parse tree, and errs on the safe side: any word that looks like a command
+// counts as a command. The analysis also collects the names in the source, which the catalog snapshot later resolves to
+// other objects. If the function uses EXECUTE, the function's string literals are analyzed as possible fragments of
+// SQL.
 
 import { getBuiltinCategory, getLocalRelationScope, isCommandIdColumn } from '../builtins/functions.ts';
 import { isParserSetting, isRoleSetting } from '../builtins/parser-settings.ts';
@@ -13,9 +17,15 @@ import { hasNonTransactionalEffect } from '../transaction/replayable.ts';
 import { findFromClauseFunctionAliases } from './function-aliases.ts';
 import { getTokenOperators } from './operators.ts';
 
-/** The result of analyzing a function's source. The collected names are later matched against user-defined objects in every schema. */
+/**
+ * The result of analyzing a function's source. The collected names are later matched against user-defined objects in
+ * every schema.
+ */
 export interface FunctionSourceFacts {
-  /** Why the function body itself needs the primary, regardless of the objects that it names. Null if the body alone could run on a replica. */
+  /**
+   * Why the function body itself needs the primary, regardless of the objects that it names. Null if the body alone
+   * could run on a replica.
+   */
   readonly primaryReason: string | null;
   readonly sideEffects: SideEffectLevel;
   /** True if the function may use relations that it does not name, through dynamic SQL or TRUNCATE … CASCADE. */
@@ -44,9 +54,16 @@ export interface FunctionSourceFacts {
    * the cached plan.
    */
   readonly hasTimeLiteral: boolean;
-  /** True if the function runs with different parser settings or as another role. Plans cached during the call keep the effect of those settings after the call returns. */
+  /**
+   * True if the function runs with different parser settings or as another role. Plans cached during the call keep the
+   * effect of those settings after the call returns.
+   */
   readonly changesParseContext: boolean;
-  /** True if the call may leave cached plans that other clients must not use, for example because the function switches role for the rest of the transaction. Unlike with `changesParseContext`, the function always has a session side effect too. The router therefore needs to take precautions only for statements with a session side effect. */
+  /**
+   * True if the call may leave cached plans that other clients must not use, for example because the function switches
+   * role for the rest of the transaction. Unlike with `changesParseContext`, the function always has a session side
+   * effect too. The router therefore needs to take precautions only for statements with a session side effect.
+   */
   readonly mayCacheUnshareablePlans: boolean;
   /**
    * The table, column and type names that variable declarations may use. PL/pgSQL resolves them on the function's first
@@ -94,7 +111,10 @@ const QUERY_AND_DML_COMMANDS: ReadonlySet<string> = new Set([
 ]);
 /** The built-in functions that take session-level advisory locks. */
 const SESSION_LOCK_FUNCTIONS = /^pg_(try_)?advisory_lock(_shared)?$/;
-/** The built-in functions that create hidden session state: state that the router cannot reliably detect by querying the backend afterwards. */
+/**
+ * The built-in functions that create hidden session state: state that the router cannot reliably detect by querying the
+ * backend afterwards.
+ */
 const HIDDEN_STATE_FUNCTIONS: ReadonlySet<string> = new Set([
   'set_config',
   'setseed',
@@ -199,7 +219,9 @@ class SourceAnalyzer implements FunctionSourceFacts {
     for (const setting of settings) {
       const [name = '', value = ''] = setting.split(/=(.*)/s);
       this.#recordLocalSet(name.toLowerCase());
-      // A role in a SET clause is reverted when the function returns. The calling statement therefore has no side effect that would warn the router of plans cached under that role. To be safe, the role is treated like a parser setting, which marks the plans of the whole database as session-dependent.
+      // A role in a SET clause is reverted when the function returns. The calling statement therefore has no side
+      // effect that would warn the router of plans cached under that role. To be safe, the role is treated like a
+      // parser setting, which marks the plans of the whole database as session-dependent.
       this.changesParseContext ||= isRoleSetting(name.toLowerCase());
       // With pg_temp first in the search path, every object created without a schema is temporary.
       if (name === 'search_path' && /^\s*"?pg_temp"?\s*(?:,|$)/.test(value)) this.#recordSideEffect('state', 'pg_temp');
@@ -219,11 +241,14 @@ class SourceAnalyzer implements FunctionSourceFacts {
       if (token.kind === 'string') this.hasTimeLiteral ||= isRelativeTimeLiteral(token.text);
       else if (token.kind === 'quoted-identifier' || token.kind === 'word') this.#visitIdentifier(token, at);
     });
-    if (this.#usesExecute) for (const text of this.#joinedStrings()) this.#analyzeDynamicSql(text);
+    if (this.#usesExecute) for (const text of this.#joinStringLiterals()) this.#analyzeDynamicSql(text);
   }
 
-  /** For each statement, yields all its string literals joined into one string. The literals are joined because one literal may open a quote that the next literal closes. */
-  *#joinedStrings(): IterableIterator<string> {
+  /**
+   * For each statement, yields all its string literals joined into one string. The literals are joined because one
+   * literal may open a quote that the next literal closes.
+   */
+  *#joinStringLiterals(): IterableIterator<string> {
     let joined = '';
     let inRaiseStatement = false;
     for (const [at, { kind, text }] of this.#tokens.entries()) {
@@ -240,7 +265,11 @@ class SourceAnalyzer implements FunctionSourceFacts {
     }
   }
 
-  /** Analyzes a string that may become part of dynamic SQL. The names in the string are always collected. Command keywords count only after a semicolon, because the string could also be a plain message that happens to contain such a word. */
+  /**
+   * Analyzes a string that may become part of dynamic SQL. The names in the string are always collected. Command
+   * keywords count only after a semicolon, because the string could also be a plain message that happens to contain
+   * such a word.
+   */
   #analyzeDynamicSql(text: string): void {
     const tokens = tokenizeSql(text);
     const end = tokens.findIndex(token => token.kind === 'punctuation' && token.text === ';');
@@ -279,7 +308,7 @@ class SourceAnalyzer implements FunctionSourceFacts {
     this.identifiers.add(text);
     // A U&"…" identifier can hide any name behind Unicode escapes.
     if (kind === 'quoted-identifier' && text.includes('\\') && this.#isToken(at - 1, '&'))
-      return this.#recordEscapedName();
+      return this.#recordUnicodeEscapedName();
     // `(value).f` calls f(value) for a value of any type.
     if (this.#isToken(at + 1, '(') || (this.#isToken(at - 1, '.') && this.#isToken(at - 2, ')')))
       this.#visitCall(text, at);
@@ -309,7 +338,7 @@ class SourceAnalyzer implements FunctionSourceFacts {
     else if (this.#inDeclareSection) this.declaredNames.add(text);
   }
 
-  #recordEscapedName(): void {
+  #recordUnicodeEscapedName(): void {
     this.#recordSideEffect('unknown', 'a name in escapes');
   }
 
@@ -358,7 +387,10 @@ class SourceAnalyzer implements FunctionSourceFacts {
     this.sideEffects = maxSideEffectLevel(this.sideEffects, 'transaction');
   }
 
-  /** Returns true if the last argument of a call is the constant true. `openParenIndex` is the index of the call's opening parenthesis. An unquoted `t` does not count as true, since it may be a variable. */
+  /**
+   * Returns true if the last argument of a call is the constant true. `openParenIndex` is the index of the call's
+   * opening parenthesis. An unquoted `t` does not count as true, since it may be a variable.
+   */
   #isLastArgumentTrue(openParenIndex: number): boolean {
     let depth = 0;
     for (let at = openParenIndex; at < this.#tokens.length; at++) {
@@ -459,7 +491,10 @@ class SourceAnalyzer implements FunctionSourceFacts {
     return this.#isToken(at, 'cursor');
   }
 
-  /** Analyzes EXECUTE. If the dynamic SQL starts with a string literal, the first keyword in that literal shows what kind of statement will run. */
+  /**
+   * Analyzes EXECUTE. If the dynamic SQL starts with a string literal, the first keyword in that literal shows what
+   * kind of statement will run.
+   */
   #visitExecute(at: number): void {
     this.#usesExecute = true;
     let from = at + 1;
@@ -512,12 +547,18 @@ const CONTEXT_DEPENDENT_NAMES: ReadonlySet<string> = new Set([
   ),
   ...CURRENT_TIME_FUNCTIONS,
 ]);
-/** More context-dependent functions, matched by pattern. Most of them read the catalog. A cast to one of the `reg*` types below also looks up a name in the catalog. */
+/**
+ * More context-dependent functions, matched by pattern. Most of them read the catalog. A cast to one of the `reg*`
+ * types below also looks up a name in the catalog.
+ */
 const CATALOG_LOOKUP_FUNCTIONS =
   /^(?:age|current_database|getpgusername|row_security_active|has_\w+_privilege|pg_\w+|to_reg\w+|\w+_description|inet_client_\w+)$/;
 const OID_ALIAS_TYPES = /^reg(?:class|proc|procedure|oper|operator|type|role|namespace|collation|config|dictionary)$/;
 
-/** Returns true for a literal such as `'now'` or `'today'`. PostgreSQL converts such a literal to a timestamp at parse time, and keeps that timestamp for as long as the statement is cached. */
+/**
+ * Returns true for a literal such as `'now'` or `'today'`. PostgreSQL converts such a literal to a timestamp at parse
+ * time, and keeps that timestamp for as long as the statement is cached.
+ */
 export const isRelativeTimeLiteral = (text: string): boolean =>
   /^\s*(?:now|today|tomorrow|yesterday)\s*(?:[\d+-].*)?$|^\s*[[({](?:.*,)?\s*(?:now|today|tomorrow|yesterday)\s*[,\])}]/i.test(
     text,

@@ -14,7 +14,10 @@ interface NameLookup {
   readonly schemasByRelation: ReadonlyMap<string, readonly string[]>;
 }
 
-/** Returns true if any function declared immutable can return different results for the same arguments. That is the case if the function reads the time, a setting, a privilege or a table, either directly or through another function. */
+/**
+ * Returns true if any function declared immutable can return different results for the same arguments. That is the case
+ * if the function reads the time, a setting, a privilege or a table, either directly or through another function.
+ */
 export function hasMislabeledImmutableFunction(catalog: CatalogRows, names: NameLookup): boolean {
   const rows = new Map(catalog.functions.map(row => [`f${row[0]}`, row]));
   const isMutableById = new Map<string, boolean>();
@@ -44,14 +47,14 @@ const isAssumedImmutable = ([, , name, , , , , isImmutable]: FunctionRow): boole
   isImmutable || EFFECTIVELY_IMMUTABLE_FUNCTIONS.has(name);
 
 function isSourceMutable(
-  source: FunctionSourceFacts | undefined,
+  sourceFacts: FunctionSourceFacts | undefined,
   { functionIdsByName, operatorFunctionIdsByName, schemasByRelation }: NameLookup,
   isMutable: (id: string) => boolean,
 ): boolean {
-  if (source === undefined || source.dependsOnContext || source.mayUseAnyRelation) return true;
-  const mayReadTables = source.identifiers.has('from') || source.identifiers.has('table');
-  if (mayReadTables && [...source.identifiers].some(word => schemasByRelation.has(word))) return true;
-  const calledFunctionIds = [...source.calledNames].flatMap(name => functionIdsByName.get(name) ?? []);
-  const operatorFunctionIds = [...source.operators].flatMap(name => operatorFunctionIdsByName.get(name) ?? []);
+  if (sourceFacts === undefined || sourceFacts.dependsOnContext || sourceFacts.mayUseAnyRelation) return true;
+  const mayReadTables = sourceFacts.identifiers.has('from') || sourceFacts.identifiers.has('table');
+  if (mayReadTables && [...sourceFacts.identifiers].some(word => schemasByRelation.has(word))) return true;
+  const calledFunctionIds = [...sourceFacts.calledNames].flatMap(name => functionIdsByName.get(name) ?? []);
+  const operatorFunctionIds = [...sourceFacts.operators].flatMap(name => operatorFunctionIdsByName.get(name) ?? []);
   return [...calledFunctionIds, ...operatorFunctionIds].some(isMutable);
 }

@@ -1,18 +1,27 @@
-// The queries that read one database's catalog for a snapshot. Each query returns a single text value, usually JSON, and requires `search_path = pg_catalog`.
+// The queries that read one database's catalog for a snapshot. Each query returns a single text value, usually JSON,
+// and requires `search_path = pg_catalog`.
 //
-// User-defined objects have OIDs from 16384 (FirstNormalObjectId in access/transam.h). pg_depend records dependencies on system views (OIDs from 12000), but not on built-in functions.
+// User-defined objects have OIDs from 16384 (FirstNormalObjectId in access/transam.h). pg_depend records dependencies
+// on system views (OIDs from 12000), but not on built-in functions.
 
 import { PARSER_SETTINGS } from '../builtins/parser-settings.ts';
 import { SERVER_SPECIFIC_SETTINGS } from '../builtins/server-settings.ts';
 import type { FunctionSourceFacts } from './function-source.ts';
 
-/** Runs before the catalog queries. ANALYZE may not have run on the catalogs yet, and without statistics the planner could choose slow nested loops. */
+/**
+ * Runs before the catalog queries. ANALYZE may not have run on the catalogs yet, and without statistics the planner
+ * could choose slow nested loops.
+ */
 export const CATALOG_SETUP_STATEMENT = 'SET enable_nestloop = off';
 
 /**
- * Returns a fingerprint of the user-defined catalog rows. The fingerprint changes whenever user-defined code changes, or a dependency that leads to such code.
+ * Returns a fingerprint of the user-defined catalog rows. The fingerprint changes whenever user-defined code changes,
+ * or a dependency that leads to such code.
  *
- * For relations, the relevant columns are hashed instead of the row version (xmin), because every TRUNCATE creates a new version of the pg_class row. Temporary tables are excluded: they change constantly, and the snapshot never lists them. The fingerprint also covers the settings that affect parsing, because a change to those settings leaves prepared statements with constants that were parsed under the old values.
+ * For relations, the relevant columns are hashed instead of the row version (xmin), because every TRUNCATE creates a
+ * new version of the pg_class row. Temporary tables are excluded: they change constantly, and the snapshot never lists
+ * them. The fingerprint also covers the settings that affect parsing, because a change to those settings leaves
+ * prepared statements with constants that were parsed under the old values.
  */
 export const CATALOG_FINGERPRINT_QUERY: string = `SELECT concat_ws(' ',
   (SELECT sum(xmin::text::int8) FROM pg_proc WHERE oid >= 16384),
@@ -43,7 +52,7 @@ export const CATALOG_FINGERPRINT_QUERY: string = `SELECT concat_ws(' ',
 export type NonReplicatedRelationKind = '' | 'sequence' | 'foreign' | 'unlogged' | 'storage';
 
 /** All relations of one kind in one schema. `names` is separated by U+0001. */
-export type RelationRow = readonly [schema: string, kind: NonReplicatedRelationKind, names: string];
+export type RelationGroupRow = readonly [schema: string, kind: NonReplicatedRelationKind, names: string];
 
 export const RELATIONS_QUERY = `SELECT json_agg(json_build_array(schema, kind, names)) FROM (
   SELECT n.nspname AS schema, k.kind, string_agg(c.relname, chr(1)) AS names
@@ -57,7 +66,8 @@ export const RELATIONS_QUERY = `SELECT json_agg(json_build_array(schema, kind, n
  * How a function is treated, based on its pg_proc row.
  *
  * - `source`: written in SQL or PL/pgSQL, so the source is analyzed.
- * - `trusted`: assumed to have no effects of its own. This covers immutable extension functions, stable extension functions without readable source, and aggregates. An aggregate gets the effects of its support functions.
+ * - `trusted`: assumed to have no effects of its own. This covers immutable extension functions, stable extension
+ *   functions without readable source, and aggregates. An aggregate gets the effects of its support functions.
  * - `volatile`: any other extension function.
  * - `trigger`: a volatile extension trigger function, assumed to affect only rows.
  * - `opaque`: written in a language that is not analyzed.
@@ -68,19 +78,25 @@ export type FunctionKind = 'source' | 'trusted' | 'volatile' | 'trigger' | 'opaq
 /** Matches the variables of PL/Perl, PL/Python, PL/Tcl and PL/v8 that live as long as the connection. */
 const SESSION_VARIABLE_PATTERN = '_SHARED|\\m(GD|SD|global|our)\\M|globalThis';
 
-/** One function. `version` changes whenever the function does. `isCallableAsField` is true if the function can be called with field notation (`row.name`). */
+/**
+ * One function. `version` changes whenever the function does. `isCallableAsField` is true if the function can be called
+ * with field notation (`row.name`).
+ */
 export type FunctionRow = readonly [
   id: number,
   schema: string,
   name: string,
   kind: FunctionKind,
   version: string,
-  onRow: boolean,
+  isCallableAsField: boolean,
   language: string,
   isImmutable: boolean,
 ];
 
-/** Lists the user-defined functions and the volatile built-in functions. The built-ins are included because a new PostgreSQL version may add functions that are missing from Understudy's own list. */
+/**
+ * Lists the user-defined functions and the volatile built-in functions. The built-ins are included because a new
+ * PostgreSQL version may add functions that are missing from Understudy's own list.
+ */
 export const FUNCTIONS_QUERY: string = `SELECT json_agg(json_build_array(p.oid::int8, n.nspname, p.proname,
     CASE WHEN p.oid < 16384 THEN 'volatile'
       WHEN p.prokind = 'a' THEN 'trusted'
@@ -113,7 +129,10 @@ export type OperatorRow = readonly [schema: string, name: string, functionId: nu
 export const OPERATORS_QUERY = `SELECT json_agg(json_build_array(n.nspname, o.oprname, o.oprcode::oid::int8))
   FROM pg_operator o JOIN pg_namespace n ON n.oid = o.oprnamespace WHERE o.oid >= 16384`;
 
-/** A type that can run user-defined code in a cast or a comparison, such as a domain or a type with user-defined casts or operators. Enums are listed too, so that an enum name that exists in several schemas is recognized as ambiguous. */
+/**
+ * A type that can run user-defined code in a cast or a comparison, such as a domain or a type with user-defined casts
+ * or operators. Enums are listed too, so that an enum name that exists in several schemas is recognized as ambiguous.
+ */
 export type TypeRow = readonly [id: number, schema: string, name: string];
 
 export const TYPES_QUERY = `SELECT json_agg(json_build_array(t.oid::int8, n.nspname, t.typname)) FROM pg_type t JOIN pg_namespace n ON n.oid = t.typnamespace
@@ -176,17 +195,23 @@ export const DEPENDENCY_QUERIES: readonly string[] = [
 export const CURRVAL_CALL_MARKER = 'numbers drawn before';
 /** Stands in for the function name in a {@link BuiltinCallRow} when a definition calls statement_timestamp(). */
 export const STATEMENT_TIMESTAMP_CALL_MARKER = 'the time of the statement';
-/** Stands in for the function name in a {@link BuiltinCallRow} when a definition depends on the current or transaction time: now(), age(), CURRENT_DATE and similar. */
+/**
+ * Stands in for the function name in a {@link BuiltinCallRow} when a definition depends on the current or transaction
+ * time: now(), age(), CURRENT_DATE and similar.
+ */
 export const CURRENT_TIME_CALL_MARKER = 'the time';
 
-/** A call of a built-in function in the definition of a view, rewrite rule, policy, check constraint, default or trigger. `name` is `FOR UPDATE` if the definition locks rows. */
+/**
+ * A call of a built-in function in the definition of a view, rewrite rule, policy, check constraint, default or
+ * trigger. `name` is `FOR UPDATE` if the definition locks rows.
+ */
 export type BuiltinCallRow = readonly [from: string, name: string];
 
 /**
  * Finds built-in functions that implement a user-defined operator, cast, aggregate or function. The arguments of such
  * an indirect call are not visible, so they are treated as non-constant.
  */
-const ALIASED_BUILTINS_QUERY = `SELECT 'f' || oprcode::oid AS node, oprcode::oid::int8 AS builtin FROM pg_operator WHERE oid >= 16384
+const INDIRECT_BUILTIN_CALLS_QUERY = `SELECT 'f' || oprcode::oid AS node, oprcode::oid::int8 AS builtin FROM pg_operator WHERE oid >= 16384
       UNION ALL SELECT unnest(ARRAY['t' || castsource, 't' || casttarget]), castfunc::int8 FROM pg_cast WHERE oid >= 16384
       UNION ALL SELECT '*', castfunc::int8 FROM pg_cast WHERE oid >= 16384 AND castsource < 16384 AND castcontext <> 'e'
       UNION ALL SELECT 'f' || aggfnoid::oid, unnest(ARRAY[aggtransfn, aggfinalfn, aggmtransfn, aggmfinalfn]::oid[])::int8 FROM pg_aggregate WHERE aggfnoid::oid >= 16384
@@ -194,13 +219,15 @@ const ALIASED_BUILTINS_QUERY = `SELECT 'f' || oprcode::oid AS node, oprcode::oid
         JOIN pg_proc own ON own.oid < 16384 AND own.prosrc = p.prosrc WHERE p.oid >= 16384`;
 
 /**
- * Builds the query that finds calls of built-in functions in stored expression trees. pg_depend has no rows for such calls.
+ * Builds the query that finds calls of built-in functions in stored expression trees. pg_depend has no rows for such
+ * calls.
  * @param names The functions to look for, in addition to `pg_stat_*` and `pg_ls_*`.
- * @param namesWithSideEffects The subset of `names` with session side effects. In expressions that run only during a write, the query looks for this subset alone, because a write runs on the primary anyway.
+ * @param namesWithSideEffects The subset of `names` with session side effects. In expressions that run only during a
+ *   write, the query looks for this subset alone, because a write runs on the primary anyway.
  */
 export const buildBuiltinCallsQuery = (
   names: readonly string[],
-  withSideEffects: readonly string[],
+  namesWithSideEffects: readonly string[],
 ): string => `WITH wanted AS MATERIALIZED (
     SELECT oid::text AS id, proname FROM pg_proc WHERE oid < 16384 AND (proname = ANY('{${names.join()}}') OR proname LIKE 'pg\\_stat\\_%' OR proname LIKE 'pg\\_ls\\_%')
   ), trees AS (
@@ -214,11 +241,11 @@ export const buildBuiltinCallsQuery = (
     UNION ALL SELECT 'w' || conrelid, conbin::text FROM pg_constraint WHERE conrelid <> 0 AND conbin IS NOT NULL
     UNION ALL SELECT 'w' || tgrelid, tgqual::text FROM pg_trigger WHERE tgqual IS NOT NULL
     UNION ALL SELECT 't' || oid, typdefaultbin::text FROM pg_type WHERE typdefaultbin IS NOT NULL
-    UNION ALL SELECT node, ':funcid ' || builtin || ' {' FROM (${ALIASED_BUILTINS_QUERY}) other_names WHERE builtin BETWEEN 1 AND 16383),
+    UNION ALL SELECT node, ':funcid ' || builtin || ' {' FROM (${INDIRECT_BUILTIN_CALLS_QUERY}) other_names WHERE builtin BETWEEN 1 AND 16383),
   calls AS MATERIALIZED (SELECT node, split_part(part, ' ', 1) AS id, CASE WHEN left(part, 5) IN ('2077 ', '3294 ') THEN part END AS setting
     FROM (SELECT node, unnest(string_to_array(tree, ':funcid ')) AS part FROM trees) parts)
   SELECT json_agg(DISTINCT jsonb_build_array(node, name)) FROM (
-    SELECT node, proname::text AS name FROM calls JOIN wanted USING (id) WHERE node NOT LIKE 'w%' OR proname = ANY('{${withSideEffects.join()}}')
+    SELECT node, proname::text AS name FROM calls JOIN wanted USING (id) WHERE node NOT LIKE 'w%' OR proname = ANY('{${namesWithSideEffects.join()}}')
     UNION ALL SELECT node, 'FOR UPDATE' FROM trees WHERE node NOT LIKE 'w%' AND strpos(tree, ':hasForUpdate true ') > 0
     UNION ALL SELECT node, 'cmin or cmax' FROM trees WHERE node NOT LIKE 'w%' AND tree ~ ':varattno -[35] '
     UNION ALL SELECT node, 'current_setting' FROM calls WHERE id IN ('2077', '3294')
@@ -248,7 +275,7 @@ export const buildRelationNamesQuery = (
 export interface CatalogRows {
   /** The result of {@link CATALOG_FINGERPRINT_QUERY}, which runs before the other queries. */
   readonly fingerprint: string;
-  readonly relations: readonly RelationRow[];
+  readonly relations: readonly RelationGroupRow[];
   readonly functions: readonly FunctionRow[];
   readonly operators: readonly OperatorRow[];
   readonly types: readonly TypeRow[];

@@ -1,4 +1,5 @@
-// Reads a database's system catalog for SQL classification. The reader is a generator that yields queries, so that the caller performs the I/O.
+// Reads a database's system catalog for SQL classification. The reader is a generator that yields queries, so that the
+// caller performs the I/O.
 
 import { getBuiltinCategory, PRIMARY_ONLY_BUILTINS } from '../builtins/functions.ts';
 import { analyzeFunctionSource, type FunctionSourceFacts, getBuiltinSideEffect } from './function-source.ts';
@@ -18,33 +19,41 @@ import {
   OPERATORS_QUERY,
   type OperatorRow,
   RELATIONS_QUERY,
+  type RelationGroupRow,
   type RelationNameRow,
-  type RelationRow,
   TYPES_QUERY,
   type TypeRow,
 } from './queries.ts';
 
 /** From access/transam.h. */
 const FIRST_NORMAL_OBJECT_ID = 16384;
-/** Number of function bodies fetched and analyzed per query. Small batches keep the analysis from blocking the event loop for long. */
+/**
+ * Number of function bodies fetched and analyzed per query. Small batches keep the analysis from blocking the event
+ * loop for long.
+ */
 const SOURCE_BATCH_SIZE = 50;
 
 const BUILTINS_WITH_SIDE_EFFECTS: readonly string[] = PRIMARY_ONLY_BUILTINS.filter(
   name => getBuiltinSideEffect(name) !== 'nothing',
 );
 
-/** The results of analyzing function bodies, keyed by the function's OID and version. The cache pays off because most functions are unchanged when the catalog is read again. */
-export type FunctionSourceCache = Map<string, FunctionSourceFacts>;
+/**
+ * The results of analyzing function bodies, keyed by the function's OID and version. The cache pays off because most
+ * functions are unchanged when the catalog is read again.
+ */
+export type FunctionSourceFactsCache = Map<string, FunctionSourceFacts>;
 
 /**
- * Yields the catalog queries one by one and returns the collected rows. The caller runs each query on a connection with `search_path = pg_catalog` and passes the query's single result value to `next()`.
+ * Yields the catalog queries one by one and returns the collected rows. The caller runs each query on a connection with
+ * `search_path = pg_catalog` and passes the query's single result value to `next()`.
  *
- * The analysis of an unchanged function is taken from `cache`. On return, `cache` holds entries only for the current version of each function.
+ * The analysis of an unchanged function is taken from `cache`. On return, `cache` holds entries only for the current
+ * version of each function.
  */
-export function* readCatalog(cache: FunctionSourceCache): Generator<string, CatalogRows, string | null> {
+export function* readCatalog(cache: FunctionSourceFactsCache): Generator<string, CatalogRows, string | null> {
   yield CATALOG_SETUP_STATEMENT;
   const fingerprint = (yield CATALOG_FINGERPRINT_QUERY) ?? '';
-  const relations = parseRows<RelationRow>(yield RELATIONS_QUERY);
+  const relations = parseRows<RelationGroupRow>(yield RELATIONS_QUERY);
   const functions = parseRows<FunctionRow>(yield FUNCTIONS_QUERY).filter(
     ([id, , name]) => id >= FIRST_NORMAL_OBJECT_ID || getBuiltinCategory(name) === null,
   );
@@ -63,7 +72,7 @@ export function* readCatalog(cache: FunctionSourceCache): Generator<string, Cata
   );
   const relationNames =
     relationIds.size === 0 ? [] : parseRows<RelationNameRow>(yield buildRelationNamesQuery([...relationIds]));
-  const sourceFacts = yield* readSources(functions, cache);
+  const sourceFacts = yield* readFunctionSourceFacts(functions, cache);
   return {
     fingerprint,
     relations,
@@ -77,34 +86,34 @@ export function* readCatalog(cache: FunctionSourceCache): Generator<string, Cata
   };
 }
 
-function* readSources(
+function* readFunctionSourceFacts(
   functions: readonly FunctionRow[],
-  cache: FunctionSourceCache,
+  cache: FunctionSourceFactsCache,
 ): Generator<string, ReadonlyMap<number, FunctionSourceFacts>, string | null> {
   const sourceFunctionsById = new Map(
     functions.filter(([, , , kind]) => kind === 'source').map(row => [row[0], row] as const),
   );
   const cacheKey = (id: number): string => `${id} ${sourceFunctionsById.get(id)?.[4]}`;
-  const sources = new Map<number, FunctionSourceFacts>();
+  const factsById = new Map<number, FunctionSourceFacts>();
   const uncachedIds: number[] = [];
   for (const id of sourceFunctionsById.keys()) {
     const cached = cache.get(cacheKey(id));
     if (cached === undefined) uncachedIds.push(id);
-    else sources.set(id, cached);
+    else factsById.set(id, cached);
   }
   for (let batchStart = 0; batchStart < uncachedIds.length; batchStart += SOURCE_BATCH_SIZE) {
     for (const [id, source, settings] of parseRows<FunctionSourceRow>(
       yield buildFunctionSourcesQuery(uncachedIds.slice(batchStart, batchStart + SOURCE_BATCH_SIZE)),
     )) {
-      sources.set(
+      factsById.set(
         id,
         analyzeFunctionSource(source, sourceFunctionsById.get(id)?.[6] === 'sql' ? 'sql' : 'plpgsql', settings ?? []),
       );
     }
   }
   cache.clear();
-  for (const [id, source] of sources) cache.set(cacheKey(id), source);
-  return sources;
+  for (const [id, source] of factsById) cache.set(cacheKey(id), source);
+  return factsById;
 }
 
 const parseRows = <Row>(json: string | null): readonly Row[] => JSON.parse(json ?? '[]') as readonly Row[];

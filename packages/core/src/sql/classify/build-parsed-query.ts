@@ -12,32 +12,38 @@ import {
   isReplicaReadReason,
 } from './classify-statement.ts';
 
-/** Classifies all statements of one query. The statements run on the same server, so the query goes to the primary if any statement needs the primary. */
+/**
+ * Classifies all statements of one query. The statements run on the same server, so the query goes to the primary if
+ * any statement needs the primary.
+ */
 export function buildParsedQuery(tree: ParseTree, hints: RoutingHints, context: ClassificationContext): ParsedQuery {
   const classified: ClassifiedStatement[] = [];
   for (const { stmt } of tree.stmts ?? []) if (stmt !== undefined) classified.push(classifyStatement(stmt, context));
-  const statements = classified.map(item => item.statement);
+  const statements = classified.map(classification => classification.statement);
   const [destination, reason] = applyHints(statements, hints);
   return {
     destination,
     reason,
     statements,
-    effects: classified.flatMap(item => item.effects),
-    effectsByStatement: classified.map(item => item.effects),
-    functions: distinctCalls(classified.flatMap(item => item.functions)),
-    unknownFunctions: distinctCalls(classified.flatMap(item => item.unknownFunctions)),
-    unknownRelations: [...new Set(classified.flatMap(item => item.unknownRelations))],
+    effects: classified.flatMap(classification => classification.effects),
+    effectsByStatement: classified.map(classification => classification.effects),
+    functions: distinctCalls(classified.flatMap(classification => classification.functions)),
+    unknownFunctions: distinctCalls(classified.flatMap(classification => classification.unknownFunctions)),
+    unknownRelations: [...new Set(classified.flatMap(classification => classification.unknownRelations))],
     sideEffects: classified.reduce<SideEffectLevel>(
-      (sideEffects, item) => maxSideEffectLevel(sideEffects, item.sideEffects),
+      (sideEffects, classification) => maxSideEffectLevel(sideEffects, classification.sideEffects),
       'nothing',
     ),
-    dependsOnTime: classified.some(item => item.dependsOnTime === true),
+    dependsOnTime: classified.some(classification => classification.dependsOnTime === true),
     hints,
     isMultiplexable: destination === 'replica' && classified.length === 1 && classified[0]?.isMultiplexable === true,
   };
 }
 
-/** Returns the classification of a query that could not be parsed. Such a query goes to the primary and is assumed to leave session state behind. */
+/**
+ * Returns the classification of a query that could not be parsed. Such a query goes to the primary and is assumed to
+ * leave session state behind.
+ */
 export function buildFallbackClassification(
   code: ClassificationReasonCode,
   hints: RoutingHints = NO_HINTS,
@@ -90,7 +96,10 @@ function getStatementDestination(statement: Statement): QueryDestination {
   }
 }
 
-/** Reasons that send a read to the primary only as a precaution. An `understudy:replica` hint may override these reasons. A statement that definitely writes stays on the primary. */
+/**
+ * Reasons that send a read to the primary only as a precaution. An `understudy:replica` hint may override these
+ * reasons. A statement that definitely writes stays on the primary.
+ */
 const OVERRIDABLE_REASONS: ReadonlySet<ClassificationReasonCode> = new Set<ClassificationReasonCode>([
   'function-unknown',
   'function-volatile',

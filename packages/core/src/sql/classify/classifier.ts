@@ -1,4 +1,5 @@
-// The entry point of SQL classification. The classifier computes a query's fingerprint (the normalized text without literals) and looks the fingerprint up in a cache. Only on a cache miss is the fingerprint parsed and classified.
+// The entry point of SQL classification. The classifier computes a query's fingerprint (the normalized text without
+// literals) and looks the fingerprint up in a cache. Only on a cache miss is the fingerprint parsed and classified.
 
 import {
   type CatalogFacts,
@@ -10,7 +11,7 @@ import { Fingerprinter } from '../fingerprint/fingerprinter.ts';
 import { parseLeadingHints } from '../statement/hints.ts';
 import type { ParsedQuery } from '../statement/parsed-query.ts';
 import type { ClassificationReasonCode } from '../statement/reasons.ts';
-import { quotePrimaryInSetRoute } from '../statement/router-commands.ts';
+import { quotePrimaryKeywordInSetRoute } from '../statement/router-commands.ts';
 import type { SqlParser } from '../syntax/parser.ts';
 import { decodeUtf8, encodeUtf8, maxUtf8Length } from '../syntax/utf8.ts';
 import { buildFallbackClassification, buildParsedQuery } from './build-parsed-query.ts';
@@ -41,7 +42,7 @@ export class SqlClassifier {
   readonly #context: ClassificationContext;
   readonly #cache: StatementCache;
   readonly #fingerprinter: Fingerprinter = new Fingerprinter();
-  #factsGeneration = 0;
+  #catalogGeneration = 0;
 
   constructor(options: SqlClassifierOptions) {
     this.#parser = options.parser;
@@ -61,7 +62,10 @@ export class SqlClassifier {
     return this.#fingerprinter.tooLong ? this.#classifyUnparsed('too-long', bytes, start, end) : this.#findOrClassify();
   }
 
-  /** Classifies a text whose string literals cannot be delimited reliably (see {@link canScanSqlBytes}). Such a text always goes to the primary. */
+  /**
+   * Classifies a text whose string literals cannot be delimited reliably (see {@link canScanSqlBytes}). Such a text
+   * always goes to the primary.
+   */
   classifyUnscannable(bytes: Uint8Array, start: number, end: number): CachedStatement {
     return this.#classifyUnparsed('read-otherwise', bytes, start, end);
   }
@@ -79,23 +83,29 @@ export class SqlClassifier {
       ...buildFallbackClassification(code),
       sideEffects: estimateUnparsedSideEffects(bytes, start, end),
     };
-    return newEntry(new Uint8Array(0), 0, parsed, this.#factsGeneration);
+    return createCacheEntry(new Uint8Array(0), 0, parsed, this.#catalogGeneration);
   }
 
-  /** Records that a replica rejected the statement with SQLSTATE 25006 (read_only_sql_transaction). The statement then goes to the primary until the catalog changes. */
+  /**
+   * Records that a replica rejected the statement with SQLSTATE 25006 (read_only_sql_transaction). The statement then
+   * goes to the primary until the catalog changes.
+   */
   recordReadOnlyError(statement: CachedStatement): void {
     statement.runStats.failedAsReadOnly = true;
     statement.parsed = redirectToPrimary(statement.parsed);
   }
 
-  /** Marks all cached classifications as stale after a catalog change. Each statement is reclassified on its next use. Reclassification also undoes {@link recordReadOnlyError}. */
+  /**
+   * Marks all cached classifications as stale after a catalog change. Each statement is reclassified on its next use.
+   * Reclassification also undoes {@link recordReadOnlyError}.
+   */
   invalidate(): void {
-    this.#factsGeneration++;
+    this.#catalogGeneration++;
   }
 
   /** Increases with each {@link invalidate}. A classification from an older generation must be refreshed before use. */
   get generation(): number {
-    return this.#factsGeneration;
+    return this.#catalogGeneration;
   }
 
   get stats(): { readonly size: number; readonly hits: number; readonly misses: number } {
@@ -106,29 +116,32 @@ export class SqlClassifier {
     const fingerprinter = this.#fingerprinter;
     const cached = this.#cache.find(fingerprinter.bytes, fingerprinter.length, fingerprinter.hash);
     if (cached) {
-      if (cached.factsGeneration !== this.#factsGeneration) this.#reclassify(cached, fingerprinter.text());
+      if (cached.catalogGeneration !== this.#catalogGeneration) this.#reclassify(cached, fingerprinter.text());
       return cached;
     }
-    const entry = newEntry(
+    const entry = createCacheEntry(
       fingerprinter.bytes.slice(0, fingerprinter.length),
       fingerprinter.hash,
       this.#classify(fingerprinter.text()),
-      this.#factsGeneration,
+      this.#catalogGeneration,
     );
     this.#cache.add(entry);
     return entry;
   }
 
-  /** Reclassifies a statement if the catalog has changed since the statement was classified. For callers that keep a `CachedStatement` instead of looking up the text again. */
+  /**
+   * Reclassifies a statement if the catalog has changed since the statement was classified. For callers that keep a
+   * `CachedStatement` instead of looking up the text again.
+   */
   reclassifyIfStale(statement: CachedStatement): void {
-    if (statement.factsGeneration === this.#factsGeneration || UNPARSED_REASONS.has(statement.parsed.reason.code))
+    if (statement.catalogGeneration === this.#catalogGeneration || UNPARSED_REASONS.has(statement.parsed.reason.code))
       return;
     this.#reclassify(statement, decodeUtf8(statement.fingerprint, 0, statement.fingerprint.length));
   }
 
   #reclassify(statement: CachedStatement, sql: string): void {
     statement.parsed = this.#classify(sql);
-    statement.factsGeneration = this.#factsGeneration;
+    statement.catalogGeneration = this.#catalogGeneration;
     statement.runStats.failedAsReadOnly = false;
   }
 
@@ -138,7 +151,7 @@ export class SqlClassifier {
     // The parser rejects an empty text, but the server accepts it.
     if (sql === '') return buildParsedQuery({ stmts: [] }, hints, this.#context);
     try {
-      return buildParsedQuery(this.#parser.parse(quotePrimaryInSetRoute(sql)), hints, this.#context);
+      return buildParsedQuery(this.#parser.parse(quotePrimaryKeywordInSetRoute(sql)), hints, this.#context);
     } catch {
       // The statement goes to the primary, which reports the syntax error better than the router could.
       return buildFallbackClassification('unparsable', hints);
@@ -158,17 +171,17 @@ function redirectToPrimary(parsed: ParsedQuery): ParsedQuery {
   };
 }
 
-function newEntry(
+function createCacheEntry(
   fingerprint: Uint8Array,
   hash: number,
   parsed: ParsedQuery,
-  factsGeneration: number,
+  catalogGeneration: number,
 ): CachedStatement {
   return {
     fingerprint,
     hash,
     parsed,
-    factsGeneration,
+    catalogGeneration,
     runStats: { failedAsReadOnly: false, meanDurationMs: 0, meanResponseBytes: 0, runCount: 0 },
   };
 }

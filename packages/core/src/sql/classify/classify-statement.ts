@@ -1,4 +1,6 @@
-// Classifies the parse tree of one statement: whether the statement reads or writes, whether and why it needs the primary, and how it changes the session. Function calls and relations are resolved against the catalog facts (the router's summary of the database's system catalog).
+// Classifies the parse tree of one statement: whether the statement reads or writes, whether and why it needs the
+// primary, and how it changes the session. Function calls and relations are resolved against the catalog facts (the
+// router's summary of the database's system catalog).
 
 import { getBuiltinCategory } from '../builtins/functions.ts';
 import { isServerSpecificSetting } from '../builtins/server-settings.ts';
@@ -31,7 +33,7 @@ import {
   isTemporaryRelation,
   type StatementReferences,
 } from './collect-references.ts';
-import { getCallSessionEffect } from './function-effects.ts';
+import { getSessionEffectOfCall } from './function-effects.ts';
 import { type ResolvedReferences, resolveReferences } from './resolve-references.ts';
 
 /** One statement with all the results of its classification. */
@@ -41,11 +43,17 @@ export interface ClassifiedStatement {
   readonly functions: readonly FunctionCall[];
   readonly unknownFunctions: readonly FunctionCall[];
   readonly unknownRelations: readonly string[];
-  /** The session side effects that the statement may have through code not visible in its text, such as function bodies and triggers. */
+  /**
+   * The session side effects that the statement may have through code not visible in its text, such as function bodies
+   * and triggers.
+   */
   readonly sideEffects: SideEffectLevel;
   /** True if the result of a read is known to depend on the current time. */
   readonly dependsOnTime?: boolean;
-  /** True if the statement can share a backend with other clients' reads. Such a statement calls only functions of the category `multiplexable`, and neither locks nor changes anything. */
+  /**
+   * True if the statement can share a backend with other clients' reads. Such a statement calls only functions of the
+   * category `multiplexable`, and neither locks nor changes anything.
+   */
   readonly isMultiplexable: boolean;
 }
 
@@ -65,7 +73,7 @@ export function classifyStatement(node: unknown, context: ClassificationContext)
   const { type, fields } = unwrapped;
   switch (type) {
     case 'SelectStmt':
-      return classifyQuery(fields, context);
+      return classifySelect(fields, context);
     case 'InsertStmt':
       return classifyWrite('insert', fields, context);
     case 'UpdateStmt':
@@ -81,7 +89,7 @@ export function classifyStatement(node: unknown, context: ClassificationContext)
     case 'CopyStmt':
       return classifyCopy(fields, context);
     case 'CreateTableAsStmt':
-      return classifyWrite('ddl', fields, context, isTemporaryTarget(fields));
+      return classifyWrite('ddl', fields, context, createsTemporaryRelation(fields));
     case 'TransactionStmt':
       return toClassifiedStatement(classifyTransaction(fields));
     case 'DeclareCursorStmt':
@@ -91,12 +99,15 @@ export function classifyStatement(node: unknown, context: ClassificationContext)
   }
 }
 
-/** Classifies a utility statement. Some utility statements, such as DDL, can run user-defined code without naming that code. Those statements are assumed to have the worst side effect of any code in the database. */
+/**
+ * Classifies a utility statement. Some utility statements, such as DDL, can run user-defined code without naming that
+ * code. Those statements are assumed to have the worst side effect of any code in the database.
+ */
 function classifyUtility(type: string, fields: ParseNode, context: ClassificationContext): ClassifiedStatement {
   const { facts } = context;
-  const classified = toClassifiedStatement(classifyCommand(type, fields));
+  const classified = toClassifiedStatement(classifyUtilityByNodeType(type, fields));
   if (type === 'PrepareStmt')
-    return { ...classified, effects: [...classified.effects, ...getPreparedEffects(fields, context)] };
+    return { ...classified, effects: [...classified.effects, ...getPrepareStatementEffects(fields, context)] };
   // Both statements evaluate expressions, which may call functions. ALTER TABLE evaluates a new default for the
   // existing rows, and EXECUTE evaluates its arguments.
   if (type === 'AlterTableStmt' || type === 'ExecuteStmt') {
@@ -132,8 +143,12 @@ function classifyUtility(type: string, fields: ParseNode, context: Classificatio
   }
 }
 
-/** Returns the session effects to attribute to a PREPARE. A later EXECUTE names the prepared statement but does not contain its text, so the prepared statement's effects are recorded at the PREPARE instead. A change of a session setting is recorded without the setting's name. */
-function getPreparedEffects(fields: ParseNode, context: ClassificationContext): readonly SessionEffect[] {
+/**
+ * Returns the session effects to attribute to a PREPARE. A later EXECUTE names the prepared statement but does not
+ * contain its text, so the prepared statement's effects are recorded at the PREPARE instead. A change of a session
+ * setting is recorded without the setting's name.
+ */
+function getPrepareStatementEffects(fields: ParseNode, context: ClassificationContext): readonly SessionEffect[] {
   const { effects } = classifyStatement(fields['query'], context);
   const changesSessionSetting = effects.some(effect => effect.kind === 'set-config' && effect.scope !== 'transaction');
   const otherEffects = effects.filter(
@@ -142,7 +157,10 @@ function getPreparedEffects(fields: ParseNode, context: ClassificationContext): 
   return changesSessionSetting ? [...otherEffects, { kind: 'set-config', name: null, scope: 'session' }] : otherEffects;
 }
 
-/** Returns the body of a PL/pgSQL DO block. For other languages, returns the placeholder text `DO`, which `analyzeFunctionSource` treats as unknown code. */
+/**
+ * Returns the body of a PL/pgSQL DO block. For other languages, returns the placeholder text `DO`, which
+ * `analyzeFunctionSource` treats as unknown code.
+ */
 function getDoBlockSource(fields: ParseNode): string {
   const options = getListField(fields, 'args').map(option =>
     isRecord(option) ? getRecordField(option, 'DefElem') : null,
@@ -168,14 +186,14 @@ function toClassifiedStatement(statement: Statement): ClassifiedStatement {
 }
 
 /** Classifies a SELECT, VALUES or TABLE statement. */
-function classifyQuery(fields: ParseNode, context: ClassificationContext): ClassifiedStatement {
+function classifySelect(fields: ParseNode, context: ClassificationContext): ClassifiedStatement {
   const references = collectReferences(fields);
   const classifiedCalls = classifyCalls(references.calls, context);
   const resolved = resolveReferences(references, context.facts);
   const effects = references.createsTemporaryTable
     ? [...classifiedCalls.effects, { kind: 'temporary-object' } as const]
     : classifiedCalls.effects;
-  const statement = toQueryStatement(references, classifiedCalls.reason, resolved);
+  const statement = toSelectStatement(references, classifiedCalls.reason, resolved);
   const isMultiplexable =
     classifiedCalls.isMultiplexable && isReplicaReadReason(statement.reason) && effects.length === 0;
   const { unknownRelations } = resolved;
@@ -198,7 +216,7 @@ function classifyQuery(fields: ParseNode, context: ClassificationContext): Class
   };
 }
 
-function toQueryStatement(
+function toSelectStatement(
   references: StatementReferences,
   functionReason: ClassificationReason | null,
   resolved: ResolvedReferences,
@@ -275,7 +293,11 @@ interface ClassifiedCalls {
   readonly isMultiplexable: boolean;
 }
 
-/** Classifies a statement's function calls. If one call definitely needs the primary and another call is to an unknown function, the reason of the former is reported. Unlike `function-unknown`, that reason would still apply after a catalog reload. */
+/**
+ * Classifies a statement's function calls. If one call definitely needs the primary and another call is to an unknown
+ * function, the reason of the former is reported. Unlike `function-unknown`, that reason would still apply after a
+ * catalog reload.
+ */
 function classifyCalls(calls: readonly FunctionCallSite[], context: ClassificationContext): ClassifiedCalls {
   const effects: SessionEffect[] = [];
   const functions = new Map<string, FunctionCall>();
@@ -285,7 +307,7 @@ function classifyCalls(calls: readonly FunctionCallSite[], context: Classificati
   let dependsOnTime = false;
   let isMultiplexable = true;
   for (const call of calls) {
-    const effect = getCallSessionEffect(call);
+    const effect = getSessionEffectOfCall(call);
     if (effect) effects.push(effect);
     const qualifiedName = call.schema === null ? call.name : `${call.schema}.${call.name}`;
     if (readsServerSetting(call))
@@ -300,7 +322,8 @@ function classifyCalls(calls: readonly FunctionCallSite[], context: Classificati
     if (classification.kind === 'unknown') unknownFunctions.push(functionCall);
     const userFunction = context.facts.getFunctionEffects(functionCall);
     dependsOnTime ||= isTimeDependentFunction(call.name) || userFunction?.dependsOnTime === true;
-    // The side effects of built-in functions are already in `effects`. The exception is the built-ins that run SQL passed as text (category `volatile`), which are handled below.
+    // The side effects of built-in functions are already in `effects`. The exception is the built-ins that run SQL
+    // passed as text (category `volatile`), which are handled below.
     sideEffects = maxSideEffectLevel(
       sideEffects,
       classification.kind === 'unknown' ? 'state' : (userFunction?.sideEffects ?? 'nothing'),
@@ -308,10 +331,17 @@ function classifyCalls(calls: readonly FunctionCallSite[], context: Classificati
     if (getBuiltinCategory(call.name) === 'volatile' && !call.name.startsWith('pg_input_'))
       sideEffects = maxSideEffectLevel(sideEffects, 'unknown');
   }
-  const first = unknownFunctions[0];
+  const firstUnknownFunction = unknownFunctions[0];
   const statementReason =
     definiteReason ??
-    (first ? reason('function-unknown', first.schema === null ? first.name : `${first.schema}.${first.name}`) : null);
+    (firstUnknownFunction
+      ? reason(
+          'function-unknown',
+          firstUnknownFunction.schema === null
+            ? firstUnknownFunction.name
+            : `${firstUnknownFunction.schema}.${firstUnknownFunction.name}`,
+        )
+      : null);
   return {
     reason: statementReason,
     effects,
@@ -344,12 +374,12 @@ function isExplainAnalyze(fields: ParseNode): boolean {
   for (const option of getListField(fields, 'options')) {
     const element = isRecord(option) ? getRecordField(option, 'DefElem') : null;
     if (!element || getTextField(element, 'defname') !== 'analyze') continue;
-    isAnalyze = element['arg'] === undefined ? true : (parseBooleanSetting(argumentText(element['arg'])) ?? true);
+    isAnalyze = element['arg'] === undefined ? true : (parseBooleanSetting(getArgumentText(element['arg'])) ?? true);
   }
   return isAnalyze;
 }
 
-function argumentText(node: unknown): string {
+function getArgumentText(node: unknown): string {
   const text = getStringNodeValue(node) || getConstantText(node);
   if (text !== null && text !== '') return text;
   const integer = isRecord(node) ? getRecordField(node, 'Integer') : null;
@@ -375,7 +405,7 @@ function classifyCopy(fields: ParseNode, context: ClassificationContext): Classi
   }
   const resolved = resolveReferences(collectReferences({ RangeVar: fields['relation'] }), context.facts);
   const { unknownRelations, sideEffects, dependsOnTime = false } = query ?? resolved;
-  const sourceClassification = {
+  const copiedDataClassification = {
     effects: [],
     functions: [],
     unknownFunctions: [],
@@ -385,27 +415,31 @@ function classifyCopy(fields: ParseNode, context: ClassificationContext): Classi
     dependsOnTime,
   };
   if (via === 'server-file')
-    return { ...sourceClassification, statement: toCopyStatement(reason('copy-server-file')), isMultiplexable: false };
+    return {
+      ...copiedDataClassification,
+      statement: toCopyStatement(reason('copy-server-file')),
+      isMultiplexable: false,
+    };
   const nonReplicatedReason = query ? null : collectReferences({ RangeVar: fields['relation'] }).nonReplicatedReason;
   const queryReason = query && !isReplicaReadReason(query.statement.reason) ? query.statement.reason : null;
   const statementReason = queryReason ?? nonReplicatedReason ?? (query ? null : resolved.reason) ?? reason('copy-out');
-  return { ...sourceClassification, statement: toCopyStatement(statementReason), isMultiplexable: false };
+  return { ...copiedDataClassification, statement: toCopyStatement(statementReason), isMultiplexable: false };
 }
 
 function classifyTransaction(fields: ParseNode): Statement {
   const kind = getTextField(fields, 'kind');
   const name = getTextField(fields, 'savepoint_name') || getTextField(fields, 'gid');
   const chain = fields['chain'] === true;
-  const control = transactionControl(kind, name, chain, getListField(fields, 'options'));
+  const control = parseTransactionControl(kind, name, chain, getListField(fields, 'options'));
   if (!control) return { kind: 'unknown', reason: reason('unparsable', kind) };
-  const twoPhase =
+  const isTwoPhase =
     control.kind === 'prepare-transaction' ||
     control.kind === 'commit-prepared' ||
     control.kind === 'rollback-prepared';
-  return { kind: 'transaction', reason: reason(twoPhase ? 'two-phase-commit' : 'transaction-control'), control };
+  return { kind: 'transaction', reason: reason(isTwoPhase ? 'two-phase-commit' : 'transaction-control'), control };
 }
 
-function transactionControl(
+function parseTransactionControl(
   kind: string,
   name: string,
   chain: boolean,
@@ -438,7 +472,7 @@ function transactionControl(
 }
 
 /** Classifies a utility statement by its node type. Types not listed here are treated as DDL. */
-function classifyCommand(type: string, fields: ParseNode): Statement {
+function classifyUtilityByNodeType(type: string, fields: ParseNode): Statement {
   switch (type) {
     case 'VariableSetStmt':
       return classifySetStatement(fields);
@@ -478,8 +512,8 @@ function classifyCommand(type: string, fields: ParseNode): Statement {
       return { kind: 'utility', reason: reason('maintenance') };
     default: {
       const effect = getBackendEffect(type, fields);
-      if (effect) return { kind: 'session', reason: reason(effectReason(effect)), effect };
-      if (isTemporaryTarget(fields))
+      if (effect) return { kind: 'session', reason: reason(getEffectReasonCode(effect)), effect };
+      if (createsTemporaryRelation(fields))
         return { kind: 'session', reason: reason('temporary-object'), effect: { kind: 'temporary-object' } };
       return { kind: 'write', reason: reason('ddl', fields['concurrent'] === true ? 'concurrently' : '') };
     }
@@ -499,24 +533,24 @@ function classifyShow(name: string): Statement {
  * Returns the effect of a statement that uses or changes session state in the backend, or null for other statements.
  */
 function getBackendEffect(type: string, fields: ParseNode): SessionEffect | null {
-  const name = (field: string): string | null => getTextField(fields, field) || null;
+  const getNameOrNull = (field: string): string | null => getTextField(fields, field) || null;
   switch (type) {
     case 'ListenStmt':
       return { kind: 'listen', channel: getTextField(fields, 'conditionname') };
     case 'UnlistenStmt':
-      return { kind: 'unlisten', channel: name('conditionname') };
+      return { kind: 'unlisten', channel: getNameOrNull('conditionname') };
     case 'PrepareStmt':
       return { kind: 'prepare', name: getTextField(fields, 'name') };
     case 'ExecuteStmt':
       return { kind: 'execute', name: getTextField(fields, 'name') };
     case 'DeallocateStmt':
-      return { kind: 'deallocate', name: name('name') };
+      return { kind: 'deallocate', name: getNameOrNull('name') };
     case 'FetchStmt':
       return { kind: 'fetch-cursor', name: getTextField(fields, 'portalname') };
     case 'ClosePortalStmt':
-      return { kind: 'close-cursor', name: name('portalname') };
+      return { kind: 'close-cursor', name: getNameOrNull('portalname') };
     case 'DiscardStmt':
-      return { kind: 'discard', target: discardTarget(getTextField(fields, 'target')) };
+      return { kind: 'discard', target: parseDiscardTarget(getTextField(fields, 'target')) };
     case 'LoadStmt':
       return { kind: 'load', library: getTextField(fields, 'filename') };
     default:
@@ -524,7 +558,10 @@ function getBackendEffect(type: string, fields: ParseNode): SessionEffect | null
   }
 }
 
-/** Classifies DECLARE CURSOR as a session statement. The result includes the function calls and effects of the cursor's query. */
+/**
+ * Classifies DECLARE CURSOR as a session statement. The result includes the function calls and effects of the cursor's
+ * query.
+ */
 function classifyCursor(fields: ParseNode, context: ClassificationContext): ClassifiedStatement {
   const query = classifyStatement(fields['query'], context);
   const source = isReplicaReadReason(query.statement.reason) ? 'replica' : 'primary';
@@ -545,7 +582,7 @@ function isWithHold(options: unknown): boolean {
   return typeof options === 'number' && (options & CURSOR_OPT_HOLD) !== 0;
 }
 
-function discardTarget(target: string): 'all' | 'plans' | 'sequences' | 'temp' {
+function parseDiscardTarget(target: string): 'all' | 'plans' | 'sequences' | 'temp' {
   switch (target) {
     case 'DISCARD_PLANS':
       return 'plans';
@@ -558,7 +595,7 @@ function discardTarget(target: string): 'all' | 'plans' | 'sequences' | 'temp' {
   }
 }
 
-function effectReason(effect: SessionEffect): ClassificationReasonCode {
+function getEffectReasonCode(effect: SessionEffect): ClassificationReasonCode {
   switch (effect.kind) {
     case 'listen':
     case 'unlisten':
@@ -580,7 +617,7 @@ function effectReason(effect: SessionEffect): ClassificationReasonCode {
  * Returns true for CREATE TEMP TABLE, VIEW or SEQUENCE, for CREATE TEMP TABLE AS, and for any relation created in
  * pg_temp.
  */
-function isTemporaryTarget(fields: ParseNode): boolean {
+function createsTemporaryRelation(fields: ParseNode): boolean {
   const into = getRecordField(fields, 'into');
   const targets = [
     into && getRecordField(into, 'rel'),

@@ -27,7 +27,10 @@ export interface FunctionCallSite extends FunctionCall {
 
 /** Everything that a statement refers to, including in its subqueries and WITH queries. */
 export interface StatementReferences {
-  /** The reason for a construct that needs the primary whatever functions are called (SELECT INTO, a writing WITH query or a row lock), or null if there is none. `WRITE_REASON_PRIORITY` decides among several. */
+  /**
+   * The reason for a construct that needs the primary whatever functions are called (SELECT INTO, a writing WITH query
+   * or a row lock), or null if there is none. `WRITE_REASON_PRIORITY` decides among several.
+   */
   writeReason: ClassificationReason | null;
   /** Set if the statement reads a relation or system column that is specific to the server or the session. */
   nonReplicatedReason: ClassificationReason | null;
@@ -43,12 +46,18 @@ export interface StatementReferences {
   readonly types: Set<string>;
   /** The names used as `row.name`: a column, or a function called with field notation. */
   readonly fieldNames: Set<string>;
-  /** The names used as `(value).name`: a field of a composite value, or a function called with field notation. Unlike in `row.name`, the value can have any type. */
+  /**
+   * The names used as `(value).name`: a field of a composite value, or a function called with field notation. Unlike in
+   * `row.name`, the value can have any type.
+   */
   readonly indirectionNames: Set<string>;
-  /** The aliases of functions in FROM. Such an alias can stand for a value of any type, so `alias.name` is treated like `(value).name`. */
+  /**
+   * The aliases of functions in FROM. Such an alias can stand for a value of any type, so `alias.name` is treated like
+   * `(value).name`.
+   */
   readonly functionAliases: Set<string>;
   /** The two parts of each `qualifier.name` column reference, where the qualifier is a table name or an alias. */
-  readonly qualifiedColumns: (readonly [range: string, name: string])[];
+  readonly qualifiedColumns: (readonly [qualifier: string, name: string])[];
 }
 
 export interface RelationName {
@@ -59,7 +68,11 @@ export interface RelationName {
 /** If a statement has several write reasons, the earliest in this list is reported. */
 const WRITE_REASON_PRIORITY: readonly ClassificationReasonCode[] = ['select-into', 'writing-cte', 'row-lock'];
 
-/** Collects the references in a parse tree. The walk uses an explicit stack rather than recursion, because a client could send a statement nested deeply enough to overflow the call stack. Every node is visited, whatever its parent is, so a function call or relation inside an unfamiliar construct is still found. */
+/**
+ * Collects the references in a parse tree. The walk uses an explicit stack rather than recursion, because a client
+ * could send a statement nested deeply enough to overflow the call stack. Every node is visited, whatever its parent
+ * is, so a function call or relation inside an unfamiliar construct is still found.
+ */
 export function collectReferences(root: unknown): StatementReferences {
   const references: StatementReferences = {
     writeReason: null,
@@ -77,11 +90,11 @@ export function collectReferences(root: unknown): StatementReferences {
     functionAliases: new Set(),
     qualifiedColumns: [],
   };
-  const pending: unknown[] = [root];
-  while (pending.length > 0) {
-    const node = pending.pop();
+  const stack: unknown[] = [root];
+  while (stack.length > 0) {
+    const node = stack.pop();
     if (Array.isArray(node)) {
-      for (let i = node.length - 1; i >= 0; i--) pending.push(node[i]);
+      for (let i = node.length - 1; i >= 0; i--) stack.push(node[i]);
     } else if (isRecord(node)) {
       const children: unknown[] = [];
       for (const field in node) {
@@ -90,7 +103,7 @@ export function collectReferences(root: unknown): StatementReferences {
         if (isRecord(value)) visitNode(references, field, value);
         children.push(value);
       }
-      for (let i = children.length - 1; i >= 0; i--) pending.push(children[i]);
+      for (let i = children.length - 1; i >= 0; i--) stack.push(children[i]);
     }
   }
   // A function in FROM without an alias is referenced by its own name.
@@ -126,20 +139,20 @@ function visitNode(references: StatementReferences, tag: string, node: ParseNode
     case 'RangeVar':
       return recordRelation(references, node);
     case 'relation':
-      if (node['relname'] !== undefined) references.writtenRelations.push(relationName(node));
+      if (node['relname'] !== undefined) references.writtenRelations.push(toRelationName(node));
       return;
     case 'CommonTableExpr':
       references.cteNames.add(getTextField(node, 'ctename'));
       return;
     case 'A_Expr':
-      return recordOperator(references, lastNamePart(node, 'name'));
+      return recordOperator(references, getLastNamePart(node, 'name'));
     case 'SubLink':
-      return recordOperator(references, lastNamePart(node, 'operName'));
+      return recordOperator(references, getLastNamePart(node, 'operName'));
     case 'SortBy':
-      return recordOperator(references, lastNamePart(node, 'useOp'));
+      return recordOperator(references, getLastNamePart(node, 'useOp'));
     case 'TypeName':
     case 'typeName':
-      references.types.add(lastNamePart(node, 'names'));
+      references.types.add(getLastNamePart(node, 'names'));
       return;
     case 'ColumnRef':
       return recordColumn(references, node);
@@ -150,7 +163,7 @@ function visitNode(references: StatementReferences, tag: string, node: ParseNode
       references.functionAliases.add(getTextField(getRecordField(node, 'alias') ?? {}, 'aliasname'));
       return;
     case 'RangeTableSample':
-      return recordSamplingMethod(references, lastNamePart(node, 'method'));
+      return recordSamplingMethod(references, getLastNamePart(node, 'method'));
     default:
   }
 }
@@ -172,13 +185,14 @@ function recordWriteReason(references: StatementReferences, reason: Classificati
     references.writeReason = reason;
 }
 
-const relationName = (relation: ParseNode): RelationName => ({
+const toRelationName = (relation: ParseNode): RelationName => ({
   schema: getTextField(relation, 'schemaname') || null,
   name: getTextField(relation, 'relname'),
 });
 
 /** Returns the last part of a qualified name. */
-const lastNamePart = (node: ParseNode, field: string): string => getStringNodeValue(getListField(node, field).at(-1));
+const getLastNamePart = (node: ParseNode, field: string): string =>
+  getStringNodeValue(getListField(node, field).at(-1));
 
 function recordOperator(references: StatementReferences, name: string): void {
   if (name.includes('BETWEEN')) for (const operator of ['<', '<=', '>', '>=']) references.operators.add(operator);
@@ -186,7 +200,7 @@ function recordOperator(references: StatementReferences, name: string): void {
 }
 
 function recordColumn(references: StatementReferences, column: ParseNode): void {
-  const name = lastNamePart(column, 'fields');
+  const name = getLastNamePart(column, 'fields');
   if (isCommandIdColumn(name)) references.nonReplicatedReason ??= { code: 'relation-of-primary', detail: name };
   const qualifier = getListField(column, 'fields').at(-2);
   if (qualifier === undefined) return;
@@ -200,14 +214,17 @@ function recordIndirection(references: StatementReferences, name: string): void 
     references.calls.push({ schema: null, name, constantArguments: [] });
 }
 
-/** Records a TABLESAMPLE method as a function call, because each method is implemented by a function. The two built-in methods are skipped. */
+/**
+ * Records a TABLESAMPLE method as a function call, because each method is implemented by a function. The two built-in
+ * methods are skipped.
+ */
 function recordSamplingMethod(references: StatementReferences, method: string): void {
   if (method !== 'system' && method !== 'bernoulli')
     references.calls.push({ schema: null, name: method, constantArguments: [] });
 }
 
 function recordRelation(references: StatementReferences, relation: ParseNode): void {
-  const reference = relationName(relation);
+  const reference = toRelationName(relation);
   const { schema, name } = reference;
   references.relations.push(reference);
   const scope = getLocalRelationScope(schema, name);

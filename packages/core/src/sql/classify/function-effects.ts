@@ -7,7 +7,7 @@ import { normalizeSettingName, parseBooleanSetting } from '../statement/set-stat
 import type { FunctionCallSite } from './collect-references.ts';
 
 /** Returns the session effect of a call to a built-in function, or null if it has none. */
-export function getCallSessionEffect(call: FunctionCallSite): SessionEffect | null {
+export function getSessionEffectOfCall(call: FunctionCallSite): SessionEffect | null {
   if (call.schema !== null && call.schema !== 'pg_catalog') return null;
   switch (call.name) {
     case 'set_config':
@@ -44,14 +44,16 @@ export function getCallSessionEffect(call: FunctionCallSite): SessionEffect | nu
     case 'pg_export_snapshot':
       return { kind: 'export-snapshot' };
     default:
-      // A built-in function of the category `volatile` runs SQL passed as text, and that SQL may call currval() or lastval().
+      // A built-in function of the category `volatile` runs SQL passed as text, and that SQL may call currval() or
+      // lastval().
       return getBuiltinCategory(call.name) === 'volatile' ? { kind: 'read-sequence-state' } : null;
   }
 }
 
 function getSetConfigEffect(call: FunctionCallSite): SessionEffect {
   const [name = null] = call.constantArguments;
-  // The random seed is not an ordinary setting: the router cannot restore the seed on another connection, and the seed outlasts the transaction.
+  // The random seed is not an ordinary setting: the router cannot restore the seed on another connection, and the seed
+  // outlasts the transaction.
   if (name !== null && normalizeSettingName(name) === 'seed') return { kind: 'random-seed' };
   const effect = {
     kind: 'set-config',

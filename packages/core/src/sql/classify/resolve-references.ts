@@ -1,4 +1,6 @@
-// Looks up the relations, operators and types of a statement in the catalog facts (the router's summary of the database's system catalog). These objects can run code that the statement's text does not show, through views, policies, triggers and casts. Such code may need the primary or have side effects on the session.
+// Looks up the relations, operators and types of a statement in the catalog facts (the router's summary of the
+// database's system catalog). These objects can run code that the statement's text does not show, through views,
+// policies, triggers and casts. Such code may need the primary or have side effects on the session.
 
 import { getLocalRelationScope } from '../builtins/functions.ts';
 import type { CatalogFacts } from '../catalog/database-facts.ts';
@@ -7,7 +9,10 @@ import type { ClassificationReason, ClassificationReasonCode } from '../statemen
 import { maxSideEffectLevel, type SideEffectLevel } from '../statement/side-effects.ts';
 import type { RelationName, StatementReferences } from './collect-references.ts';
 
-/** The combined effects of a statement's relations, operators and types. The effects of explicit function calls are not included. */
+/**
+ * The combined effects of a statement's relations, operators and types. The effects of explicit function calls are not
+ * included.
+ */
 export interface ResolvedReferences {
   /** Why the statement needs the primary, or null if none of these objects requires it. */
   readonly reason: ClassificationReason | null;

@@ -3,9 +3,15 @@
 
 import type { ParsedQuery } from '../statement/parsed-query.ts';
 
-/** Statistics from the past runs of a statement. The router updates the statistics, which last as long as the cache entry. */
+/**
+ * Statistics from the past runs of a statement. The router updates the statistics, which last as long as the cache
+ * entry.
+ */
 export interface StatementRunStats {
-  /** True if a replica rejected the statement with SQLSTATE 25006 (read_only_sql_transaction). The statement then writes in a way that the parse tree does not show. */
+  /**
+   * True if a replica rejected the statement with SQLSTATE 25006 (read_only_sql_transaction). The statement then writes
+   * in a way that the parse tree does not show.
+   */
   failedAsReadOnly: boolean;
   /** This field and `meanResponseBytes` are moving averages over past runs. Both are 0 before the first run. */
   meanDurationMs: number;
@@ -20,11 +26,14 @@ export interface CachedStatement {
   /** The classification. Its destination is changed to the primary when `runStats.failedAsReadOnly` is set. */
   parsed: ParsedQuery;
   /** The classifier's generation (a counter of catalog changes) when `parsed` was computed. */
-  factsGeneration: number;
+  catalogGeneration: number;
   readonly runStats: StatementRunStats;
 }
 
-/** Entries with the same hash are compared one by one. Their number is limited, because a client could otherwise slow down lookups by crafting statements whose hashes collide. */
+/**
+ * Entries with the same hash are compared one by one. Their number is limited, because a client could otherwise slow
+ * down lookups by crafting statements whose hashes collide.
+ */
 const MAX_ENTRIES_PER_HASH = 8;
 /**
  * Limit on the total size of all fingerprints. Some applications send thousands of long statements that never repeat.
@@ -37,7 +46,7 @@ const MAX_TOTAL_BYTES = 32 * 1024 * 1024;
  */
 export class StatementCache {
   readonly #capacity: number;
-  readonly #byHash: Map<number, Slot[]> = new Map();
+  readonly #slotsByHash: Map<number, Slot[]> = new Map();
   readonly #ring: Slot[] = [];
   #clockHand = 0;
   #totalBytes = 0;
@@ -57,7 +66,7 @@ export class StatementCache {
 
   /** Returns the entry whose fingerprint is `bytes[0..length)`, or null. */
   find(bytes: Uint8Array, length: number, hash: number): CachedStatement | null {
-    const slots = this.#byHash.get(hash);
+    const slots = this.#slotsByHash.get(hash);
     if (slots) {
       for (const slot of slots) {
         if (!sameBytes(slot.entry.fingerprint, bytes, length)) continue;
@@ -80,8 +89,8 @@ export class StatementCache {
     while (this.#ring.length >= this.#capacity || (this.#totalBytes > MAX_TOTAL_BYTES && this.#ring.length > 0))
       this.#evict();
     this.#ring.push(slot);
-    const slots = this.#byHash.get(entry.hash);
-    if (!slots) this.#byHash.set(entry.hash, [slot]);
+    const slots = this.#slotsByHash.get(entry.hash);
+    if (!slots) this.#slotsByHash.set(entry.hash, [slot]);
     else if (slots.length < MAX_ENTRIES_PER_HASH) slots.push(slot);
     else slots[MAX_ENTRIES_PER_HASH - 1] = slot;
   }
@@ -92,7 +101,7 @@ export class StatementCache {
     const last = this.#ring.pop() as Slot;
     if (last !== victim) this.#ring[index] = last;
     this.#totalBytes -= victim.entry.fingerprint.length;
-    this.#unlink(victim);
+    this.#removeFromHashBucket(victim);
   }
 
   #findVictim(): number {
@@ -105,12 +114,12 @@ export class StatementCache {
     }
   }
 
-  #unlink(slot: Slot): void {
-    const slots = this.#byHash.get(slot.entry.hash);
+  #removeFromHashBucket(slot: Slot): void {
+    const slots = this.#slotsByHash.get(slot.entry.hash);
     const index = slots?.indexOf(slot) ?? -1;
     if (!slots || index < 0) return;
     slots.splice(index, 1);
-    if (slots.length === 0) this.#byHash.delete(slot.entry.hash);
+    if (slots.length === 0) this.#slotsByHash.delete(slot.entry.hash);
   }
 }
 

@@ -2,19 +2,26 @@
 // encoding.
 
 import type { SideEffectLevel } from '../statement/side-effects.ts';
-import { BYTE_SEMICOLON, BYTE_SPACE, getByteClass, IS_IDENTIFIER_BYTE } from '../syntax/byte-classes.ts';
+import {
+  BYTE_CLASS_SEMICOLON,
+  BYTE_CLASS_WHITESPACE,
+  getByteClass,
+  IDENTIFIER_BYTE_TABLE,
+} from '../syntax/byte-classes.ts';
 
 /**
  * Searches the raw bytes for SET, RESET, set_config and setseed, erring on the safe side.
  *
- * Returns `unknown` if any of these may be present. The query may then have changed a custom setting, and the router cannot read a custom setting back from the backend without knowing the setting's name. Otherwise returns `state`, which stands for session state that the router can detect by querying the backend.
+ * Returns `unknown` if any of these may be present. The query may then have changed a custom setting, and the router
+ * cannot read a custom setting back from the backend without knowing the setting's name. Otherwise returns `state`,
+ * which stands for session state that the router can detect by querying the backend.
  */
 export function estimateUnparsedSideEffects(bytes: Uint8Array, start: number, end: number): SideEffectLevel {
   for (let at = start; at + 3 < end; at++) {
     if (!matchesAt(bytes, at, SET)) continue;
     if (matchesAt(bytes, at, SET_CONFIG) || matchesAt(bytes, at, SETSEED)) return 'unknown';
     if (
-      IS_IDENTIFIER_BYTE[bytes[at + 3] as number] !== 1 &&
+      IDENTIFIER_BYTE_TABLE[bytes[at + 3] as number] !== 1 &&
       isStatementStart(bytes, start, matchesAt(bytes, at - 2, RESET_PREFIX) ? at - 2 : at)
     )
       return 'unknown';
@@ -41,10 +48,12 @@ const matchesAt = (bytes: Uint8Array, at: number, letters: readonly number[]): b
  */
 function isStatementStart(bytes: Uint8Array, start: number, at: number): boolean {
   let previousOffset = at - 1;
-  for (; previousOffset >= start && getByteClass(bytes[previousOffset]) === BYTE_SPACE; previousOffset--)
+  for (; previousOffset >= start && getByteClass(bytes[previousOffset]) === BYTE_CLASS_WHITESPACE; previousOffset--)
     if (bytes[previousOffset] === NEWLINE && endsLineComment(bytes, start, previousOffset)) return true;
   return (
-    previousOffset < start || getByteClass(bytes[previousOffset]) === BYTE_SEMICOLON || bytes[previousOffset] === SLASH
+    previousOffset < start ||
+    getByteClass(bytes[previousOffset]) === BYTE_CLASS_SEMICOLON ||
+    bytes[previousOffset] === SLASH
   );
 }
 

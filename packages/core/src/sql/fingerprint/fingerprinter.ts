@@ -1,19 +1,20 @@
-// Normalizes SQL into a fingerprint, the key of the statement cache. Fingerprinting runs for every query, so it makes a single pass over the bytes and reuses its buffers.
+// Normalizes SQL into a fingerprint, the key of the statement cache. Fingerprinting runs for every query, so it makes a
+// single pass over the bytes and reuses its buffers.
 
 import {
-  BYTE_CLASS,
-  BYTE_COLON,
-  BYTE_DIGIT,
-  BYTE_DOLLAR,
-  BYTE_DOT,
-  BYTE_DOUBLE_QUOTE,
-  BYTE_OPERATOR,
-  BYTE_SEMICOLON,
-  BYTE_SINGLE_QUOTE,
-  BYTE_SPACE,
-  BYTE_WORD,
+  BYTE_CLASS_COLON,
+  BYTE_CLASS_DIGIT,
+  BYTE_CLASS_DOLLAR,
+  BYTE_CLASS_DOT,
+  BYTE_CLASS_DOUBLE_QUOTE,
+  BYTE_CLASS_IDENTIFIER,
+  BYTE_CLASS_OPERATOR,
+  BYTE_CLASS_SEMICOLON,
+  BYTE_CLASS_SINGLE_QUOTE,
+  BYTE_CLASS_TABLE,
+  BYTE_CLASS_WHITESPACE,
   getByteClass,
-  IS_IDENTIFIER_BYTE,
+  IDENTIFIER_BYTE_TABLE,
   toLowerAscii,
 } from '../syntax/byte-classes.ts';
 import {
@@ -27,12 +28,15 @@ import {
 import { encodeUtf8, maxUtf8Length } from '../syntax/utf8.ts';
 import { ListFoldingBuffer } from './list-folding.ts';
 
-/** The longest text that is scanned, in bytes. A longer text goes to the primary unclassified, because the scan would block the event loop for longer than the primary needs to run the query. */
+/**
+ * The longest text that is scanned, in bytes. A longer text goes to the primary unclassified, because the scan would
+ * block the event loop for longer than the primary needs to run the query.
+ */
 export const MAX_SCAN_BYTES = 262_144;
 
 // The kind of the previous token, which determines spacing and list folding.
 const AFTER_PUNCTUATION = 0;
-const AFTER_TOKEN = 1;
+const AFTER_NON_PUNCTUATION = 1;
 
 // How literals are treated in the current statement.
 const LITERALS_UNDECIDED = 0;
@@ -45,7 +49,7 @@ const HYPHEN = 45;
 const SLASH = 47;
 const STAR = 42;
 const NEWLINE = 10;
-const BLANK = 32;
+const SPACE = 32;
 const OPEN_PAREN = 40;
 const CLOSE_PAREN = 41;
 const COMMA = 44;
@@ -71,7 +75,10 @@ const LITERAL_STRIPPING_COMMANDS = [
 const CONSTANT_WORDS = ['null', 'true', 'false', 'default'];
 
 /**
- * Converts SQL to its fingerprint: comments are removed, unquoted words are lowercased, spacing is normalized, each literal is replaced by a placeholder of its kind, and constant lists (`IN (1, 2, 3)`, VALUES rows) are collapsed to one element. The fingerprint is valid SQL, and the parser receives the fingerprint rather than the original text. Texts with the same fingerprint therefore always get the same classification.
+ * Converts SQL to its fingerprint: comments are removed, unquoted words are lowercased, spacing is normalized, each
+ * literal is replaced by a placeholder of its kind, and constant lists (`IN (1, 2, 3)`, VALUES rows) are collapsed to
+ * one element. The fingerprint is valid SQL, and the parser receives the fingerprint rather than the original text.
+ * Texts with the same fingerprint therefore always get the same classification.
  *
  * Anything that affects classification is kept:
  *
@@ -79,18 +86,25 @@ const CONSTANT_WORDS = ['null', 'true', 'false', 'default'];
  * - the name and scope arguments of set_config(), and the name argument of current_setting();
  * - leading comments that start with `understudy:`.
  *
- * The scan accepts any bytes and takes linear time. It requires standard_conforming_strings to be on, and an encoding whose multibyte characters contain no ASCII bytes. All server encodings (UTF-8, EUC, LATIN) qualify, but the client-only SJIS, BIG5, GBK, UHC, GB18030 and JOHAB do not.
+ * The scan accepts any bytes and takes linear time. It requires standard_conforming_strings to be on, and an encoding
+ * whose multibyte characters contain no ASCII bytes. All server encodings (UTF-8, EUC, LATIN) qualify, but the
+ * client-only SJIS, BIG5, GBK, UHC, GB18030 and JOHAB do not.
  *
- * One instance is reused for all texts: the result of {@link scan} stays in `bytes`, `length` and `hash` until the next call.
+ * One instance is reused for all texts: the result of {@link scan} stays in `bytes`, `length` and `hash` until the next
+ * call.
  */
 export class Fingerprinter extends ListFoldingBuffer {
   #source: Uint8Array = new Uint8Array(0);
   #utf8Buffer: Uint8Array = new Uint8Array(1024);
   #position = 0;
   #end = 0;
-  #previousToken = AFTER_PUNCTUATION;
+  #previousTokenKind = AFTER_PUNCTUATION;
   #literalMode = LITERALS_UNDECIDED;
-  /** True after a U&"…" identifier. The scanner does not decode Unicode escapes, so the identifier could spell set_config or current_setting. The arguments of those functions affect classification, so all later literals are kept. */
+  /**
+   * True after a U&"…" identifier. The scanner does not decode Unicode escapes, so the identifier could spell
+   * set_config or current_setting. The arguments of those functions affect classification, so all later literals are
+   * kept.
+   */
   #keepAllLiterals = false;
   #beforeFirstToken = true;
   #parenDepth = 0;
@@ -126,7 +140,7 @@ export class Fingerprinter extends ListFoldingBuffer {
     this.#source = source;
     this.#position = start;
     this.#end = end;
-    this.#previousToken = AFTER_PUNCTUATION;
+    this.#previousTokenKind = AFTER_PUNCTUATION;
     this.#keepAllLiterals = false;
     this.#beforeFirstToken = true;
     this.#beginStatement();
@@ -142,36 +156,36 @@ export class Fingerprinter extends ListFoldingBuffer {
 
   #scanToken(): void {
     const byte = this.#source[this.#position] as number;
-    switch (BYTE_CLASS[byte]) {
-      case BYTE_SPACE:
+    switch (BYTE_CLASS_TABLE[byte]) {
+      case BYTE_CLASS_WHITESPACE:
         return this.#skipWhitespace();
-      case BYTE_WORD:
+      case BYTE_CLASS_IDENTIFIER:
         return this.#scanWord(byte);
-      case BYTE_DIGIT:
+      case BYTE_CLASS_DIGIT:
         return this.#writeConstant(findNumberEnd(this.#source, this.#position, this.#end), NUMBER_PLACEHOLDER);
-      case BYTE_SINGLE_QUOTE:
+      case BYTE_CLASS_SINGLE_QUOTE:
         return this.#writeConstant(
           findStringLiteralEnd(this.#source, this.#position, this.#end, false),
           STRING_PLACEHOLDER,
         );
-      case BYTE_DOUBLE_QUOTE:
+      case BYTE_CLASS_DOUBLE_QUOTE:
         return this.#scanQuotedIdentifier(this.#position);
-      case BYTE_OPERATOR:
+      case BYTE_CLASS_OPERATOR:
         return this.#scanOperatorOrComment(byte);
-      case BYTE_DOLLAR:
+      case BYTE_CLASS_DOLLAR:
         return this.#scanDollar();
-      case BYTE_DOT:
-        if (getByteClass(this.#byteAt(1)) === BYTE_DIGIT)
+      case BYTE_CLASS_DOT:
+        if (getByteClass(this.#byteAt(1)) === BYTE_CLASS_DIGIT)
           return this.#writeConstant(findNumberEnd(this.#source, this.#position, this.#end), NUMBER_PLACEHOLDER);
         return this.#scanPunctuation(byte);
-      case BYTE_COLON:
+      case BYTE_CLASS_COLON:
         return this.#scanColon();
-      case BYTE_SEMICOLON:
+      case BYTE_CLASS_SEMICOLON:
         this.foldList();
         this.push(byte);
         this.#position++;
         this.#beforeFirstToken = false;
-        this.#previousToken = AFTER_PUNCTUATION;
+        this.#previousTokenKind = AFTER_PUNCTUATION;
         return this.#beginStatement();
       default:
         return this.#scanPunctuation(byte);
@@ -185,7 +199,7 @@ export class Fingerprinter extends ListFoldingBuffer {
     const source = this.#source;
     const end = this.#end;
     let at = this.#position + 1;
-    while (at < end && BYTE_CLASS[source[at] as number] === BYTE_SPACE) at++;
+    while (at < end && BYTE_CLASS_TABLE[source[at] as number] === BYTE_CLASS_WHITESPACE) at++;
     this.#position = at;
   }
 
@@ -194,10 +208,10 @@ export class Fingerprinter extends ListFoldingBuffer {
   }
 
   /** Scans an unquoted word, or a prefixed literal or identifier: E'', B'', X'', N'', U&'' or U&"". */
-  #scanWord(first: number): void {
+  #scanWord(firstByte: number): void {
     const next = this.#byteAt(1);
-    if (next === 39 && isStringPrefix(first)) return this.#scanPrefixedString(toLowerAscii(first));
-    if (next === 38 && toLowerAscii(first) === 117) {
+    if (next === 39 && isStringPrefix(firstByte)) return this.#scanPrefixedString(toLowerAscii(firstByte));
+    if (next === 38 && toLowerAscii(firstByte) === 117) {
       const quote = this.#byteAt(2);
       if (quote === 39) return this.#scanUnicodeString();
       if (quote === 34) {
@@ -221,7 +235,7 @@ export class Fingerprinter extends ListFoldingBuffer {
     const end = this.#end;
     const start = this.#position;
     let at = start + 1;
-    while (at < end && IS_IDENTIFIER_BYTE[source[at] as number] === 1) at++;
+    while (at < end && IDENTIFIER_BYTE_TABLE[source[at] as number] === 1) at++;
     if (!this.reserve(at - start)) return;
     const bytes = this.bytes;
     let to = this.length;
@@ -236,7 +250,7 @@ export class Fingerprinter extends ListFoldingBuffer {
   #afterWord(from: number): void {
     const length = this.length - from;
     this.#beforeFirstToken = false;
-    this.#previousToken = AFTER_TOKEN;
+    this.#previousTokenKind = AFTER_NON_PUNCTUATION;
     if (this.#literalMode === LITERALS_UNDECIDED)
       this.#literalMode = this.endsWithOneOf(LITERAL_STRIPPING_COMMANDS, from)
         ? STRIP_LITERALS
@@ -256,9 +270,9 @@ export class Fingerprinter extends ListFoldingBuffer {
   /** Keeps the literal in `UESCAPE '!'`, which determines how the preceding identifier or string is decoded. */
   #copyUescape(): void {
     let at = this.#position;
-    while (at < this.#end && getByteClass(this.#source[at]) === BYTE_SPACE) at++;
+    while (at < this.#end && getByteClass(this.#source[at]) === BYTE_CLASS_WHITESPACE) at++;
     if (at >= this.#end || this.#source[at] !== 39) return;
-    this.push(BLANK);
+    this.push(SPACE);
     const end = findStringLiteralEnd(this.#source, at, this.#end, false);
     this.copy(this.#source, at, Math.min(end, this.#end));
     this.#position = end;
@@ -292,12 +306,15 @@ export class Fingerprinter extends ListFoldingBuffer {
     const from = this.length;
     this.copy(this.#source, this.#position, Math.min(end, this.#end));
     this.#position = end;
-    this.#afterOtherToken(AFTER_TOKEN);
+    this.#afterOtherToken(AFTER_NON_PUNCTUATION);
     if (this.endsWithWord('"set_config"', from) || this.endsWithWord('"current_setting"', from))
       this.#beginSettingCall();
   }
 
-  /** Writes the literal that ends at `end`, or a placeholder for the literal. If `end` lies beyond the text, the literal is unterminated. A lone quote is then written so that the parser rejects the fingerprint. */
+  /**
+   * Writes the literal that ends at `end`, or a placeholder for the literal. If `end` lies beyond the text, the literal
+   * is unterminated. A lone quote is then written so that the parser rejects the fingerprint.
+   */
   #writeConstant(end: number, placeholder: Uint8Array): void {
     this.#beforeFirstToken = false;
     this.#writeSeparator();
@@ -305,7 +322,7 @@ export class Fingerprinter extends ListFoldingBuffer {
     if (end > this.#end) {
       this.push(39);
       this.#position = this.#end;
-      this.#previousToken = AFTER_TOKEN;
+      this.#previousTokenKind = AFTER_NON_PUNCTUATION;
       return;
     }
     const keepLiteral =
@@ -313,12 +330,12 @@ export class Fingerprinter extends ListFoldingBuffer {
     if (keepLiteral) this.copy(this.#source, this.#position, Math.min(end, this.#end));
     else for (let i = 0; i < placeholder.length; i++) this.push(placeholder[i] as number);
     this.#position = end;
-    if (keepLiteral) this.#afterOtherToken(AFTER_TOKEN);
+    if (keepLiteral) this.#afterOtherToken(AFTER_NON_PUNCTUATION);
     else this.#afterConstant(from);
   }
 
   #afterConstant(from: number): void {
-    this.#previousToken = AFTER_TOKEN;
+    this.#previousTokenKind = AFTER_NON_PUNCTUATION;
     this.#expectsSettingCallParen = false;
     this.addConstant(from, this.#settingCallDepth === 0);
   }
@@ -343,7 +360,7 @@ export class Fingerprinter extends ListFoldingBuffer {
   #openParen(): void {
     this.#parenDepth++;
     this.openList(this.#literalMode === STRIP_LITERALS);
-    this.#previousToken = AFTER_PUNCTUATION;
+    this.#previousTokenKind = AFTER_PUNCTUATION;
     if (!this.#expectsSettingCallParen) return;
     this.#expectsSettingCallParen = false;
     this.#settingCallDepth = this.#parenDepth;
@@ -354,13 +371,13 @@ export class Fingerprinter extends ListFoldingBuffer {
     this.closeList();
     if (this.#parenDepth === this.#settingCallDepth) this.#settingCallDepth = 0;
     if (this.#parenDepth > 0) this.#parenDepth--;
-    this.#previousToken = AFTER_PUNCTUATION;
+    this.#previousTokenKind = AFTER_PUNCTUATION;
     this.#expectsSettingCallParen = false;
   }
 
   #writeComma(): void {
     this.writeComma();
-    this.#previousToken = AFTER_PUNCTUATION;
+    this.#previousTokenKind = AFTER_PUNCTUATION;
     this.#expectsSettingCallParen = false;
     if (this.#parenDepth === this.#settingCallDepth) this.#settingCallArgumentIndex++;
   }
@@ -374,7 +391,7 @@ export class Fingerprinter extends ListFoldingBuffer {
       this.push(next);
       this.#position++;
     }
-    this.#afterOtherToken(AFTER_TOKEN);
+    this.#afterOtherToken(AFTER_NON_PUNCTUATION);
   }
 
   #scanOperatorOrComment(byte: number): void {
@@ -383,7 +400,7 @@ export class Fingerprinter extends ListFoldingBuffer {
       return this.#scanComment(skipLineComment(this.#source, this.#position, this.#end));
     if (byte === SLASH && next === STAR)
       return this.#scanComment(skipBlockComment(this.#source, this.#position, this.#end));
-    if (this.#isSign(byte, next)) {
+    if (this.#isSignOfNumber(byte, next)) {
       this.#position++;
       return;
     }
@@ -392,26 +409,26 @@ export class Fingerprinter extends ListFoldingBuffer {
       this.push(this.#source[this.#position++] as number);
     } while (
       this.#position < this.#end &&
-      getByteClass(this.#source[this.#position]) === BYTE_OPERATOR &&
-      !this.#commentStarts()
+      getByteClass(this.#source[this.#position]) === BYTE_CLASS_OPERATOR &&
+      !this.#isAtCommentStart()
     );
-    this.#afterOtherToken(AFTER_TOKEN);
+    this.#afterOtherToken(AFTER_NON_PUNCTUATION);
   }
 
   /** Returns true for the sign of a number in a list, which is treated as part of the constant. */
-  #isSign(byte: number, next: number | undefined): boolean {
+  #isSignOfNumber(byte: number, next: number | undefined): boolean {
     if (
       (byte !== HYPHEN && byte !== 43) ||
-      getByteClass(next) !== BYTE_DIGIT ||
+      getByteClass(next) !== BYTE_CLASS_DIGIT ||
       this.#literalMode !== STRIP_LITERALS ||
       this.length === 0
     )
       return false;
     const last = this.bytes[this.length - 1];
-    return this.#previousToken === AFTER_PUNCTUATION && (last === OPEN_PAREN || last === COMMA);
+    return this.#previousTokenKind === AFTER_PUNCTUATION && (last === OPEN_PAREN || last === COMMA);
   }
 
-  #commentStarts(): boolean {
+  #isAtCommentStart(): boolean {
     const byte = this.#source[this.#position];
     const next = this.#byteAt(1);
     return (byte === HYPHEN && next === HYPHEN) || (byte === SLASH && next === STAR);
@@ -435,7 +452,7 @@ export class Fingerprinter extends ListFoldingBuffer {
 
   #isHint(): boolean {
     let at = this.#position + 2;
-    while (at < this.#end && getByteClass(this.#source[at]) === BYTE_SPACE) at++;
+    while (at < this.#end && getByteClass(this.#source[at]) === BYTE_CLASS_WHITESPACE) at++;
     for (let i = 0; i < HINT_PREFIX.length; i++) {
       if (at + i >= this.#end || toLowerAscii(this.#source[at + i] as number) !== HINT_PREFIX.charCodeAt(i))
         return false;
@@ -444,9 +461,9 @@ export class Fingerprinter extends ListFoldingBuffer {
   }
 
   #scanDollar(): void {
-    if (getByteClass(this.#byteAt(1)) === BYTE_DIGIT) {
+    if (getByteClass(this.#byteAt(1)) === BYTE_CLASS_DIGIT) {
       let end = this.#position + 1;
-      while (end < this.#end && getByteClass(this.#source[end]) === BYTE_DIGIT) end++;
+      while (end < this.#end && getByteClass(this.#source[end]) === BYTE_CLASS_DIGIT) end++;
       return this.#writeConstant(end, PARAMETER_PLACEHOLDER);
     }
     const tagEnd = findDollarTagEnd(this.#source, this.#position, this.#end);
@@ -457,14 +474,14 @@ export class Fingerprinter extends ListFoldingBuffer {
   /** Updates the state after a token other than a constant, comma or parenthesis. */
   #afterOtherToken(tokenKind: number): void {
     this.#beforeFirstToken = false;
-    this.#previousToken = tokenKind;
+    this.#previousTokenKind = tokenKind;
     this.resetListState();
     this.#expectsSettingCallParen = false;
   }
 
   /** Writes a space between words, literals and operators, but not after punctuation. */
   #writeSeparator(): void {
-    if (this.#previousToken === AFTER_TOKEN) this.push(BLANK);
+    if (this.#previousTokenKind === AFTER_NON_PUNCTUATION) this.push(SPACE);
   }
 }
 
@@ -482,7 +499,10 @@ function isStringPrefix(byte: number): boolean {
   return letter === 101 || letter === 98 || letter === 120 || letter === 110;
 }
 
-/** Returns the fingerprint of one text as a string, or null if the text is too long. Each call allocates a new `Fingerprinter`, so this function suits tools and tests but not the hot path. */
+/**
+ * Returns the fingerprint of one text as a string, or null if the text is too long. Each call allocates a new
+ * `Fingerprinter`, so this function suits tools and tests but not the hot path.
+ */
 export function fingerprintSql(sql: string | Uint8Array): string | null {
   const fingerprinter = new Fingerprinter();
   if (typeof sql === 'string') fingerprinter.scanText(sql);

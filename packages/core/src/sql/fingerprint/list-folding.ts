@@ -1,8 +1,10 @@
-// Folds (collapses) lists of constants while a fingerprint (a statement's normalized text) is being written. Statements that differ only in the length of such a list therefore share a fingerprint.
+// Folds (collapses) lists of constants while a fingerprint (a statement's normalized text) is being written. Statements
+// that differ only in the length of such a list therefore share a fingerprint.
 
 import { FingerprintBuffer } from './buffer.ts';
 
-// The states while scanning a list of constants, in order: not in a list; after the first constant (`1`); after a constant and a comma (`1,`); after a second constant (`1, 2`).
+// The states while scanning a list of constants, in order: not in a list; after the first constant (`1`); after a
+// constant and a comma (`1,`); after a second constant (`1, 2`).
 const NO_LIST = 0;
 const ONE_CONSTANT = 1;
 const AFTER_CONSTANT_AND_COMMA = 2;
@@ -12,34 +14,50 @@ const OPEN_PAREN = 40;
 const CLOSE_PAREN = 41;
 const COMMA = 44;
 
-/** A fingerprint buffer that reduces a list of constants, such as `IN (1, 2, 3)`, to one element. Consecutive VALUES rows that hold only constants are reduced to one row. */
+/**
+ * A fingerprint buffer that reduces a list of constants, such as `IN (1, 2, 3)`, to one element. Consecutive VALUES
+ * rows that hold only constants are reduced to one row.
+ */
 export class ListFoldingBuffer extends FingerprintBuffer {
   #listState = NO_LIST;
   #firstConstantEnd = 0;
-  /** The output offset of the `(` that opened the current row. -1 if no row is open or the row holds anything but constants. */
-  #rowStart = -1;
-  /** The output offset just past the `)` of the previous row, if that row held only constants. Otherwise -1. If the next row also holds only constants, truncating the output to this offset removes the next row. */
-  #rowEnd = -1;
+  /**
+   * The output offset of the `(` that opened the current row. -1 if no row is open or the row holds anything but
+   * constants.
+   */
+  #candidateRowStart = -1;
+  /**
+   * The output offset just past the `)` of the previous row, if that row held only constants. Otherwise -1. If the next
+   * row also holds only constants, truncating the output to this offset removes the next row.
+   */
+  #lastConstantRowEnd = -1;
 
-  /** Writes `(`. `mayBeRow` is true if the list that starts here may be treated as a VALUES row, and removed if it repeats a row of constants. */
+  /**
+   * Writes `(`. `mayBeRow` is true if the list that starts here may be treated as a VALUES row, and removed if it
+   * repeats a row of constants.
+   */
   protected openList(mayBeRow: boolean): void {
     const followsConstantRow =
-      this.#rowEnd >= 0 && this.length === this.#rowEnd + 1 && this.bytes[this.#rowEnd] === COMMA;
-    this.#rowStart = mayBeRow ? this.length : -1;
-    if (!followsConstantRow) this.#rowEnd = -1;
+      this.#lastConstantRowEnd >= 0 &&
+      this.length === this.#lastConstantRowEnd + 1 &&
+      this.bytes[this.#lastConstantRowEnd] === COMMA;
+    this.#candidateRowStart = mayBeRow ? this.length : -1;
+    if (!followsConstantRow) this.#lastConstantRowEnd = -1;
     this.push(OPEN_PAREN);
     this.#listState = NO_LIST;
   }
 
-  /** Records that a constant was written at offset `from`. `mayFold` is false if the constant must stay in the output. */
+  /**
+   * Records that a constant was written at offset `from`. `mayFold` is false if the constant must stay in the output.
+   */
   protected addConstant(from: number, mayFold: boolean): void {
-    if (this.#rowStart < 0) this.#rowEnd = -1;
+    if (this.#candidateRowStart < 0) this.#lastConstantRowEnd = -1;
     if (!mayFold) return;
     if (this.#listState === AFTER_CONSTANT_AND_COMMA) {
       this.#listState = TWO_CONSTANTS;
       return;
     }
-    if (this.#rowStart >= 0 && this.bytes[from - 1] !== OPEN_PAREN) this.#rowStart = -1;
+    if (this.#candidateRowStart >= 0 && this.bytes[from - 1] !== OPEN_PAREN) this.#candidateRowStart = -1;
     this.#listState = ONE_CONSTANT;
     this.#firstConstantEnd = this.length;
   }
@@ -53,8 +71,8 @@ export class ListFoldingBuffer extends FingerprintBuffer {
       return;
     }
     this.#listState = NO_LIST;
-    this.#rowStart = -1;
-    if (this.length !== this.#rowEnd + 1) this.#rowEnd = -1;
+    this.#candidateRowStart = -1;
+    if (this.length !== this.#lastConstantRowEnd + 1) this.#lastConstantRowEnd = -1;
   }
 
   /** Truncates `1 , 2` back to `1` once the second element is known to be just a constant. */
@@ -67,21 +85,21 @@ export class ListFoldingBuffer extends FingerprintBuffer {
   /** Writes `)`. If the current row and the previous row both hold only constants, removes the current row instead. */
   protected closeList(): void {
     this.foldList();
-    const isConstantRow = this.#rowStart >= 0 && this.#listState === ONE_CONSTANT;
-    if (isConstantRow && this.#rowEnd >= 0) {
-      this.length = this.#rowEnd;
+    const isConstantRow = this.#candidateRowStart >= 0 && this.#listState === ONE_CONSTANT;
+    if (isConstantRow && this.#lastConstantRowEnd >= 0) {
+      this.length = this.#lastConstantRowEnd;
     } else {
       this.push(CLOSE_PAREN);
-      this.#rowEnd = isConstantRow ? this.length : -1;
+      this.#lastConstantRowEnd = isConstantRow ? this.length : -1;
     }
-    this.#rowStart = -1;
+    this.#candidateRowStart = -1;
     this.#listState = NO_LIST;
   }
 
   /** Resets the list state after a token other than a constant, comma or parenthesis. */
   protected resetListState(): void {
     this.#listState = NO_LIST;
-    this.#rowStart = -1;
-    this.#rowEnd = -1;
+    this.#candidateRowStart = -1;
+    this.#lastConstantRowEnd = -1;
   }
 }

@@ -1,12 +1,17 @@
-// Rewrites a query or COPY TO as a query that reads the same data and accepts a trailing OFFSET clause. The router builds shadow queries from the result. A shadow query runs on the primary as a stand-in for a long read that is running on a replica.
+// Rewrites a query or COPY TO as a query that reads the same data and accepts a trailing OFFSET clause. The router
+// builds shadow queries from the result. A shadow query runs on the primary as a stand-in for a long read that is
+// running on a replica.
 
 import { type SqlTokenWithSpan, tokenizeSqlWithSpans } from '../syntax/tokenizer.ts';
 import { encodeUtf8, maxUtf8Length } from '../syntax/utf8.ts';
 
 /**
- * Returns a query that reads the same data as `sql` and accepts an appended OFFSET clause. `sql` must be a single valid query or COPY TO.
+ * Returns a query that reads the same data as `sql` and accepts an appended OFFSET clause. `sql` must be a single valid
+ * query or COPY TO.
  *
- * The result is a list of byte chunks rather than a string, because the text is in the client's encoding. Where possible, the result starts with the text of the original statement. An administrator who searches the running queries for that text then finds the rewritten query.
+ * The result is a list of byte chunks rather than a string, because the text is in the client's encoding. Where
+ * possible, the result starts with the text of the original statement. An administrator who searches the running
+ * queries for that text then finds the rewritten query.
  */
 export function rewriteToAcceptOffset(sql: Uint8Array): readonly Uint8Array[] {
   const tokens = tokenizeSqlWithSpans(sql).filter(token => !isToken(token, ';'));

@@ -9,7 +9,8 @@ import { tokenizeSqlWithSpans } from '../syntax/tokenizer.ts';
 export function findStatementEnds(sql: Uint8Array): readonly number[] {
   const ends: number[] = [];
   let end: number | null = null;
-  // Semicolons also occur inside a statement: between the parenthesized actions of CREATE RULE, and within BEGIN ATOMIC … END. Only a semicolon at depth 0 ends a statement.
+  // Semicolons also occur inside a statement: between the parenthesized actions of CREATE RULE, and within BEGIN ATOMIC
+  // … END. Only a semicolon at depth 0 ends a statement.
   let depth = 0;
   let previous = '';
   for (const token of tokenizeSqlWithSpans(sql)) {

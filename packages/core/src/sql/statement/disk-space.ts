@@ -12,7 +12,10 @@ const ROW_ADDING_REASONS: ReadonlySet<ClassificationReasonCode> = new Set([
   'copy-in',
 ]);
 
-/** Returns true if the query's text shows that the query adds rows or row versions. Returns false for statements that free space (DELETE, TRUNCATE, DROP, VACUUM). */
+/**
+ * Returns true if the query's text shows that the query adds rows or row versions. Returns false for statements that
+ * free space (DELETE, TRUNCATE, DROP, VACUUM).
+ */
 export function needsDiskSpace({ statements }: ParsedQuery): boolean {
   return statements.some(({ reason }) => ROW_ADDING_REASONS.has(reason.code));
 }

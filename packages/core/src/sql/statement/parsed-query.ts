@@ -6,11 +6,13 @@ import type { RouterCommand } from './router-commands.ts';
 import type { SideEffectLevel } from './side-effects.ts';
 
 /**
- * Where a statement can run outside a transaction. Inside a transaction, every statement runs on the transaction's server.
+ * Where a statement can run outside a transaction. Inside a transaction, every statement runs on the transaction's
+ * server.
  *
  * - `replica`: the statement only reads, and can run on any server that is fresh enough.
  * - `primary`: the statement may write, or its result depends on the server or on the session's backend.
- * - `session`: the statement only reads or changes session state (SET, transaction control, FETCH), and runs on whichever server the session is using.
+ * - `session`: the statement only reads or changes session state (SET, transaction control, FETCH), and runs on
+ *   whichever server the session is using.
  * - `router`: the router answers the statement without contacting a server (`SHOW understudy.token`).
  */
 export type QueryDestination = 'replica' | 'primary' | 'session' | 'router';
@@ -40,13 +42,19 @@ export type TransactionControl =
 /** How long a changed setting lasts. `unknown` means that a non-constant argument decides at run time. */
 export type SettingScope = 'session' | 'transaction' | 'unknown';
 
-/** A statement's effect on the session. Depending on the effect, the router either records it and restores it on other connections, or pins the session (reserves the current backend for that session). */
+/**
+ * A statement's effect on the session. Depending on the effect, the router either records it and restores it on other
+ * connections, or pins the session (reserves the current backend for that session).
+ */
 export type SessionEffect =
   /** SET. `value` is the comma-separated list of quoted values, or null for SET … TO DEFAULT. */
   | { readonly kind: 'set'; readonly name: string; readonly value: string | null; readonly scope: SettingScope }
   | { readonly kind: 'reset'; readonly name: string }
   | { readonly kind: 'reset-all' }
-  /** set_config(). `name` is null unless the name argument is a constant. The value is unavailable, because literals are stripped before parsing. `resets` is set if the call may restore the default. */
+  /**
+   * set_config(). `name` is null unless the name argument is a constant. The value is unavailable, because literals are
+   * stripped before parsing. `resets` is set if the call may restore the default.
+   */
   | { readonly kind: 'set-config'; readonly name: string | null; readonly scope: SettingScope; readonly resets?: true }
   /** SET TRANSACTION, SET transaction_read_only and similar, which affect only the current transaction. */
   | { readonly kind: 'set-transaction'; readonly modes: TransactionModes }
@@ -94,7 +102,11 @@ export interface FunctionCall {
   readonly name: string;
 }
 
-/** One classified statement, with the reason for its classification. A `write` definitely changes or locks something. A `read` has the syntax of a read, but may still need the primary because of a function or relation; `reason` shows whether that is the case. */
+/**
+ * One classified statement, with the reason for its classification. A `write` definitely changes or locks something. A
+ * `read` has the syntax of a read, but may still need the primary because of a function or relation; `reason` shows
+ * whether that is the case.
+ */
 export type Statement =
   | { readonly kind: 'read'; readonly reason: ClassificationReason }
   | { readonly kind: 'write'; readonly reason: ClassificationReason }
@@ -110,13 +122,20 @@ export type Statement =
   | { readonly kind: 'router'; readonly reason: ClassificationReason; readonly command: RouterCommand }
   | { readonly kind: 'unknown'; readonly reason: ClassificationReason };
 
-/** The classification of the text of one Query or Parse message. Several statements in one text form one implicit transaction, so they run on one server. That server is the primary if any statement needs the primary. An empty text has no statements. Its destination is `session`, because any backend can return EmptyQueryResponse. */
+/**
+ * The classification of the text of one Query or Parse message. Several statements in one text form one implicit
+ * transaction, so they run on one server. That server is the primary if any statement needs the primary. An empty text
+ * has no statements. Its destination is `session`, because any backend can return EmptyQueryResponse.
+ */
 export interface ParsedQuery {
   readonly destination: QueryDestination;
   /** The reason for `destination`. */
   readonly reason: ClassificationReason;
   readonly statements: readonly Statement[];
-  /** All session effects in the order in which they appear in the text, including the effects of functions called in reads. */
+  /**
+   * All session effects in the order in which they appear in the text, including the effects of functions called in
+   * reads.
+   */
   readonly effects: readonly SessionEffect[];
   /** The session effects grouped by statement. */
   readonly effectsByStatement: readonly (readonly SessionEffect[])[];
@@ -129,12 +148,18 @@ export interface ParsedQuery {
   readonly unknownFunctions: readonly FunctionCall[];
   /** The relations missing from the catalog facts, to be handled like `unknownFunctions`. */
   readonly unknownRelations: readonly string[];
-  /** The worst session side effect that the query may have indirectly, through the database's functions and triggers. Effects that are visible in the query's own text are listed in `effects` instead. */
+  /**
+   * The worst session side effect that the query may have indirectly, through the database's functions and triggers.
+   * Effects that are visible in the query's own text are listed in `effects` instead.
+   */
   readonly sideEffects: SideEffectLevel;
   /** True if the result depends on the current time, directly or through a view or function. */
   readonly dependsOnTime: boolean;
   /** The hints from leading comments. Where permitted, they are already applied to `destination`. */
   readonly hints: RoutingHints;
-  /** True for a single SELECT or VALUES without locks, session effects, or volatile or unknown functions. The result of such a query depends only on the data and the settings, so the query can share a backend with other clients' reads. */
+  /**
+   * True for a single SELECT or VALUES without locks, session effects, or volatile or unknown functions. The result of
+   * such a query depends only on the data and the settings, so the query can share a backend with other clients' reads.
+   */
   readonly isMultiplexable: boolean;
 }

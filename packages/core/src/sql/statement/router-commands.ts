@@ -4,19 +4,26 @@
 /** Where a session or statement asks to be routed. */
 export type RoutePreference = 'auto' | 'primary' | 'replica';
 
-/** The name of a read consistency level, which determines how fresh a replica must be to serve a read. `ConsistencyLevel` describes each level. */
+/**
+ * The name of a read consistency level, which determines how fresh a replica must be to serve a read.
+ * `ConsistencyLevel` describes each level.
+ */
 export type ConsistencyLevelName = 'eventual' | 'bounded' | 'session' | 'strong';
 
 /**
  * The value of `understudy.continuity`, which determines what happens to an open transaction when the primary is lost.
  *
  * - `on`: the transaction is replayed on the new primary.
- * - `commits`: the transaction is not replayed, but if a COMMIT was in flight, the router finds out whether it succeeded.
+ * - `commits`: the transaction is not replayed, but if a COMMIT was in flight, the router finds out whether it
+ *   succeeded.
  * - `off`: the router does neither.
  */
 export type TransactionRecoveryMode = 'on' | 'commits' | 'off';
 
-/** A router setting with its new value, from `SET understudy.… = …`. A null value resets the setting to the session's default. */
+/**
+ * A router setting with its new value, from `SET understudy.… = …`. A null value resets the setting to the session's
+ * default.
+ */
 export type RouterSetting =
   | { readonly name: 'route'; readonly value: RoutePreference | null }
   | { readonly name: 'consistency'; readonly value: ConsistencyLevelName | null }
@@ -25,9 +32,9 @@ export type RouterSetting =
   | { readonly name: 'token'; readonly value: string | null };
 
 /** The names for which `SHOW understudy.<name>` returns a single value. */
-export type RouterShowVariable = 'route' | 'consistency' | 'continuity' | 'max_lag_ms' | 'token' | 'last_route';
+export type RouterVariableName = 'route' | 'consistency' | 'continuity' | 'max_lag_ms' | 'token' | 'last_route';
 /** The names for which `SHOW understudy.<name>` returns a table. */
-export type RouterShowTable = 'pools' | 'clients' | 'servers' | 'stats';
+export type RouterTableName = 'pools' | 'clients' | 'servers' | 'stats';
 
 /**
  * A statement that the router answers itself. `invalid` produces SQLSTATE 22023 (invalid value) or 42704 (unknown
@@ -35,8 +42,8 @@ export type RouterShowTable = 'pools' | 'clients' | 'servers' | 'stats';
  */
 export type RouterCommand =
   | { readonly kind: 'set'; readonly setting: RouterSetting; readonly scope: 'session' | 'transaction' }
-  | { readonly kind: 'show'; readonly variable: RouterShowVariable }
-  | { readonly kind: 'show-table'; readonly table: RouterShowTable }
+  | { readonly kind: 'show'; readonly variable: RouterVariableName }
+  | { readonly kind: 'show-table'; readonly table: RouterTableName }
   | { readonly kind: 'invalid'; readonly sqlState: '22023' | '42704'; readonly message: string };
 
 const ROUTE_PREFERENCES: readonly string[] = ['auto', 'primary', 'replica'] satisfies RoutePreference[];
@@ -47,15 +54,15 @@ const CONSISTENCY_LEVEL_NAMES: readonly string[] = [
   'strong',
 ] satisfies ConsistencyLevelName[];
 const RECOVERY_MODES: readonly string[] = ['on', 'commits', 'off'] satisfies TransactionRecoveryMode[];
-const VARIABLES: readonly string[] = [
+const SHOW_VARIABLES: readonly string[] = [
   'route',
   'consistency',
   'continuity',
   'max_lag_ms',
   'token',
   'last_route',
-] satisfies RouterShowVariable[];
-const TABLES: readonly string[] = ['pools', 'clients', 'servers', 'stats'] satisfies RouterShowTable[];
+] satisfies RouterVariableName[];
+const SHOW_TABLES: readonly string[] = ['pools', 'clients', 'servers', 'stats'] satisfies RouterTableName[];
 
 /** The largest allowed `max_lag_ms`: one day. */
 const MAX_LAG_LIMIT_MS = 86_400_000;
@@ -97,8 +104,12 @@ export function parseRouterSet(
   return { kind: 'set', setting, scope };
 }
 
-/** Adds quotes to the value in `SET understudy.route = primary`. PRIMARY is a reserved word, so the grammar requires the quotes, but users rarely write them. `sql` must be a fingerprint (normalized text), because the pattern expects lower case and single spaces. */
-export function quotePrimaryInSetRoute(sql: string): string {
+/**
+ * Adds quotes to the value in `SET understudy.route = primary`. PRIMARY is a reserved word, so the grammar requires the
+ * quotes, but users rarely write them. `sql` must be a fingerprint (normalized text), because the pattern expects lower
+ * case and single spaces.
+ */
+export function quotePrimaryKeywordInSetRoute(sql: string): string {
   return sql.replace(/^(set (?:local |session )?understudy\.route (?:=|to) )primary$/, "$1'primary'");
 }
 
@@ -110,12 +121,15 @@ export function parseRouterReset(name: string, scope: 'session' | 'transaction')
 
 /** Returns the command for `SHOW understudy.<name>`. */
 export function parseRouterShow(name: string): RouterCommand {
-  if (VARIABLES.includes(name)) return { kind: 'show', variable: name as RouterShowVariable };
-  if (TABLES.includes(name)) return { kind: 'show-table', table: name as RouterShowTable };
+  if (SHOW_VARIABLES.includes(name)) return { kind: 'show', variable: name as RouterVariableName };
+  if (SHOW_TABLES.includes(name)) return { kind: 'show-table', table: name as RouterTableName };
   return unknownNameCommand(name);
 }
 
-/** Parses the value of the setting `name`. Returns null if there is no such setting. If the setting exists but the value is invalid, the result has `value: null`. */
+/**
+ * Parses the value of the setting `name`. Returns null if there is no such setting. If the setting exists but the value
+ * is invalid, the result has `value: null`.
+ */
 function parseRouterSetting(name: string, value: string): RouterSetting | null {
   switch (name) {
     case 'route':
@@ -151,7 +165,7 @@ function describeValidValues(name: string): string {
 function unknownNameCommand(name: string): RouterCommand {
   return invalidCommand(
     '42704',
-    `unrecognized name understudy.${name}; there are ${[...VARIABLES, ...TABLES].join(', ')}`,
+    `unrecognized name understudy.${name}; there are ${[...SHOW_VARIABLES, ...SHOW_TABLES].join(', ')}`,
   );
 }
 

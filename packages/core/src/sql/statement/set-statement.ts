@@ -120,7 +120,8 @@ function getSetEffect(kind: string, name: string, scope: SettingScope, statement
     case 'VAR_SET_DEFAULT':
       return { kind: 'set', name, value: null, scope };
     default: {
-      // The random seed is not an ordinary setting: the router cannot restore the seed on another connection, and the seed outlasts the transaction.
+      // The random seed is not an ordinary setting: the router cannot restore the seed on another connection, and the
+      // seed outlasts the transaction.
       if (name === 'seed') return { kind: 'random-seed' };
       const modes = withMode(UNSPECIFIED_TRANSACTION_MODES, name, getSetValues(statement).join(' '));
       if (modes !== UNSPECIFIED_TRANSACTION_MODES) return { kind: 'set-transaction', modes };
@@ -135,7 +136,10 @@ function getMultiSetEffect(name: string, args: readonly unknown[]): SessionEffec
   return name === 'transaction' ? { kind: 'set-transaction', modes } : { kind: 'set-characteristics', modes };
 }
 
-/** Returns the values of a SET as written. The interval in `SET TIME ZONE INTERVAL '…'` is converted to the text form that the timezone setting accepts. */
+/**
+ * Returns the values of a SET as written. The interval in `SET TIME ZONE INTERVAL '…'` is converted to the text form
+ * that the timezone setting accepts.
+ */
 function getSetValues(statement: ParseNode): string[] {
   return getListField(statement, 'args').map(argument => {
     const node = unwrapNode(argument);

@@ -22,7 +22,8 @@ const AMBIGUOUS_ENCODINGS: ReadonlySet<string> = new Set([
 ]);
 
 /**
- * Returns false if the router cannot reliably find the end of a string literal in the session's SQL. All statements of such a session go to the primary. There are two causes:
+ * Returns false if the router cannot reliably find the end of a string literal in the session's SQL. All statements of
+ * such a session go to the primary. There are two causes:
  *
  * - The client encoding is one of `AMBIGUOUS_ENCODINGS`.
  * - standard_conforming_strings is off, which makes backslash an escape character in plain strings.

@@ -1,7 +1,14 @@
 // Finds where SQL tokens end, following PostgreSQL's scanner (scan.l). The functions return the offset after the token,
 // or `end + 1` if the token is unterminated.
 
-import { BYTE_DIGIT, BYTE_SPACE, BYTE_WORD, getByteClass, IS_IDENTIFIER_BYTE, toLowerAscii } from './byte-classes.ts';
+import {
+  BYTE_CLASS_DIGIT,
+  BYTE_CLASS_IDENTIFIER,
+  BYTE_CLASS_WHITESPACE,
+  getByteClass,
+  IDENTIFIER_BYTE_TABLE,
+  toLowerAscii,
+} from './byte-classes.ts';
 
 const BACKSLASH = 92;
 const DOLLAR_SIGN = 36;
@@ -88,7 +95,7 @@ function findStringContinuation(source: Uint8Array, at: number, end: number): nu
     if (byte === NEWLINE || byte === CARRIAGE_RETURN) {
       sawNewline = true;
       at++;
-    } else if (getByteClass(byte) === BYTE_SPACE) at++;
+    } else if (getByteClass(byte) === BYTE_CLASS_WHITESPACE) at++;
     // Between two segments of a string, a `--` comment counts as whitespace only if a newline precedes the comment.
     else if (sawNewline && byte === HYPHEN && at + 1 < end && source[at + 1] === HYPHEN)
       at = skipLineComment(source, at, end);
@@ -101,10 +108,10 @@ function findStringContinuation(source: Uint8Array, at: number, end: number): nu
 export function findDollarTagEnd(source: Uint8Array, at: number, end: number): number {
   const first = at + 1 < end ? source[at + 1] : undefined;
   if (first === DOLLAR_SIGN) return at + 2;
-  if (getByteClass(first) !== BYTE_WORD) return -1;
+  if (getByteClass(first) !== BYTE_CLASS_IDENTIFIER) return -1;
   for (let i = at + 2; i < end; i++) {
     if (source[i] === DOLLAR_SIGN) return i + 1;
-    if (IS_IDENTIFIER_BYTE[source[i] as number] !== 1) return -1;
+    if (IDENTIFIER_BYTE_TABLE[source[i] as number] !== 1) return -1;
   }
   return -1;
 }
@@ -117,7 +124,8 @@ function findDollarQuoteEnd(source: Uint8Array, at: number, end: number): number
     let matched = 1;
     while (matched < tagLength && source[i + matched] === source[at + matched]) matched++;
     if (matched === tagLength) return i + tagLength;
-    // A tag contains no inner dollar sign, so the closing tag cannot start within the bytes just matched. Skipping those bytes keeps the search linear.
+    // A tag contains no inner dollar sign, so the closing tag cannot start within the bytes just matched. Skipping
+    // those bytes keeps the search linear.
     i += matched - 1;
   }
   return end + 1;
@@ -144,8 +152,8 @@ export function findNumberEnd(source: Uint8Array, at: number, end: number): numb
 function skipDigits(source: Uint8Array, at: number, end: number): number {
   while (
     at < end &&
-    (getByteClass(source[at]) === BYTE_DIGIT ||
-      (source[at] === 95 && at + 1 < end && getByteClass(source[at + 1]) === BYTE_DIGIT))
+    (getByteClass(source[at]) === BYTE_CLASS_DIGIT ||
+      (source[at] === 95 && at + 1 < end && getByteClass(source[at + 1]) === BYTE_CLASS_DIGIT))
   )
     at++;
   return at;
@@ -155,7 +163,7 @@ function skipExponent(source: Uint8Array, at: number, end: number): number {
   if (at >= end || toLowerAscii(source[at] as number) !== 101) return at;
   const signLength = source[at + 1] === 43 || source[at + 1] === HYPHEN ? 1 : 0;
   const digitsStart = at + 1 + signLength;
-  return digitsStart < end && getByteClass(source[digitsStart]) === BYTE_DIGIT
+  return digitsStart < end && getByteClass(source[digitsStart]) === BYTE_CLASS_DIGIT
     ? skipDigits(source, digitsStart, end)
     : at;
 }

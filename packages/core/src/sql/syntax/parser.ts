@@ -11,7 +11,10 @@ export interface ParseTree {
   readonly stmts?: readonly { readonly stmt?: ParseNode }[];
 }
 
-/** PostgreSQL's parser, in practice libpg-query's `parseSync`. For an invalid text, `parse` throws a value that need not be an `Error`. */
+/**
+ * PostgreSQL's parser, in practice libpg-query's `parseSync`. For an invalid text, `parse` throws a value that need not
+ * be an `Error`.
+ */
 export interface SqlParser {
   parse(sql: string): ParseTree;
 }

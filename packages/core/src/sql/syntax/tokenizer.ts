@@ -1,16 +1,16 @@
 // Splits SQL or PL/pgSQL into tokens. The tokens are used to analyze function bodies and to rewrite statements.
 
 import {
-  BYTE_DIGIT,
-  BYTE_DOLLAR,
-  BYTE_DOT,
-  BYTE_DOUBLE_QUOTE,
-  BYTE_OPERATOR,
-  BYTE_SINGLE_QUOTE,
-  BYTE_SPACE,
-  BYTE_WORD,
+  BYTE_CLASS_DIGIT,
+  BYTE_CLASS_DOLLAR,
+  BYTE_CLASS_DOT,
+  BYTE_CLASS_DOUBLE_QUOTE,
+  BYTE_CLASS_IDENTIFIER,
+  BYTE_CLASS_OPERATOR,
+  BYTE_CLASS_SINGLE_QUOTE,
+  BYTE_CLASS_WHITESPACE,
   getByteClass,
-  IS_IDENTIFIER_BYTE,
+  IDENTIFIER_BYTE_TABLE,
 } from './byte-classes.ts';
 import {
   findDollarTagEnd,
@@ -35,7 +35,10 @@ const HYPHEN = 45;
 const SLASH = 47;
 const STAR = 42;
 
-/** Returns the tokens of a text, without comments. Any input is accepted: an unterminated token extends to the end of the text. */
+/**
+ * Returns the tokens of a text, without comments. Any input is accepted: an unterminated token extends to the end of
+ * the text.
+ */
 export function tokenizeSql(sql: string): readonly SqlToken[] {
   const bytes = new Uint8Array(maxUtf8Length(sql));
   const end = encodeUtf8(sql, bytes);
@@ -68,7 +71,7 @@ function scan(bytes: Uint8Array, end: number, onToken: (kind: number, from: numb
   for (let at = 0; at < end; ) {
     const next = Math.max(at + 1, findTokenEnd(bytes, at, end));
     const kind = getByteClass(bytes[at]);
-    if (kind !== BYTE_SPACE && !isComment(bytes, at)) onToken(kind, at, Math.min(next, end));
+    if (kind !== BYTE_CLASS_WHITESPACE && !isComment(bytes, at)) onToken(kind, at, Math.min(next, end));
     at = next;
   }
 }
@@ -77,20 +80,20 @@ function findTokenEnd(source: Uint8Array, at: number, end: number): number {
   const byte = source[at] as number;
   const next = source[at + 1];
   switch (getByteClass(byte)) {
-    case BYTE_WORD:
+    case BYTE_CLASS_IDENTIFIER:
       return findWordEnd(source, at, end);
-    case BYTE_DIGIT:
+    case BYTE_CLASS_DIGIT:
       return findNumberEnd(source, at, end);
-    case BYTE_SINGLE_QUOTE:
+    case BYTE_CLASS_SINGLE_QUOTE:
       return findStringLiteralEnd(source, at, end, false);
-    case BYTE_DOUBLE_QUOTE:
+    case BYTE_CLASS_DOUBLE_QUOTE:
       return findQuotedIdentifierEnd(source, at, end);
-    case BYTE_DOLLAR:
+    case BYTE_CLASS_DOLLAR:
       return findDollarTagEnd(source, at, end) < 0 ? at + 1 : findStringLiteralEnd(source, at, end, false);
-    case BYTE_OPERATOR:
+    case BYTE_CLASS_OPERATOR:
       if (byte === HYPHEN && next === HYPHEN) return skipLineComment(source, at, end);
       if (byte === SLASH && next === STAR) return skipBlockComment(source, at, end);
-      while (at < end && getByteClass(source[at]) === BYTE_OPERATOR && !isComment(source, at)) at++;
+      while (at < end && getByteClass(source[at]) === BYTE_CLASS_OPERATOR && !isComment(source, at)) at++;
       return at;
     default:
       return at + 1;
@@ -105,27 +108,27 @@ function findWordEnd(source: Uint8Array, at: number, end: number): number {
   const letter = (source[at] as number) | 32;
   if (source[at + 1] === 39 && (letter === 101 || letter === 110 || letter === 98 || letter === 120))
     return findStringLiteralEnd(source, at + 1, end, letter === 101);
-  while (at < end && IS_IDENTIFIER_BYTE[source[at] as number] === 1) at++;
+  while (at < end && IDENTIFIER_BYTE_TABLE[source[at] as number] === 1) at++;
   return at;
 }
 
 function createToken(kind: number, text: string): SqlToken {
   switch (kind) {
-    case BYTE_WORD:
+    case BYTE_CLASS_IDENTIFIER:
       return text.endsWith("'")
         ? { kind: 'string', text: unquote(text.slice(1), "'") }
         : { kind: 'word', text: truncateIdentifier(foldIdentifier(text)) };
-    case BYTE_DIGIT:
+    case BYTE_CLASS_DIGIT:
       return { kind: 'number', text };
-    case BYTE_SINGLE_QUOTE:
+    case BYTE_CLASS_SINGLE_QUOTE:
       return { kind: 'string', text: unquote(text, "'") };
-    case BYTE_DOUBLE_QUOTE:
+    case BYTE_CLASS_DOUBLE_QUOTE:
       return { kind: 'quoted-identifier', text: truncateIdentifier(unquote(text, '"')) };
-    case BYTE_DOLLAR:
+    case BYTE_CLASS_DOLLAR:
       return { kind: 'string', text: text.replace(/^\$[^$]*\$|\$[^$]*\$$/g, '') };
-    case BYTE_OPERATOR:
+    case BYTE_CLASS_OPERATOR:
       return { kind: 'operator', text };
-    case BYTE_DOT:
+    case BYTE_CLASS_DOT:
     default:
       return { kind: 'punctuation', text };
   }

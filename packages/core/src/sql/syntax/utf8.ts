@@ -21,7 +21,7 @@ export function encodeUtf8(text: string, target: Uint8Array): number {
       target[at++] = 0xc0 | (codeUnit >> 6);
       target[at++] = 0x80 | (codeUnit & 0x3f);
     } else {
-      const codePoint = codeUnit >= 0xd800 && codeUnit <= 0xdfff ? surrogatePair(text, i) : codeUnit;
+      const codePoint = codeUnit >= 0xd800 && codeUnit <= 0xdfff ? decodeSurrogatePair(text, i) : codeUnit;
       if (codePoint > 0xffff) {
         i++;
         target[at++] = 0xf0 | (codePoint >> 18);
@@ -36,7 +36,7 @@ export function encodeUtf8(text: string, target: Uint8Array): number {
   return at;
 }
 
-function surrogatePair(text: string, at: number): number {
+function decodeSurrogatePair(text: string, at: number): number {
   const codePoint = text.codePointAt(at) as number;
   return codePoint > 0xffff ? codePoint : REPLACEMENT_CHARACTER;
 }

@@ -1,4 +1,6 @@
-// Works with transaction modes (isolation level, read only, deferrable) and decides whether a transaction and its statements can run on a replica. The router defers a client's BEGIN until the transaction's first statement arrives, so this module also rebuilds the BEGIN from the modes collected in the meantime.
+// Works with transaction modes (isolation level, read only, deferrable) and decides whether a transaction and its
+// statements can run on a replica. The router defers a client's BEGIN until the transaction's first statement arrives,
+// so this module also rebuilds the BEGIN from the modes collected in the meantime.
 
 import { isServerSpecificSetting } from '../builtins/server-settings.ts';
 import type {
@@ -10,7 +12,10 @@ import type {
 } from '../statement/parsed-query.ts';
 import { UNSPECIFIED_TRANSACTION_MODES } from '../statement/set-statement.ts';
 
-/** Returns the query's transaction control command (BEGIN, COMMIT and so on) if that command is the only statement. Otherwise returns null. */
+/**
+ * Returns the query's transaction control command (BEGIN, COMMIT and so on) if that command is the only statement.
+ * Otherwise returns null.
+ */
 export function getSoleTransactionControl({ statements }: Pick<ParsedQuery, 'statements'>): TransactionControl | null {
   const soleStatement = statements.length === 1 ? statements[0] : undefined;
   return soleStatement?.kind === 'transaction' ? soleStatement.control : null;
@@ -36,7 +41,10 @@ export function mergeTransactionModes(earlier: TransactionModes, later: Transact
 /**
  * Returns the statements that begin a transaction with these modes.
  *
- * @param inherited The modes inherited from the previous transaction through AND CHAIN. When a transaction fails, PostgreSQL reverts the modes set by BEGIN and SET TRANSACTION, but keeps the inherited modes. Passing inherited modes to a plain BEGIN would therefore behave differently after a failure. Instead, an empty transaction sets those modes and passes them on with ROLLBACK AND CHAIN.
+ * @param inherited The modes inherited from the previous transaction through AND CHAIN. When a transaction fails,
+ *   PostgreSQL reverts the modes set by BEGIN and SET TRANSACTION, but keeps the inherited modes. Passing inherited
+ *   modes to a plain BEGIN would therefore behave differently after a failure. Instead, an empty transaction sets those
+ *   modes and passes them on with ROLLBACK AND CHAIN.
  */
 export function buildBeginStatements(modes: TransactionModes, inherited: TransactionModes): readonly string[] {
   const inheritedClause = formatModes(inherited);
@@ -46,15 +54,20 @@ export function buildBeginStatements(modes: TransactionModes, inherited: Transac
 }
 
 /**
- * Returns a SET TRANSACTION that applies the transaction modes of the client's first statement ahead of time. Once a transaction has a snapshot, PostgreSQL refuses to change the isolation level or to switch to READ WRITE. The caller therefore sends the returned statement before any query that takes a snapshot. The client's statement then only repeats the current modes, which PostgreSQL allows.
+ * Returns a SET TRANSACTION that applies the transaction modes of the client's first statement ahead of time. Once a
+ * transaction has a snapshot, PostgreSQL refuses to change the isolation level or to switch to READ WRITE. The caller
+ * therefore sends the returned statement before any query that takes a snapshot. The client's statement then only
+ * repeats the current modes, which PostgreSQL allows.
  *
- * Returns an empty string if no statement has to precede the snapshot. Returns null if applying the modes early cannot work, which happens in three cases:
+ * Returns an empty string if no statement has to precede the snapshot. Returns null if applying the modes early cannot
+ * work, which happens in three cases:
  *
- * - The first statement sets [NOT] DEFERRABLE. After a snapshot, PostgreSQL rejects that mode even if the value is unchanged (check_transaction_deferrable in variable.c).
+ * - The first statement sets [NOT] DEFERRABLE. After a snapshot, PostgreSQL rejects that mode even if the value is
+ *   unchanged (check_transaction_deferrable in variable.c).
  * - The first statement imports a snapshot.
  * - A later statement has to precede the snapshot.
  */
-export function buildPreSnapshotSetTransaction([first, ...rest]: readonly Statement[]): string | null {
+export function buildEarlySetTransactionSql([first, ...rest]: readonly Statement[]): string | null {
   if (rest.some(mustPrecedeSnapshot)) return null;
   if (first === undefined || !mustPrecedeSnapshot(first)) return '';
   const modes = getStatementModes(first);
@@ -83,7 +96,8 @@ function formatModes({ isolation, readOnly, deferrable }: TransactionModes): str
 }
 
 /**
- * Returns true if the transaction is read only and not SERIALIZABLE. A hot standby does not allow SERIALIZABLE (predicate.c).
+ * Returns true if the transaction is read only and not SERIALIZABLE. A hot standby does not allow SERIALIZABLE
+ * (predicate.c).
  * @param defaults The session's default_transaction_* settings, used for unspecified modes.
  */
 export function canRunTransactionOnReplica(
@@ -161,8 +175,11 @@ export function isEndOfTransaction(statement: Statement): boolean {
   );
 }
 
-/** Returns true if the first statement would exit the failed-transaction state (COMMIT, ROLLBACK or ROLLBACK TO) and more statements follow. The server runs those later statements even though the transaction had failed. */
-export function exitsFailedTransactionAndContinues(statements: readonly Statement[]): boolean {
+/**
+ * Returns true if the first statement would exit the failed-transaction state (COMMIT, ROLLBACK or ROLLBACK TO) and
+ * more statements follow. The server runs those later statements even though the transaction had failed.
+ */
+export function continuesAfterFailedTransaction(statements: readonly Statement[]): boolean {
   const [first, second] = statements;
   return (
     first?.kind === 'transaction' &&
@@ -171,11 +188,18 @@ export function exitsFailedTransactionAndContinues(statements: readonly Statemen
   );
 }
 
-/** Returns true if SHOW gives the same value on a replica as on the primary. The value of transaction_read_only normally differs, but inside a read-only transaction the value is `on` everywhere. */
+/**
+ * Returns true if SHOW gives the same value on a replica as on the primary. The value of transaction_read_only normally
+ * differs, but inside a read-only transaction the value is `on` everywhere.
+ */
 const isSameOnAllServers = (setting: string): boolean =>
   setting === 'transaction_read_only' || !isServerSpecificSetting(setting);
 
-/** Returns true for effects that end with the transaction, and for changes of ordinary settings. Changed settings are safe because the router reads them back from the replica when the transaction ends, and restores them on other connections. */
+/**
+ * Returns true for effects that end with the transaction, and for changes of ordinary settings. Changed settings are
+ * safe because the router reads them back from the replica when the transaction ends, and restores them on other
+ * connections.
+ */
 function isEffectAllowedOnReplica(effect: SessionEffect): boolean {
   switch (effect.kind) {
     case 'set':

@@ -1,16 +1,23 @@
-// Decides whether a statement can be replayed on a new primary after the statement's transaction was lost in a failover. A replay is safe only if everything the statement did was rolled back with the transaction.
+// Decides whether a statement can be replayed on a new primary after the statement's transaction was lost in a
+// failover. A replay is safe only if everything the statement did was rolled back with the transaction.
 
 import { getBuiltinCategory } from '../builtins/functions.ts';
 import { isTimeDependentFunction } from '../builtins/time-functions.ts';
 import type { ParsedQuery, Statement } from '../statement/parsed-query.ts';
 
-/** Built-in functions that write but are safe to replay. Their work is rolled back with the transaction. The sequence functions are an exception, but they only leave a gap in the sequence, as after any rollback. */
+/**
+ * Built-in functions that write but are safe to replay. Their work is rolled back with the transaction. The sequence
+ * functions are an exception, but they only leave a gap in the sequence, as after any rollback.
+ */
 const REPLAYABLE_WRITE_FUNCTIONS: ReadonlySet<string> = new Set(
   `lo_close lo_creat lo_create lo_from_bytea lo_get lo_lseek lo_lseek64 lo_open lo_put lo_tell lo_tell64 lo_truncate lo_truncate64 lo_unlink loread lowrite
    nextval pg_current_xact_id pg_notify setval txid_current`.split(/\s+/),
 );
 
-/** Returns true if the query can run again after its transaction was rolled back, as if the query had never run. This requires that no effect outlasts the transaction, including the effects of functions and triggers. */
+/**
+ * Returns true if the query can run again after its transaction was rolled back, as if the query had never run. This
+ * requires that no effect outlasts the transaction, including the effects of functions and triggers.
+ */
 export function isQueryReplayable({ statements, functions, sideEffects }: ParsedQuery): boolean {
   return (
     (sideEffects === 'nothing' || sideEffects === 'transaction') &&
@@ -22,7 +29,12 @@ export function isQueryReplayable({ statements, functions, sideEffects }: Parsed
 /** Functions that return the transaction's start time, which changes when the transaction is replayed. */
 const TRANSACTION_TIME_FUNCTIONS: ReadonlySet<string> = new Set(['now', 'transaction_timestamp']);
 
-/** Returns true if the query only reads rows that other transactions committed. A READ COMMITTED transaction that has run only such queries can continue on a new primary, even if the same queries would now return different rows: each statement takes a new snapshot anyway. A query does not qualify if it calls code that may set transaction-local state. */
+/**
+ * Returns true if the query only reads rows that other transactions committed. A READ COMMITTED transaction that has
+ * run only such queries can continue on a new primary, even if the same queries would now return different rows: each
+ * statement takes a new snapshot anyway. A query does not qualify if it calls code that may set transaction-local
+ * state.
+ */
 export function onlyReadsCommittedRows({
   destination,
   reason,
@@ -31,7 +43,8 @@ export function onlyReadsCommittedRows({
   functions,
   dependsOnTime,
 }: ParsedQuery): boolean {
-  // If a view or function reads the time, the query's text does not show which clock function is called. That function may return the transaction's start time, so the query does not qualify.
+  // If a view or function reads the time, the query's text does not show which clock function is called. That function
+  // may return the transaction's start time, so the query does not qualify.
   const readsTimeIndirectly = dependsOnTime && !functions.some(({ name }) => isTimeDependentFunction(name));
   return (
     !readsTimeIndirectly &&
@@ -75,7 +88,10 @@ function isReplayableFunction(name: string): boolean {
   );
 }
 
-/** Matches the built-in functions of the category `server` that change the server's state rather than only report that state. */
+/**
+ * Matches the built-in functions of the category `server` that change the server's state rather than only report that
+ * state.
+ */
 const SERVER_ACTION_FUNCTIONS =
   /^pg_(?:(?:cancel|terminate)_backend|backup_st(?:art|op)|log_backend_memory_contexts|promote|reload_conf|rotate_logfile|wal_replay_(?:pause|resume)|stat_\w*reset\w*)$/;
 

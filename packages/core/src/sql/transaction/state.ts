@@ -1,4 +1,6 @@
-// Predicts how a group of statements affects the transaction: whether the group writes, whether it may commit, and what the transaction status is afterwards. The router uses these predictions to decide what to do when a connection is lost.
+// Predicts how a group of statements affects the transaction: whether the group writes, whether it may commit, and what
+// the transaction status is afterwards. The router uses these predictions to decide what to do when a connection is
+// lost.
 
 import type { QueryDestination, Statement } from '../statement/parsed-query.ts';
 
@@ -37,7 +39,8 @@ function statementMayWrite(statement: Statement): boolean {
         reason.code === 'refused-read-only'
       );
     case 'session':
-      // The query of a WITH HOLD cursor runs to completion at commit. A query that needs the primary is assumed to write.
+      // The query of a WITH HOLD cursor runs to completion at commit. A query that needs the primary is assumed to
+      // write.
       if (statement.effect.kind === 'declare-cursor')
         return statement.effect.withHold && statement.effect.source === 'primary';
       return statement.effect.kind === 'execute';
@@ -50,7 +53,10 @@ function statementMayWrite(statement: Statement): boolean {
   }
 }
 
-/** Returns true if running the group may commit a write. If the connection is lost after such a group was sent, the outcome is unknown. */
+/**
+ * Returns true if running the group may commit a write. If the connection is lost after such a group was sent, the
+ * outcome is unknown.
+ */
 export function statementsMayCommitWrite(
   group: StatementGroup,
   initialStatus: ReadyForQueryStatus,
@@ -76,7 +82,7 @@ export function statementsMayCommitWrite(
 }
 
 /** Returns the transaction status after the statements, assuming that none fails. */
-export function transactionStateAfter(
+export function predictStatusAfterStatements(
   statements: readonly Statement[],
   initialStatus: ReadyForQueryStatus,
 ): ReadyForQueryStatus {
@@ -91,7 +97,10 @@ export function transactionStateAfter(
   return status;
 }
 
-/** Returns `commit` or `rollback` if the list consists of exactly one COMMIT or ROLLBACK, otherwise null. After the server of an open transaction is lost, the router treats the transaction as failed, and either command ends it. */
+/**
+ * Returns `commit` or `rollback` if the list consists of exactly one COMMIT or ROLLBACK, otherwise null. After the
+ * server of an open transaction is lost, the router treats the transaction as failed, and either command ends it.
+ */
 export function getTransactionEndCommand(statements: readonly Statement[]): 'commit' | 'rollback' | null {
   const soleStatement = statements.length === 1 ? statements[0] : undefined;
   if (soleStatement?.kind !== 'transaction') return null;

@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest';
 import { deriveStateChangeEvents, type MemberId, type MemberReport } from '../../../src/cluster/index.ts';
-import { decideNextActions, findClusterReleaseBlocker, type LocalAgentState } from '../../../src/failover/index.ts';
+import { decideNextActions, findReleaseCommandBlocker, type LocalAgentState } from '../../../src/failover/index.ts';
 import {
   buildState,
   buildView,
@@ -30,7 +30,7 @@ describe('releasing a cluster', () => {
   });
 
   it('records progress in the store before it stops managing the server', () => {
-    const [first] = decideAs('n2', ['n1'], { isReleased: true });
+    const [first] = decideAs('n2', ['n1'], { isReconfiguredAsUnmanaged: true });
     if (first?.action.kind !== 'change-store') throw new Error('expected a change-store action');
     expect(first.action.nextState.released?.done).toEqual(['n1', 'n2']);
     const before = buildState({ released: { atMs: 0, done: ['n1'] } });
@@ -53,7 +53,9 @@ describe('releasing a cluster', () => {
       reports: healthyReports(crashed),
       state: { released: { atMs: 0, done: ['n1'] }, paused: null },
     });
-    expect(decideNextActions({ ...view, local: { ...view.local, isReleased: true, busy: true } }, NOW_MS)).toEqual([]);
+    expect(
+      decideNextActions({ ...view, local: { ...view.local, isReconfiguredAsUnmanaged: true, busy: true } }, NOW_MS),
+    ).toEqual([]);
     expect(decideAs('n1', ['n1', 'n2']).map(({ action }) => action.kind)).toEqual(['end-release']);
   });
 });
@@ -63,7 +65,7 @@ describe('findClusterReleaseBlocker', () => {
     new Map(reports.map(each => [each.id, each]));
 
   it('finds none when every member is healthy', () => {
-    expect(findClusterReleaseBlocker(buildState(), byMember(healthyReports()))).toBeNull();
+    expect(findReleaseCommandBlocker(buildState(), byMember(healthyReports()))).toBeNull();
   });
 
   it.each([
@@ -104,6 +106,6 @@ describe('findClusterReleaseBlocker', () => {
       'n1 is not open yet; bring it back, or remove it',
     ],
   ])('blocks the release when %s', (_what, state, reports, expected) => {
-    expect(findClusterReleaseBlocker(state, byMember(reports))).toBe(expected);
+    expect(findReleaseCommandBlocker(state, byMember(reports))).toBe(expected);
   });
 });

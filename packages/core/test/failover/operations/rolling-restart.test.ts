@@ -6,8 +6,8 @@ import {
   findMajorVersionMismatch,
   nextRestartStep,
   planRestartSteps,
-  type RestartScope,
   type RollingRestartMember,
+  type RollingRestartScope,
   type RollingRestartView,
   simulateRestartStep,
 } from '../../../src/failover/index.ts';
@@ -199,7 +199,7 @@ describe('buildRollingRestartView', () => {
         { pendingRestart: [], startedAtMs: 5, installedVersion: 180000, ...each, ...change },
       ]),
     );
-  const due = (scope: RestartScope, reports = liveReports(), state = buildState()): readonly string[] =>
+  const due = (scope: RollingRestartScope, reports = liveReports(), state = buildState()): readonly string[] =>
     buildRollingRestartView(state, reports, scope).members.flatMap(({ id, needsRestart }) =>
       needsRestart ? [id] : [],
     );

@@ -1,10 +1,10 @@
 import { describe, expect, it } from 'vitest';
 import {
+  doElectionAndCommitQuorumsOverlap,
   formatSynchronousStandbyNames,
-  isStoredQuorumSafeFor,
+  isElectionQuorumAtLeastAsStrict,
   nextSyncQuorumChangeStep,
   parseSyncQuorum,
-  requiresAtLeastSameVoters,
   type SyncQuorum,
 } from '../../../src/failover/index.ts';
 
@@ -103,7 +103,7 @@ describe('nextSyncQuorumChangeStep', () => {
   it('isStoredQuorumSafeFor agrees with the definition', () => {
     for (const store of ALL)
       for (const postgres of ALL)
-        if (isStoredQuorumSafeFor(store, postgres))
+        if (doElectionAndCommitQuorumsOverlap(store, postgres))
           expect(acknowledging(postgres).every(held => electing(store).every(elect => intersects(held, elect)))).toBe(
             true,
           );
@@ -113,7 +113,7 @@ describe('nextSyncQuorumChangeStep', () => {
     for (const from of ALL)
       for (const to of ALL) {
         const contained = electing(to).every(elect => electing(from).some(old => old.every(id => elect.includes(id))));
-        expect(requiresAtLeastSameVoters(from, to), `${text(from)} to ${text(to)}`).toBe(contained);
+        expect(isElectionQuorumAtLeastAsStrict(from, to), `${text(from)} to ${text(to)}`).toBe(contained);
       }
   });
 

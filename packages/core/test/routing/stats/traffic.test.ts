@@ -1,10 +1,10 @@
 import { describe, expect, it } from 'vitest';
 import {
   addHistograms,
+  createHistogram,
   HISTOGRAM_BUCKETS_MS,
   histogramCount,
   mergePoolUsage,
-  newHistogram,
   type RouterTraffic,
   recordDuration,
   sumTrafficMetrics,
@@ -20,7 +20,7 @@ describe('a histogram', () => {
     [last, HISTOGRAM_BUCKETS_MS.length - 1],
     [last + 1, HISTOGRAM_BUCKETS_MS.length],
   ])('puts %d ms in bucket %d, since upper bounds are inclusive', (ms, bucket) => {
-    const histogram = newHistogram();
+    const histogram = createHistogram();
     recordDuration(histogram, ms);
     expect(histogram.counts.indexOf(1)).toBe(bucket);
     expect(histogramCount(histogram)).toBe(1);
@@ -28,8 +28,8 @@ describe('a histogram', () => {
   });
 
   it('can be summed without changing the operands', () => {
-    const a = newHistogram();
-    const b = newHistogram();
+    const a = createHistogram();
+    const b = createHistogram();
     recordDuration(a, 1);
     recordDuration(b, 1);
     recordDuration(b, 99);
@@ -39,7 +39,7 @@ describe('a histogram', () => {
 });
 
 describe('the traffic of several routers', () => {
-  const once = newHistogram();
+  const once = createHistogram();
   recordDuration(once, 3);
   const traffic: RouterTraffic = {
     laneReads: 1,

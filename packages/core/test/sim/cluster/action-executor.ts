@@ -4,7 +4,7 @@ import type { ClusterState, MemberId, MemberOperation } from '../../../src/clust
 import {
   type AgentAction,
   type AgentDecision,
-  isStoredQuorumSafeFor,
+  doElectionAndCommitQuorumsOverlap,
   parseSyncQuorum,
 } from '../../../src/failover/index.ts';
 import type { SimAgent } from './agent.ts';
@@ -197,7 +197,7 @@ export class SimActionExecutor {
   #chooseNames(term: number, synchronous: string): void {
     const { postgres, state } = this.#agent;
     const configured = parseSyncQuorum(postgres.namesText, term);
-    if (configured === null || !state?.rule || !isStoredQuorumSafeFor(state.rule, configured))
+    if (configured === null || !state?.rule || !doElectionAndCommitQuorumsOverlap(state.rule, configured))
       postgres.namesText = synchronous;
   }
 

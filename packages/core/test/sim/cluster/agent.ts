@@ -310,7 +310,7 @@ export class SimAgent {
       routersDrained: this.world.routersDrained,
       managedSlots: this.slots,
       leftoverFailoverSlots: [],
-      isReleased: false,
+      isReconfiguredAsUnmanaged: false,
     };
     return {
       self: this.id,

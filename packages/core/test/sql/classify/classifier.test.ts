@@ -148,7 +148,7 @@ describe('StatementCache', () => {
     fingerprint: new TextEncoder().encode(name),
     hash,
     parsed: { ...PARSED_READ, hints: { route: null, consistency: null }, isMultiplexable: true },
-    factsGeneration: 0,
+    catalogGeneration: 0,
     runStats: { failedAsReadOnly: false, meanDurationMs: 0, meanResponseBytes: 0, runCount: 0 },
   });
   const find = (cache: StatementCache, name: string, hash: number) => {

@@ -87,5 +87,5 @@ export const shortenReplicaWait = (): Promise<void> =>
   fixture.proxy.reload(testProxyOptions({ ...FAILOVER_OPTIONS, freshWaitMs: 20 }));
 
 export const extendedQuery = (text: string): Buffer =>
-  Buffer.concat([frontend.parse('', text), frontend.bind('', ''), frontend.execute()]);
+  Buffer.concat([frontend.encodeParse('', text), frontend.encodeBind('', ''), frontend.encodeExecute()]);
 export const messageTypes = (messages: readonly ReceivedMessage[]): string => messages.map(({ type }) => type).join('');

@@ -3,17 +3,17 @@
 import { frontend } from '@understudy/wire';
 import { type ExchangeStep, type Exchanges, step } from './exchanges.ts';
 
-const { bind, close, execute, parse, query, SYNC } = frontend;
+const { encodeBind, encodeClose, encodeExecute, encodeParse, encodeQuery, SYNC } = frontend;
 const simpleQueries = (...texts: readonly (string | readonly string[])[]): ExchangeStep[] =>
-  texts.flat().map(text => step(1, query(text)));
-const PREPARE_KEPT = step(1, parse('kept', 'select 1'), SYNC);
-const EXECUTE_KEPT = step(1, bind('', 'kept'), execute(), SYNC);
+  texts.flat().map(text => step(1, encodeQuery(text)));
+const PREPARE_KEPT = step(1, encodeParse('kept', 'select 1'), SYNC);
+const EXECUTE_KEPT = step(1, encodeBind('', 'kept'), encodeExecute(), SYNC);
 
 /** A statement that failed or was rolled back must leave no effect on its session. */
 export const FAILURE_EXCHANGES: Exchanges = {
   'failed: a Close that is skipped': [
     PREPARE_KEPT,
-    step(1, parse('', 'selec'), close({ kind: 'statement', name: 'kept' }), SYNC),
+    step(1, encodeParse('', 'selec'), encodeClose({ kind: 'statement', name: 'kept' }), SYNC),
     EXECUTE_KEPT,
   ],
   'failed: DEALLOCATE and DISCARD': [
@@ -22,7 +22,7 @@ export const FAILURE_EXCHANGES: Exchanges = {
     EXECUTE_KEPT,
     ...simpleQueries('begin', 'discard all', 'rollback'),
     EXECUTE_KEPT,
-    step(1, parse('', 'deallocate all'), bind('', ''), execute(), SYNC),
+    step(1, encodeParse('', 'deallocate all'), encodeBind('', ''), encodeExecute(), SYNC),
     EXECUTE_KEPT,
   ],
   'failed: SET, and one that is undone': simpleQueries(
@@ -47,7 +47,7 @@ export const FAILURE_EXCHANGES: Exchanges = {
   ),
   'DEALLOCATE of a statement whose table is gone': [
     ...simpleQueries('drop table if exists going; create table going (i int)'),
-    step(1, parse('kept', 'select * from going'), SYNC),
+    step(1, encodeParse('kept', 'select * from going'), SYNC),
     ...simpleQueries('drop table going', 'begin', 'deallocate kept', 'commit', 'deallocate kept'),
   ],
 };

@@ -4,7 +4,7 @@
 import { FRAME_HEADER_BYTES, frontend } from '@understudy/wire';
 import { formatWireMessage, type ReceivedMessage } from '../../../../../test/support/wire-client.ts';
 
-const { bind, describe: describeTarget, execute, parse, query, SYNC } = frontend;
+const { encodeBind, encodeDescribe: describeTarget, encodeExecute, encodeParse, encodeQuery, SYNC } = frontend;
 const statement = (name: string) => ({ kind: 'statement', name }) as const;
 const PORTAL = { kind: 'portal', name: '' } as const;
 
@@ -19,11 +19,12 @@ const send = (...messages: Buffer[]): ScenarioStep => ({ kind: 'send', messages 
 const change = (text: string): ScenarioStep => ({ kind: 'change', sql: text });
 const ownChange = (text: string): ScenarioStep => ({ kind: 'own-change', sql: text });
 const prepare = (text: string, name = 's'): ScenarioStep =>
-  send(parse(name, text), describeTarget(statement(name)), SYNC);
-const run = (values: string[] = [], name = 's'): ScenarioStep => send(bind('', name, values), execute(), SYNC);
+  send(encodeParse(name, text), describeTarget(statement(name)), SYNC);
+const run = (values: string[] = [], name = 's'): ScenarioStep =>
+  send(encodeBind('', name, values), encodeExecute(), SYNC);
 /** A parameterized query as drivers send it, using the unnamed statement. */
 const unnamedQuery = (text: string, values: string[] = []): ScenarioStep =>
-  send(parse('', text), bind('', '', values), describeTarget(PORTAL), execute(), SYNC);
+  send(encodeParse('', text), encodeBind('', '', values), describeTarget(PORTAL), encodeExecute(), SYNC);
 const times = (count: number, step: ScenarioStep): ScenarioStep[] => Array.from({ length: count }, () => step);
 
 /**
@@ -35,7 +36,7 @@ function runBinary(value: number, name = 's'): ScenarioStep {
   body.writeInt32BE(value, body.length - 6);
   const head = Buffer.from([0x42, 0, 0, 0, 0]);
   head.writeInt32BE(4 + body.length, 1);
-  return send(Buffer.concat([head, body]), execute(), SYNC);
+  return send(Buffer.concat([head, body]), encodeExecute(), SYNC);
 }
 
 const PEOPLE =
@@ -63,8 +64,15 @@ export const SCHEMA_CHANGE_SCENARIOS: Readonly<
       const one = unnamedQuery(`${ALL} where id = $1`, ['1']);
       const steps = [
         [prepare(ALL), ...times(3, run()), ...times(5, one), change(text), run(), run(), one, one],
-        [send(query('begin')), run(), run(), send(query('rollback')), run()],
-        [prepare(ALL, 's2'), run([], 's2'), send(query('begin')), one, run([], 's2'), send(query('rollback'))],
+        [send(encodeQuery('begin')), run(), run(), send(encodeQuery('rollback')), run()],
+        [
+          prepare(ALL, 's2'),
+          run([], 's2'),
+          send(encodeQuery('begin')),
+          one,
+          run([], 's2'),
+          send(encodeQuery('rollback')),
+        ],
       ].flat();
       return [name, { setup: PEOPLE, steps }];
     }),
@@ -76,10 +84,10 @@ export const SCHEMA_CHANGE_SCENARIOS: Readonly<
       run(),
       change('alter table people add city text'),
       run(),
-      send(query('begin')),
+      send(encodeQuery('begin')),
       run(),
-      send(query('rollback')),
-      send(query('select count(*) from people')),
+      send(encodeQuery('rollback')),
+      send(encodeQuery('select count(*) from people')),
     ],
   },
   'parameters keep the types that were described to the client': {
@@ -90,10 +98,10 @@ export const SCHEMA_CHANGE_SCENARIOS: Readonly<
       runBinary(7),
       change('alter table counted alter n type bigint'),
       runBinary(7),
-      send(query('begin')),
+      send(encodeQuery('begin')),
       runBinary(7),
       send(describeTarget(statement('s')), SYNC),
-      send(query('commit')),
+      send(encodeQuery('commit')),
       prepare('select v from counted where n = $1', 's2'),
     ],
   },
@@ -105,20 +113,20 @@ export const SCHEMA_CHANGE_SCENARIOS: Readonly<
       change('alter table named alter name type int using name::int'),
       run(['1']),
       ...times(3, unnamedQuery('insert into named values ($1) returning name', ['1'])),
-      send(query('begin')),
+      send(encodeQuery('begin')),
       unnamedQuery('insert into named values ($1) returning name', ['1']),
-      send(query('commit')),
+      send(encodeQuery('commit')),
     ],
   },
   'a statement parsed in a transaction that is rolled back': {
     setup: PEOPLE,
     steps: [
-      send(query('begin')),
+      send(encodeQuery('begin')),
       ownChange('alter table people add city text'),
       prepare(ALL),
       run(),
       unnamedQuery(ALL),
-      send(query('rollback')),
+      send(encodeQuery('rollback')),
       run(),
       unnamedQuery(ALL),
       unnamedQuery(ALL),
@@ -128,21 +136,21 @@ export const SCHEMA_CHANGE_SCENARIOS: Readonly<
     setup:
       "drop schema if exists north, south cascade; create schema north; create schema south; create table north.t (v int); create table south.t (v text); insert into north.t values (1); insert into south.t values ('one'); create table north.u as select 1 as v; create table south.u as select 2 as v",
     steps: [
-      send(query('set search_path = north')),
+      send(encodeQuery('set search_path = north')),
       prepare('select * from t where v = $1'),
       prepare('select * from u', 'u'),
       run(['1']),
       run([], 'u'),
       ...times(4, unnamedQuery('select * from t where v = $1', ['1'])),
-      send(query('set search_path = south')),
+      send(encodeQuery('set search_path = south')),
       run(['1']),
       run([], 'u'),
       ...times(2, unnamedQuery('select * from t where v = $1', ['one'])),
-      send(query('begin')),
-      send(query('set local search_path = north')),
+      send(encodeQuery('begin')),
+      send(encodeQuery('set local search_path = north')),
       unnamedQuery('select * from t where v = $1', ['1']),
       run(['1']),
-      send(query('commit')),
+      send(encodeQuery('commit')),
       unnamedQuery('select * from t where v = $1', ['one']),
     ],
   },
@@ -151,9 +159,9 @@ export const SCHEMA_CHANGE_SCENARIOS: Readonly<
     steps: [
       prepare('select name from people'),
       ...times(5, unnamedQuery('select name from people')),
-      send(query("create temp table other (x int); create temp table people as select 'Tim'::text as name")),
+      send(encodeQuery("create temp table other (x int); create temp table people as select 'Tim'::text as name")),
       ...times(2, unnamedQuery('select name from people')),
-      send(query('drop table pg_temp.people')),
+      send(encodeQuery('drop table pg_temp.people')),
       unnamedQuery('select name from people'),
     ],
   },
@@ -164,10 +172,10 @@ export const SCHEMA_CHANGE_SCENARIOS: Readonly<
       ...times(5, unnamedQuery('insert into moments values ($1)', ['2026-01-01 12:00+02'])),
       unnamedQuery('select shift()'),
       ...times(2, unnamedQuery('insert into moments values ($1)', ['2026-01-01 12:00+02'])),
-      send(query('select * from moments')),
-      send(query("do $$ begin execute 'alter table moments alter at type timestamp'; end $$")),
+      send(encodeQuery('select * from moments')),
+      send(encodeQuery("do $$ begin execute 'alter table moments alter at type timestamp'; end $$")),
       unnamedQuery('insert into moments values ($1)', ['2026-01-01 12:00+02']),
-      send(query('select * from moments')),
+      send(encodeQuery('select * from moments')),
     ],
   },
   'a savepoint before the statement that is refused': {
@@ -175,23 +183,23 @@ export const SCHEMA_CHANGE_SCENARIOS: Readonly<
     steps: [
       prepare("update people set name = 'Eve' returning *"),
       change('alter table people add city text'),
-      send(query('begin')),
-      send(query('savepoint a')),
+      send(encodeQuery('begin')),
+      send(encodeQuery('savepoint a')),
       run(),
-      send(query('select 1')),
-      send(query('rollback to a')),
-      send(query('select name from people')),
-      send(query('commit')),
+      send(encodeQuery('select 1')),
+      send(encodeQuery('rollback to a')),
+      send(encodeQuery('select name from people')),
+      send(encodeQuery('commit')),
     ],
   },
   'an unnamed statement that is used again': {
     setup: PEOPLE,
     steps: [
-      send(parse('', `${ALL} where id = $1`), describeTarget(statement('')), SYNC),
+      send(encodeParse('', `${ALL} where id = $1`), describeTarget(statement('')), SYNC),
       run(['1'], ''),
       change('alter table people alter id type bigint'),
       run(['1'], ''),
-      send(query('select 1')),
+      send(encodeQuery('select 1')),
       run(['1'], ''),
     ],
   },
@@ -203,11 +211,11 @@ export const SCHEMA_CHANGE_SCENARIOS: Readonly<
       prepare('commit', 'c'),
       prepare('show work_mem', 'w'),
       run([], 'b'),
-      send(query('declare people_cursor cursor for select * from people')),
+      send(encodeQuery('declare people_cursor cursor for select * from people')),
       run([], 'f'),
       run([], 'c'),
       run([], 'b'),
-      send(query('declare people_cursor cursor for select name from people')),
+      send(encodeQuery('declare people_cursor cursor for select name from people')),
       run([], 'f'),
       run([], 'c'),
       run([], 'w'),
@@ -216,7 +224,7 @@ export const SCHEMA_CHANGE_SCENARIOS: Readonly<
   'a table earlier in the search path': {
     setup: `${PEOPLE}; drop schema if exists earlier cascade; create schema earlier`,
     steps: [
-      send(query('set search_path = earlier, public')),
+      send(encodeQuery('set search_path = earlier, public')),
       ...times(5, unnamedQuery(ALL)),
       // The client makes this change itself, so that the router learns of it immediately in both variants of the test.
       ownChange("create table earlier.people as select 'Tim' as name"),
@@ -227,10 +235,10 @@ export const SCHEMA_CHANGE_SCENARIOS: Readonly<
     setup: PEOPLE,
     steps: [
       ...times(4, unnamedQuery('select name from people')),
-      send(query('begin')),
-      send(query("create temp table people on commit drop as select 'Tim' as name")),
+      send(encodeQuery('begin')),
+      send(encodeQuery("create temp table people on commit drop as select 'Tim' as name")),
       unnamedQuery('select name from people'),
-      send(query('commit')),
+      send(encodeQuery('commit')),
       ...times(2, unnamedQuery('select name from people')),
     ],
   },

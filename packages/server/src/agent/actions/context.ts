@@ -5,7 +5,7 @@ import type { PostgresServer } from '../../postgres/index.ts';
 import type { ServerMonitor } from '../monitoring/server-monitor.ts';
 import type { InstalledBinaries } from '../state/installed-binaries.ts';
 import type { LocalAgentStateTracker } from '../state/local-facts.ts';
-import type { TermPromiseFile } from '../state/promise-file.ts';
+import type { PromisedTermFile } from '../state/promise-file.ts';
 import type { PromotionMarker } from '../state/promotion-marker.ts';
 
 /** Everything that an action needs to operate on the local server. */
@@ -14,15 +14,21 @@ export interface ActionContext {
   readonly server: PostgresServer;
   readonly binaries: InstalledBinaries;
   readonly repository: Settings['repository'];
-  /** Stores the member's promise in an election: a term (election number) such that the member accepts no WAL from a primary of any lower term. */
-  readonly termPromiseFile: TermPromiseFile;
+  /**
+   * Stores the member's promise in an election: a term (election number) such that the member accepts no WAL from a
+   * primary of any lower term.
+   */
+  readonly termPromiseFile: PromisedTermFile;
   readonly localState: LocalAgentStateTracker;
   readonly monitor: ServerMonitor;
   readonly promotionMarker: PromotionMarker;
   readonly now: () => number;
   /** Returns the cluster's system identifier. Throws if the cluster has none yet. */
   readonly systemId: () => string;
-  /** True if no other member runs on this machine. In that case, tablespaces outside the member's directory must belong to this member. */
+  /**
+   * True if no other member runs on this machine. In that case, tablespaces outside the member's directory must belong
+   * to this member.
+   */
   readonly isOnlyMemberOnHost: () => boolean;
   readonly emit: (kind: EventKind, message: string, inputs?: UnsavedEvent['inputs']) => void;
   /** Writes a line to the agent's log. */
@@ -31,6 +37,8 @@ export interface ActionContext {
   readonly onProgress: () => void;
   /** Called when the member has stopped its server in order to leave the cluster. */
   readonly onLeftCluster: () => void;
-  /** Called when Understudy has stopped managing the server (a release). PostgreSQL keeps running, and the agent exits. */
+  /**
+   * Called when Understudy has stopped managing the server (a release). PostgreSQL keeps running, and the agent exits.
+   */
   readonly onReleased: () => void;
 }

@@ -1,9 +1,12 @@
-// Executes the actions that `decideNextActions` returns for the local server: start, stream from another server, promote, fence (kill the server), clone and so on. The agent's loop starts an action and does not wait for it to finish.
+// Executes the actions that `decideNextActions` returns for the local server: start, stream from another server,
+// promote, fence (kill the server), clone and so on. The agent's loop starts an action and does not wait for it to
+// finish.
 //
 // Two actions belong to the election protocol, in which each election has a number, called its term:
 //
 // - `promise` durably records that the member accepts no WAL from a primary of a lower term.
-// - `confirm` records that enough synchronous standbys have flushed the WAL that a new primary had at its promotion or start. Routers may use the primary only after that.
+// - `confirm` records that enough synchronous standbys have flushed the WAL that a new primary had at its promotion or
+//   start. Routers may use the primary only after that.
 
 import { type MemberOperation, parseReplicaApplicationName } from '@understudy/core/cluster';
 import type { AgentAction, AgentDecision } from '@understudy/core/failover';
@@ -12,8 +15,8 @@ import {
   initializeDataDirectory,
   isDiskFullError,
   PostgresError,
-  type StartRole,
-  sourceEndpoint,
+  type ServerStartRole,
+  sourceServerEndpoint,
   type Upstream,
   withConnection,
 } from '../../postgres/index.ts';
@@ -67,7 +70,11 @@ export class ActionExecutor {
     return this.#context.now() < (this.#failures.get(kind)?.retryAtMs ?? 0);
   }
 
-  /** Executes an action and resolves when the action has succeeded or failed. A failure is emitted as an event instead of being thrown. While an action that changes the server is running, further such actions are skipped, except for a fence. */
+  /**
+   * Executes an action and resolves when the action has succeeded or failed. A failure is emitted as an event instead
+   * of being thrown. While an action that changes the server is running, further such actions are skipped, except for a
+   * fence.
+   */
   async execute(action: LocalAction, reason: string, inputs: AgentDecision['inputs']): Promise<void> {
     switch (action.kind) {
       case 'promise':
@@ -86,7 +93,9 @@ export class ActionExecutor {
   /**
    * Aborts the running operation and fences the server.
    *
-   * `decideNextActions` returns the fence action again after every observation, so a repeated call waits for the fence that is already in progress. If a repeated call resolved at once, the agent would wake up and decide again in a tight loop. That loop would starve the Node.js event loop, and the fence would never complete.
+   * `decideNextActions` returns the fence action again after every observation, so a repeated call waits for the fence
+   * that is already in progress. If a repeated call resolved at once, the agent would wake up and decide again in a
+   * tight loop. That loop would starve the Node.js event loop, and the fence would never complete.
    */
   async #fence(
     action: Extract<AgentAction, { kind: 'fence' }>,
@@ -162,7 +171,7 @@ export class ActionExecutor {
    */
   #freeSpaceOrRethrow(error: unknown): void {
     if (!isDiskFullError(error)) throw error;
-    this.#context.server.releaseDiskReserve();
+    this.#context.server.freeDiskReserve();
   }
 
   #recordFailure(action: AgentAction, error: unknown): void {
@@ -204,7 +213,7 @@ export class ActionExecutor {
         await this.#stopReceivingWal();
         return;
       case 'follow':
-        await this.#follow(action);
+        await this.#streamFromMember(action);
         emit('following', reason, inputs);
         return;
       case 'promote':
@@ -227,7 +236,7 @@ export class ActionExecutor {
         localState.recordRepair('done', this.#context.now());
         return;
       case 'follow-source':
-        await this.#followSource(action);
+        await this.#streamFromSourceCluster(action);
         emit('source-changed', reason, inputs);
         return;
       case 'copy-source':
@@ -245,7 +254,7 @@ export class ActionExecutor {
       case 'release':
         await assertServerOutlivesAgent(server.pid);
         await server.convertToUnmanaged(RELEASE_TIMEOUT_MS);
-        localState.recordReleased();
+        localState.recordServerUnmanaged();
         return;
       case 'end-release':
         await server.finishRelease();
@@ -261,7 +270,7 @@ export class ActionExecutor {
     }
   }
 
-  async #start(startRole: StartRole): Promise<void> {
+  async #start(startRole: ServerStartRole): Promise<void> {
     const { server, monitor, localState } = this.#context;
     await this.#useInstalledBinaries();
     await server.start(startRole);
@@ -270,7 +279,10 @@ export class ActionExecutor {
     localState.recordStart(startRole.role);
   }
 
-  /** Switches to the currently installed binaries, unless their major version differs from that of the data directory. In that case the agent keeps using the previous binaries, even though they may have been uninstalled. */
+  /**
+   * Switches to the currently installed binaries, unless their major version differs from that of the data directory.
+   * In that case the agent keeps using the previous binaries, even though they may have been uninstalled.
+   */
   async #useInstalledBinaries(): Promise<void> {
     const { server, binaries, log } = this.#context;
     await binaries.refresh().catch((error: Error) => log(`the installed programs cannot be used: ${error.message}`));
@@ -282,12 +294,16 @@ export class ActionExecutor {
     this.#context.onProgress();
   }
 
-  /** Stops the server from receiving WAL. A member may vote in an election only after it has stopped receiving WAL. If the agent cannot confirm that the walreceiver has exited, it therefore kills the whole server. */
+  /**
+   * Stops the server from receiving WAL. A member may vote in an election only after it has stopped receiving WAL. If
+   * the agent cannot confirm that the walreceiver has exited, it therefore kills the whole server.
+   */
   async #stopReceivingWal(): Promise<void> {
     const { server, emit, log } = this.#context;
     try {
       await server.stopReceivingWal(SETTINGS_TIMEOUT_MS);
-      // Resume replay in case it was paused. A replica finds the end of its WAL only by replaying all of it, and cannot be elected until then.
+      // Resume replay in case it was paused. A replica finds the end of its WAL only by replaying all of it, and cannot
+      // be elected until then.
       await server.resumeReplay(SETTINGS_TIMEOUT_MS).catch((error: Error) => log(`replay is paused: ${error.message}`));
     } catch (error) {
       const killed = await server.fence();
@@ -299,7 +315,12 @@ export class ActionExecutor {
     }
   }
 
-  /** Records the LSN that the synchronous standbys must flush before routers may use this primary. The LSN is the flush position at which the server was first observed as a primary, because clients will be able to read all data up to that position. Later commits are already safe: `synchronous_standby_names` is in effect, so they wait for the standbys. */
+  /**
+   * Records the LSN that the synchronous standbys must flush before routers may use this primary. The LSN is the flush
+   * position at which the server was first observed as a primary, because clients will be able to read all data up to
+   * that position. Later commits are already safe: `synchronous_standby_names` is in effect, so they wait for the
+   * standbys.
+   */
   #beginPrimaryConfirmation(term: number): void {
     const { monitor, localState } = this.#context;
     const observation = monitor.observation;
@@ -307,7 +328,11 @@ export class ActionExecutor {
     if (localState.previousStartedAtMs !== null) void this.#recordRestartBoundary(localState.previousStartedAtMs);
   }
 
-  /** Reads and records the lowest transaction ID of which the server had no record after its restart. Routers use this boundary to determine the status of commits that were in flight when the previous postmaster exited. If the boundary cannot be read, the status of those commits stays unknown. */
+  /**
+   * Reads and records the lowest transaction ID of which the server had no record after its restart. Routers use this
+   * boundary to determine the status of commits that were in flight when the previous postmaster exited. If the
+   * boundary cannot be read, the status of those commits stays unknown.
+   */
   async #recordRestartBoundary(previousStartedAtMs: number): Promise<void> {
     const { server, localState } = this.#context;
     const xidBoundary = await server.readStartXidBoundary(SETTINGS_TIMEOUT_MS).catch(() => null);
@@ -325,7 +350,9 @@ export class ActionExecutor {
   /**
    * Promotes the server.
    *
-   * The server has run with an unsatisfiable `synchronous_standby_names` since it started. The real value is set during the promotion, and each PostgreSQL process reloads it at its own pace. Until a process has done so, it cannot acknowledge a commit.
+   * The server has run with an unsatisfiable `synchronous_standby_names` since it started. The real value is set during
+   * the promotion, and each PostgreSQL process reloads it at its own pace. Until a process has done so, it cannot
+   * acknowledge a commit.
    *
    * If the promotion times out, it could still take effect at any later time, so the server is killed.
    */
@@ -356,9 +383,12 @@ export class ActionExecutor {
   }
 
   /**
-   * Starts the server as the primary, with the `synchronous_standby_names` under which its last commits were acknowledged.
+   * Starts the server as the primary, with the `synchronous_standby_names` under which its last commits were
+   * acknowledged.
    *
-   * If the configuration file already names synchronous standbys of the current term, the file's value is used. The value in the action comes from the stored cluster state and may be out of date, because a standby is removed from PostgreSQL's setting before it is removed from the cluster state.
+   * If the configuration file already names synchronous standbys of the current term, the file's value is used. The
+   * value in the action comes from the stored cluster state and may be out of date, because a standby is removed from
+   * PostgreSQL's setting before it is removed from the cluster state.
    */
   async #startPrimary({ term, synchronousNames }: Extract<AgentAction, { kind: 'start-primary' }>): Promise<void> {
     const { synchronousNames: configuredNames } = await this.#context.server.replicationSettings();
@@ -374,7 +404,10 @@ export class ActionExecutor {
   /**
    * Requests a checkpoint in the background.
    *
-   * After a fast promotion, pg_control stays on the old timeline until the next checkpoint, which PostgreSQL spreads over minutes. A rewind, a restart and the inspection of a stopped server all rely on pg_control. The agent requests the checkpoint only after the primary has been confirmed, because an earlier checkpoint would slow down the first commits.
+   * After a fast promotion, pg_control stays on the old timeline until the next checkpoint, which PostgreSQL spreads
+   * over minutes. A rewind, a restart and the inspection of a stopped server all rely on pg_control. The agent requests
+   * the checkpoint only after the primary has been confirmed, because an earlier checkpoint would slow down the first
+   * commits.
    */
   #requestCheckpoint(): void {
     const { server, emit } = this.#context;
@@ -383,7 +416,7 @@ export class ActionExecutor {
       .catch((error: Error) => emit('decision', `The checkpoint after the promotion failed: ${error.message}`));
   }
 
-  async #follow(action: Extract<AgentAction, { kind: 'follow' }>): Promise<void> {
+  async #streamFromMember(action: Extract<AgentAction, { kind: 'follow' }>): Promise<void> {
     const upstream: Upstream = {
       host: action.host,
       port: action.port,
@@ -393,15 +426,18 @@ export class ActionExecutor {
     await this.#streamFrom(upstream);
   }
 
-  /** Streams from the source cluster, which is the external cluster that a standby cluster replicates. The slot is created first, so that the source cluster retains all WAL from this point on. */
-  async #followSource({
+  /**
+   * Streams from the source cluster, which is the external cluster that a standby cluster replicates. The slot is
+   * created first, so that the source cluster retains all WAL from this point on.
+   */
+  async #streamFromSourceCluster({
     host,
     port,
     source,
     applicationName,
     slot,
   }: Extract<AgentAction, { kind: 'follow-source' }>): Promise<void> {
-    const endpoint = sourceEndpoint(this.#context.server.spec, source, { host, port });
+    const endpoint = sourceServerEndpoint(this.#context.server.spec, source, { host, port });
     await withConnection(endpoint, { timeoutMs: SETTINGS_TIMEOUT_MS }, connection => ensureSlot(connection, slot));
     await this.#streamFrom({ host, port, applicationName, slotName: slot, source });
   }
@@ -409,7 +445,7 @@ export class ActionExecutor {
   async #streamFrom(upstream: Upstream): Promise<void> {
     const { server } = this.#context;
     if (server.pid === null) await this.#start({ role: 'replica', upstream });
-    else await server.follow(upstream, SETTINGS_TIMEOUT_MS);
+    else await server.streamFrom(upstream, SETTINGS_TIMEOUT_MS);
   }
 }
 

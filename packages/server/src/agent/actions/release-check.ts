@@ -1,4 +1,5 @@
-// Checks that PostgreSQL will keep running after the Understudy service has exited. The check runs before a release, the operation in which Understudy stops managing the server and leaves PostgreSQL running.
+// Checks that PostgreSQL will keep running after the Understudy service has exited. The check runs before a release,
+// the operation in which Understudy stops managing the server and leaves PostgreSQL running.
 
 import { execFile } from 'node:child_process';
 import { readFile } from 'node:fs/promises';
@@ -11,13 +12,15 @@ const SAFE_KILL_MODES: ReadonlySet<string> = new Set(['process', 'none']);
 /** Returns the systemd service named in the contents of /proc/PID/cgroup, or null if the process belongs to none. */
 export function parseSystemdService(cgroup: string): string | null {
   const path = cgroup.split('\n').find(line => line.startsWith('0::') || line.includes(':name=systemd:'));
-  // A process started from a desktop terminal runs in a scope unit below user@UID.service. That service does not stop when the process exits, so treat the process as belonging to no service.
+  // A process started from a desktop terminal runs in a scope unit below user@UID.service. That service does not stop
+  // when the process exits, so treat the process as belonging to no service.
   if (path?.endsWith('.scope')) return null;
   return /\/([^/]+\.service)(\/|$)/.exec(path ?? '')?.[1] ?? null;
 }
 
 /**
- * Checks that PostgreSQL would not be killed when the Understudy service exits. PostgreSQL would be killed in two cases:
+ * Checks that PostgreSQL would not be killed when the Understudy service exits. PostgreSQL would be killed in two
+ * cases:
  *
  * 1. It runs in the same systemd unit as Understudy, and systemd kills all processes of that unit.
  * 2. Understudy is the first process of a container.

@@ -1,6 +1,9 @@
 // Repairs a member whose data has diverged from its upstream server, by a rewind or a new clone.
 //
-// A former primary may have WAL past the point where the new timeline forked. The agent first saves that WAL and reports its range, so that no WAL is discarded silently (guarantee G7). Then the agent tries a rewind, and clones the member again if a rewind is not possible. The old data directory is kept as `<dataDirectory>.replaced` until the clone is complete.
+// A former primary may have WAL past the point where the new timeline forked. The agent first saves that WAL and
+// reports its range, so that no WAL is discarded silently (guarantee G7). Then the agent tries a rewind, and clones the
+// member again if a rewind is not possible. The old data directory is kept as `<dataDirectory>.replaced` until the
+// clone is complete.
 
 import { rename, rm, stat } from 'node:fs/promises';
 import { formatLsn, type Lsn, type MemberOperation, type SourceConnectionSpec } from '@understudy/core/cluster';
@@ -23,14 +26,14 @@ import type { ActionContext } from './context.ts';
 /** Maximum amount of diverged WAL that the agent handles automatically. Above this limit an operator must intervene. */
 const MAX_DIVERGED_WAL_BYTES = 4 * 1024 ** 3;
 const STOP_TIMEOUT_MS = 10_000;
-const SOURCE_UNAVAILABLE_ERRORS: ReadonlySet<PostgresError['code']> = new Set([
+const UPSTREAM_UNAVAILABLE_ERRORS: ReadonlySet<PostgresError['code']> = new Set([
   'connection-refused',
   'server-not-accepting',
 ]);
 
 type ProgressCallback = (operation: MemberOperation) => void;
 type CloneAction = Extract<AgentAction, { kind: 'clone' }>;
-type CloneSource = Pick<CloneAction, 'from' | 'host' | 'port'>;
+type CloneUpstream = Pick<CloneAction, 'from' | 'host' | 'port'>;
 type RejoinAction = Extract<AgentAction, { kind: 'rejoin' }>;
 
 /**
@@ -55,7 +58,11 @@ export async function replaceDataWithClone(
   await runClone(context, action, signal, onProgress);
 }
 
-/** Rewinds this member to the source cluster (the external cluster that a standby cluster replicates), or clones the source cluster. Diverged WAL is saved first, and the old data is kept until the clone is complete. The agent has just observed the source cluster, whose data is authoritative. */
+/**
+ * Rewinds this member to the source cluster (the external cluster that a standby cluster replicates), or clones the
+ * source cluster. Diverged WAL is saved first, and the old data is kept until the clone is complete. The agent has just
+ * observed the source cluster, whose data is authoritative.
+ */
 export async function resyncFromSourceCluster(
   context: ActionContext,
   { host, port, source, slot, forkLsn }: Extract<AgentAction, { kind: 'copy-source' }>,
@@ -63,14 +70,16 @@ export async function resyncFromSourceCluster(
   onProgress: ProgressCallback,
 ): Promise<void> {
   const { server, monitor } = context;
-  const from: CloneSource = { from: 'the source', host, port };
-  // Take the end of WAL from the monitor's report, which is available even if the replica accepts no connections and cannot be queried.
+  const from: CloneUpstream = { from: 'the source', host, port };
+  // Take the end of WAL from the monitor's report, which is available even if the replica accepts no connections and
+  // cannot be queried.
   const serverReport = monitor.report();
   if (forkLsn !== null) {
     const endLsn = serverReport?.kind === 'replica' ? (serverReport.walEnd?.lsn ?? null) : null;
     if (server.pid !== null) await server.stop(STOP_TIMEOUT_MS);
     await saveDivergedWal(context, { fromLsn: forkLsn, primary: from.from }, endLsn);
-    // A rewind connects as a superuser. The agent knows the superuser's password only if the source cluster accepts the same credentials as this cluster's members.
+    // A rewind connects as a superuser. The agent knows the superuser's password only if the source cluster accepts the
+    // same credentials as this cluster's members.
     const hasSameCredentials =
       source.user === null && source.tls === null && server.spec.credentials.source === undefined;
     if (hasSameCredentials && (await tryRewind(context, from, slot, signal))) return;
@@ -98,7 +107,7 @@ async function removeReplacedData(context: ActionContext): Promise<void> {
 
 async function runClone(
   context: ActionContext,
-  source: CloneSource,
+  source: CloneUpstream,
   signal: AbortSignal,
   onProgress: ProgressCallback,
   sourceCluster: { readonly source: SourceConnectionSpec; readonly slot: string } | null = null,
@@ -121,10 +130,13 @@ async function runClone(
   emit('clone-finished', `${member} has a verified copy of ${source.from} (${files} files).`, { bytes, files });
 }
 
-/** Tries to clone from the backup repository. Returns false if no repository is configured or the restore failed. The caller must then copy the data from the upstream server. */
+/**
+ * Tries to clone from the backup repository. Returns false if no repository is configured or the restore failed. The
+ * caller must then copy the data from the upstream server.
+ */
 async function tryCloneFromRepository(
   context: ActionContext,
-  source: CloneSource,
+  upstream: CloneUpstream,
   signal: AbortSignal,
 ): Promise<boolean> {
   const { server, member, emit } = context;
@@ -134,7 +146,7 @@ async function tryCloneFromRepository(
   try {
     await cloneFromRepository(server.spec, {
       repository: { fetchBackup, fetchWal },
-      source,
+      source: upstream,
       slotName: memberSlotName(member),
       signal,
     });
@@ -142,16 +154,20 @@ async function tryCloneFromRepository(
     if (signal.aborted) throw error;
     emit(
       'decision',
-      `${member} cannot use the repository, and copies ${source.from} instead: ${formatErrorWithDetail(error as Error)}.`,
+      `${member} cannot use the repository, and copies ${upstream.from} instead: ${formatErrorWithDetail(error as Error)}.`,
     );
     return false;
   }
   await removeReplacedData(context);
-  emit('clone-finished', `${member} was restored from the repository, and has caught up with ${source.from}.`);
+  emit('clone-finished', `${member} was restored from the repository, and has caught up with ${upstream.from}.`);
   return true;
 }
 
-/** Repairs a member whose WAL continues past the point where the new timeline forked. Saves the diverged WAL and reports its range. Then rewinds the member if that is safe, and clones it otherwise. The old data directory is kept until the clone is complete. */
+/**
+ * Repairs a member whose WAL continues past the point where the new timeline forked. Saves the diverged WAL and reports
+ * its range. Then rewinds the member if that is safe, and clones it otherwise. The old data directory is kept until the
+ * clone is complete.
+ */
 export async function rewindOrClone(
   context: ActionContext,
   action: RejoinAction,
@@ -159,13 +175,13 @@ export async function rewindOrClone(
   onProgress: ProgressCallback,
 ): Promise<void> {
   const { server } = context;
-  const source: CloneSource = { from: action.primary, host: action.host, port: action.port };
+  const upstream: CloneUpstream = { from: action.primary, host: action.host, port: action.port };
   if (server.pid !== null) await server.stop(STOP_TIMEOUT_MS);
   await saveDivergedWal(context, action, action.walEndLsn);
-  if (await tryRewind(context, source, memberSlotName(context.member), signal)) return;
+  if (await tryRewind(context, upstream, memberSlotName(context.member), signal)) return;
   // An interrupted rewind has already moved the data directory aside.
   await moveDataDirectoryAside(context);
-  await runClone(context, source, signal, onProgress);
+  await runClone(context, upstream, signal, onProgress);
 }
 
 async function saveDivergedWal(
@@ -196,25 +212,27 @@ async function saveDivergedWal(
 /** Tries to rewind the member. Returns false if a new clone is needed instead. */
 async function tryRewind(
   context: ActionContext,
-  source: CloneSource,
+  upstream: CloneUpstream,
   slot: string,
   signal: AbortSignal,
 ): Promise<boolean> {
   const { server, member, emit } = context;
-  // Do not rewind a member with tablespaces if it shares its machine. Replaying CREATE TABLESPACE could point the tablespace link at the upstream server's files.
+  // Do not rewind a member with tablespaces if it shares its machine. Replaying CREATE TABLESPACE could point the
+  // tablespace link at the upstream server's files.
   if (!context.isOnlyMemberOnHost() && (await listLinkedTablespaces(server.spec.paths.dataDirectory)).length > 0)
     return false;
   try {
-    const bytes = await rewindServer(server.spec, { source, slotName: slot, signal });
+    const bytes = await rewindServer(server.spec, { source: upstream, slotName: slot, signal });
     emit(
       'rewind-finished',
-      `${member} was rewound to the point where its timeline and that of ${source.from} diverged.`,
+      `${member} was rewound to the point where its timeline and that of ${upstream.from} diverged.`,
       { bytes },
     );
     return true;
   } catch (error) {
-    // If the action was aborted or the upstream server is unavailable, a clone would fail as well. Rethrow, so that the existing data is kept for the next attempt.
-    if (signal.aborted || (error instanceof PostgresError && SOURCE_UNAVAILABLE_ERRORS.has(error.code))) throw error;
+    // If the action was aborted or the upstream server is unavailable, a clone would fail as well. Rethrow, so that the
+    // existing data is kept for the next attempt.
+    if (signal.aborted || (error instanceof PostgresError && UPSTREAM_UNAVAILABLE_ERRORS.has(error.code))) throw error;
     emit('decision', `${member} cannot be rewound, and is copied again: ${(error as Error).message}.`);
     return false;
   }
@@ -225,7 +243,7 @@ async function tryRewind(
  * same way. The old data was kept only as a precaution: the current primary has the authoritative data, and the
  * diverged WAL has been saved.
  */
-async function removeOldDataForSpace(context: ActionContext, source: CloneSource): Promise<void> {
+async function removeOldDataForSpace(context: ActionContext, upstream: CloneUpstream): Promise<void> {
   const replaced = replacedDirectory(context);
   const hasOldData = await stat(replaced).then(
     () => true,
@@ -235,7 +253,7 @@ async function removeOldDataForSpace(context: ActionContext, source: CloneSource
   await removeReplacedData(context);
   context.emit(
     'decision',
-    `The old data of ${context.member} was removed, because there was not enough space to keep it next to a copy of ${source.from}.`,
+    `The old data of ${context.member} was removed, because there was not enough space to keep it next to a copy of ${upstream.from}.`,
   );
 }
 

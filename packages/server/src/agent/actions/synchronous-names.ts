@@ -1,4 +1,5 @@
-// Parses the `synchronous_standby_names` string of an agent action into the structured form that is used to configure the server.
+// Parses the `synchronous_standby_names` string of an agent action into the structured form that is used to configure
+// the server.
 
 import type { SynchronousStandbyNames } from '../../postgres/index.ts';
 

@@ -21,7 +21,10 @@ export class CorruptionCheck {
   readonly #logOnlyTask: PeriodicTask;
   #passDueAtMs: number;
 
-  /** @param maintenanceClock A clock that runs slowly while the cluster is idle. Between two full passes, steps only read the server log, and are scheduled by this clock. */
+  /**
+   * @param maintenanceClock A clock that runs slowly while the cluster is idle. Between two full passes, steps only
+   *   read the server log, and are scheduled by this clock.
+   */
   constructor(server: PostgresServer, now: () => number, maintenanceClock: () => number) {
     const { dataDirectory, logFile } = server.spec.paths;
     this.#scan = new ChecksumScan({ dataDirectory, logFile, endpoint: () => server.endpoint });

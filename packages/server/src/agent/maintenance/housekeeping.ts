@@ -6,7 +6,10 @@ import { memberSlotName, type ObservedMember } from '@understudy/core/failover';
 import type { PostgresServer } from '../../postgres/index.ts';
 import { PeriodicTask } from './periodic-task.ts';
 
-/** How often the agent advances the slots of other members. A slot that no member streams from would otherwise retain WAL indefinitely. */
+/**
+ * How often the agent advances the slots of other members. A slot that no member streams from would otherwise retain
+ * WAL indefinitely.
+ */
 const SLOTS_INTERVAL_MS = 10_000;
 const LOG_INTERVAL_MS = 60_000;
 const QUERY_TIMEOUT_MS = 3000;

@@ -3,7 +3,8 @@
 // - restoring the managed objects (the roles, database and `pg_hba.conf` lines that Understudy needs);
 // - checking for corruption, collation changes and tablespace directories shared with another member.
 //
-// In the cluster state, `rule.primary` is the elected primary, and `released` is set once Understudy has stopped managing the cluster.
+// In the cluster state, `rule.primary` is the elected primary, and `released` is set once Understudy has stopped
+// managing the cluster.
 
 import type {
   ClusterState,
@@ -21,7 +22,10 @@ import { ServerProblemTracker } from './problem-tracker.ts';
 import { ManagedObjectReconciler } from './reconciler.ts';
 import { TablespaceWatcher } from './tablespace-watcher.ts';
 
-/** A replica that has refused the agent's login for this long is cloned again, because further WAL replay is not expected to repair the login. */
+/**
+ * A replica that has refused the agent's login for this long is cloned again, because further WAL replay is not
+ * expected to repair the login.
+ */
 const LOCKED_OUT_TIMEOUT_MS = 10_000;
 /** A new primary usually starts to accept writes within this time. */
 const NEW_PRIMARY_GRACE_MS = 1000;
@@ -35,7 +39,10 @@ interface MaintenanceDependencies {
   readonly log: (line: string) => void;
 }
 
-/** Restores the managed objects on the local server, and checks that the server's data is intact and not shared with another member. Problems that cannot be repaired go into the member's report. */
+/**
+ * Restores the managed objects on the local server, and checks that the server's data is intact and not shared with
+ * another member. Problems that cannot be repaired go into the member's report.
+ */
 export class ServerMaintenance {
   readonly #deps: MaintenanceDependencies;
   readonly #problems: ServerProblemTracker;
@@ -86,7 +93,9 @@ export class ServerMaintenance {
   /**
    * Records the server's error message for a refused login, or null if the agent can log in.
    *
-   * `isLockedOut` means that every login has been refused since the server started. A locked-out replica cannot recover by itself: the repaired role would have to arrive from the primary by streaming, and the agent cannot start streaming without logging in.
+   * `isLockedOut` means that every login has been refused since the server started. A locked-out replica cannot recover
+   * by itself: the repaired role would have to arrive from the primary by streaming, and the agent cannot start
+   * streaming without logging in.
    */
   recordLoginRefusal(errorMessage: string | null, isLockedOut: boolean): void {
     this.#problems.update('login-refused', errorMessage);
@@ -113,7 +122,8 @@ export class ServerMaintenance {
     const isElectedPrimary =
       view.state.rule?.primary === view.self && report.server.kind === 'primary' && !view.state.standby;
     this.#primarySinceMs = isElectedPrimary ? (this.#primarySinceMs ?? this.#deps.now()) : null;
-    // Do not write to a new primary while it waits for its standbys to catch up. If the wait is long, reconcile anyway: the standbys may be unable to log in because the replication role was altered.
+    // Do not write to a new primary while it waits for its standbys to catch up. If the wait is long, reconcile anyway:
+    // the standbys may be unable to log in because the replication role was altered.
     const mayWrite =
       acceptsWrites ||
       (this.#primarySinceMs !== null && this.#deps.now() - this.#primarySinceMs > NEW_PRIMARY_GRACE_MS);

@@ -17,7 +17,10 @@ export class PeriodicTask {
     this.#dueAtMs = Number.NEGATIVE_INFINITY;
   }
 
-  /** Runs `work` if the task is due, and returns its result or rethrows its error. Returns undefined if the task is not due or is still running. */
+  /**
+   * Runs `work` if the task is due, and returns its result or rethrows its error. Returns undefined if the task is not
+   * due or is still running.
+   */
   async runIfDue<T>(work: () => Promise<T>): Promise<T | undefined> {
     const now = this.#now();
     if (this.#running || now < this.#dueAtMs) return undefined;

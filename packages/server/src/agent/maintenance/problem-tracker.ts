@@ -1,26 +1,29 @@
 // Tracks the problems that maintenance has found on the local server, for alarms and for the member's report.
 
 import type { EventKind, ServerProblem, UnsavedEvent } from '@understudy/core/cluster';
-import { ALARMS, type ServerProblemCode } from '@understudy/core/failover';
+import { ALARMS, type ServerProblemAlarmCode } from '@understudy/core/failover';
 
 /** Problems that may clear up by themselves, or are repaired quickly, are reported only after this time. */
 const GRACE_PERIOD_MS = 5000;
-const TRANSIENT_CODES: ReadonlySet<ServerProblemCode> = new Set(['login-refused', 'own-objects-lost']);
+const TRANSIENT_CODES: ReadonlySet<ServerProblemAlarmCode> = new Set(['login-refused', 'own-objects-lost']);
 
 /** The set of current problems on the local server. Emits one event when a problem appears and one when it clears. */
 export class ServerProblemTracker {
   readonly #now: () => number;
-  readonly #firstSeenAtMs = new Map<ServerProblemCode, number>();
+  readonly #firstSeenAtMs = new Map<ServerProblemAlarmCode, number>();
   readonly #emit: (kind: EventKind, message: string, inputs: UnsavedEvent['inputs']) => void;
-  readonly #descriptionsByCode = new Map<ServerProblemCode, string>();
+  readonly #descriptionsByCode = new Map<ServerProblemAlarmCode, string>();
 
   constructor(now: () => number, emit: (kind: EventKind, message: string, inputs: UnsavedEvent['inputs']) => void) {
     this.#now = now;
     this.#emit = emit;
   }
 
-  /** Sets or clears one problem. `description` is usually the server's error message, and null clears the problem. Reports and events carry the description in their `words` field. */
-  update(code: ServerProblemCode, description: string | null): void {
+  /**
+   * Sets or clears one problem. `description` is usually the server's error message, and null clears the problem.
+   * Reports and events carry the description in their `words` field.
+   */
+  update(code: ServerProblemAlarmCode, description: string | null): void {
     const previous = this.#descriptionsByCode.get(code) ?? null;
     if (description === null) this.#firstSeenAtMs.delete(code);
     if (description === previous) return;

@@ -1,9 +1,12 @@
-// Restores the objects that Understudy needs in the local server after a DBA has changed or dropped them: the managed roles, the managed database, and the `pg_hba.conf` lines for Understudy's logins.
+// Restores the objects that Understudy needs in the local server after a DBA has changed or dropped them: the managed
+// roles, the managed database, and the `pg_hba.conf` lines for Understudy's logins.
 
 import { PostgresError, type PostgresServer } from '../../postgres/index.ts';
 import { PeriodicTask } from './periodic-task.ts';
 
-/** A change to a managed object is noticed within this time, usually before the next login that depends on the object. */
+/**
+ * A change to a managed object is noticed within this time, usually before the next login that depends on the object.
+ */
 const INTERVAL_MS = 2000;
 const QUERY_TIMEOUT_MS = 5000;
 

@@ -11,7 +11,11 @@ import {
   type TablespaceRelocation,
 } from '../../postgres/index.ts';
 
-/** Gives a replica its own directory for a tablespace as soon as the replica has replayed CREATE TABLESPACE. Otherwise the replica would write to the same files as a primary on the same machine. A file system watch is used because the first table may be created within milliseconds. */
+/**
+ * Gives a replica its own directory for a tablespace as soon as the replica has replayed CREATE TABLESPACE. Otherwise
+ * the replica would write to the same files as a primary on the same machine. A file system watch is used because the
+ * first table may be created within milliseconds.
+ */
 export class TablespaceWatcher {
   readonly #server: PostgresServer;
   readonly #onRelocated: (tablespace: Tablespace, outcome: TablespaceRelocation) => void;
@@ -23,7 +27,10 @@ export class TablespaceWatcher {
     this.#onRelocated = onRelocated;
   }
 
-  /** Must be called in every iteration of the agent's loop. Pass true if the server runs as a replica and shares its machine with another member. */
+  /**
+   * Must be called in every iteration of the agent's loop. Pass true if the server runs as a replica and shares its
+   * machine with another member.
+   */
   setEnabled(isEnabled: boolean): void {
     if (isEnabled === (this.#watcher !== null)) return;
     this.#watcher?.close();

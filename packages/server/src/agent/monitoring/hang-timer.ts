@@ -1,15 +1,22 @@
-// Measures how long a server has been hung. Time without a response is weighted by its likely cause: it counts less for an overloaded server, and more for a server that was stopped by a signal.
+// Measures how long a server has been hung. Time without a response is weighted by its likely cause: it counts less for
+// an overloaded server, and more for a server that was stopped by a signal.
 
 import { cpuWaitBetweenMs, type ServerProcessStats } from '../../postgres/index.ts';
 
-/** A server counts as starved of CPU if the server or the agent waited for a processor for at least this fraction of a time span. */
+/**
+ * A server counts as starved of CPU if the server or the agent waited for a processor for at least this fraction of a
+ * time span.
+ */
 const CPU_STARVED_THRESHOLD = 0.1;
 /**
  * Weight for a server that responds to pings but not to queries. Its sessions are presumably waiting for a lock on a
  * system catalog (held by VACUUM FULL, for example), and will continue when the lock is released.
  */
 const LOCK_WAIT_WEIGHT = 1 / 20;
-/** Weight for a server that is starved of CPU. The server will respond when it is scheduled, and a restart would only add to the load. */
+/**
+ * Weight for a server that is starved of CPU. The server will respond when it is scheduled, and a restart would only
+ * add to the load.
+ */
 const CPU_STARVED_WEIGHT = 1 / 8;
 /**
  * Weight for a server that was stopped by a signal during the whole span. It certainly cannot respond, so there is no
@@ -20,7 +27,8 @@ const STOPPED_WEIGHT = 8;
 /**
  * Returns the weighted length, in milliseconds, of a time span in which the server did not respond.
  *
- * The span is capped at `maxSpanMs`, because a longer span means that the agent itself was not running. The first matching case determines the weight:
+ * The span is capped at `maxSpanMs`, because a longer span means that the agent itself was not running. The first
+ * matching case determines the weight:
  *
  * 1. The server was stopped by a signal.
  * 2. The server responds to pings and is not waiting for its disk.
@@ -31,25 +39,29 @@ const STOPPED_WEIGHT = 8;
 export function weightedHangMs(
   spanMs: number,
   maxSpanMs: number,
-  vitalsAtStart: ServerProcessStats | null,
-  vitalsAtEnd: ServerProcessStats | null,
+  statsAtStart: ServerProcessStats | null,
+  statsAtEnd: ServerProcessStats | null,
   respondsToPing: boolean,
 ): number {
   const cappedSpanMs = Math.max(0, Math.min(spanMs, maxSpanMs));
-  if (vitalsAtStart?.stopped && vitalsAtEnd?.stopped) return cappedSpanMs * STOPPED_WEIGHT;
-  if (respondsToPing && !(vitalsAtStart?.waitsForDisk && vitalsAtEnd?.waitsForDisk))
+  if (statsAtStart?.stopped && statsAtEnd?.stopped) return cappedSpanMs * STOPPED_WEIGHT;
+  if (respondsToPing && !(statsAtStart?.waitsForDisk && statsAtEnd?.waitsForDisk))
     return cappedSpanMs * LOCK_WAIT_WEIGHT;
-  if (vitalsAtStart === null || vitalsAtEnd === null || vitalsAtEnd.stopped) return cappedSpanMs;
-  return cpuWaitBetweenMs(vitalsAtStart, vitalsAtEnd) >= spanMs * CPU_STARVED_THRESHOLD
+  if (statsAtStart === null || statsAtEnd === null || statsAtEnd.stopped) return cappedSpanMs;
+  return cpuWaitBetweenMs(statsAtStart, statsAtEnd) >= spanMs * CPU_STARVED_THRESHOLD
     ? cappedSpanMs * CPU_STARVED_WEIGHT
     : cappedSpanMs;
 }
 
-/** Accumulates the weighted time for which a server has not responded. The timer is updated in every iteration of the agent's loop and restarts with each response. The timer only affects how soon a failover starts; safety does not depend on any clock. */
+/**
+ * Accumulates the weighted time for which a server has not responded. The timer is updated in every iteration of the
+ * agent's loop and restarts with each response. The timer only affects how soon a failover starts; safety does not
+ * depend on any clock.
+ */
 export class HangTimer {
   readonly #maxSpanMs: number;
   #weightedHangMs = 0;
-  #lastSample: { readonly atMs: number; readonly vitals: ServerProcessStats | null } | null = null;
+  #lastSample: { readonly atMs: number; readonly processStats: ServerProcessStats | null } | null = null;
 
   /** @param maxSpanMs The longest normal time between two iterations of the agent's loop. */
   constructor(maxSpanMs: number) {
@@ -63,18 +75,18 @@ export class HangTimer {
   /** Resets the timer after the server has responded or has been restarted. */
   restart(nowMs: number): void {
     this.#weightedHangMs = 0;
-    this.#lastSample = { atMs: nowMs, vitals: null };
+    this.#lastSample = { atMs: nowMs, processStats: null };
   }
 
-  recordSample(nowMs: number, vitals: ServerProcessStats | null, respondsToPing: boolean): void {
+  recordSample(nowMs: number, processStats: ServerProcessStats | null, respondsToPing: boolean): void {
     if (this.#lastSample !== null)
       this.#weightedHangMs += weightedHangMs(
         nowMs - this.#lastSample.atMs,
         this.#maxSpanMs,
-        this.#lastSample.vitals,
-        vitals,
+        this.#lastSample.processStats,
+        processStats,
         respondsToPing,
       );
-    this.#lastSample = { atMs: nowMs, vitals };
+    this.#lastSample = { atMs: nowMs, processStats };
   }
 }

@@ -13,7 +13,9 @@ const IDLE_SLOWDOWN = 10;
 /**
  * Decides whether the agent may poll less often.
  *
- * Almost everything that happens to a server changes its WAL, log or configuration files. File system watches detect such changes at no cost, and the first change ends idle mode. Anything else is caught by the agent's loop, which continues at a slower rate.
+ * Almost everything that happens to a server changes its WAL, log or configuration files. File system watches detect
+ * such changes at no cost, and the first change ends idle mode. Anything else is caught by the agent's loop, which
+ * continues at a slower rate.
  */
 export class IdleModeDetector {
   readonly #paths: Pick<MemberPaths, 'dataDirectory' | 'logFile'>;
@@ -70,7 +72,8 @@ export class IdleModeDetector {
       this.#watch(dataDirectory, name => name.endsWith('.conf'));
       this.#idleSinceMs = this.#now();
     } catch {
-      // Idle mode is unsafe without file watches. Creating a watch fails, for example, when the system limit on watches is reached.
+      // Idle mode is unsafe without file watches. Creating a watch fails, for example, when the system limit on watches
+      // is reached.
       this.exit();
     }
   }

@@ -1,4 +1,5 @@
-// Probes which other members this member can reach over TCP. The result goes into the member's report. `decideNextActions` uses it to distinguish a network partition from a slow server.
+// Probes which other members this member can reach over TCP. The result goes into the member's report.
+// `decideNextActions` uses it to distinguish a network partition from a slow server.
 
 import { connect } from 'node:net';
 import type { FailoverConfig, MemberId, MemberSpec, PeerReachability } from '@understudy/core/cluster';
@@ -18,10 +19,17 @@ const UNREACHABLE_ERRORS: ReadonlySet<string | undefined> = new Set([
   'EHOSTDOWN',
   'ENETDOWN',
 ]);
-/** Time limit for name resolution, as a multiple of the connect timeout. An attempt that exceeds the limit counts as a local error, because slow DNS is no evidence that the other machine is down. */
+/**
+ * Time limit for name resolution, as a multiple of the connect timeout. An attempt that exceeds the limit counts as a
+ * local error, because slow DNS is no evidence that the other machine is down.
+ */
 const DNS_TIMEOUT_FACTOR = 4;
 
-/** Repeatedly connects to the other members' PostgreSQL ports. Probing runs only while at least one member is receiving nothing from the primary (see `selectPeersToProbe`). A machine that is merely busy still responds, because its kernel completes the handshake. */
+/**
+ * Repeatedly connects to the other members' PostgreSQL ports. Probing runs only while at least one member is receiving
+ * nothing from the primary (see `selectPeersToProbe`). A machine that is merely busy still responds, because its kernel
+ * completes the handshake.
+ */
 export class PeerReachabilityProbe {
   readonly #config: FailoverConfig;
   readonly #onChange: () => void;
@@ -72,7 +80,8 @@ export function probeTcpPort(host: string, port: number, timeoutMs: number): Pro
       socket.destroy();
       resolve(outcome);
     };
-    // If this process was stalled, the socket's result may already be pending. `setImmediate` lets the event loop deliver that result before the timeout takes effect.
+    // If this process was stalled, the socket's result may already be pending. `setImmediate` lets the event loop
+    // deliver that result before the timeout takes effect.
     const finishAfter = (outcome: PeerProbeOutcome, ms: number): NodeJS.Timeout =>
       setTimeout(() => setImmediate(() => finish(outcome)), ms);
     let timer = finishAfter('local-error', DNS_TIMEOUT_FACTOR * timeoutMs);

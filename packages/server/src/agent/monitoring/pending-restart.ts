@@ -10,7 +10,10 @@ const INTERVAL_MS = 5000;
 const BINARIES_INTERVAL_MS = 1000;
 const QUERY_TIMEOUT_MS = 2000;
 
-/** Time within which an agent reports newly installed binaries, provided that its server responds and its machine is not very slow. */
+/**
+ * Time within which an agent reports newly installed binaries, provided that its server responds and its machine is not
+ * very slow.
+ */
 export const INSTALLED_VERSION_REPORT_DELAY_MS: number = BINARIES_INTERVAL_MS + QUERY_TIMEOUT_MS;
 
 /**

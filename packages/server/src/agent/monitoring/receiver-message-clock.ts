@@ -6,7 +6,10 @@ export interface WalReceiverLastMessage {
   readonly pid: number;
   /** The receipt timestamp as text, or null if no message has arrived yet. */
   readonly receivedAt: string | null;
-  /** Age of the message according to the server's wall clock. The clock may have been adjusted since the message arrived. */
+  /**
+   * Age of the message according to the server's wall clock. The clock may have been adjusted since the message
+   * arrived.
+   */
   readonly ageMs: number;
 }
 

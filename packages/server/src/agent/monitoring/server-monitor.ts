@@ -1,6 +1,7 @@
 // Observes the local PostgreSQL server and its disk, and derives the `ServerReport` that the member publishes.
 //
-// An observation queries the server over a persistent connection. A ping opens a new connection without logging in. Pings distinguish a hung server from a server whose sessions are only waiting for a lock.
+// An observation queries the server over a persistent connection. A ping opens a new connection without logging in.
+// Pings distinguish a hung server from a server whose sessions are only waiting for a lock.
 
 import type { FailoverConfig, ServerReport } from '@understudy/core/cluster';
 import {
@@ -19,14 +20,27 @@ import { WalReceiverMessageAgeTracker } from './receiver-message-clock.ts';
 const DISK_INTERVAL_MS = 1000;
 /** The disk is still probed in idle mode, because other programs can fill it. */
 const IDLE_DISK_INTERVAL_MS = 3000;
-/** A server is reported as unresponsive after this long without a response. Shorter delays are normal on a busy machine, and reporting them would make routers hold requests needlessly. */
+/**
+ * A server is reported as unresponsive after this long without a response. Shorter delays are normal on a busy machine,
+ * and reporting them would make routers hold requests needlessly.
+ */
 const UNRESPONSIVE_AFTER_MS = 1000;
-/** A replica must reject connections for this long before the agent inspects its files instead. The delay is needed because a replica that starts normally also rejects connections briefly. */
+/**
+ * A replica must reject connections for this long before the agent inspects its files instead. The delay is needed
+ * because a replica that starts normally also rejects connections briefly.
+ */
 const REJECTING_CONNECTIONS_GRACE_MS = 1000;
-/** Timeout of an observation. The timeout doubles after each failure, up to the maximum, because on an overloaded machine no observation would complete within a short timeout. */
+/**
+ * Timeout of an observation. The timeout doubles after each failure, up to the maximum, because on an overloaded
+ * machine no observation would complete within a short timeout.
+ */
 const OBSERVE_TIMEOUT_MS = 1000;
 const MAX_OBSERVE_TIMEOUT_MS = 8000;
-/** How often an observation includes a ping. Each ping makes the server fork a process. Rare pings are enough: a postmaster stopped by a signal is detected from its process state in every iteration, and other causes of a hang, such as a hung disk, usually block the observation's query too. */
+/**
+ * How often an observation includes a ping. Each ping makes the server fork a process. Rare pings are enough: a
+ * postmaster stopped by a signal is detected from its process state in every iteration, and other causes of a hang,
+ * such as a hung disk, usually block the observation's query too.
+ */
 const HEALTHY_PING_INTERVAL_MS = 10_000;
 /** Interval and timeout of pings while the server does not respond to observations. */
 const UNRESPONSIVE_PING_INTERVAL_MS = 500;
@@ -37,7 +51,9 @@ const SERVER_ALIVE_ERRORS: ReadonlySet<string> = new Set(['authentication-failed
 /**
  * Monitors one server. The latest result is always available without waiting, so a hung server cannot hang its agent.
  *
- * Every observation has a timeout, and a refused login counts as a response. At most one periodic observation runs at a time, but an observation that follows an action may overlap with the periodic one. In that case the result of the observation that started last is kept.
+ * Every observation has a timeout, and a refused login counts as a response. At most one periodic observation runs at a
+ * time, but an observation that follows an action may overlap with the periodic one. In that case the result of the
+ * observation that started last is kept.
  */
 export class ServerMonitor {
   readonly #server: PostgresServer;
@@ -59,7 +75,7 @@ export class ServerMonitor {
   /** True if the server recently responded to a ping although it does not respond to observations. */
   #respondsToPing = false;
   #loginError: string | null = null;
-  #isStopped = false;
+  #isSuspended = false;
   readonly #hangTimer: HangTimer;
   readonly #messageAgeTracker = new WalReceiverMessageAgeTracker();
   /** The result of the last disk probe if it found a problem, otherwise null. */
@@ -122,13 +138,13 @@ export class ServerMonitor {
   /** True if the last observation and the last disk probe both succeeded. */
   get isHealthy(): boolean {
     return (
-      this.#failedObservations === 0 && this.#loginError === null && this.#diskProblem === null && !this.#isStopped
+      this.#failedObservations === 0 && this.#loginError === null && this.#diskProblem === null && !this.#isSuspended
     );
   }
 
   /** True if the postmaster was stopped by a signal (SIGSTOP) at the last check of its process state. */
-  get isStopped(): boolean {
-    return this.#isStopped;
+  get isSuspended(): boolean {
+    return this.#isSuspended;
   }
 
   /** How long the disk has been full, whether or not the server runs. Null if the disk has free space. */
@@ -150,9 +166,9 @@ export class ServerMonitor {
     const now = this.#now();
     if (this.#diskProblem?.report.kind === 'hanging')
       this.#diskHangTimer.recordSample(now, readServerProcessStats(pid), false);
-    this.#isStopped = isProcessStopped(pid);
+    this.#isSuspended = isProcessStopped(pid);
     // Process statistics are read only for an unresponsive server, because that takes several file reads per process.
-    const isUnresponsive = this.#isStopped || this.#hangTimer.weightedHangMs > this.#config.heartbeatMs;
+    const isUnresponsive = this.#isSuspended || this.#hangTimer.weightedHangMs > this.#config.heartbeatMs;
     if (isUnresponsive && now - this.#pingSentAtMs >= UNRESPONSIVE_PING_INTERVAL_MS) {
       this.#pingSentAtMs = now;
       void this.#ping(PING_TIMEOUT_MS);
@@ -177,7 +193,9 @@ export class ServerMonitor {
     if (this.#report?.kind === 'starting') return { ...this.#report, sinceMs: hangMs };
     if (this.#report?.kind !== 'primary' && this.#report?.kind !== 'replica') return this.#report;
     const lastRole = this.#report.kind;
-    // Allow more time if the server responds to pings, because the agent's query is then probably waiting for a lock. A client transaction that runs through a router may hold that lock. If the server were reported as unresponsive, the router would not forward that client's COMMIT, and the lock would never be released.
+    // Allow more time if the server responds to pings, because the agent's query is then probably waiting for a lock. A
+    // client transaction that runs through a router may hold that lock. If the server were reported as unresponsive,
+    // the router would not forward that client's COMMIT, and the lock would never be released.
     const thresholdMs = this.#respondsToPing
       ? this.#config.hangTimeoutMs
       : Math.min(UNRESPONSIVE_AFTER_MS, this.#config.hangTimeoutMs);
@@ -194,7 +212,7 @@ export class ServerMonitor {
     this.#pingSucceededAtMs = Number.NEGATIVE_INFINITY;
     this.#loginError = null;
     this.#respondsToPing = false;
-    this.#isStopped = false;
+    this.#isSuspended = false;
     this.#hangTimer.restart(this.#now());
     this.#report = this.#server.pid === null ? null : { kind: 'starting', sinceMs: 0 };
   }
@@ -207,7 +225,10 @@ export class ServerMonitor {
     await this.#runningObservation;
   }
 
-  /** Always starts a new observation, because an observation in progress may predate the change that the caller has just made. */
+  /**
+   * Always starts a new observation, because an observation in progress may predate the change that the caller has just
+   * made.
+   */
   async observeAfterChange(): Promise<void> {
     await this.#timedObserve();
   }
@@ -224,7 +245,7 @@ export class ServerMonitor {
   async #observe(): Promise<void> {
     for (;;) {
       const { pid } = this.#server;
-      if (pid === null) await this.#observeStopped();
+      if (pid === null) await this.#observeNotRunning();
       else await this.#observeRunning(pid);
       if (this.#server.pid === pid) return;
     }
@@ -273,7 +294,10 @@ export class ServerMonitor {
     }
   }
 
-  /** Observes a server that accepts no connections. The server is reported as starting, unless it is a replica that has rejected connections for a while. The state of such a replica is read from its files. */
+  /**
+   * Observes a server that accepts no connections. The server is reported as starting, unless it is a replica that has
+   * rejected connections for a while. The state of such a replica is read from its files.
+   */
   async #observeWithoutConnection(pid: number, startMs: number): Promise<void> {
     const rejectsConnections = await this.#server.isUnqueryableReplica();
     if (this.#server.pid !== pid) return;
@@ -303,7 +327,8 @@ export class ServerMonitor {
    * Records that the server rejected the agent's login or query. There are two cases:
    *
    * 1. The server has responded before. It counts as working, and the last observation stays valid.
-   * 2. The server has rejected the agent ever since it started. Its state is unknown, and the hang timer keeps running as for a starting server.
+   * 2. The server has rejected the agent ever since it started. Its state is unknown, and the hang timer keeps running
+   *    as for a starting server.
    */
   #recordLoginError(message: string): void {
     this.#loginError = message;
@@ -324,7 +349,7 @@ export class ServerMonitor {
     );
   }
 
-  async #observeStopped(): Promise<void> {
+  async #observeNotRunning(): Promise<void> {
     const startMs = this.#now();
     // An error while reading the system identifier is ignored, because the report already describes what is wrong with
     // the data directory.

@@ -1,6 +1,9 @@
-// Monitors the source: the external cluster from which this standby cluster streams WAL. The monitor finds the source's primary, measures the lag, maintains this cluster's replication slot on each source server, and drops those slots after this cluster is promoted.
+// Monitors the source: the external cluster from which this standby cluster streams WAL. The monitor finds the source's
+// primary, measures the lag, maintains this cluster's replication slot on each source server, and drops those slots
+// after this cluster is promoted.
 //
-// Only one member, the standby leader, streams from the source. In the cluster state, `rule.primary` names the elected leader, and `proposal.by` names the candidate in an election.
+// Only one member, the standby leader, streams from the source. In the cluster state, `rule.primary` names the elected
+// leader, and `proposal.by` names the candidate in an election.
 
 import {
   type ClusterState,
@@ -22,17 +25,23 @@ import {
   classifySourceError,
   dropSlot,
   HOT_STANDBY_DEFAULTS,
-  maintainSourceSlot,
-  observeSource,
+  maintainSlotOnSourceServer,
+  observeSourceServer,
   type PostgresServer,
-  type SourceRequirements,
-  sourceEndpoint,
+  type SourceServerRequirements,
+  sourceServerEndpoint,
 } from '../../postgres/index.ts';
 
-/** How often a member polls the source. The standby leader polls often, to measure the lag and to notice a failover in the source. The other members only check that they could take over from the leader. */
+/**
+ * How often a member polls the source. The standby leader polls often, to measure the lag and to notice a failover in
+ * the source. The other members only check that they could take over from the leader.
+ */
 const OBSERVE_INTERVAL_MS = { leader: 500, other: 5000 };
 const QUERY_TIMEOUT_MS = 2000;
-/** How often the slots on the source's servers are advanced. A slot that this cluster does not stream from does not advance by itself. */
+/**
+ * How often the slots on the source's servers are advanced. A slot that this cluster does not stream from does not
+ * advance by itself.
+ */
 const SLOTS_INTERVAL_MS = 10_000;
 /** The check for a shutdown checkpoint needs a restartpoint, which can take a long time on a large server. */
 const SHUTDOWN_CHECK_TIMEOUT_MS = 60_000;
@@ -41,7 +50,10 @@ const SHUTDOWN_CHECK_INTERVAL_MS = 1000;
 /** After a promotion, the agent tries for this long to drop this cluster's slots on the former source. */
 const SLOT_CLEANUP_TIMEOUT_MS = 86_400_000;
 
-/** The result of checking whether the local WAL ends with a shutdown checkpoint. `lsn` is where the WAL ended at the time of the check. */
+/**
+ * The result of checking whether the local WAL ends with a shutdown checkpoint. `lsn` is where the WAL ended at the
+ * time of the check.
+ */
 interface ShutdownCheck {
   readonly isShutdownRecord: boolean | null;
   readonly lsn: Lsn | null;
@@ -61,7 +73,10 @@ type ObservationResult =
   | { readonly kind: 'seen'; readonly systemId: string; readonly server: ObservedSourceCluster['servers'][number] }
   | { readonly kind: 'fault'; readonly fault: ObservedSourceCluster['faults'][number] };
 
-/** Polls the source's servers, with one persistent connection per server, and remembers the furthest WAL position seen. No method blocks the caller. */
+/**
+ * Polls the source's servers, with one persistent connection per server, and remembers the furthest WAL position seen.
+ * No method blocks the caller.
+ */
 export class SourceClusterMonitor {
   readonly #self: MemberId;
   readonly #server: PostgresServer;
@@ -69,10 +84,13 @@ export class SourceClusterMonitor {
   readonly #onChange: () => void;
   readonly #log: (line: string) => void;
   readonly #connections = new Map<string, ConnectionCache>();
-  readonly #histories = new Map<string, Map<number, TimelineHistory>>();
+  readonly #timelineHistories = new Map<string, Map<number, TimelineHistory>>();
   #source: SourceConnectionSpec | null = null;
   #slotName = '';
-  /** The source from which this cluster streamed before its promotion. `hosts` lists the servers that may still have this cluster's slot. */
+  /**
+   * The source from which this cluster streamed before its promotion. `hosts` lists the servers that may still have
+   * this cluster's slot.
+   */
   #formerSource: {
     readonly source: SourceConnectionSpec;
     readonly hosts: readonly SourceServerAddress[];
@@ -133,8 +151,8 @@ export class SourceClusterMonitor {
   /** Must be called in every iteration of the agent's loop. Starts an observation if one is due. */
   runIfDue(state: ClusterState, report: ServerReport): void {
     if (!state.standby) {
-      if (this.#source !== null) this.#stopFollowing(this.#source);
-      this.#dropFormerSlots();
+      if (this.#source !== null) this.#stopMonitoringSource(this.#source);
+      this.#dropSlotsOnFormerSource();
       return;
     }
     this.#formerSource = null;
@@ -176,8 +194,10 @@ export class SourceClusterMonitor {
     const systemId = successes[0]?.systemId ?? null;
     this.#observation = {
       systemId,
-      // Keep only the servers that have the same system identifier as the first server that responded. The filter matters only until this cluster has its own system identifier. After that, every source server is checked against it.
-      servers: successes.filter(each => each.systemId === systemId).map(({ server }) => server),
+      // Keep only the servers that have the same system identifier as the first server that responded. The filter
+      // matters only until this cluster has its own system identifier. After that, every source server is checked
+      // against it.
+      servers: successes.filter(success => success.systemId === systemId).map(({ server }) => server),
       faults: outcomes.flatMap(outcome => (outcome.kind === 'fault' ? [outcome.fault] : [])),
     };
     this.#observedAtMs = atMs;
@@ -187,7 +207,7 @@ export class SourceClusterMonitor {
     if (isStandbyLeader && report.kind === 'replica') await this.#maintainSlots(source, report);
   }
 
-  #requirements(state: ClusterState, report: ServerReport): SourceRequirements {
+  #requirements(state: ClusterState, report: ServerReport): SourceServerRequirements {
     const { provider, settings } = this.#server.spec;
     const localLimits = Object.fromEntries(
       Object.entries(HOT_STANDBY_DEFAULTS).map(([name, value]) => [
@@ -206,17 +226,17 @@ export class SourceClusterMonitor {
   async #observeServer(
     source: SourceConnectionSpec,
     address: SourceServerAddress,
-    requirements: SourceRequirements,
+    requirements: SourceServerRequirements,
   ): Promise<ObservationResult> {
     const name = formatSourceAddress(address);
-    let histories = this.#histories.get(name);
-    if (!histories) this.#histories.set(name, (histories = new Map()));
+    let histories = this.#timelineHistories.get(name);
+    if (!histories) this.#timelineHistories.set(name, (histories = new Map()));
     const timelineHistories = histories;
     try {
       return {
         kind: 'seen',
         ...(await this.#withConnection(source, address, connection =>
-          observeSource(connection, address, requirements, timelineHistories),
+          observeSourceServer(connection, address, requirements, timelineHistories),
         )),
       };
     } catch (error) {
@@ -224,7 +244,10 @@ export class SourceClusterMonitor {
     }
   }
 
-  /** Runs `use` on the persistent connection. That connection may have broken unnoticed, so a failure is retried once on a new connection. */
+  /**
+   * Runs `use` on the persistent connection. That connection may have broken unnoticed, so a failure is retried once on
+   * a new connection.
+   */
   async #withConnection<T>(
     source: SourceConnectionSpec,
     address: SourceServerAddress,
@@ -233,7 +256,7 @@ export class SourceClusterMonitor {
     const name = formatSourceAddress(address);
     let connections = this.#connections.get(name);
     if (!connections) this.#connections.set(name, (connections = new ConnectionCache()));
-    const endpoint = sourceEndpoint(this.#server.spec, source, address);
+    const endpoint = sourceServerEndpoint(this.#server.spec, source, address);
     const wasConnected = connections.hasOpenConnection;
     try {
       return await connections.use(endpoint, 'cached', QUERY_TIMEOUT_MS, use);
@@ -252,7 +275,10 @@ export class SourceClusterMonitor {
     }
   }
 
-  /** Checks in the background whether the local WAL ends with a shutdown checkpoint. The check needs a restartpoint, which can be slow, so it runs only while no primary of the source responds. */
+  /**
+   * Checks in the background whether the local WAL ends with a shutdown checkpoint. The check needs a restartpoint,
+   * which can be slow, so it runs only while no primary of the source responds.
+   */
   #checkForShutdownRecord(report: ServerReport): void {
     const hasPrimary = this.#observation?.servers.some(({ role }) => role === 'primary');
     const localLsn = durableLsn(report);
@@ -285,7 +311,7 @@ export class SourceClusterMonitor {
     await Promise.all(
       servers.map(address =>
         this.#withConnection(source, address, connection =>
-          maintainSourceSlot(connection, this.#slotName, localLsn),
+          maintainSlotOnSourceServer(connection, this.#slotName, localLsn),
         ).catch((error: Error) =>
           this.#log(`the slot ${this.#slotName} on ${formatSourceAddress(address)}: ${error.message}`),
         ),
@@ -294,7 +320,7 @@ export class SourceClusterMonitor {
   }
 
   /** Resets the state when the cluster is no longer a standby. */
-  #stopFollowing(source: SourceConnectionSpec): void {
+  #stopMonitoringSource(source: SourceConnectionSpec): void {
     this.#formerSource = { source, hosts: source.hosts, atMs: this.#now(), triedAtMs: Number.NEGATIVE_INFINITY };
     this.#source = null;
     this.#observation = null;
@@ -304,8 +330,11 @@ export class SourceClusterMonitor {
     this.#primarySeenAtMs = null;
   }
 
-  /** Drops this cluster's slots on the former source, because they would retain WAL. The source's servers may be down for a while, so the drop is retried on each server until that server responds. */
-  #dropFormerSlots(): void {
+  /**
+   * Drops this cluster's slots on the former source, because they would retain WAL. The source's servers may be down
+   * for a while, so the drop is retried on each server until that server responds.
+   */
+  #dropSlotsOnFormerSource(): void {
     const former = this.#formerSource;
     if (former === null || this.#isObserving || this.#now() - former.triedAtMs < SLOTS_INTERVAL_MS) return;
     this.#formerSource = { ...former, triedAtMs: this.#now() };

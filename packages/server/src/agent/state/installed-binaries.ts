@@ -8,7 +8,10 @@ export class InstalledBinaries {
   readonly #findProvider: () => Promise<PostgresProvider>;
   readonly #getSentinelPath: (provider: PostgresProvider) => string;
   #provider: PostgresProvider;
-  /** Cached path of the sentinel file, a file that changes whenever the binaries do. The path is cached because locating the file is slower than a `stat` call. Null if the file must be located again. */
+  /**
+   * Cached path of the sentinel file, a file that changes whenever the binaries do. The path is cached because locating
+   * the file is slower than a `stat` call. Null if the file must be located again.
+   */
   #sentinelPath: string | null = null;
   #fingerprint: string | null = null;
 

@@ -1,4 +1,6 @@
-// Accumulates the `LocalAgentState` that the agent passes to `decideNextActions`. The tracker records when each member last streamed and how often repairs have failed. It also records when the agent first saw each of these parts of the cluster state:
+// Accumulates the `LocalAgentState` that the agent passes to `decideNextActions`. The tracker records when each member
+// last streamed and how often repairs have failed. It also records when the agent first saw each of these parts of the
+// cluster state:
 //
 // - the proposal: an election in progress;
 // - the rule: the primary and the synchronous standbys of the current term (election number);
@@ -31,7 +33,11 @@ const PRIMARY_DOWN_AFTER_MS = 2000;
 
 type Slot = ServerObservation['slots'][number];
 
-/** The agent's memory between iterations. The agent passes in every cluster state, member report and observation. Nothing here is durable. After a restart of the agent all timers start again, which can only make `decideNextActions` wait longer. */
+/**
+ * The agent's memory between iterations. The agent passes in every cluster state, member report and observation.
+ * Nothing here is durable. After a restart of the agent all timers start again, which can only make `decideNextActions`
+ * wait longer.
+ */
 export class LocalAgentStateTracker {
   readonly #self: MemberId;
   readonly #startedAtMs: number;
@@ -46,7 +52,7 @@ export class LocalAgentStateTracker {
   #primaryActiveSinceMs: number;
   #leaseSentAtMs: number;
   #primaryConfirmation: LocalAgentState['startupBarrier'] = null;
-  #namesInForceSince: LocalAgentState['appliedSynchronousNames'] = null;
+  #appliedSynchronousNames: LocalAgentState['appliedSynchronousNames'] = null;
   #primaryFlush: LocalAgentState['primaryFlush'] = null;
   #streamedAtMs: Record<MemberId, number> = {};
   /** When the last message from the current term's primary arrived. */
@@ -57,10 +63,10 @@ export class LocalAgentStateTracker {
   readonly #diskFullAtMs: Record<MemberId, number> = {};
   #slotNames: readonly string[] | null = null;
   #leftoverSlotNames: readonly string[] = [];
-  #isReleased = false;
+  #isServerUnmanaged = false;
   #isCorrupt = false;
   #repairFailures = NO_REPAIR_FAILURES;
-  #source: ObservedSourceCluster | null = null;
+  #sourceCluster: ObservedSourceCluster | null = null;
   /** Start time of the last observed postmaster if it was a primary, otherwise null. */
   #primaryStartedAtMs: number | null = null;
   #drainedIntentId: string | null = null;
@@ -111,7 +117,10 @@ export class LocalAgentStateTracker {
       this.#primaryFlush = { term: rule.term, lsn: activePrimary.flushLsn };
   }
 
-  /** Handles a report in a standby cluster, which has a leader instead of a primary. The leader counts as active while it runs as a replica. Each member's streaming state is taken from that member's own report. */
+  /**
+   * Handles a report in a standby cluster, which has a leader instead of a primary. The leader counts as active while
+   * it runs as a replica. Each member's streaming state is taken from that member's own report.
+   */
   #recordStandbyReport({ id, server }: MemberReport, leader: MemberId, nowMs: number): void {
     if (server.kind !== 'replica') return;
     if (id === leader) this.#primaryActiveAtMs = nowMs;
@@ -119,8 +128,8 @@ export class LocalAgentStateTracker {
   }
 
   /** Records the latest observation of the external cluster that a standby cluster replicates. */
-  recordSource(source: ObservedSourceCluster | null): void {
-    this.#source = source;
+  recordSourceCluster(observation: ObservedSourceCluster | null): void {
+    this.#sourceCluster = observation;
   }
 
   /** Records an observation of the running local server. */
@@ -132,7 +141,7 @@ export class LocalAgentStateTracker {
     const term = this.#state?.rule?.term;
     if (term === undefined) return;
     if (observation.kind === 'replica') {
-      this.#namesInForceSince = null;
+      this.#appliedSynchronousNames = null;
       if (observation.followsAs !== this.#applicationName) this.#applicationNameSinceMs = nowMs;
       this.#applicationName = observation.followsAs;
       const name = observation.receiver?.streaming
@@ -155,12 +164,12 @@ export class LocalAgentStateTracker {
       const name = parseReplicaApplicationName(sender.applicationName);
       if (name?.term === term && sender.state === 'streaming') this.#streamedAtMs[name.id] = nowMs;
     }
-    if (!observation.synchronousNamesInForce) this.#namesInForceSince = null;
-    else if (this.#namesInForceSince?.names !== observation.synchronousNames) {
+    if (!observation.synchronousNamesInForce) this.#appliedSynchronousNames = null;
+    else if (this.#appliedSynchronousNames?.names !== observation.synchronousNames) {
       // Use the flush LSN, not the insert LSN. Every commit that was acknowledged under the previous
       // `synchronous_standby_names` had been flushed locally, so the flush LSN covers them all. The insert LSN may
       // point just past an empty page's header, and a replica would not reach that position until more WAL is written.
-      this.#namesInForceSince = { names: observation.synchronousNames, lsn: observation.flushLsn };
+      this.#appliedSynchronousNames = { names: observation.synchronousNames, lsn: observation.flushLsn };
     }
   }
 
@@ -168,12 +177,15 @@ export class LocalAgentStateTracker {
   resetPostmasterState(): void {
     this.#primaryConfirmation = null;
     this.xidBoundary = null;
-    this.#namesInForceSince = null;
+    this.#appliedSynchronousNames = null;
     this.#slotNames = null;
     this.#leftoverSlotNames = [];
   }
 
-  /** Records a start of the server in the given role. `previousStartedAtMs` is set only if a primary restarts as a primary; otherwise it becomes null. */
+  /**
+   * Records a start of the server in the given role. `previousStartedAtMs` is set only if a primary restarts as a
+   * primary; otherwise it becomes null.
+   */
   recordStart(role: 'primary' | 'replica'): void {
     this.previousStartedAtMs = role === 'primary' ? this.#primaryStartedAtMs : null;
     this.#primaryStartedAtMs = null;
@@ -188,7 +200,10 @@ export class LocalAgentStateTracker {
    */
   restart: PrimaryRestart | null = null;
 
-  /** The lowest transaction ID for which this server had received no commit when it was promoted. Routers use it to determine whether transactions of the previous primary committed. See `MemberReport.xidBoundary`. */
+  /**
+   * The lowest transaction ID for which this server had received no commit when it was promoted. Routers use it to
+   * determine whether transactions of the previous primary committed. See `MemberReport.xidBoundary`.
+   */
   xidBoundary: string | null = null;
 
   /** Returns the time since the last message from the current term's primary. */
@@ -210,7 +225,7 @@ export class LocalAgentStateTracker {
       this.#primaryConfirmation = { ...this.#primaryConfirmation, confirmed: true };
   }
 
-  recordDrained(intentId: string): void {
+  recordRoutersDrained(intentId: string): void {
     this.#drainedIntentId = intentId;
   }
 
@@ -233,16 +248,24 @@ export class LocalAgentStateTracker {
     this.#isCorrupt = isDamaged;
   }
 
-  recordReleased(): void {
-    this.#isReleased = true;
+  recordServerUnmanaged(): void {
+    this.#isServerUnmanaged = true;
   }
 
-  /** The term for which this primary is confirmed, or null if it is not confirmed yet. A primary is confirmed, and routers may use it, once enough synchronous standbys have flushed the WAL that it had at its promotion or start. Published as `openTerm` in the member's report. */
+  /**
+   * The term for which this primary is confirmed, or null if it is not confirmed yet. A primary is confirmed, and
+   * routers may use it, once enough synchronous standbys have flushed the WAL that it had at its promotion or start.
+   * Published as `openTerm` in the member's report.
+   */
   get confirmedTerm(): number | null {
     return this.#primaryConfirmation?.confirmed ? this.#primaryConfirmation.term : null;
   }
 
-  /** The LSN that the synchronous standbys had to flush for this primary to be confirmed. All WAL that the primary had at its promotion or start lies before this LSN. Null until the primary is confirmed. Published as `openLsn` in the member's report. */
+  /**
+   * The LSN that the synchronous standbys had to flush for this primary to be confirmed. All WAL that the primary had
+   * at its promotion or start lies before this LSN. Null until the primary is confirmed. Published as `openLsn` in the
+   * member's report.
+   */
   get confirmedBarrierLsn(): Lsn | null {
     return this.#primaryConfirmation?.confirmed ? this.#primaryConfirmation.barrierLsn : null;
   }
@@ -255,7 +278,7 @@ export class LocalAgentStateTracker {
       startedAtMs: this.#startedAtMs,
       leaseRenewalSentAtMs: this.#leaseSentAtMs,
       startupBarrier: this.#primaryConfirmation,
-      appliedSynchronousNames: this.#namesInForceSince,
+      appliedSynchronousNames: this.#appliedSynchronousNames,
       observed: {
         proposalAtMs: this.#proposalSeenAtMs,
         ruleAtMs: this.#ruleSeenAtMs,
@@ -269,10 +292,10 @@ export class LocalAgentStateTracker {
       routersDrained: this.#drainedIntentId !== null && this.#drainedIntentId === this.#intentId,
       managedSlots: this.#slotNames,
       leftoverFailoverSlots: this.#leftoverSlotNames,
-      isReleased: this.#isReleased,
+      isReconfiguredAsUnmanaged: this.#isServerUnmanaged,
       isDamaged: this.#isCorrupt,
       diskFullAtMs: { ...this.#diskFullAtMs },
-      sourceCluster: this.#source,
+      sourceCluster: this.#sourceCluster,
     };
   }
 }
@@ -282,7 +305,10 @@ function isUsableManagedSlot(slot: Slot): boolean {
   return slot.kind === 'physical' && slot.name.startsWith('understudy_') && slot.walStatus !== 'lost';
 }
 
-/** True for a failover slot that is inactive and not synchronized from the primary. On a replica, such a slot is left over from when this server was the primary. */
+/**
+ * True for a failover slot that is inactive and not synchronized from the primary. On a replica, such a slot is left
+ * over from when this server was the primary.
+ */
 function isLeftoverFailoverSlot(slot: Slot): boolean {
   return slot.kind === 'logical' && slot.failover && !slot.synced && !slot.active;
 }

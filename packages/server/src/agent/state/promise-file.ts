@@ -6,12 +6,18 @@ import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { writeFileDurably } from '../../store/durable-file.ts';
 
-/** The file that holds a member's promised term. The file is written with fsync before the member reports the promise. It is outside the data directory, so that a clone or a rewind cannot restore an older promise. */
-export class TermPromiseFile {
+/**
+ * The file that holds a member's promised term. The file is written with fsync before the member reports the promise.
+ * It is outside the data directory, so that a clone or a rewind cannot restore an older promise.
+ */
+export class PromisedTermFile {
   readonly #path: string;
   #term: number;
 
-  /** @throws `state-corrupt` if the file exists but is unreadable. Treating such a file as missing would break a promise made earlier. */
+  /**
+   * @throws `state-corrupt` if the file exists but is unreadable. Treating such a file as missing would break a promise
+   *   made earlier.
+   */
   constructor(memberDirectory: string) {
     this.#path = join(memberDirectory, 'promise.json');
     this.#term = existsSync(this.#path) ? readTerm(this.#path) : 0;

@@ -4,7 +4,11 @@ import { existsSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { writeFileDurably } from '../../store/durable-file.ts';
 
-/** Marks a promotion that has started and is not known to have finished. PostgreSQL may still complete such a promotion later, after this member has voted in another election. To prevent that, an agent that finds the marker at startup kills PostgreSQL before publishing its first report. */
+/**
+ * Marks a promotion that has started and is not known to have finished. PostgreSQL may still complete such a promotion
+ * later, after this member has voted in another election. To prevent that, an agent that finds the marker at startup
+ * kills PostgreSQL before publishing its first report.
+ */
 export class PromotionMarker {
   readonly #path: string;
 

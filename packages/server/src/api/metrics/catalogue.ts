@@ -9,7 +9,11 @@ export interface MetricSpec {
   readonly help: string;
 }
 
-/** All metrics, keyed by name without the `understudy_` prefix. GET /metrics and docs/reference/metrics.md are generated from this table, and the Grafana dashboard and the alert rules are checked against it. Counters start again at 0 when the process restarts, as Prometheus expects. */
+/**
+ * All metrics, keyed by name without the `understudy_` prefix. GET /metrics and docs/reference/metrics.md are generated
+ * from this table, and the Grafana dashboard and the alert rules are checked against it. Counters start again at 0 when
+ * the process restarts, as Prometheus expects.
+ */
 export const METRICS = {
   info: { type: 'gauge', labels: ['cluster', 'version'], help: 'Version and name; always 1.' },
   verdict: {

@@ -8,12 +8,18 @@ import { Registry } from 'prom-client';
 import type { ClusterResourceUsage } from '../facade.ts';
 import type { MemberStatus, StatusDocument } from '../types.ts';
 import { MetricsExposition } from './exposition.ts';
-import { computePhaseDurations, type FailoverMetrics } from './failover-meter.ts';
+import { computePhaseDurations, type FailoverMetrics } from './failover-metrics.ts';
 
-/** `member_role` has one series for each of these roles, with the value 1 or 0. A role change therefore changes values instead of creating a new series. */
+/**
+ * `member_role` has one series for each of these roles, with the value 1 or 0. A role change therefore changes values
+ * instead of creating a new series.
+ */
 const ROLES: readonly MemberStatus['role'][] = ['primary', 'replica', 'none'];
 const HEALTH_STATES: readonly StatusDocument['verdict'][] = ['healthy', 'degraded', 'no-primary'];
-/** Values of the `cause` label of `router_retries_total`, explained in the metric's help text. Each cause is exported as 0 before it first occurs, so that Prometheus sees the first occurrence as an increase. */
+/**
+ * Values of the `cause` label of `router_retries_total`, explained in the metric's help text. Each cause is exported as
+ * 0 before it first occurs, so that Prometheus sees the first occurrence as an increase.
+ */
 const RETRY_CAUSES = [
   '25006',
   '40001',
@@ -152,7 +158,10 @@ function addResourceMetrics(
   }
 }
 
-/** Returns how many bytes of the primary's WAL the member has not received yet, or null if either server's LSN is unknown. */
+/**
+ * Returns how many bytes of the primary's WAL the member has not received yet, or null if either server's LSN is
+ * unknown.
+ */
 function receiveLagBytes(status: StatusDocument, member: MemberStatus): number | null {
   const primaryFlushLsn = status.members.find(({ id }) => id === status.primary)?.receiveLsn;
   return primaryFlushLsn && member.receiveLsn ? lagBytes(parseLsn(primaryFlushLsn), parseLsn(member.receiveLsn)) : null;
@@ -174,13 +183,14 @@ function addHistoryMetrics(exposition: MetricsExposition, history: readonly Term
 
 function addFailoverMetrics(
   exposition: MetricsExposition,
-  meter: FailoverMetrics,
+  failoverMetrics: FailoverMetrics,
   history: readonly TermRecord[],
 ): void {
-  meter.update(history);
-  for (const [kind, count] of meter.eventCounts) exposition.addToCounter('events_total', { kind }, count);
-  for (const [trigger, count] of meter.failoverCounts) exposition.addToCounter('failovers_total', { trigger }, count);
-  for (const [phase, histogram] of Object.entries(meter.phaseHistograms))
+  failoverMetrics.update(history);
+  for (const [kind, count] of failoverMetrics.eventCounts) exposition.addToCounter('events_total', { kind }, count);
+  for (const [trigger, count] of failoverMetrics.failoverCounts)
+    exposition.addToCounter('failovers_total', { trigger }, count);
+  for (const [phase, histogram] of Object.entries(failoverMetrics.phaseHistograms))
     exposition.addHistogram('failover_phase_seconds', { phase }, histogram);
 }
 

@@ -69,7 +69,10 @@ export class DirectoryStorage implements ArchiveStorage {
     await this.#withArchiveErrors(name, () => rm(join(this.#root, name), { force: true }));
   }
 
-  /** Writes `content` to a temporary file next to `path`, syncs the file, and verifies it by reading it back. Returns the temporary file's path. */
+  /**
+   * Writes `content` to a temporary file next to `path`, syncs the file, and verifies it by reading it back. Returns
+   * the temporary file's path.
+   */
   async #writeTempFile(path: string, content: Buffer): Promise<string> {
     const tempPath = `${path}.${randomBytes(4).toString('hex')}${TEMP_SUFFIX}`;
     await mkdir(dirname(path), { recursive: true, mode: 0o700 });

@@ -2,7 +2,10 @@
 
 import { ArchiveError } from './storage.ts';
 
-/** The location and connection options of a bucket. Credentials are not included; they are looked up in the same places as the AWS CLI's credentials. */
+/**
+ * The location and connection options of a bucket. Credentials are not included; they are looked up in the same places
+ * as the AWS CLI's credentials.
+ */
 export interface S3Address {
   readonly bucket: string;
   /** Empty, or ending with a slash. */
@@ -21,7 +24,10 @@ export interface S3Address {
 
 const KNOWN_OPTIONS: ReadonlySet<string> = new Set(['endpoint', 'region', 'path-style', 'sse', 'kms-key', 'key-file']);
 
-/** Parses `s3://bucket/prefix?endpoint=…&region=…&path-style=true&sse=AES256`. Throws `archive-unreachable` if the address is invalid. */
+/**
+ * Parses `s3://bucket/prefix?endpoint=…&region=…&path-style=true&sse=AES256`. Throws `archive-unreachable` if the
+ * address is invalid.
+ */
 export function parseS3Address(text: string): S3Address {
   const invalidAddressError = (reason: string): ArchiveError =>
     new ArchiveError('archive-unreachable', `${text.split('?')[0]} ${reason}`);

@@ -43,7 +43,9 @@ export class S3Storage implements ArchiveStorage {
     this.#client = new S3Client({
       forcePathStyle: pathStyle,
       maxAttempts: MAX_ATTEMPTS,
-      // Send checksums only where they are required. Some S3-compatible services do not support the SDK's newer checksums, and would store them as part of the object. The checksums are not needed, because `create` verifies each new object by reading it back.
+      // Send checksums only where they are required. Some S3-compatible services do not support the SDK's newer
+      // checksums, and would store them as part of the object. The checksums are not needed, because `create` verifies
+      // each new object by reading it back.
       requestChecksumCalculation: 'WHEN_REQUIRED',
       responseChecksumValidation: 'WHEN_REQUIRED',
       requestHandler: { connectionTimeout: CONNECTION_TIMEOUT_MS, requestTimeout: REQUEST_TIMEOUT_MS },
@@ -79,7 +81,11 @@ export class S3Storage implements ArchiveStorage {
     return await this.#withArchiveErrors(name, () => this.#get(name));
   }
 
-  /** Uploads with If-None-Match, so that the service rejects a second writer of the same name. Some services do not support that header, so this method also checks that the name is free before the upload, and compares the stored content afterwards. */
+  /**
+   * Uploads with If-None-Match, so that the service rejects a second writer of the same name. Some services do not
+   * support that header, so this method also checks that the name is free before the upload, and compares the stored
+   * content afterwards.
+   */
   async create(name: string, content: Buffer): Promise<boolean> {
     return await this.#withArchiveErrors(name, async () => {
       if (await this.#exists(name)) return false;

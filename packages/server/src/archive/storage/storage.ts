@@ -1,6 +1,9 @@
 // The object store interface on which an archive is built, and the archive's errors.
 
-/** A store of named objects. An object holds up to a few tens of megabytes, and most objects are written only once. The methods have no timeout of their own, and throw `ArchiveError` on failure. */
+/**
+ * A store of named objects. An object holds up to a few tens of megabytes, and most objects are written only once. The
+ * methods have no timeout of their own, and throw `ArchiveError` on failure.
+ */
 export interface ArchiveStorage {
   /** A path or URL for messages, without secrets. */
   readonly displayName: string;
@@ -10,7 +13,10 @@ export interface ArchiveStorage {
   list(prefix: string): Promise<readonly string[]>;
   /** Returns null if the object does not exist. */
   read(name: string): Promise<Buffer | null>;
-  /** Durably writes a new object and verifies it by reading it back. Returns false, and changes nothing, if the name exists. If two callers create the same name concurrently, only one gets true. */
+  /**
+   * Durably writes a new object and verifies it by reading it back. Returns false, and changes nothing, if the name
+   * exists. If two callers create the same name concurrently, only one gets true.
+   */
   create(name: string, content: Buffer): Promise<boolean>;
   /** Atomically creates or overwrites an object, so that a reader gets either the old or the new content. */
   replace(name: string, content: Buffer): Promise<void>;

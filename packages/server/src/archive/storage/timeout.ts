@@ -5,7 +5,10 @@ import { ArchiveError, type ArchiveStorage } from './storage.ts';
 /** Long enough for 16 MB over a slow link. */
 const DEFAULT_TIMEOUT_MS = 120_000;
 
-/** Wraps a storage that may hang, such as a network share. A call that has timed out cannot be cancelled. Until that call completes, new calls fail immediately, so that hung calls do not pile up. */
+/**
+ * Wraps a storage that may hang, such as a network share. A call that has timed out cannot be cancelled. Until that
+ * call completes, new calls fail immediately, so that hung calls do not pile up.
+ */
 export class StorageWithTimeout implements ArchiveStorage {
   readonly displayName: string;
   readonly flushIntervalMs: number;

@@ -19,7 +19,10 @@ export type ConnectionTarget = 'router' | 'primary' | 'replica';
 
 /** Timeout for GET requests. The API answers them from memory, so a request that takes longer than this has hung. */
 const READ_TIMEOUT_MS = 5000;
-/** Timeout for GET /load, which queries the PostgreSQL servers. The timeout is short so that a hung server does not delay `understudy status`. */
+/**
+ * Timeout for GET /load, which queries the PostgreSQL servers. The timeout is short so that a hung server does not
+ * delay `understudy status`.
+ */
 const RESOURCE_USAGE_TIMEOUT_MS = 1000;
 /** How long after an operation's own timeout the client still waits for the response. */
 const OPERATION_GRACE_MS = 5000;
@@ -34,7 +37,10 @@ export class ApiClient {
 
   readonly #fetch: Fetch;
 
-  /** `ca` is the PEM certificate of the authority that must have signed the API's certificate. If `ca` is null, the system's trust store is used. */
+  /**
+   * `ca` is the PEM certificate of the authority that must have signed the API's certificate. If `ca` is null, the
+   * system's trust store is used.
+   */
   constructor(url: string, token: string | null, ca: string | null = null) {
     this.url = url.replace(/\/+$/, '');
     this.#token = token;

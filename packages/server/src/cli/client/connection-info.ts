@@ -1,4 +1,5 @@
-// Prints the instructions for connecting to a cluster. The `up`, `switch` and `restore` commands show them when the cluster is ready.
+// Prints the instructions for connecting to a cluster. The `up`, `switch` and `restore` commands show them when the
+// cluster is ready.
 
 import { removeUrlPassword } from '../../api/redact.ts';
 import type { StatusDocument } from '../../api/types.ts';
@@ -21,7 +22,10 @@ export function printConnectionInfo(info: ConnectionInfo, context: CommandContex
   terminal.out(json ? `${JSON.stringify(info.status, null, 2)}\n` : formatWelcome(info, context));
 }
 
-/** Formats the instructions. The password and the token are included only if stdout is a terminal, because redirected output may end up in a log. */
+/**
+ * Formats the instructions. The password and the token are included only if stdout is a terminal, because redirected
+ * output may end up in a log.
+ */
 function formatWelcome({ status, url, token, mode }: ConnectionInfo, { terminal, invocation }: CommandContext): string {
   const command = (text: string): string => formatCommand(invocation, text);
   const { bold, dim, green } = terminal.outColors;

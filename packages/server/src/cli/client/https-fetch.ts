@@ -17,7 +17,11 @@ export interface FetchInit {
 /** Statuses for which a Response must not have a body, not even an empty one. */
 const NO_BODY_STATUSES: ReadonlySet<number> = new Set([204, 205, 304]);
 
-/** Returns a `fetch` that trusts only the certificate authority `ca` (PEM), or the system's authorities if `ca` is null. Node's built-in fetch is not used for two reasons. It has no option for a custom authority. It also compiles its HTTP parser on first use, which takes longer than most CLI commands do in total. */
+/**
+ * Returns a `fetch` that trusts only the certificate authority `ca` (PEM), or the system's authorities if `ca` is null.
+ * Node's built-in fetch is not used for two reasons. It has no option for a custom authority. It also compiles its HTTP
+ * parser on first use, which takes longer than most CLI commands do in total.
+ */
 export function createFetch(ca: string | null): Fetch {
   return (url, { method = 'GET', headers, body, signal }) => {
     const request = url.startsWith('https:') ? secureRequest : plainRequest;

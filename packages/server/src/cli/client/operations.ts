@@ -1,4 +1,5 @@
-// Builds a `CliOperation` for each command that changes a running cluster. A `CliOperation` holds the API request for the command's flags and arguments, and the messages to show to the user.
+// Builds a `CliOperation` for each command that changes a running cluster. A `CliOperation` holds the API request for
+// the command's flags and arguments, and the messages to show to the user.
 
 import { formatDuration, MAX_APPLY_DELAY_MS, parseDuration, UnderstudyError } from '@understudy/core/cluster';
 import type { CliOperation } from './run-operation.ts';
@@ -75,7 +76,7 @@ export function buildMoveMemberOperation({ from, to }: { readonly from: string; 
 }
 
 /** `understudy release`: stops managing the PostgreSQL servers and leaves them running. */
-export function buildReleaseServersOperation(): CliOperation {
+export function buildStopManagingServersOperation(): CliOperation {
   return {
     command: 'release',
     progressText: 'Releasing the servers',
@@ -86,7 +87,10 @@ export function buildReleaseServersOperation(): CliOperation {
   };
 }
 
-/** `understudy promote`: makes a standby cluster accept writes. With `split`, the standby cluster is promoted even if the cluster that it replicates from still accepts writes. */
+/**
+ * `understudy promote`: makes a standby cluster accept writes. With `split`, the standby cluster is promoted even if
+ * the cluster that it replicates from still accepts writes.
+ */
 export function buildPromoteOperation({
   acceptDataLoss = false,
   split = false,
@@ -128,7 +132,10 @@ export function buildResumeOperation(): CliOperation {
   };
 }
 
-/** `understudy replica add`. For a cascading replica, `follows` is the member from which the new replica streams WAL. Throws `bad-option` for an invalid --delay. */
+/**
+ * `understudy replica add`. For a cascading replica, `follows` is the member from which the new replica streams WAL.
+ * Throws `bad-option` for an invalid --delay.
+ */
 export function buildAddReplicaOperation({
   delay,
   follows,

@@ -1,4 +1,5 @@
-// Sends an operation, such as a switchover or a restart, to a cluster's API. Handles the dry run, the confirmation prompt and the output, which are the same for all operations.
+// Sends an operation, such as a switchover or a restart, to a cluster's API. Handles the dry run, the confirmation
+// prompt and the output, which are the same for all operations.
 
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import type { PlanResponse } from '../../api/types.ts';
@@ -30,7 +31,10 @@ export interface OperationOptions extends CommonCliOptions {
   readonly dryRun?: boolean;
 }
 
-/** Operations that can change the primary. Before running one, the CLI warns about data that is not replicated and would therefore be lost. */
+/**
+ * Operations that can change the primary. Before running one, the CLI warns about data that is not replicated and would
+ * therefore be lost.
+ */
 const PRIMARY_CHANGING_OPERATIONS: ReadonlySet<string> = new Set(['switchover', 'restart', 'upgrade', 'move']);
 
 /** Requests the operation, waits for its result and prints it. With --dry-run it only prints the plan. */

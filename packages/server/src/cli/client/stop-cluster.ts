@@ -16,14 +16,21 @@ export interface StopOutcome {
   readonly stopped: boolean;
 }
 
-/** Stops the cluster's supervisor process through its API, or with SIGTERM if the API does not respond. If no supervisor is running, stops any PostgreSQL servers that a killed supervisor left behind. Throws `timed-out`. */
+/**
+ * Stops the cluster's supervisor process through its API, or with SIGTERM if the API does not respond. If no supervisor
+ * is running, stops any PostgreSQL servers that a killed supervisor left behind. Throws `timed-out`.
+ */
 export async function stopCluster(cluster: LocalCluster, print: (text: string) => void): Promise<StopOutcome> {
-  // A restore that was killed may have left a restart request behind. Remove the request, or the supervisor would restart the cluster instead of exiting.
+  // A restore that was killed may have left a restart request behind. Remove the request, or the supervisor would
+  // restart the cluster instead of exiting.
   clearRestartRequest(cluster.paths);
   return await stop(cluster, print);
 }
 
-/** Stops the cluster like `stopCluster`, but first writes a restart request. The request makes a running supervisor start the cluster again after the restore has finished. Throws `timed-out`. */
+/**
+ * Stops the cluster like `stopCluster`, but first writes a restart request. The request makes a running supervisor
+ * start the cluster again after the restore has finished. Throws `timed-out`.
+ */
 export async function stopClusterForRestore(cluster: LocalCluster, print: (text: string) => void): Promise<void> {
   if (cluster.supervisorPid !== null) requestRestart(cluster.paths);
   await stop(cluster, print);
@@ -31,10 +38,11 @@ export async function stopClusterForRestore(cluster: LocalCluster, print: (text:
 
 async function stop(cluster: LocalCluster, print: (text: string) => void): Promise<StopOutcome> {
   const { paths, supervisorPid } = cluster;
-  if (supervisorPid === null) return await stopOrphanedServers(paths.root);
+  if (supervisorPid === null) return await stopWithoutSupervisor(paths.root);
   print(`Stopping the cluster in ${paths.root}…`);
   await requestShutdown(cluster, supervisorPid);
-  // Wait for the supervisor to unlock the cluster directory. Checking for its PID is not enough, because another process may have reused the PID.
+  // Wait for the supervisor to unlock the cluster directory. Checking for its PID is not enough, because another
+  // process may have reused the PID.
   const exited = await poll(
     () => (findLockHolderPid(paths.lock) === supervisorPid ? null : true),
     STOP_TIMEOUT_MS,
@@ -48,7 +56,10 @@ async function stop(cluster: LocalCluster, print: (text: string) => void): Promi
   return { message: `The cluster in ${paths.root} is stopped.`, stopped: true };
 }
 
-/** Returns the dry-run plan for stopping the cluster. If the supervisor's API does not respond, the plan is to stop the supervisor with a signal. */
+/**
+ * Returns the dry-run plan for stopping the cluster. If the supervisor's API does not respond, the plan is to stop the
+ * supervisor with a signal.
+ */
 export async function planClusterStop(cluster: LocalCluster): Promise<PlanResponse> {
   const planWith = (...steps: string[]): PlanResponse => ({ allowed: true, member: null, steps, refusal: null });
   const { paths, supervisorPid } = cluster;
@@ -75,7 +86,7 @@ async function requestShutdown(cluster: LocalCluster, pid: number): Promise<void
   }
 }
 
-async function stopOrphanedServers(directory: string): Promise<StopOutcome> {
+async function stopWithoutSupervisor(directory: string): Promise<StopOutcome> {
   const { stopOrphanedServers: stopOrphans } = await import('../../cluster-dir/orphans.ts');
   const stoppedCount = await stopOrphans(directory);
   if (stoppedCount === 0) return { message: `Nothing is running in ${directory}.`, stopped: false };

@@ -15,7 +15,10 @@ import { ApiClient } from './api-client.ts';
 /** A cluster in a directory of this machine. */
 export interface LocalCluster {
   readonly paths: ClusterPaths;
-  /** The contents of the supervisor's runtime file, such as the API address and token. Null if no supervisor is running, or if the supervisor has not yet written the file. */
+  /**
+   * The contents of the supervisor's runtime file, such as the API address and token. Null if no supervisor is running,
+   * or if the supervisor has not yet written the file.
+   */
   readonly runtime: RuntimeInfo | null;
   /** The PID of the running supervisor, known even before it writes its runtime file. Null if none is running. */
   readonly supervisorPid: number | null;
@@ -34,10 +37,10 @@ export async function findLocalCluster(
   options: CommonCliOptions,
   command: string,
 ): Promise<LocalCluster> {
-  return inspectLocalCluster(await findClusterDirectory(targetSettings(context, options, command), context.cwd));
+  return inspectLocalCluster(await findClusterDirectory(loadTargetSettings(context, options, command), context.cwd));
 }
 
-function targetSettings(context: CommandContext, options: CommonCliOptions, command: string): LoadedSettings {
+function loadTargetSettings(context: CommandContext, options: CommonCliOptions, command: string): LoadedSettings {
   return loadSettings({ flags: { data: options.data }, env: context.env, cwd: context.cwd, command, configPath: null });
 }
 
@@ -46,7 +49,7 @@ function targetSettings(context: CommandContext, options: CommonCliOptions, comm
  * authority is configured. In a multi-machine cluster, the servers refuse unencrypted remote connections. Their
  * certificates are signed by the same authority as the API's certificate, so the API's CA file is used.
  */
-export async function resolveServerTls(
+export async function resolvePostgresTlsOptions(
   context: CommandContext,
   options: CommonCliOptions,
   command: string,

@@ -2,7 +2,7 @@
 
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { isProcessAlive } from '../../cluster-dir/lock.ts';
-import { createNotHealthyError, STALL_TIMEOUT_MS, StallTimeout } from '../../node/stall-timeout.ts';
+import { createClusterStalledError, STALL_TIMEOUT_MS, StallTimeout } from '../../node/stall-timeout.ts';
 import { sleep } from '../../waiting.ts';
 import type { CommandContext } from '../context/command-context.ts';
 import { fetchConnectionInfo, printConnectionInfo } from './connection-info.ts';
@@ -10,7 +10,11 @@ import { createLocalClient, inspectLocalCluster, type LocalCluster } from './tar
 
 const POLL_INTERVAL_MS = 100;
 
-/** Waits until the restarting cluster is healthy, then prints how to connect. If the cluster was not running before the restore, it stays stopped, because the options with which to start it are unknown. Aborting `signal` ends the wait. Throws `not-healthy-yet` if startup stalls, and `not-running` if the supervisor has exited. */
+/**
+ * Waits until the restarting cluster is healthy, then prints how to connect. If the cluster was not running before the
+ * restore, it stays stopped, because the options with which to start it are unknown. Aborting `signal` ends the wait.
+ * Throws `not-healthy-yet` if startup stalls, and `not-running` if the supervisor has exited.
+ */
 export async function waitForRestart(
   { paths, supervisorPid }: LocalCluster,
   context: CommandContext,
@@ -34,7 +38,7 @@ export async function waitForRestart(
     }
     if (!isProcessAlive(supervisorPid)) throw new UnderstudyError('not-running', { path: paths.root });
     if (stallTimeout.hasStalled(status ?? { members: [] }, performance.now()))
-      throw createNotHealthyError(status, STALL_TIMEOUT_MS);
+      throw createClusterStalledError(status, STALL_TIMEOUT_MS);
     await sleep(POLL_INTERVAL_MS);
   }
 }

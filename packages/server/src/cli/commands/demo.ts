@@ -29,14 +29,14 @@ const CHAPTER_TIMEOUT_MS = 900_000;
 
 /** Plays the chapters in order. An interactive user continues with Enter and answers each chapter's question. */
 export async function run(context: CommandContext, options: DemoOptions): Promise<ExitCode> {
-  const client = await connectOrStart(context, options);
+  const client = await connectOrStartCluster(context, options);
   const { chapters } = await client.tour();
-  const chosen = options.chapter ? options.chapter.map(id => findChapter(chapters, id)) : chapters;
-  if (!options.yes && context.confirm === null) return listChapters(context, options, chosen);
+  const selectedChapters = options.chapter ? options.chapter.map(id => findChapter(chapters, id)) : chapters;
+  if (!options.yes && context.confirm === null) return listChapters(context, options, selectedChapters);
   const explainedTerms = new Set<GlossaryKey>();
   const answers: QuizResult[] = [];
   try {
-    for (const chapter of chosen) {
+    for (const chapter of selectedChapters) {
       answers.push(await playChapter(client, context, options, chapter, explainedTerms));
       if (answers.at(-1) === 'quit') break;
     }
@@ -50,7 +50,7 @@ export async function run(context: CommandContext, options: DemoOptions): Promis
     );
   if (!options.json)
     context.terminal.err(
-      `The blog was removed.${chosen.some(({ id }) => id === 'add-replica') ? ' A replica that the tour added stays; remove it with `understudy replica remove ID`.' : ''}\n`,
+      `The blog was removed.${selectedChapters.some(({ id }) => id === 'add-replica') ? ' A replica that the tour added stays; remove it with `understudy replica remove ID`.' : ''}\n`,
     );
   return EXIT_CODES.ok;
 }
@@ -59,7 +59,7 @@ export async function run(context: CommandContext, options: DemoOptions): Promis
  * Connects to the cluster, and offers to start one if none is running, because `demo` may be a new user's first
  * command.
  */
-async function connectOrStart(context: CommandContext, options: DemoOptions): Promise<ApiClient> {
+async function connectOrStartCluster(context: CommandContext, options: DemoOptions): Promise<ApiClient> {
   try {
     return await connectToApi(context, options, 'demo');
   } catch (error) {
@@ -123,23 +123,23 @@ async function playChapter(
   const input = await ask?.('Enter plays this chapter, s skips it, q ends the tour. ');
   if (input === null || input === 'q') return 'quit';
   if (input === 's') return 'unanswered';
-  const played = await client.playChapter(chapter.id, CHAPTER_TIMEOUT_MS);
+  const chapterResult = await client.playChapter(chapter.id, CHAPTER_TIMEOUT_MS);
   if (options.json) {
-    terminal.out(`${JSON.stringify(played)}\n`);
+    terminal.out(`${JSON.stringify(chapterResult)}\n`);
     return 'unanswered';
   }
-  for (const { label, value } of played.findings) print(`  ${bold(label)}  ${value}\n`);
-  print(`\n${paragraph(`Question: ${played.question}`)}`);
-  for (const [i, choice] of played.choices.entries()) print(`  ${i + 1}  ${choice}\n`);
-  const answerInput = await ask?.(`Your answer, 1 to ${played.choices.length} (Enter shows it): `);
+  for (const { label, value } of chapterResult.findings) print(`  ${bold(label)}  ${value}\n`);
+  print(`\n${paragraph(`Question: ${chapterResult.question}`)}`);
+  for (const [i, choice] of chapterResult.choices.entries()) print(`  ${i + 1}  ${choice}\n`);
+  const answerInput = await ask?.(`Your answer, 1 to ${chapterResult.choices.length} (Enter shows it): `);
   if (answerInput === null) return 'quit';
-  const isRight = Number(answerInput) === played.right + 1;
+  const isRight = Number(answerInput) === chapterResult.right + 1;
   const feedback =
     answerInput === undefined || answerInput === ''
-      ? `It is ${played.right + 1}.`
+      ? `It is ${chapterResult.right + 1}.`
       : isRight
         ? 'Right.'
-        : `Not quite, it is ${played.right + 1}.`;
-  print(paragraph(`${feedback} ${played.answer}`));
+        : `Not quite, it is ${chapterResult.right + 1}.`;
+  print(paragraph(`${feedback} ${chapterResult.answer}`));
   return answerInput === undefined || answerInput === '' ? 'unanswered' : isRight ? 'right' : 'wrong';
 }

@@ -11,7 +11,10 @@ export interface DemoteOptions extends OperationOptions {
   readonly standbyOf?: string;
 }
 
-/** Demotes a running cluster through its API. If the cluster is local and stopped, edits its state file instead, so that the cluster starts as a standby without first accepting any writes. */
+/**
+ * Demotes a running cluster through its API. If the cluster is local and stopped, edits its state file instead, so that
+ * the cluster starts as a standby without first accepting any writes.
+ */
 export async function run(context: CommandContext, options: DemoteOptions): Promise<ExitCode> {
   const { standbyOf } = options;
   if (standbyOf === undefined)
@@ -28,7 +31,8 @@ export async function run(context: CommandContext, options: DemoteOptions): Prom
       configPath: null,
     });
     const path = await findClusterDirectory(loadedSettings, context.cwd);
-    if (inspectLocalCluster(path).supervisorPid === null) return await demoteStopped(context, options, path, standbyOf);
+    if (inspectLocalCluster(path).supervisorPid === null)
+      return await confirmAndDemoteOffline(context, options, path, standbyOf);
   }
   return await runOperation(context, options, {
     command: 'demote',
@@ -40,7 +44,7 @@ export async function run(context: CommandContext, options: DemoteOptions): Prom
   });
 }
 
-async function demoteStopped(
+async function confirmAndDemoteOffline(
   context: CommandContext,
   options: DemoteOptions,
   path: string,

@@ -3,7 +3,7 @@
 import { existsSync, readdirSync, rmdirSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
-import { requireNoAdoptedServer } from '../../cluster-dir/adopted-server.ts';
+import { requireNoManagedAdoptedServer } from '../../cluster-dir/adopted-server.ts';
 import { inspectClusterDirectory } from '../../cluster-dir/directory.ts';
 import type { ClusterPaths } from '../../cluster-dir/paths.ts';
 import { errnoOf } from '../../postgres/os/errors.ts';
@@ -23,7 +23,7 @@ export async function run(context: CommandContext, options: DestroyOptions): Pro
   if (!existsSync(paths.root)) throw new UnderstudyError('no-cluster', { path: paths.root });
   // Never delete a directory that lacks Understudy's marker file.
   if (inspectClusterDirectory(paths).kind === 'new') throw new UnderstudyError('no-cluster', { path: paths.root });
-  requireNoAdoptedServer(paths, 'destroy');
+  requireNoManagedAdoptedServer(paths, 'destroy');
   if (options.dryRun) {
     const { steps } = await planClusterStop(cluster);
     const deletionStep = `The data of all members, the secrets, the logs and the events in ${paths.root} are permanently deleted. Backups in other places stay.`;
@@ -70,7 +70,11 @@ function removeEmptyDirectory(path: string): void {
   }
 }
 
-/** Removes the cluster's files. Returns the paths of up to `MAX_LISTED_FILES` unrelated files that remain in the directory. The marker file, which identifies a cluster directory, is removed last, so that an interrupted `destroy` can be run again. */
+/**
+ * Removes the cluster's files. Returns the paths of up to `MAX_LISTED_FILES` unrelated files that remain in the
+ * directory. The marker file, which identifies a cluster directory, is removed last, so that an interrupted `destroy`
+ * can be run again.
+ */
 export function removeClusterFiles(paths: ClusterPaths): readonly string[] {
   const {
     members,

@@ -12,7 +12,7 @@ import {
   checkDiskSpace,
   checkLibc,
   checkNodeVersion,
-  checkOpenFiles,
+  checkOpenFileLimit,
   checkSharedMemory,
 } from '../doctor/machine.ts';
 import {
@@ -34,7 +34,7 @@ const CHECKS: readonly DoctorCheck[] = [
   checkHttpPort,
   checkDiskSpace,
   checkSharedMemory,
-  checkOpenFiles,
+  checkOpenFileLimit,
   checkClock,
   checkPsql,
   checkArchive,

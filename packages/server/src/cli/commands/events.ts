@@ -20,16 +20,21 @@ const RETRY_MS = 1000;
 export async function run(context: CommandContext, options: EventsOptions): Promise<ExitCode> {
   const client = await connectToApi(context, options, 'events');
   const { terminal } = context;
-  const zoneOffset = new Date().getTimezoneOffset();
+  const timezoneOffsetMinutes = new Date().getTimezoneOffset();
   const print = (event: ClusterEvent): void =>
-    terminal.out(`${options.json ? formatEventJson(event) : formatEventLine(event, terminal.outColors, zoneOffset)}\n`);
+    terminal.out(
+      `${options.json ? formatEventJson(event) : formatEventLine(event, terminal.outColors, timezoneOffsetMinutes)}\n`,
+    );
   const events = await client.events(0, options.limit);
   for (const event of events) print(event);
   if (options.follow) await follow(client, context, events.at(-1)?.id ?? 0, print);
   return EXIT_CODES.ok;
 }
 
-/** Prints events as they arrive. If the connection breaks, reconnects and resumes after the last printed event. Throws `api-unreachable` if the API stays unreachable. */
+/**
+ * Prints events as they arrive. If the connection breaks, reconnects and resumes after the last printed event. Throws
+ * `api-unreachable` if the API stays unreachable.
+ */
 async function follow(
   client: ApiClient,
   context: CommandContext,

@@ -57,7 +57,10 @@ export async function run(context: CommandContext, options: ExplainOptions): Pro
   return EXIT_CODES.ok;
 }
 
-/** Loads the database's catalog in the same way as the router. If loading fails, the catalog stays empty, and any statement that uses a table is reported as going to the primary. */
+/**
+ * Loads the database's catalog in the same way as the router. If loading fails, the catalog stays empty, and any
+ * statement that uses a table is reported as going to the primary.
+ */
 async function loadCatalog(api: ApiClient, databaseFacts: LatestCatalogFacts, database: string | null): Promise<void> {
   try {
     const url = new URL(await api.connectionUrl('router'));
@@ -100,9 +103,9 @@ export function explainRoute(parsed: ParsedQuery, status: StatusDocument): Route
   };
 }
 
-function eligibleServers(demand: QueryDestination, status: StatusDocument): readonly MemberId[] {
+function eligibleServers(destination: QueryDestination, status: StatusDocument): readonly MemberId[] {
   const primary = status.primary === null || status.verdict === 'no-primary' ? [] : [status.primary];
-  switch (demand) {
+  switch (destination) {
     case 'primary':
       return primary;
     case 'replica': {
@@ -115,11 +118,11 @@ function eligibleServers(demand: QueryDestination, status: StatusDocument): read
     case 'router':
       return [];
     default:
-      return demand satisfies never;
+      return destination satisfies never;
   }
 }
 
-const DESTINATIONS: Readonly<Record<QueryDestination, string>> = {
+const DESTINATION_DESCRIPTIONS: Readonly<Record<QueryDestination, string>> = {
   replica: 'a replica that is fresh enough, otherwise the primary',
   primary: 'the primary',
   session: 'the current server of the session; the router remembers what it changes',
@@ -135,5 +138,5 @@ function formatExplanation({ demand, servers, reason, unknownFunctions, elsewher
     unknownFunctions.length === 0
       ? ''
       : `unknown   ${unknownFunctions.join(', ')}: the router does not know whether this writes, and assumes that it does\n`;
-  return `goes to   ${DESTINATIONS[demand]}${currentServers}\nwhy       ${reason}\n${unknownFunctionsLine}fresh     a replica answers once it has replayed what the session's consistency level requires; see docs/consistency.md\nnote      in a transaction, every statement goes to the server of the transaction\n`;
+  return `goes to   ${DESTINATION_DESCRIPTIONS[demand]}${currentServers}\nwhy       ${reason}\n${unknownFunctionsLine}fresh     a replica answers once it has replayed what the session's consistency level requires; see docs/consistency.md\nnote      in a transaction, every statement goes to the server of the transaction\n`;
 }

@@ -1,4 +1,5 @@
-// `understudy fork`: restores a local cluster's archive to a chosen point in time, and starts the result as a separate cluster.
+// `understudy fork`: restores a local cluster's archive to a chosen point in time, and starts the result as a separate
+// cluster.
 
 import { existsSync, readdirSync } from 'node:fs';
 import { resolve } from 'node:path';
@@ -8,7 +9,7 @@ import { choosePort } from '../../cluster-dir/ports.ts';
 import { planRestore, planRestoreToLatest } from '../../provision/restore.ts';
 import { findLocalCluster, inspectLocalCluster } from '../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
-import { withHintsForCluster } from '../context/hint-terminal.ts';
+import { withCommandHintsForCluster } from '../context/hint-terminal.ts';
 import { parseRecoveryTargetOption } from '../options/recovery-target.ts';
 import { reportFailure } from '../output/failure.ts';
 import { startDetached } from '../up/detached.ts';
@@ -49,7 +50,7 @@ export async function run(context: CommandContext, options: ForkOptions): Promis
   const restoreArgs = ['--from', state.archive!.to!, '--at', formatRecoveryTarget(target)];
   const json = options.json ?? false;
   const args = ['up', '--data', directory, '--replicas', '1', '--backups-to', 'none', ...addressArgs, ...restoreArgs];
-  const forkContext = withHintsForCluster(context, directory);
+  const forkContext = withCommandHintsForCluster(context, directory);
   try {
     const exitCode = await startDetached(directory, forkContext, json, args);
     if (!json) forkContext.terminal.err('Delete it with `understudy destroy --yes`.\n');

@@ -26,7 +26,10 @@ export interface InitOptions extends CommonCliOptions {
   readonly at?: string;
 }
 
-/** Warnings printed after secrets are rotated. --rotate keeps the superuser password, even if that password has leaked. --rotate-all changes it, which locks out applications that still use the old password. */
+/**
+ * Warnings printed after secrets are rotated. --rotate keeps the superuser password, even if that password has leaked.
+ * --rotate-all changes it, which locks out applications that still use the old password.
+ */
 const SUPERUSER_NOTICES = {
   rotate: "The superuser's password is unchanged. If secrets.json has leaked, run this again with --rotate-all.",
   'rotate-all':
@@ -76,8 +79,8 @@ function parseLayout(options: InitOptions, previousLayout: ClusterLayout | null)
   const parseAddressList = (text: string | undefined): readonly string[] =>
     (text ?? options.machines ?? '')
       .split(',')
-      .map(each => each.trim())
-      .filter(each => each !== '');
+      .map(address => address.trim())
+      .filter(address => address !== '');
   const layout = {
     cluster: options.cluster ?? previousLayout?.cluster ?? 'main',
     etcd: parseAddressList(options.etcd),
@@ -92,10 +95,10 @@ function parseLayout(options: InitOptions, previousLayout: ClusterLayout | null)
   if (!/^[a-z][a-z0-9_-]{0,31}$/.test(layout.cluster))
     throwBadOption('--cluster', `${layout.cluster} is not a name of lower-case letters, digits, - and _`);
   if (layout.etcd.length === 0 || layout.members.length === 0) throwBadOption('--machines', 'no addresses are given');
-  const invalid = [...layout.etcd, ...layout.members, ...layout.proxies].find(
-    each => !/^[A-Za-z0-9][A-Za-z0-9.:-]{0,252}$/.test(each),
+  const invalidAddress = [...layout.etcd, ...layout.members, ...layout.proxies].find(
+    address => !/^[A-Za-z0-9][A-Za-z0-9.:-]{0,252}$/.test(address),
   );
-  if (invalid !== undefined) throwBadOption('--machines', `${invalid} is no address or host name`);
+  if (invalidAddress !== undefined) throwBadOption('--machines', `${invalidAddress} is no address or host name`);
   if (!UNQUOTED_ROLE_NAME_PATTERN.test(options.superuser))
     throwBadOption('--superuser', `${options.superuser} is not a name of lower-case letters, digits and _`);
   if (layout.provider !== 'embedded' && layout.provider !== 'system')

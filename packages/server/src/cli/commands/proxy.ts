@@ -1,4 +1,5 @@
-// `understudy proxy`: runs a proxy for a multi-machine cluster, or for external PostgreSQL servers (servers that Understudy does not manage).
+// `understudy proxy`: runs a proxy for a multi-machine cluster, or for external PostgreSQL servers (servers that
+// Understudy does not manage).
 
 import { EXIT_CODES, type ExitCode, type Settings, UnderstudyError } from '@understudy/core/cluster';
 import type { ServerDiscoveryConfig } from '@understudy/router';
@@ -12,14 +13,17 @@ import type { CommandContext } from '../context/command-context.ts';
 import { loadExternalProxyConfig, type ProxyCommandOptions, parseExternalServers } from '../options/external-proxy.ts';
 import { createServiceContext, loadServiceConfig } from '../options/service.ts';
 
-/** Runs the proxy until it is stopped. With --servers or --patroni, the proxy routes to external servers. Otherwise it reads its configuration file and finds the cluster's members in etcd. */
+/**
+ * Runs the proxy until it is stopped. With --servers or --patroni, the proxy routes to external servers. Otherwise it
+ * reads its configuration file and finds the cluster's members in etcd.
+ */
 export async function run(context: CommandContext, options: ProxyCommandOptions): Promise<ExitCode> {
   if (options.setupSql) {
     context.terminal.out(ROUTER_SETUP_SQL);
     return EXIT_CODES.ok;
   }
-  const source = parseExternalServers(context, options);
-  if (source !== null) return await runForExternalServers(source, context, options);
+  const discovery = parseExternalServers(context, options);
+  if (discovery !== null) return await runForExternalServers(discovery, context, options);
   const {
     config: _config,
     data: _data,
@@ -44,19 +48,19 @@ export async function run(context: CommandContext, options: ProxyCommandOptions)
 }
 
 async function runForExternalServers(
-  source: ServerDiscoveryConfig,
+  discovery: ServerDiscoveryConfig,
   context: CommandContext,
   options: ProxyCommandOptions,
 ): Promise<ExitCode> {
-  const { config, loadedSettings } = loadExternalProxyConfig(context, options, source);
+  const { config, loadedSettings } = loadExternalProxyConfig(context, options, discovery);
   const socket = takeActivatedSocket(process.env, process.pid);
   const { host, port } = await chooseListenAddress(socket, config.settings, loadedSettings.sources.has('port'));
-  const withAddress = (next: ExternalProxyConfig): ExternalProxyConfig => ({
-    ...next,
+  const withAddress = (proxyConfig: ExternalProxyConfig): ExternalProxyConfig => ({
+    ...proxyConfig,
     listenFd: socket?.fd ?? null,
-    settings: { ...next.settings, host, port },
+    settings: { ...proxyConfig.settings, host, port },
   });
-  const reload = (): ExternalProxyConfig => withAddress(loadExternalProxyConfig(context, options, source).config);
+  const reload = (): ExternalProxyConfig => withAddress(loadExternalProxyConfig(context, options, discovery).config);
   await runProxyForExternalServers(
     withAddress(config),
     createServiceContext(context, { settings: config.settings, name: `${host}:${port}` }, 'proxy'),

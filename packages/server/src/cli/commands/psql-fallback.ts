@@ -32,8 +32,8 @@ export function parsePsqlArguments(args: readonly string[]): PsqlArguments | nul
 
 /** Runs the statements of `-c` and prints their results. Throws `missing-program` for unsupported arguments. */
 export async function runWithoutPsql(url: string, args: readonly string[], terminal: Terminal): Promise<ExitCode> {
-  const commands = parsePsqlArguments(args);
-  if (!commands) {
+  const parsedArgs = parsePsqlArguments(args);
+  if (!parsedArgs) {
     throw new UnderstudyError('missing-program', {
       program: 'psql',
       hint: 'Install psql (apt install postgresql-client). Without it, only -c STATEMENT works, with -A, -t and -q.',
@@ -44,13 +44,13 @@ export async function runWithoutPsql(url: string, args: readonly string[], termi
   client.on('notice', notice => terminal.err(`${notice.message}\n`));
   await client.connect();
   try {
-    for (const statement of commands.statements) {
+    for (const statement of parsedArgs.statements) {
       const results = await client.query<unknown[]>({
         text: statement,
         rowMode: 'array',
         types: { getTypeParser: () => String },
       });
-      for (const result of [results].flat()) terminal.out(formatResult(result, commands.tuplesOnly));
+      for (const result of [results].flat()) terminal.out(formatResult(result, parsedArgs.tuplesOnly));
     }
     return EXIT_CODES.ok;
   } catch (error) {
@@ -66,7 +66,7 @@ function formatResult(result: QueryArrayResult<unknown[]>, tuplesOnly: boolean):
   if (result.fields.length === 0)
     return tuplesOnly ? '' : `${[result.command, result.rowCount].filter(part => part !== null).join(' ')}\n`;
   const rows = result.rows.map(row => row.map(value => (value === null ? '' : String(value))).join('|'));
-  const titles = tuplesOnly ? [] : [result.fields.map(field => field.name).join('|')];
-  const count = tuplesOnly ? [] : [`(${rows.length} row${rows.length === 1 ? '' : 's'})`];
-  return [...titles, ...rows, ...count].map(line => `${line}\n`).join('');
+  const headerLines = tuplesOnly ? [] : [result.fields.map(field => field.name).join('|')];
+  const footerLines = tuplesOnly ? [] : [`(${rows.length} row${rows.length === 1 ? '' : 's'})`];
+  return [...headerLines, ...rows, ...footerLines].map(line => `${line}\n`).join('');
 }

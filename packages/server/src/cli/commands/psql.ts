@@ -36,7 +36,10 @@ export async function run(context: CommandContext, options: PsqlOptions): Promis
   });
 }
 
-/** Returns the connection parameters as libpq environment variables. They are not passed as arguments, because every account on the machine can read a process's arguments. Flags given to psql take precedence over these variables. */
+/**
+ * Returns the connection parameters as libpq environment variables. They are not passed as arguments, because every
+ * account on the machine can read a process's arguments. Flags given to psql take precedence over these variables.
+ */
 function connectionEnvironment(url: URL): Readonly<Record<string, string>> {
   return {
     PGHOST: url.hostname.replaceAll(/[[\]]/g, ''),

@@ -18,7 +18,10 @@ export interface ReportOptions extends CommonCliOptions {
 const LOG_TAIL_BYTES = 64 * 1024;
 const EVENTS_LIMIT = 2000;
 
-/** Writes the report with whatever information is available, whether or not the cluster is running. An item that cannot be read is replaced by its error message. */
+/**
+ * Writes the report with whatever information is available, whether or not the cluster is running. An item that cannot
+ * be read is replaced by its error message.
+ */
 export async function run(context: CommandContext, options: ReportOptions): Promise<ExitCode> {
   const text = redactSecrets(
     `${JSON.stringify(await collectReport(context, options), null, 2)}\n`,
@@ -36,7 +39,7 @@ export async function run(context: CommandContext, options: ReportOptions): Prom
 
 async function collectReport(context: CommandContext, options: ReportOptions): Promise<unknown> {
   const client = await connectToApi(context, options, 'report').catch((error: unknown) => errorMessage(error));
-  const tryQuery = async (query: (c: Exclude<typeof client, string>) => Promise<unknown>): Promise<unknown> =>
+  const tryQuery = async (query: (api: Exclude<typeof client, string>) => Promise<unknown>): Promise<unknown> =>
     typeof client === 'string' ? client : await query(client).catch((error: unknown) => errorMessage(error));
   return {
     report: {
@@ -45,8 +48,8 @@ async function collectReport(context: CommandContext, options: ReportOptions): P
       node: process.versions.node,
       platform: `${process.platform}-${process.arch}`,
     },
-    status: await tryQuery(c => c.status()),
-    events: await tryQuery(c => c.events(0, EVENTS_LIMIT)),
+    status: await tryQuery(api => api.status()),
+    events: await tryQuery(api => api.events(0, EVENTS_LIMIT)),
     ...(options.url === undefined ? await readLocalFiles(context, options) : {}),
   };
 }
@@ -94,15 +97,20 @@ async function collectSecrets(context: CommandContext, options: ReportOptions): 
   }
 }
 
-/** Replaces every occurrence of the given `secrets` in the text. Also redacts any other password that appears in a URL or an SQL statement, and any SCRAM verifier. */
+/**
+ * Replaces every occurrence of the given `secrets` in the text. Also redacts any other password that appears in a URL
+ * or an SQL statement, and any SCRAM verifier.
+ */
 export function redactSecrets(text: string, secrets: readonly string[]): string {
   let redacted = text;
   for (const secret of secrets)
-    redacted = redacted.replaceAll(secret, REMOVED).replaceAll(encodeURIComponent(secret), REMOVED);
+    redacted = redacted
+      .replaceAll(secret, REDACTED_PLACEHOLDER)
+      .replaceAll(encodeURIComponent(secret), REDACTED_PLACEHOLDER);
   return redacted
-    .replaceAll(/(postgres(?:ql)?:\/\/[^:@/\s"]+:)[^@\s"]+@/g, `$1${REMOVED}@`)
-    .replaceAll(/(password\s*(?:=|:)?\s*(?:\\?['"]))[^'"\\]+/gi, `$1${REMOVED}`)
-    .replaceAll(/SCRAM-SHA-256\$[^\s"'\\]+/g, REMOVED);
+    .replaceAll(/(postgres(?:ql)?:\/\/[^:@/\s"]+:)[^@\s"]+@/g, `$1${REDACTED_PLACEHOLDER}@`)
+    .replaceAll(/(password\s*(?:=|:)?\s*(?:\\?['"]))[^'"\\]+/gi, `$1${REDACTED_PLACEHOLDER}`)
+    .replaceAll(/SCRAM-SHA-256\$[^\s"'\\]+/g, REDACTED_PLACEHOLDER);
 }
 
-const REMOVED = '[removed]';
+const REDACTED_PLACEHOLDER = '[removed]';

@@ -2,15 +2,15 @@
 
 import { existsSync } from 'node:fs';
 import { type ExitCode, formatBytes, UnderstudyError } from '@understudy/core/cluster';
-import { requireNoAdoptedServer } from '../../cluster-dir/adopted-server.ts';
+import { requireNoManagedAdoptedServer } from '../../cluster-dir/adopted-server.ts';
 import type { ClusterPaths } from '../../cluster-dir/paths.ts';
 import type { ProgressEvent } from '../../cluster-dir/progress.ts';
 import { describeRecoveredData, describeRecoveryTarget } from '../../provision/origin.ts';
 import {
   acquireRestoreLock,
+  checkCanSwapInRestoredData,
   planRestore,
   planRestoreToLatest,
-  preflightDataSwap,
   type RestorePlan,
   removeStagedRestore,
   type StagedRestore,
@@ -36,11 +36,14 @@ export interface RestoreCommandOptions extends CommonCliOptions {
   readonly dryRun?: boolean;
 }
 
-/** First restores the data into a staging directory, while the cluster keeps running. Then shows which changes would be undone and asks for confirmation. Only after that is the cluster's data replaced with the staged data. */
+/**
+ * First restores the data into a staging directory, while the cluster keeps running. Then shows which changes would be
+ * undone and asks for confirmation. Only after that is the cluster's data replaced with the staged data.
+ */
 export async function run(context: CommandContext, options: RestoreCommandOptions): Promise<ExitCode> {
   let cluster = await findLocalCluster(context, options, 'restore');
   const { paths } = cluster;
-  requireNoAdoptedServer(paths, 'restore');
+  requireNoManagedAdoptedServer(paths, 'restore');
   const { to, before } = options;
   if ((to === undefined) === (before === undefined)) throw badOption('--to', 'use either --to or --before');
   if (to !== undefined && options.dryRun) {
@@ -69,7 +72,7 @@ export async function run(context: CommandContext, options: RestoreCommandOption
     signal.throwIfAborted();
     // Inspect the cluster again, because it may have been stopped or started while the data was being staged.
     cluster = inspectLocalCluster(paths.root);
-    await swapData(cluster, prepared, context, options);
+    await stopClusterAndSwapData(cluster, prepared, context, options);
   } catch (error) {
     throw signal.aborted
       ? new UnderstudyError('interrupted', { what: '`understudy restore`' }, { cause: error })
@@ -120,14 +123,14 @@ async function confirmRestore(
 }
 
 /** Stops the cluster and swaps in the staged data. If any step fails, the cluster restarts with its previous data. */
-async function swapData(
+async function stopClusterAndSwapData(
   cluster: LocalCluster,
   { plan, staged }: PreparedRestore,
   { terminal }: CommandContext,
   { json }: RestoreCommandOptions,
 ): Promise<void> {
   const print = (text: string): void => (json ? undefined : terminal.err(`${text}\n`));
-  await preflightDataSwap(plan, staged);
+  await checkCanSwapInRestoredData(plan, staged);
   await stopClusterForRestore(cluster, print);
   const previousDataDirectory = await swapInRestoredData(plan, staged);
   print(
@@ -156,7 +159,10 @@ async function prepareRestoreToTarget(plan: RestorePlan, stageOptions: StageRest
   };
 }
 
-/** Restores into the staging directory, up to the moment just before a table was dropped. The drop may be too recent to be in the archive, so a running cluster is first given time to archive its newest commits. */
+/**
+ * Restores into the staging directory, up to the moment just before a table was dropped. The drop may be too recent to
+ * be in the archive, so a running cluster is first given time to archive its newest commits.
+ */
 async function prepareRestoreBeforeDrop(
   paths: ClusterPaths,
   statement: string,

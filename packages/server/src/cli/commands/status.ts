@@ -49,7 +49,7 @@ async function watch(client: ApiClient, context: CommandContext, json: boolean):
   if (redrawsInPlace) terminal.out(ENTER_ALTERNATE_SCREEN);
   try {
     while (!interruptSignal.aborted) {
-      const text = await fetchFrame(client, terminal, json);
+      const text = await fetchStatusText(client, terminal, json);
       if (redrawsInPlace)
         terminal.out(
           `${CURSOR_HOME}${text.replaceAll('\n', `${CLEAR_LINE_END}\n`)}\n${terminal.outColors.dim('Ctrl-C ends')}${CLEAR_BELOW}`,
@@ -64,8 +64,11 @@ async function watch(client: ApiClient, context: CommandContext, json: boolean):
   return EXIT_CODES.ok;
 }
 
-/** Fetches the status and returns it as text. If the API request fails, returns the error as text, so that --watch continues while the cluster is down. */
-async function fetchFrame(client: ApiClient, terminal: Terminal, json: boolean): Promise<string> {
+/**
+ * Fetches the status and returns it as text. If the API request fails, returns the error as text, so that --watch
+ * continues while the cluster is down.
+ */
+async function fetchStatusText(client: ApiClient, terminal: Terminal, json: boolean): Promise<string> {
   try {
     const status = await client.status();
     return json ? `${JSON.stringify(status)}\n` : render(status, terminal);

@@ -1,8 +1,9 @@
-// `understudy switch`: performs the cutover of an import that was started with `up --from … --follow`. The new cluster stops replicating from the server that it is importing (the source server) and starts accepting writes.
+// `understudy switch`: performs the cutover of an import that was started with `up --from … --follow`. The new cluster
+// stops replicating from the server that it is importing (the source server) and starts accepting writes.
 
 import { existsSync } from 'node:fs';
 import { type ExitCode, UnderstudyError } from '@understudy/core/cluster';
-import { readFollowFile, requestImportSwitch } from '../../cluster-dir/follow-file.ts';
+import { readImportCutoverFile, requestImportCutover } from '../../cluster-dir/import-cutover-file.ts';
 import { poll } from '../../waiting.ts';
 import { fetchConnectionInfo, printConnectionInfo } from '../client/connection-info.ts';
 import { printPlan } from '../client/run-operation.ts';
@@ -10,7 +11,7 @@ import { createLocalClient, findLocalCluster, inspectLocalCluster } from '../cli
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 import { exitCodeForHealth } from '../output/status-view.ts';
 
-export interface SwitchOptions extends CommonCliOptions {
+export interface ImportCutoverOptions extends CommonCliOptions {
   readonly dryRun?: boolean;
   readonly acceptDataLoss?: boolean;
 }
@@ -19,19 +20,22 @@ export interface SwitchOptions extends CommonCliOptions {
 const HEALTHY_TIMEOUT_MS = 3_600_000;
 const POLL_MS = 100;
 
-/** Requests the cutover, then waits until the cluster is healthy. Throws `not-following`, `switch-refused`, `supervisor-failed` or `timed-out`. */
-export async function run(context: CommandContext, options: SwitchOptions): Promise<ExitCode> {
+/**
+ * Requests the cutover, then waits until the cluster is healthy. Throws `not-following`, `switch-refused`,
+ * `supervisor-failed` or `timed-out`.
+ */
+export async function run(context: CommandContext, options: ImportCutoverOptions): Promise<ExitCode> {
   const { paths, supervisorPid } = await findLocalCluster(context, options, 'switch');
-  if (supervisorPid === null || !existsSync(paths.followFile))
+  if (supervisorPid === null || !existsSync(paths.importCutoverFile))
     throw new UnderstudyError('not-following', { path: paths.root });
-  const sourceServer = readFollowFile(paths).server;
+  const sourceServer = readImportCutoverFile(paths).server;
   const steps = [
     `The cluster waits until it has everything that was written to ${sourceServer} by now.`,
     'It stops following, and starts.',
   ];
   if (options.dryRun) return printPlan(context, options, { allowed: true, member: null, steps, refusal: null });
   if (!options.json) context.terminal.err(`Taking over from ${sourceServer}…\n`);
-  requestImportSwitch(paths, options.acceptDataLoss ? 'force-switch' : 'switch');
+  requestImportCutover(paths, options.acceptDataLoss ? 'force-switch' : 'switch');
   const connectionInfo = await poll(
     async () => {
       const cluster = inspectLocalCluster(paths.root);
@@ -40,7 +44,8 @@ export async function run(context: CommandContext, options: SwitchOptions): Prom
           why: 'it ended before the cluster was ready',
           log: paths.log,
         });
-      if (existsSync(paths.followFile)) throw new UnderstudyError('switch-refused', readFollowFile(paths));
+      if (existsSync(paths.importCutoverFile))
+        throw new UnderstudyError('switch-refused', readImportCutoverFile(paths));
       if (cluster.runtime === null) return null;
       const info = await fetchConnectionInfo(createLocalClient(cluster), cluster.runtime.token, 'detached');
       return info.status.verdict === 'healthy' ? info : null;

@@ -14,7 +14,10 @@ import { parseRecoveryTargetOption, resolveArchiveLocation } from '../options/re
 import { isServerUrl, parseServerUrl } from '../options/server-url.ts';
 import { loadUpSettings, type UpOptions } from '../options/up.ts';
 
-/** Starts the cluster in this process or in a detached one, first creating the cluster if it does not exist. A cluster that is already running is not restarted. */
+/**
+ * Starts the cluster in this process or in a detached one, first creating the cluster if it does not exist. A cluster
+ * that is already running is not restarted.
+ */
 export async function run(context: CommandContext, options: UpOptions): Promise<ExitCode> {
   if (options.url !== undefined)
     throw new UnderstudyError('bad-option', {
@@ -27,16 +30,17 @@ export async function run(context: CommandContext, options: UpOptions): Promise<
   if (fallbackReason !== null && !options.background)
     context.terminal.err(`The data goes to ${path}, because ${fallbackReason}.\n`);
   const json = options.json ?? false;
-  let origin = parseOrigin(context, options);
+  let origin = parseDataOrigin(context, options);
   if (origin !== null && hasClusterData(clusterPaths(path))) {
     if (!options.background) throw new UnderstudyError('restore-into-existing', { path });
-    // This process is a detached supervisor that was killed and then restarted with its original arguments. The data was already restored during the first run, so ignore the restore options.
+    // This process is a detached supervisor that was killed and then restarted with its original arguments. The data
+    // was already restored during the first run, so ignore the restore options.
     origin = null;
   }
   const existing = inspectLocalCluster(path);
   if (existing.supervisorPid !== null && !options.background) {
     if (origin !== null) throw new UnderstudyError('restore-into-existing', { path });
-    return await (await import('../up/already-running.ts')).attachToRunningCluster(
+    return await (await import('../up/already-running.ts')).handleAlreadyRunningCluster(
       path,
       loadedSettings,
       context,
@@ -47,9 +51,10 @@ export async function run(context: CommandContext, options: UpOptions): Promise<
     const { startDetached } = await import('../up/detached.ts');
     return await startDetached(path, context, json, buildSupervisorArgs(options, origin)).catch(
       async (error: unknown) => {
-        // Another process started the cluster first, so treat the cluster as already running. This can happen when a killed supervisor is restarted automatically at the same moment.
+        // Another process started the cluster first, so treat the cluster as already running. This can happen when a
+        // killed supervisor is restarted automatically at the same moment.
         if (!(error instanceof UnderstudyError && error.code === 'already-running')) throw error;
-        return await (await import('../up/already-running.ts')).attachToRunningCluster(
+        return await (await import('../up/already-running.ts')).handleAlreadyRunningCluster(
           path,
           loadedSettings,
           context,
@@ -67,13 +72,16 @@ export async function run(context: CommandContext, options: UpOptions): Promise<
   return EXIT_CODES.ok;
 }
 
-/** Builds the detached supervisor's command line. A relative time such as `10m-ago` is replaced by an absolute time, because the supervisor parses its arguments later, and again after each restart. */
+/**
+ * Builds the detached supervisor's command line. A relative time such as `10m-ago` is replaced by an absolute time,
+ * because the supervisor parses its arguments later, and again after each restart.
+ */
 function buildSupervisorArgs(options: UpOptions, origin: DataOrigin | null): readonly string[] {
   const args = movePasswordToEnvironment(process.argv.slice(2), options);
   const { at } = options;
   if (at === undefined || origin?.kind !== 'archive') return args;
   const absoluteTarget = formatRecoveryTarget(origin.target);
-  return args.map(each => (each === at ? absoluteTarget : each === `--at=${at}` ? `--at=${absoluteTarget}` : each));
+  return args.map(arg => (arg === at ? absoluteTarget : arg === `--at=${at}` ? `--at=${absoluteTarget}` : arg));
 }
 
 /**
@@ -84,11 +92,14 @@ function movePasswordToEnvironment(args: readonly string[], { from }: UpOptions)
   if (from === undefined || !isServerUrl(from)) return args;
   const { password } = parseServerUrl(from, process.env['PGPASSWORD']);
   if (password !== '') process.env['PGPASSWORD'] = password;
-  return args.map(each => each.replace(from, removeUrlPassword(from)));
+  return args.map(arg => arg.replace(from, removeUrlPassword(from)));
 }
 
-/** Returns where a new cluster gets its initial data: a backup, an archive or a running server. Returns null if the cluster starts empty. Throws `bad-option`. */
-function parseOrigin({ cwd, env }: CommandContext, { fromBackup, from, at, follow }: UpOptions): DataOrigin | null {
+/**
+ * Returns where a new cluster gets its initial data: a backup, an archive or a running server. Returns null if the
+ * cluster starts empty. Throws `bad-option`.
+ */
+function parseDataOrigin({ cwd, env }: CommandContext, { fromBackup, from, at, follow }: UpOptions): DataOrigin | null {
   const badOptionError = (option: string, why: string): UnderstudyError =>
     new UnderstudyError('bad-option', { option, why, command: 'up' });
   if (follow && !isServerUrl(from ?? ''))

@@ -5,7 +5,10 @@ import type { ConnectionTarget } from '../client/api-client.ts';
 import { connectToApi } from '../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 
-/** Printed when the URL has no password because a DBA has changed the superuser's password. Understudy does not know the new password. It does not need that password either, because it logs in with a role of its own. */
+/**
+ * Printed when the URL has no password because a DBA has changed the superuser's password. Understudy does not know the
+ * new password. It does not need that password either, because it logs in with a role of its own.
+ */
 export const PASSWORD_CHANGED_NOTICE =
   'The password of this role was changed. Put the new one into the URL, PGPASSWORD or ~/.pgpass.\n';
 

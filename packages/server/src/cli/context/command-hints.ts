@@ -1,4 +1,5 @@
-// Messages often suggest a command to run next, such as `understudy status` (a command hint). This file rewrites each hint to use the program name and the --data flag that the user typed, so that the user can copy and run it.
+// Messages often suggest a command to run next, such as `understudy status` (a command hint). This file rewrites each
+// hint to use the program name and the --data flag that the user typed, so that the user can copy and run it.
 
 import { sep } from 'node:path';
 
@@ -11,36 +12,38 @@ export interface CliInvocation {
 }
 
 /**
- * Returns the command by which the user can run this program again, derived from the script path and the working directory.
+ * Returns the command by which the user can run this program again, derived from the script path and the working
+ * directory.
  *
- * Returns `npx pg-understudy` if npx downloaded the package for a single run. In that case `understudy` is not on PATH, and `npx understudy` would download an unrelated package.
+ * Returns `npx pg-understudy` if npx downloaded the package for a single run. In that case `understudy` is not on PATH,
+ * and `npx understudy` would download an unrelated package.
  */
-export function detectProgramName(path: string, cwd: string): string {
-  if (/[/\\]_npx[/\\]/.test(path)) return 'npx pg-understudy';
-  const [project] = path.split(/[/\\](?:node_modules|packages[/\\]server)[/\\]/);
-  const isProjectLocal = project !== path && (cwd === project || cwd.startsWith(`${project}${sep}`));
+export function detectProgramName(scriptPath: string, cwd: string): string {
+  if (/[/\\]_npx[/\\]/.test(scriptPath)) return 'npx pg-understudy';
+  const [project] = scriptPath.split(/[/\\](?:node_modules|packages[/\\]server)[/\\]/);
+  const isProjectLocal = project !== scriptPath && (cwd === project || cwd.startsWith(`${project}${sep}`));
   return isProjectLocal ? 'npx understudy' : 'understudy';
 }
 
 /** Returns the value of --data in a command line, or null. */
-export function findDataFlag(argv: readonly string[]): string | null {
+export function findDataFlagValue(argv: readonly string[]): string | null {
   const end = argv.indexOf('--');
   const understudyArgs = end === -1 ? argv : argv.slice(0, end);
   const flagIndex = understudyArgs.indexOf('--data');
   return (
-    understudyArgs.find(each => each.startsWith('--data='))?.slice('--data='.length) ??
+    understudyArgs.find(arg => arg.startsWith('--data='))?.slice('--data='.length) ??
     (flagIndex === -1 ? null : (understudyArgs[flagIndex + 1] ?? null))
   );
 }
 
 /** Commands that do not operate on a cluster directory. */
-const COMMANDS_WITHOUT_DATA = /^(init|member|proxy|machine|config|completion|backup (list|verify))\b/;
+const COMMANDS_WITHOUT_DATA_FLAG = /^(init|member|proxy|machine|config|completion|backup (list|verify))\b/;
 
 /**
  * Formats a command as the user would type it: `status --watch` becomes `npx understudy status --data ./west --watch`.
  */
 export function formatCommand({ program, dataDirectory }: CliInvocation, command: string): string {
-  if (dataDirectory === null || COMMANDS_WITHOUT_DATA.test(command) || /--(data|url|help)\b/.test(command))
+  if (dataDirectory === null || COMMANDS_WITHOUT_DATA_FLAG.test(command) || /--(data|url|help)\b/.test(command))
     return `${program} ${command}`;
   const [, name = '', rest = ''] = /^((?:[a-z]+(?: |$))+)(.*)$/s.exec(command) ?? [];
   const quoted = /^[\w./~:@%+-]+$/.test(dataDirectory) ? dataDirectory : `'${dataDirectory.replaceAll("'", `'\\''`)}'`;

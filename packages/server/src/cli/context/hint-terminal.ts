@@ -1,4 +1,5 @@
-// Wraps a terminal so that command hints (commands that a message suggests running next) match how the user invoked the program.
+// Wraps a terminal so that command hints (commands that a message suggests running next) match how the user invoked the
+// program.
 
 import type { CommandContext } from './command-context.ts';
 import { type CliInvocation, rewriteCommandHints } from './command-hints.ts';
@@ -8,7 +9,7 @@ import type { Terminal } from './terminal.ts';
  * Returns a terminal that rewrites the suggested commands in messages written to stderr. Stdout may carry data, so it
  * is not changed.
  */
-export function withCommandHints(terminal: Terminal, invocation: CliInvocation): Terminal {
+export function withRewrittenCommandHints(terminal: Terminal, invocation: CliInvocation): Terminal {
   const { outIsTty, errIsTty, outColors, errColors } = terminal;
   return {
     out: text => terminal.out(text),
@@ -25,7 +26,7 @@ export function withCommandHints(terminal: Terminal, invocation: CliInvocation):
  * Returns a context whose suggested commands address the cluster in `directory`. `fork` needs this: otherwise a hint
  * such as `understudy destroy` would address the original cluster instead of the copy.
  */
-export function withHintsForCluster(context: CommandContext, directory: string): CommandContext {
+export function withCommandHintsForCluster(context: CommandContext, directory: string): CommandContext {
   const invocation = { ...context.invocation, dataDirectory: directory };
-  return { ...context, invocation, terminal: withCommandHints(context.terminal, invocation) };
+  return { ...context, invocation, terminal: withRewrittenCommandHints(context.terminal, invocation) };
 }

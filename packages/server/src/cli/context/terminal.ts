@@ -18,7 +18,7 @@ export interface Terminal {
 }
 
 /** The width to use when the output is not a terminal. */
-const COLUMNS_DEFAULT = 100;
+const DEFAULT_COLUMNS = 100;
 
 /** Returns the Terminal for this process's stdout and stderr, which may be files or pipes. */
 export function createProcessTerminal(): Terminal {
@@ -31,7 +31,7 @@ export function createProcessTerminal(): Terminal {
     outIsTty: stdout.isTTY,
     errIsTty: stderr.isTTY,
     // A terminal of unknown size reports 0 columns.
-    columns: () => stdout.columns || COLUMNS_DEFAULT,
+    columns: () => stdout.columns || DEFAULT_COLUMNS,
     outColors: colors(stdout),
     errColors: colors(stderr),
   };

@@ -38,7 +38,7 @@ export const checkLibc: DoctorCheck = ({ loadedSettings }) => {
       );
 };
 
-export const checkOpenFiles: DoctorCheck = () => {
+export const checkOpenFileLimit: DoctorCheck = () => {
   const soft = (process.report.getReport() as unknown as ProcessReport).userLimits?.open_files?.soft;
   if (typeof soft !== 'number' || soft >= OPEN_FILES_MIN)
     return passedResult('open files', `limit ${soft ?? 'unknown'}`);
@@ -88,7 +88,10 @@ export const checkDiskSpace: DoctorCheck = ({ cluster }) => {
   );
 };
 
-/** Checks whether the clock was set back. The result is at most a warning: data safety does not depend on the clock, but timestamps in data and logs would be wrong. */
+/**
+ * Checks whether the clock was set back. The result is at most a warning: data safety does not depend on the clock, but
+ * timestamps in data and logs would be wrong.
+ */
 export const checkClock: DoctorCheck = ({ cluster }) => {
   const { state } = cluster.paths;
   const mtimeAheadMs = existsSync(state) ? statSync(state).mtimeMs - Date.now() : 0;

@@ -5,7 +5,7 @@ import { type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { inspectClusterDirectory } from '../../cluster-dir/directory.ts';
 import { formatHostPort, isPortFree } from '../../cluster-dir/ports.ts';
 import { chooseAccount } from '../../postgres/index.ts';
-import { findMissingCondaInstall, findPostgresInstallation, withRecordedBinaries } from '../../provision/binaries.ts';
+import { findPostgresInstallation, planCondaInstall, withRecordedBinaries } from '../../provision/binaries.ts';
 import { errorMessage } from '../output/failure.ts';
 import {
   type DoctorCheck,
@@ -41,7 +41,7 @@ export const checkOsAccount: DoctorCheck = async () => {
 export const checkPostgresBinaries: DoctorCheck = async context => {
   const settings = effectiveSettings(context);
   try {
-    const missing = findMissingCondaInstall(settings, await chooseAccount());
+    const missing = planCondaInstall(settings, await chooseAccount());
     if (missing?.installer === null)
       return failedResult(
         'programs',
@@ -58,7 +58,10 @@ export const checkPostgresBinaries: DoctorCheck = async context => {
   }
 };
 
-/** Returns the settings with which to look for PostgreSQL. If a cluster exists, they select the binaries that the cluster uses. Errors in reading the cluster directory are ignored here, because `checkDataDirectory` reports them. */
+/**
+ * Returns the settings with which to look for PostgreSQL. If a cluster exists, they select the binaries that the
+ * cluster uses. Errors in reading the cluster directory are ignored here, because `checkDataDirectory` reports them.
+ */
 function effectiveSettings({ loadedSettings, cluster }: DoctorContext): Settings {
   try {
     const content = inspectClusterDirectory(cluster.paths);
@@ -89,7 +92,10 @@ interface Listener {
   readonly key: 'port' | 'httpPort';
   readonly flag: string;
   readonly host: string;
-  /** The port on which the running cluster listens. Null if the cluster is not running or has not yet written its runtime file. */
+  /**
+   * The port on which the running cluster listens. Null if the cluster is not running or has not yet written its
+   * runtime file.
+   */
   readonly boundPort: number | null;
 }
 

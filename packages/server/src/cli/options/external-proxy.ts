@@ -45,7 +45,8 @@ export function parseExternalServers(
     });
   if (patroni !== undefined) return { kind: 'patroni', apis: addresses('--patroni', patroni, PATRONI_PORT) };
   if (servers !== undefined) return { kind: 'addresses', addresses: addresses('--servers', servers) };
-  // UNDERSTUDY_SERVERS is ignored if --config is given, because the configuration file may be for a cluster that Understudy manages.
+  // UNDERSTUDY_SERVERS is ignored if --config is given, because the configuration file may be for a cluster that
+  // Understudy manages.
   const serversFromEnv = config === undefined ? env['UNDERSTUDY_SERVERS'] : undefined;
   return serversFromEnv ? { kind: 'addresses', addresses: addresses('UNDERSTUDY_SERVERS', serversFromEnv) } : null;
 }

@@ -23,7 +23,7 @@ export function parseServerUrl(url: string, password: string = '', cwd: string =
     throw badOptionError('must name one server, as in postgres://postgres@127.0.0.1:5432/postgres');
   const { hostname, pathname, port, searchParams, username } = parsed;
   const sslmode = searchParams.get('sslmode');
-  const mode = TLS_MODES.find(each => each === sslmode);
+  const mode = TLS_MODES.find(candidate => candidate === sslmode);
   if (sslmode !== null && mode === undefined)
     throw badOptionError(`may set sslmode to ${TLS_MODES.join(', ')}, not to ${sslmode}`);
   if (mode?.startsWith('verify') && !searchParams.has('sslrootcert'))

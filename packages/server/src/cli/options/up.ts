@@ -25,7 +25,10 @@ export interface UpOptions extends CommonCliOptions {
   readonly config?: string;
   /** The directory of a backup to create the cluster from. */
   readonly fromBackup?: string;
-  /** Where to copy the initial data from: the URL of a running server, or the location of an archive. For an archive, `at` is the recovery target. */
+  /**
+   * Where to copy the initial data from: the URL of a running server, or the location of an archive. For an archive,
+   * `at` is the recovery target.
+   */
   readonly from?: string;
   readonly at?: string;
   /** After importing the server named by `from`, keep replicating its changes until `understudy switch` is run. */

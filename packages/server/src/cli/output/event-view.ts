@@ -36,8 +36,8 @@ export function formatEventLine(event: UnsavedEvent, colors: Colors, zoneOffsetM
     : SUCCESS_KINDS.has(event.kind)
       ? colors.green
       : (text: string) => text;
-  const origin = `${(event.member ?? '-').padEnd(3)} ${event.term === null ? ' -' : `t${event.term}`}`.padEnd(7);
-  return `${colors.dim(time)}  ${origin} ${colorize(event.kind.padEnd(KIND_WIDTH))}  ${event.message}`;
+  const memberAndTerm = `${(event.member ?? '-').padEnd(3)} ${event.term === null ? ' -' : `t${event.term}`}`.padEnd(7);
+  return `${colors.dim(time)}  ${memberAndTerm} ${colorize(event.kind.padEnd(KIND_WIDTH))}  ${event.message}`;
 }
 
 /** Formats an event as one line of JSON. */

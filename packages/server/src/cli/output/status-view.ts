@@ -40,7 +40,7 @@ export function renderStatus(status: StatusDocument, { columns, colors, warnings
     );
   const lines = [
     ...healthLines(status, { columns, colors }),
-    ...restartLines(status, columns).map(line => colors.yellow(line)),
+    ...pendingRestartLines(status, columns).map(line => colors.yellow(line)),
     ...status.alarms.flatMap(alarm => withLabel('  alarm ', alarm)).map(line => colors.red(line)),
     ...warnings.flatMap(warning => withLabel('  warning ', warning)).map(line => colors.yellow(line)),
     '',
@@ -61,7 +61,7 @@ function healthLines(status: StatusDocument, { columns, colors }: StatusViewOpti
 }
 
 /** Lists the pending changes that need `understudy restart` or `understudy upgrade`. */
-function restartLines({ members }: StatusDocument, columns: number): readonly string[] {
+function pendingRestartLines({ members }: StatusDocument, columns: number): readonly string[] {
   const pending = members.flatMap(({ id, pendingRestart }) =>
     pendingRestart ? [`${id}: ${pendingRestart.join(', ')}`] : [],
   );
@@ -91,7 +91,10 @@ function buildTree(status: StatusDocument): readonly TreeRow[] {
   return [{ member: primary, branch: '' }, ...rowsBelow(primary.id, others, '')];
 }
 
-/** Returns the rows for the members that stream from `parent`. After each member's row come the rows of its own downstream replicas. */
+/**
+ * Returns the rows for the members that stream from `parent`. After each member's row come the rows of its own
+ * downstream replicas.
+ */
 function rowsBelow(parent: string, members: readonly MemberStatus[], indent: string): readonly TreeRow[] {
   const children = members.filter(
     member =>
@@ -104,10 +107,13 @@ function rowsBelow(parent: string, members: readonly MemberStatus[], indent: str
   });
 }
 
-/** Returns the replica that the member streams from, or null if the member streams from the primary or not at all. Also returns null if the reported upstreams form a cycle, which can happen because members report at different times. */
+/**
+ * Returns the replica that the member streams from, or null if the member streams from the primary or not at all. Also
+ * returns null if the reported upstreams form a cycle, which can happen because members report at different times.
+ */
 function findUpstreamReplica(member: MemberStatus, members: readonly MemberStatus[]): string | null {
   const upstreamId = (id: string | null | undefined): string | null =>
-    members.find(each => each.id === id)?.cascade?.from ?? null;
+    members.find(candidate => candidate.id === id)?.cascade?.from ?? null;
   const visited = new Set<string>();
   for (let from = upstreamId(member.id); from !== null; from = upstreamId(from)) {
     if (from === member.id || visited.has(from)) return null;
@@ -201,7 +207,10 @@ function stateColor(member: MemberStatus, colors: Colors): (text: string) => str
   }
 }
 
-/** Formats the election term, the durability settings and the router's counters as one line. If the line is too long, it is wrapped only between items. */
+/**
+ * Formats the election term, the durability settings and the router's counters as one line. If the line is too long, it
+ * is wrapped only between items.
+ */
 function summaryLines(
   { router, durability, paused, term, standby }: StatusDocument,
   columns: number,

@@ -12,7 +12,10 @@ export interface TableColumn<Row> {
 
 const GAP = '  ';
 
-/** Returns the lines of a table, starting with the header. If the table is wider than `width`, columns are dropped according to their `dropPriority`. */
+/**
+ * Returns the lines of a table, starting with the header. If the table is wider than `width`, columns are dropped
+ * according to their `dropPriority`.
+ */
 export function formatTable<Row>(
   rows: readonly Row[],
   columns: readonly TableColumn<Row>[],
@@ -29,12 +32,12 @@ export function formatTable<Row>(
   }
   const pad = (text: string, { column, width }: (typeof visibleColumns)[number]): string =>
     column.align === 'left' ? text.padEnd(width) : text.padStart(width);
-  const titles = visibleColumns.map(each => pad(each.column.title, each)).join(GAP);
+  const titles = visibleColumns.map(sizedColumn => pad(sizedColumn.column.title, sizedColumn)).join(GAP);
   const lines = rows.map(row =>
     visibleColumns
-      .map(each => {
-        const text = pad(each.column.cell(row), each);
-        return each.column.colorize ? each.column.colorize(row, text) : text;
+      .map(sizedColumn => {
+        const text = pad(sizedColumn.column.cell(row), sizedColumn);
+        return sizedColumn.column.colorize ? sizedColumn.column.colorize(row, text) : text;
       })
       .join(GAP),
   );

@@ -1,7 +1,7 @@
 // Defines the `backup` subcommands and their flags.
 
 import type { Command } from 'commander';
-import { type DefineCommand, DRY_RUN_OPTION, hideTargetOptions } from './define.ts';
+import { type DefineCommand, DRY_RUN_OPTION, hideClusterSelectionOptions } from './define.ts';
 
 export function addBackupCommands(program: Command, define: DefineCommand): void {
   const backup = program
@@ -25,5 +25,5 @@ export function addBackupCommands(program: Command, define: DefineCommand): void
     'Check every file of a backup against its manifest.',
     () => import('../commands/backup/verify.ts'),
   ).argument('<backup>', 'directory of the backup');
-  for (const command of backup.commands) if (command.name() !== 'create') hideTargetOptions(command);
+  for (const command of backup.commands) if (command.name() !== 'create') hideClusterSelectionOptions(command);
 }

@@ -21,15 +21,16 @@ export type DefineCommand = <O extends CommonCliOptions>(
 export const DRY_RUN_OPTION = ['--dry-run', 'show what would happen, and do nothing'] as const;
 
 /** Hides --url and --ca, for commands that only work on a local directory. */
-export function hideRemoteOptions(command: Command): void {
-  for (const option of command.options) if (isRemoteOption(option)) option.hidden = true;
+export function hideRemoteClusterOptions(command: Command): void {
+  for (const option of command.options) if (isRemoteClusterOption(option)) option.hidden = true;
 }
 
-export function isRemoteOption({ long }: Option): boolean {
+export function isRemoteClusterOption({ long }: Option): boolean {
   return long === '--url' || long === '--ca';
 }
 
 /** Hides --url, --ca and --data, for commands that only work on files. */
-export function hideTargetOptions(command: Command): void {
-  for (const option of command.options) if (isRemoteOption(option) || option.long === '--data') option.hidden = true;
+export function hideClusterSelectionOptions(command: Command): void {
+  for (const option of command.options)
+    if (isRemoteClusterOption(option) || option.long === '--data') option.hidden = true;
 }

@@ -2,7 +2,7 @@
 
 import { CONSISTENCY_LEVELS, MAX_REPLICAS, MIN_REPLICAS, TLS_MODES } from '@understudy/core/cluster';
 import { type Command, Option } from 'commander';
-import { type DefineCommand, DRY_RUN_OPTION, hideRemoteOptions } from './define.ts';
+import { type DefineCommand, DRY_RUN_OPTION, hideRemoteClusterOptions } from './define.ts';
 
 /** Adds `up`, `switch`, `down` and `destroy`. */
 
@@ -48,8 +48,8 @@ export function addLifecycleCommands(program: Command, define: DefineCommand): v
     .option('--at <time>', "the moment in the archive: '2026-12-17 15:04:05', 10m-ago, an LSN (default: the newest)")
     .option('--detach', 'return when the cluster is healthy, and leave it running')
     .addOption(new Option('--background').hideHelp());
-  hideRemoteOptions(up);
-  hideRemoteOptions(
+  hideRemoteClusterOptions(up);
+  hideRemoteClusterOptions(
     define(
       program,
       'switch',
@@ -59,10 +59,10 @@ export function addLifecycleCommands(program: Command, define: DefineCommand): v
       .option('--accept-data-loss', 'if that server is lost: continue with the data received so far')
       .option(...DRY_RUN_OPTION),
   );
-  hideRemoteOptions(
+  hideRemoteClusterOptions(
     define(program, 'down', 'Stop the cluster cleanly.', () => import('../commands/down.ts')).option(...DRY_RUN_OPTION),
   );
-  hideRemoteOptions(
+  hideRemoteClusterOptions(
     define(program, 'destroy', 'Stop the cluster and delete all its data.', () => import('../commands/destroy.ts'))
       .option('--yes', 'really delete')
       .option(...DRY_RUN_OPTION),
@@ -112,5 +112,5 @@ again. The current data is kept, and the command says where.`,
       'after',
       `${timeHelp}\n\nThe copy has its own ports and passwords. Nothing that you do there affects the cluster.`,
     );
-  for (const command of [restore, fork]) hideRemoteOptions(command);
+  for (const command of [restore, fork]) hideRemoteClusterOptions(command);
 }

@@ -1,4 +1,5 @@
-// Defines the commands for multi-machine clusters: the long-running `member` and `proxy` services, and the commands that set up the machines.
+// Defines the commands for multi-machine clusters: the long-running `member` and `proxy` services, and the commands
+// that set up the machines.
 
 import { CONSISTENCY_LEVELS, TLS_MODES } from '@understudy/core/cluster';
 import { type Command, Option } from 'commander';
@@ -8,8 +9,8 @@ import {
   type CommandLoader,
   type DefineCommand,
   DRY_RUN_OPTION,
-  hideRemoteOptions,
-  hideTargetOptions,
+  hideClusterSelectionOptions,
+  hideRemoteClusterOptions,
 } from './define.ts';
 
 /** Adds `member`, `proxy`, `adopt`, `init`, `machine` and `config`. */
@@ -84,7 +85,7 @@ export function addMultiMachineCommands(program: Command, define: DefineCommand)
       'a superuser of the server (default: postgres); it logs in through the Unix socket, or with the password in PGPASSWORD',
     )
     .option('--dry-run', 'show what would be done and what prevents it, and do nothing');
-  hideRemoteOptions(adopt);
+  hideRemoteClusterOptions(adopt);
   const init = define(
     program,
     'init',
@@ -115,7 +116,7 @@ export function addMultiMachineCommands(program: Command, define: DefineCommand)
       'start the new cluster with the data of an archive: a directory on the first member, or s3://bucket/prefix',
     )
     .option('--at <time>', 'with --from: the moment to restore, such as 10m-ago (default: latest)');
-  hideTargetOptions(init);
+  hideClusterSelectionOptions(init);
   addMachineSubcommands(program, define);
   const config = program.command('config').description('Print configuration files.');
   define(
@@ -137,7 +138,7 @@ function addMachineSubcommands(program: Command, define: DefineCommand): void {
       'directory with the files that `understudy init` wrote for this machine',
       '/etc/understudy',
     );
-    hideTargetOptions(command);
+    hideClusterSelectionOptions(command);
     return command;
   };
   defineSubcommand(

@@ -11,12 +11,12 @@ export function addOperationCommands(program: Command, define: DefineCommand): v
     replica,
     'add',
     'Add a replica. The primary keeps working while it is copied.',
-    operation('buildAddReplicaOperation'),
+    createOperationLoader('buildAddReplicaOperation'),
   )
     .option('--follows <id>', 'make a cascading replica, which streams from this member instead of the primary')
     .option('--delay <time>', 'make a delayed replica, which applies each change this much later, e.g. 1h')
     .option(...DRY_RUN_OPTION);
-  define(replica, 'remove', 'Remove a replica and its data.', operation('buildRemoveReplicaOperation'))
+  define(replica, 'remove', 'Remove a replica and its data.', createOperationLoader('buildRemoveReplicaOperation'))
     .argument('<id>', 'the member, e.g. n3')
     .option('--yes', yesHelp)
     .option(...DRY_RUN_OPTION);
@@ -24,7 +24,7 @@ export function addOperationCommands(program: Command, define: DefineCommand): v
     program,
     'switchover',
     'Make another member the primary. Clients wait for a moment.',
-    operation('buildSwitchoverOperation'),
+    createOperationLoader('buildSwitchoverOperation'),
   )
     .option('--to <id>', 'the new primary (default: the best replica)')
     .option('--yes', yesHelp)
@@ -33,7 +33,7 @@ export function addOperationCommands(program: Command, define: DefineCommand): v
     program,
     'failover',
     'Promote a replica now, even if the primary does not respond.',
-    operation('buildFailoverOperation'),
+    createOperationLoader('buildFailoverOperation'),
   )
     .option('--to <id>', 'the new primary (default: the replica with the newest data)')
     .option('--accept-data-loss', 'promote even if acknowledged writes would be lost')
@@ -43,7 +43,7 @@ export function addOperationCommands(program: Command, define: DefineCommand): v
     program,
     'restart',
     'Restart the servers whose settings need it, one at a time. The primary is last, after a switchover.',
-    operation('buildRestartOperation'),
+    createOperationLoader('buildRestartOperation'),
   )
     .argument('[member]', 'restart only this member, e.g. n2')
     .option('--all', 'restart every server')
@@ -53,7 +53,7 @@ export function addOperationCommands(program: Command, define: DefineCommand): v
     program,
     'upgrade',
     'Restart the servers one at a time to use the minor version of PostgreSQL that is now installed.',
-    operation('buildUpgradeOperation'),
+    createOperationLoader('buildUpgradeOperation'),
   )
     .option('--yes', yesHelp)
     .option(...DRY_RUN_OPTION);
@@ -61,7 +61,7 @@ export function addOperationCommands(program: Command, define: DefineCommand): v
     program,
     'move',
     'Replace a member with one on another machine, then remove it.',
-    operation('buildMoveMemberOperation'),
+    createOperationLoader('buildMoveMemberOperation'),
   )
     .argument('<from>', 'the member to replace, e.g. n3')
     .argument('<to>', 'the member that you started on the other machine, e.g. n4')
@@ -71,7 +71,7 @@ export function addOperationCommands(program: Command, define: DefineCommand): v
     program,
     'release',
     'Stop managing the servers. PostgreSQL keeps running; on one machine, only the adopted server is kept.',
-    operation('buildReleaseServersOperation'),
+    createOperationLoader('buildStopManagingServersOperation'),
   )
     .option('--yes', yesHelp)
     .option(...DRY_RUN_OPTION);
@@ -79,7 +79,7 @@ export function addOperationCommands(program: Command, define: DefineCommand): v
     program,
     'promote',
     'Promote a standby cluster, so that it takes writes. Refuses if writes of its source could be missing.',
-    operation('buildPromoteOperation'),
+    createOperationLoader('buildPromoteOperation'),
   )
     .option('--accept-data-loss', 'promote even if the last writes of a lost source may be missing')
     .option('--split', 'promote even while the source takes writes; you then have two different clusters')
@@ -98,15 +98,15 @@ export function addOperationCommands(program: Command, define: DefineCommand): v
     program,
     'pause',
     'Stop all automatic actions, such as failover and repair.',
-    operation('buildPauseOperation'),
+    createOperationLoader('buildPauseOperation'),
   ).option(...DRY_RUN_OPTION);
-  define(program, 'resume', 'Allow automatic actions again.', operation('buildResumeOperation')).option(
+  define(program, 'resume', 'Allow automatic actions again.', createOperationLoader('buildResumeOperation')).option(
     ...DRY_RUN_OPTION,
   );
 }
 
 /** Returns the loader of a command that only sends one request to the cluster's API. */
-function operation(name: keyof typeof import('../client/operations.ts')): CommandLoader<OperationOptions> {
+function createOperationLoader(name: keyof typeof import('../client/operations.ts')): CommandLoader<OperationOptions> {
   return async () => {
     const [{ runOperation }, operations] = await Promise.all([
       import('../client/run-operation.ts'),

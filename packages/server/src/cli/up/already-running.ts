@@ -24,8 +24,11 @@ const LISTEN_TIMEOUT_MS = 120_000;
 const POLL_INTERVAL_MS = 100;
 const ADD_REPLICA_TIMEOUT_MS = 3_600_000;
 
-/** Adds replicas if --replicas asks for more than exist, and prints how to connect. With --detach, waits for the cluster to become healthy before printing. Throws `needs-restart` or `timed-out`. */
-export async function attachToRunningCluster(
+/**
+ * Adds replicas if --replicas asks for more than exist, and prints how to connect. With --detach, waits for the cluster
+ * to become healthy before printing. Throws `needs-restart` or `timed-out`.
+ */
+export async function handleAlreadyRunningCluster(
   directory: string,
   loadedSettings: LoadedSettings,
   context: CommandContext,
@@ -59,7 +62,10 @@ async function waitUntilHealthyOrStalled(client: ApiClient): Promise<void> {
   }
 }
 
-/** Throws `needs-restart` if a flag changes a setting that takes effect only when the cluster starts. Without this check, the flag would be silently ignored. */
+/**
+ * Throws `needs-restart` if a flag changes a setting that takes effect only when the cluster starts. Without this
+ * check, the flag would be silently ignored.
+ */
 function requireNoRestartNeeded(
   { settings, sources }: LoadedSettings,
   directory: string,
@@ -72,8 +78,12 @@ function requireNoRestartNeeded(
       key: 'backups.to',
       isUnchanged: (resolveArchiveSpec(archive, settings)?.to ?? null) === (archive?.to ?? null),
     },
-    { option: '--durability', key: 'durability', isSame: durabilityFromSettings(settings).mode === durability.mode },
-    { option: '--host', key: 'host', isSame: settings.host === router.host },
+    {
+      option: '--durability',
+      key: 'durability',
+      isUnchanged: durabilityFromSettings(settings).mode === durability.mode,
+    },
+    { option: '--host', key: 'host', isUnchanged: settings.host === router.host },
   ];
   const changed = options.find(({ key, isUnchanged }) => sources.get(key) === 'flag' && !isUnchanged);
   if (changed) throw new UnderstudyError('needs-restart', { path: directory, option: changed.option });

@@ -6,13 +6,13 @@ import type { ErrorBody, StatusDocument } from '../../api/types.ts';
 import type { ProgressEvent } from '../../cluster-dir/progress.ts';
 
 /** A message from the detached supervisor to its parent command. */
-export type BackgroundMessage =
+export type DetachedSupervisorMessage =
   | { readonly kind: 'progress'; readonly event: ProgressEvent }
   | { readonly kind: 'healthy'; readonly status: StatusDocument }
   | { readonly kind: 'failed'; readonly error: ErrorBody };
 
 type OutgoingMessage =
-  | Exclude<BackgroundMessage, { kind: 'failed' }>
+  | Exclude<DetachedSupervisorMessage, { kind: 'failed' }>
   | { readonly kind: 'failed'; readonly error: unknown };
 
 /** Resolves once the message has been sent. Does nothing if the parent command has disconnected. */

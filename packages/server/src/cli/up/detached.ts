@@ -1,4 +1,5 @@
-// `up --detach`: starts the supervisor as a background process and waits until the cluster is healthy. The supervisor runs inside a shell loop, which restarts the supervisor if it is killed.
+// `up --detach`: starts the supervisor as a background process and waits until the cluster is healthy. The supervisor
+// runs inside a shell loop, which restarts the supervisor if it is killed.
 
 import { type ChildProcess, fork, spawn } from 'node:child_process';
 import { closeSync, existsSync, openSync, readdirSync, readFileSync, rmdirSync, rmSync } from 'node:fs';
@@ -10,14 +11,21 @@ import { fetchConnectionInfo, printConnectionInfo } from '../client/connection-i
 import { createLocalClient, inspectLocalCluster } from '../client/target.ts';
 import type { CommandContext } from '../context/command-context.ts';
 import { createProgressView, type ProgressView } from '../output/progress-view.ts';
-import { type BackgroundMessage, deserializeError } from './background-messages.ts';
+import { type DetachedSupervisorMessage, deserializeError } from './background-messages.ts';
 
-/** How long the supervisor may go without sending any message. This does not limit the total startup time: a working supervisor keeps reporting progress, and applies its own timeout. */
+/**
+ * How long the supervisor may go without sending any message. This does not limit the total startup time: a working
+ * supervisor keeps reporting progress, and applies its own timeout.
+ */
 const INACTIVITY_TIMEOUT_MS = 180_000;
 /** Number of log lines shown when the supervisor dies. */
 const LOG_TAIL_LINES = 15;
 
-/** Starts a supervisor in a separate process and returns when the cluster is healthy. `args` is the supervisor's command line, and defaults to the arguments of this process. Throws the error that the supervisor reports, or `supervisor-failed`. */
+/**
+ * Starts a supervisor in a separate process and returns when the cluster is healthy. `args` is the supervisor's command
+ * line, and defaults to the arguments of this process. Throws the error that the supervisor reports, or
+ * `supervisor-failed`.
+ */
 export async function startDetached(
   directory: string,
   context: CommandContext,
@@ -47,9 +55,12 @@ export async function startDetached(
 }
 
 /**
- * A shell loop that runs the supervisor, and restarts the supervisor if it is killed, for example by the OOM killer. A supervisor that exits by itself or on request (SIGINT, SIGTERM) is not restarted. After a kill, up to five starts are attempted, because resources of the old process, such as a port, may still be in use.
+ * A shell loop that runs the supervisor, and restarts the supervisor if it is killed, for example by the OOM killer. A
+ * supervisor that exits by itself or on request (SIGINT, SIGTERM) is not restarted. After a kill, up to five starts are
+ * attempted, because resources of the old process, such as a port, may still be in use.
  *
- * A shell is used because it needs almost no memory, so the OOM killer is unlikely to choose it. Restarted supervisors have no IPC channel to the original command.
+ * A shell is used because it needs almost no memory, so the OOM killer is unlikely to choose it. Restarted supervisors
+ * have no IPC channel to the original command.
  */
 const RESTART_SCRIPT = `"$@"; code=$?; tries=0
 while :; do
@@ -62,7 +73,10 @@ while :; do
 done
 exit "$code"`;
 
-/** Spawns the supervisor with `commandLine`, minus --detach and --json. The supervisor runs in a new session, so that it survives when the terminal is closed. */
+/**
+ * Spawns the supervisor with `commandLine`, minus --detach and --json. The supervisor runs in a new session, so that it
+ * survives when the terminal is closed.
+ */
 function spawnSupervisor(commandLine: readonly string[], logFile: string): ChildProcess {
   const args = commandLine.filter(argument => argument !== '--detach' && argument !== '--json');
   const program = [process.argv[1]!, ...args, '--background'];
@@ -94,7 +108,7 @@ function waitUntilHealthy(child: ChildProcess, view: ProgressView, logFile: stri
       child.removeAllListeners();
       resolveOrReject();
     };
-    child.on('message', (message: BackgroundMessage) => {
+    child.on('message', (message: DetachedSupervisorMessage) => {
       switch (message.kind) {
         case 'progress':
           timer.refresh();
@@ -127,7 +141,10 @@ function createExitError(code: number | null, signal: string | null, logFile: st
   });
 }
 
-/** Cleans up after a failed start: if no cluster was created, removes the log directory. The log is not needed, because the supervisor has reported its error over IPC. */
+/**
+ * Cleans up after a failed start: if no cluster was created, removes the log directory. The log is not needed, because
+ * the supervisor has reported its error over IPC.
+ */
 function removeUnusedLog(paths: ClusterPaths): void {
   if (existsSync(paths.marker)) return;
   rmSync(paths.log, { recursive: true, force: true });

@@ -30,7 +30,10 @@ export interface ForegroundOptions {
   readonly reloadSettings: () => LoadedSettings;
 }
 
-/** Runs the cluster until it is stopped. If `understudy restore` stopped the cluster, starts it again. Throws if the cluster cannot start. */
+/**
+ * Runs the cluster until it is stopped. If `understudy restore` stopped the cluster, starts it again. Throws if the
+ * cluster cannot start.
+ */
 export async function runForeground(
   loadedSettings: LoadedSettings,
   directory: string,
@@ -49,7 +52,10 @@ export async function runForeground(
     });
 }
 
-/** Reloads the settings. If the configuration file has become unreadable, returns the previous settings, so that the cluster still restarts. */
+/**
+ * Reloads the settings. If the configuration file has become unreadable, returns the previous settings, so that the
+ * cluster still restarts.
+ */
 function tryReloadSettings(previousSettings: LoadedSettings, { reloadSettings }: ForegroundOptions): LoadedSettings {
   try {
     return reloadSettings();
@@ -114,7 +120,10 @@ async function runSupervisorOnce({
   }
 }
 
-/** Starts tracing if the OpenTelemetry environment variables enable it. The OpenTelemetry library is loaded only in that case. Returns a function that stops tracing. */
+/**
+ * Starts tracing if the OpenTelemetry environment variables enable it. The OpenTelemetry library is loaded only in that
+ * case. Returns a function that stops tracing.
+ */
 async function startTracing(
   { operator }: Supervisor,
   { logLevel, logFormat }: Settings,
@@ -132,7 +141,10 @@ async function startTracing(
   });
 }
 
-/** Waits until the cluster is healthy. Then prints the connection details or, in a detached supervisor, notifies the parent command. Finally starts logging the cluster's events. */
+/**
+ * Waits until the cluster is healthy. Then prints the connection details or, in a detached supervisor, notifies the
+ * parent command. Finally starts logging the cluster's events.
+ */
 async function announceWhenHealthy(
   supervisor: Supervisor,
   settings: Settings,

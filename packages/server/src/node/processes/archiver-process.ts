@@ -1,4 +1,5 @@
-// Controls the archiver child process from its parent: starts the archiver, sends it the current primary and replicas, and receives its status.
+// Controls the archiver child process from its parent: starts the archiver, sends it the current primary and replicas,
+// and receives its status.
 
 import { join } from 'node:path';
 import type { ArchiveStatus } from '@understudy/core/archive';
@@ -43,7 +44,8 @@ export class ArchiverProcess {
       programPath: 'archive/main',
       logFile: join(options.logDirectory, 'archive.log'),
       onStart: link => this.#onStart(link),
-      // Nothing to do: `SupervisedProcess` restarts the archiver, which resumes its work. Repeated failures show up in the archive status.
+      // Nothing to do: `SupervisedProcess` restarts the archiver, which resumes its work. Repeated failures show up in
+      // the archive status.
       onExit: () => undefined,
     });
   }

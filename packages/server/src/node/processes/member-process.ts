@@ -1,4 +1,5 @@
-// Controls a member's agent process from its parent: starts the agent, gives it access to the cluster state store over IPC, and forwards control messages.
+// Controls a member's agent process from its parent: starts the agent, gives it access to the cluster state store over
+// IPC, and forwards control messages.
 
 import { join } from 'node:path';
 import type { MemberSpec, PostgresSettings, Store, UnsavedEvent } from '@understudy/core/cluster';
@@ -15,13 +16,19 @@ export interface MemberProcessOptions {
   readonly store: Store;
   readonly logDirectory: string;
   readonly onEvent: (event: UnsavedEvent) => void;
-  /** Called when the agent has stopped managing its PostgreSQL server because of `understudy release`. The server keeps running. */
+  /**
+   * Called when the agent has stopped managing its PostgreSQL server because of `understudy release`. The server keeps
+   * running.
+   */
   readonly onReleased: () => void;
   /** Called when the agent exits unexpectedly. */
   readonly onAgentExit: () => void;
 }
 
-/** Runs the agent process of one member, and restarts the agent whenever it dies. PostgreSQL keeps running in the meantime, and the new agent attaches to the running postmaster. */
+/**
+ * Runs the agent process of one member, and restarts the agent whenever it dies. PostgreSQL keeps running in the
+ * meantime, and the new agent attaches to the running postmaster.
+ */
 export class MemberProcess {
   readonly #options: MemberProcessOptions;
   readonly #child: SupervisedProcess;
@@ -40,7 +47,7 @@ export class MemberProcess {
       onExit: cause => {
         onAgentExit();
         onEvent(
-          createEventDraft('agent-exited', spec.id, `The agent of ${spec.id} exited (${cause}), and is restarting.`),
+          createUnsavedEvent('agent-exited', spec.id, `The agent of ${spec.id} exited (${cause}), and is restarting.`),
         );
       },
     });
@@ -62,7 +69,9 @@ export class MemberProcess {
     this.#controlChannel?.send({ kind: 'settings', postgres } satisfies MessageToAgent);
   }
 
-  /** Sends new passwords for Understudy's roles to the running agent, and keeps them for when the agent is restarted. */
+  /**
+   * Sends new passwords for Understudy's roles to the running agent, and keeps them for when the agent is restarted.
+   */
   setCredentials(credentials: AgentOptions['credentials']): void {
     this.#agentOptions = { ...this.#agentOptions, credentials };
     this.#controlChannel?.send({ kind: 'credentials', credentials } satisfies MessageToAgent);
@@ -100,9 +109,10 @@ export class MemberProcess {
           onReleased();
           return;
         case 'failed':
-          onEvent(createEventDraft('alarm', spec.id, received.message));
+          onEvent(createUnsavedEvent('alarm', spec.id, received.message));
           return;
-        // These messages need no handling. To detect that a member was removed, the parent watches the cluster state instead.
+        // These messages need no handling. To detect that a member was removed, the parent watches the cluster state
+        // instead.
         case 'left':
         case 'stopped':
           return;
@@ -112,7 +122,7 @@ export class MemberProcess {
     });
     serveStore(store, openChannel(link, 'store'));
     control.send({ kind: 'begin', options: this.#agentOptions } satisfies MessageToAgent);
-    onEvent(createEventDraft('agent-started', spec.id, `The agent of ${spec.id} started (process ${pid}).`));
+    onEvent(createUnsavedEvent('agent-started', spec.id, `The agent of ${spec.id} started (process ${pid}).`));
   }
 }
 
@@ -120,7 +130,7 @@ export class MemberProcess {
  * Creates an event for the event log, with the current time. Its election term is null and its `inputs` (the data
  * behind a decision) are empty.
  */
-export function createEventDraft(
+export function createUnsavedEvent(
   kind: UnsavedEvent['kind'],
   member: UnsavedEvent['member'],
   message: string,

@@ -1,4 +1,5 @@
-// Controls the proxy child process, which runs the router, from its parent: starts the proxy, gives it access to the cluster state store over IPC, forwards reloads, and receives its statistics.
+// Controls the proxy child process, which runs the router, from its parent: starts the proxy, gives it access to the
+// cluster state store over IPC, forwards reloads, and receives its statistics.
 
 import { join } from 'node:path';
 import { type FailoverConfig, type Store, UnderstudyError, type UnsavedEvent } from '@understudy/core/cluster';
@@ -10,7 +11,7 @@ import type { ProxyStats } from '../../proxy/proxy-stats.ts';
 import { type IpcLink, openChannel } from '../../store/link.ts';
 import { notifyListeners } from '../../store/listeners.ts';
 import { serveStore } from '../../store/serve.ts';
-import { createEventDraft } from './member-process.ts';
+import { createUnsavedEvent } from './member-process.ts';
 import { FIRST_INHERITED_FD, SupervisedProcess } from './supervised-process.ts';
 
 const STOP_TIMEOUT_MS = 5000;
@@ -41,7 +42,10 @@ export class ProxyProcess {
   readonly #options: ProxyProcessOptions;
   readonly #child: SupervisedProcess;
   #proxyOptions: ProxyOptions;
-  /** Resolves when the proxy first listens. Rejects with `supervisor-failed` if the proxy fails, exits or is stopped before it listens. */
+  /**
+   * Resolves when the proxy first listens. Rejects with `supervisor-failed` if the proxy fails, exits or is stopped
+   * before it listens.
+   */
   readonly listening: Promise<void>;
   #listeningResolvers: { resolve: () => void; reject: (error: Error) => void } | null = null;
   #controlChannel: IpcLink | null = null;
@@ -66,7 +70,7 @@ export class ProxyProcess {
         this.#stats = null;
         this.#isListening = false;
         this.#rejectListening(`the router ended (${cause})`);
-        options.onEvent(createEventDraft('router-warning', null, `The proxy exited (${cause}), and is restarting.`));
+        options.onEvent(createUnsavedEvent('router-warning', null, `The proxy exited (${cause}), and is restarting.`));
       },
     });
   }
@@ -89,7 +93,10 @@ export class ProxyProcess {
     this.#controlChannel?.send({ kind: 'view-confirmed', atNs } satisfies MessageToProxy);
   }
 
-  /** Sends new options to the running proxy, and keeps them for when the proxy is restarted. Changes to the address, the number of workers and the router's login are ignored. */
+  /**
+   * Sends new options to the running proxy, and keeps them for when the proxy is restarted. Changes to the address, the
+   * number of workers and the router's login are ignored.
+   */
   reload(options: ProxyOptions): void {
     this.#proxyOptions = {
       ...options,
@@ -176,11 +183,13 @@ export class ProxyProcess {
         onDrained(message.intentId);
         return;
       case 'reload-failed':
-        onEvent(createEventDraft('router-warning', null, `The router keeps its previous settings: ${message.message}`));
+        onEvent(
+          createUnsavedEvent('router-warning', null, `The router keeps its previous settings: ${message.message}`),
+        );
         return;
       case 'failed':
         this.#rejectListening(message.message);
-        onEvent(createEventDraft('router-warning', null, message.message));
+        onEvent(createUnsavedEvent('router-warning', null, message.message));
         return;
       default:
         message satisfies never;

@@ -6,7 +6,7 @@ import { createWriteStream, renameSync, statSync, type WriteStream } from 'node:
 import { fileURLToPath } from 'node:url';
 import { programUrl } from '../../program-url.ts';
 import type { IpcLink } from '../../store/link.ts';
-import { linkToChild } from '../../store/process-link.ts';
+import { createLinkToChild } from '../../store/process-link.ts';
 
 const MIN_BACKOFF_MS = 100;
 const MAX_BACKOFF_MS = 5000;
@@ -25,7 +25,10 @@ export interface SupervisedProcessOptions {
   readonly logFile: string;
   /** Descriptors that the child inherits each time it starts, numbered from {@link FIRST_INHERITED_FD}. */
   readonly inheritedFds?: readonly number[];
-  /** Called each time the child starts. The callback sends the child its options and gives it access to the store over `link`. */
+  /**
+   * Called each time the child starts. The callback sends the child its options and gives it access to the store over
+   * `link`.
+   */
   readonly onStart: (link: IpcLink, pid: number) => void;
   /** Called when the child exits unexpectedly or fails to start. */
   readonly onExit: (cause: string) => void;
@@ -48,7 +51,10 @@ export class SupervisedProcess {
     return this.#process?.pid ?? null;
   }
 
-  /** Disables restarts and waits for the child to exit. The caller must already have asked the child to exit. After `timeoutMs` the child is killed. */
+  /**
+   * Disables restarts and waits for the child to exit. The caller must already have asked the child to exit. After
+   * `timeoutMs` the child is killed.
+   */
   async stop(timeoutMs: number): Promise<void> {
     this.#shouldRestart = false;
     if (this.#restartTimer) clearTimeout(this.#restartTimer);
@@ -74,7 +80,7 @@ export class SupervisedProcess {
     if (!child) return;
     this.#process = child;
     child.once('exit', (code, signal) => handleExit(signal ? `killed by ${signal}` : `exit code ${code}`));
-    this.#options.onStart(linkToChild(child), child.pid!);
+    this.#options.onStart(createLinkToChild(child), child.pid!);
   }
 
   /**
@@ -126,9 +132,11 @@ function openLog(path: string): WriteStream {
 }
 
 /**
- * Returns the path and the Node.js arguments with which to run a program. Normally that is the compiled program. If this process itself runs from TypeScript source, as in tests, it is the program's source file, run with tsx.
+ * Returns the path and the Node.js arguments with which to run a program. Normally that is the compiled program. If
+ * this process itself runs from TypeScript source, as in tests, it is the program's source file, run with tsx.
  *
- * Source maps are not enabled, because reading them takes a fifth of a process's startup time. Stack traces therefore show positions in the compiled code, though with the original function names.
+ * Source maps are not enabled, because reading them takes a fifth of a process's startup time. Stack traces therefore
+ * show positions in the compiled code, though with the original function names.
  */
 function resolveProgram(programPath: string): { path: string; execArgv: string[] } {
   const fromSource = import.meta.url.endsWith('.ts');

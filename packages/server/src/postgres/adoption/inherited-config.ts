@@ -1,8 +1,9 @@
-// Inspects an adopted server (an existing server that Understudy takes over) to find which parts of its configuration future replicas will inherit, and which binaries it runs.
+// Inspects an adopted server (an existing server that Understudy takes over) to find which parts of its configuration
+// future replicas will inherit, and which binaries it runs.
 
 import { readFile } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
-import type { LocalConfigLayout } from '@understudy/core/adoption';
+import type { ConfigFileLayout } from '@understudy/core/adoption';
 import type { Connection } from '../client/connection.ts';
 import type { AdoptionRecord } from '../config/adoption-record.ts';
 
@@ -18,7 +19,7 @@ const FILE_SETTINGS_SQL = `SELECT pg_catalog.lower(name) AS name, setting, seqno
 export async function readInheritedConfig(
   connection: Connection,
   { dataDirectory, configFile, hbaFile }: AdoptionRecord,
-): Promise<LocalConfigLayout> {
+): Promise<ConfigFileLayout> {
   const [rows = []] = await connection.query(FILE_SETTINGS_SQL);
   return {
     fileSettings: Object.fromEntries(rows.map(row => [row['name'] ?? '', row['setting'] ?? ''])),

@@ -1,6 +1,7 @@
-// Before an existing replica is adopted into the cluster, checks that the replica's machine can open a replication connection to the primary.
+// Before an existing replica is adopted into the cluster, checks that the replica's machine can open a replication
+// connection to the primary.
 
-import type { IdentifyPrimaryResult } from '@understudy/core/adoption';
+import type { PrimaryProbeResult } from '@understudy/core/adoption';
 import { parseLsn } from '@understudy/core/cluster';
 import { type Endpoint, withConnection } from '../client/connection.ts';
 import { REPLICATION_ROLE } from '../config/settings.ts';
@@ -12,7 +13,7 @@ const TIMEOUT_MS = 5000;
  * Connects to the primary as the replication role, and returns its system identifier and WAL position. Never rejects: a
  * failure is returned with its reason.
  */
-export async function probePrimary(endpoint: Omit<Endpoint, 'user'>): Promise<IdentifyPrimaryResult> {
+export async function probePrimary(endpoint: Omit<Endpoint, 'user'>): Promise<PrimaryProbeResult> {
   try {
     return await withConnection(
       { ...endpoint, user: REPLICATION_ROLE },

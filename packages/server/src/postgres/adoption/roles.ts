@@ -4,7 +4,11 @@ import type { Connection } from '../client/connection.ts';
 import type { Credentials } from '../client/credentials.ts';
 import { createScramVerifier, ManagedObjectReconciler } from '../instance/managed-roles.ts';
 
-/** Creates or repairs the roles and the database that agents and routers need. Also creates the superuser role for administrators if it is missing, and gives that role a password if it has none. Needs a superuser connection to a primary. */
+/**
+ * Creates or repairs the roles and the database that agents and routers need. Also creates the superuser role for
+ * administrators if it is missing, and gives that role a password if it has none. Needs a superuser connection to a
+ * primary.
+ */
 export async function ensureManagedRoles(connection: Connection, credentials: Credentials): Promise<void> {
   const { superuserRole: name, superuser: password } = credentials;
   const [rows] = await connection.query(`SELECT rolpassword FROM pg_catalog.pg_authid WHERE rolname = '${name}'`);

@@ -10,10 +10,10 @@ import type { AdoptionRecord } from '../config/adoption-record.ts';
 import { withManagedBlock } from '../config/managed-block.ts';
 import { withManagedHbaRules } from '../config/managed-hba.ts';
 import { rewriteFile } from '../config/rewrite-file.ts';
-import { type AdoptedSettings, quoteSetting, type ReplicationSettings } from '../config/settings.ts';
+import { type PreAdoptionSettings, quoteSetting, type ReplicationSettings } from '../config/settings.ts';
 import { type ServerSpec } from '../config/spec.ts';
 import type { ServerLocation } from '../formats/layout.ts';
-import { findConfigErrors } from '../instance/inspect.ts';
+import { findConfigErrors } from '../instance/adoption-inspection.ts';
 import { writeReplicationSettings } from '../instance/replication.ts';
 import { errnoOf } from '../os/errors.ts';
 import { exists } from '../os/files.ts';
@@ -40,8 +40,8 @@ export async function buildAdoptionRecord({
     listenAddresses: settings['listen_addresses'] ?? '',
     socketDirectories: (settings['unix_socket_directories'] ?? '')
       .split(',')
-      .map(each => each.trim().replace(/^"(.*)"$/, '$1'))
-      .filter(each => each !== ''),
+      .map(directory => directory.trim().replace(/^"(.*)"$/, '$1'))
+      .filter(directory => directory !== ''),
     maxWalSenders: Number(settings['max_wal_senders']),
     maxReplicationSlots: Number(settings['max_replication_slots']),
     startFile: autoStartFile,
@@ -58,18 +58,22 @@ async function resolveParentSymlinks(path: string): Promise<string> {
 }
 
 /** Returns the settings that the server had before its adoption and that Understudy's configuration must preserve. */
-export function getAdoptedSettings(record: AdoptionRecord): AdoptedSettings {
+export function getPreAdoptionSettings(record: AdoptionRecord): PreAdoptionSettings {
   const { listenAddresses, socketDirectories, maxWalSenders, maxReplicationSlots } = record;
   return { listenAddresses, socketDirectories, maxWalSenders, maxReplicationSlots };
 }
 
-/** Returns the locations of the server's files. `configFile` is null if postgresql.conf is in the data directory, where PostgreSQL looks by default. */
+/**
+ * Returns the locations of the server's files. `configFile` is null if postgresql.conf is in the data directory, where
+ * PostgreSQL looks by default.
+ */
 export function getServerLocation({ dataDirectory, configFile, hbaFile }: AdoptionRecord): ServerLocation {
   return { dataDirectory, configFile: dirname(configFile) === dataDirectory ? null : configFile, hbaFile };
 }
 
 /**
- * Adds Understudy's settings and HBA rules to a running server's files, and reloads the configuration. The existing lines stay, but Understudy's take precedence. Idempotent.
+ * Adds Understudy's settings and HBA rules to a running server's files, and reloads the configuration. The existing
+ * lines stay, but Understudy's take precedence. Idempotent.
  *
  * @returns A function that restores the previous files.
  * @throws `adoption-failed` if PostgreSQL finds an error in the result. All files are restored first.

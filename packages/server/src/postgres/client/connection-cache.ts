@@ -7,7 +7,8 @@ import { type Connection, type Endpoint, type OpenedConnection, openConnection }
 /**
  * How a caller obtains its connection:
  *
- * - `fresh` opens a new connection, which also proves that the server accepts connections. The server has to start a backend, which takes 30 ms on systems where mapping memory is slow.
+ * - `fresh` opens a new connection, which also proves that the server accepts connections. The server has to start a
+ *   backend, which takes 30 ms on systems where mapping memory is slow.
  * - `cached` reuses an idle connection, so a query costs only one round trip.
  */
 export type ConnectionCacheMode = 'fresh' | 'cached';
@@ -17,8 +18,12 @@ export type ConnectionCacheMode = 'fresh' | 'cached';
  * open a new connection.
  */
 const MAX_IDLE_CONNECTIONS = 2;
-/** If no connection is idle, a caller waits this long for a busy connection to become free. Waiting is usually faster than connecting. Also, a new login to a replica can block on a catalog lock that was replayed from the primary. If that primary has failed, the lock stays until the replica is promoted. */
-const RELEASE_WAIT_MS = 100;
+/**
+ * If no connection is idle, a caller waits this long for a busy connection to become free. Waiting is usually faster
+ * than connecting. Also, a new login to a replica can block on a catalog lock that was replayed from the primary. If
+ * that primary has failed, the lock stays until the replica is promoted.
+ */
+const BUSY_CONNECTION_WAIT_MS = 100;
 
 /** Keeps connections to one server open between uses. Concurrent callers each get their own connection. */
 export class ConnectionCache {
@@ -27,7 +32,11 @@ export class ConnectionCache {
   #inUseCount = 0;
   readonly #waiters = new Set<() => void>();
 
-  /** Runs the callback `use` on a connection within the timeout. The connection is cached afterwards, unless the callback failed. Throws the same errors as withConnection. A cached connection may have died unnoticed, in which case the call fails and the caller must retry. */
+  /**
+   * Runs the callback `use` on a connection within the timeout. The connection is cached afterwards, unless the
+   * callback failed. Throws the same errors as withConnection. A cached connection may have died unnoticed, in which
+   * case the call fails and the caller must retry.
+   */
   async use<T>(
     endpoint: Endpoint,
     cacheMode: ConnectionCacheMode,
@@ -35,7 +44,7 @@ export class ConnectionCache {
     use: (connection: Connection) => Promise<T>,
   ): Promise<T> {
     const deadlineMs = monotonicMs() + timeoutMs;
-    const cached = cacheMode === 'cached' ? (this.#takeIdle() ?? (await this.#waitForRelease())) : null;
+    const cached = cacheMode === 'cached' ? (this.#takeIdle() ?? (await this.#waitForBusyConnection())) : null;
     const connection = cached ?? (await openConnection(endpoint, { timeoutMs }));
     this.#inUseCount += 1;
     try {
@@ -56,10 +65,10 @@ export class ConnectionCache {
     }
   }
 
-  async #waitForRelease(): Promise<OpenedConnection | null> {
+  async #waitForBusyConnection(): Promise<OpenedConnection | null> {
     if (this.#inUseCount === 0) return null;
     await new Promise<void>(resolve => {
-      const timer = setTimeout(() => wake(), RELEASE_WAIT_MS);
+      const timer = setTimeout(() => wake(), BUSY_CONNECTION_WAIT_MS);
       const wake = (): void => {
         clearTimeout(timer);
         this.#waiters.delete(wake);

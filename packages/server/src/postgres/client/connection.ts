@@ -48,7 +48,11 @@ export interface ConnectionLogin extends Login {
 
 export type QueryRow = Readonly<Record<string, string | null>>;
 
-/** A connection to one server. By default it is a walsender connection to the agent database, for two reasons. Walsenders have their own connection limit (max_wal_senders), which ordinary clients cannot exhaust. Walsenders also accept both SQL and replication commands. All values arrive as text. */
+/**
+ * A connection to one server. By default it is a walsender connection to the agent database, for two reasons.
+ * Walsenders have their own connection limit (max_wal_senders), which ordinary clients cannot exhaust. Walsenders also
+ * accept both SQL and replication commands. All values arrive as text.
+ */
 export interface Connection {
   /** The role and database that the login succeeded with. */
   readonly login: ConnectionLogin;
@@ -76,7 +80,12 @@ export const OBSERVER_APPLICATION_NAME = 'understudy_observer';
 /** Disables type parsing. Callers parse LSNs, 64-bit numbers and times themselves. */
 const RAW_TEXT_TYPES: pg.CustomTypesConfig = { getTypeParser: () => (value: unknown) => value };
 
-/** Opens a new connection, runs `use`, and closes the connection. At the timeout the socket is destroyed, whatever the server is doing. search_path contains only pg_catalog, because any user may have defined functions and operators in `public`. Throws `server-unresponsive`, `connection-refused`, `server-not-accepting`, `authentication-failed` or `query-failed`. */
+/**
+ * Opens a new connection, runs `use`, and closes the connection. At the timeout the socket is destroyed, whatever the
+ * server is doing. search_path contains only pg_catalog, because any user may have defined functions and operators in
+ * `public`. Throws `server-unresponsive`, `connection-refused`, `server-not-accepting`, `authentication-failed` or
+ * `query-failed`.
+ */
 export async function withConnection<T>(
   endpoint: Endpoint,
   options: ConnectionOptions,
@@ -99,7 +108,10 @@ export async function withConnection<T>(
  */
 const LOGIN_DATABASES: readonly string[] = [AGENT_DATABASE, 'postgres', 'template1'];
 
-/** Connects with the first login and database that the server accepts. Throws the same errors as withConnection. If the server rejects all attempts, throws the error of the first attempt, which used the preferred login. */
+/**
+ * Connects with the first login and database that the server accepts. Throws the same errors as withConnection. If the
+ * server rejects all attempts, throws the error of the first attempt, which used the preferred login.
+ */
 export async function openConnection(endpoint: Endpoint, options: ConnectionOptions): Promise<OpenedConnection> {
   const deadlineMs = options.timeoutMs === null ? null : monotonicMs() + options.timeoutMs;
   let firstError: unknown = null;
@@ -145,7 +157,7 @@ class OpenedConnection implements Connection {
     this.#endpoint = endpoint;
     this.login = { user: endpoint.user ?? DEFAULT_SUPERUSER, password: endpoint.password, database };
     this.socket = createPeerAuthSocket(endpoint.peerAccount ?? null);
-    this.client = newClient(endpoint, database, applicationName, this.socket);
+    this.client = createPgClient(endpoint, database, applicationName, this.socket);
     // The error needs no further handling here, because the query in progress, if any, rejects with it.
     this.client.on('error', () => {
       this.#isBroken = true;
@@ -225,7 +237,7 @@ const SUPERUSER_SESSION_SETTINGS = [
   'log_min_duration_statement=-1',
 ];
 
-function newClient(endpoint: Endpoint, database: string, applicationName: string, socket: Socket): pg.Client {
+function createPgClient(endpoint: Endpoint, database: string, applicationName: string, socket: Socket): pg.Client {
   const config: pg.ClientConfig & { replication: string } = {
     host: endpoint.host,
     port: endpoint.port,
@@ -234,7 +246,7 @@ function newClient(endpoint: Endpoint, database: string, applicationName: string
     database,
     ssl: endpoint.tls
       ? 'mode' in endpoint.tls
-        ? sourceTlsOptions(endpoint.tls)
+        ? sourceClusterTlsOptions(endpoint.tls)
         : memberTlsOptions(endpoint.tls)
       : false,
     application_name: applicationName,
@@ -262,8 +274,11 @@ function memberTlsOptions({ ca, cert, key }: TlsFilePaths): TlsConnectionOptions
   };
 }
 
-/** Returns the TLS options for connecting to the source of a standby cluster. They behave as libpq does with the same sslmode. */
-function sourceTlsOptions({ mode, rootCert, cert, key }: SourceTlsSettings): TlsConnectionOptions | false {
+/**
+ * Returns the TLS options for connecting to the source of a standby cluster. They behave as libpq does with the same
+ * sslmode.
+ */
+function sourceClusterTlsOptions({ mode, rootCert, cert, key }: SourceTlsSettings): TlsConnectionOptions | false {
   if (mode === 'disable') return false;
   return {
     ...(rootCert === null ? {} : { ca: readFileSync(rootCert, 'utf8') }),

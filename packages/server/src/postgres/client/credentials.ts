@@ -5,7 +5,10 @@ import { AGENT_ROLE } from '@understudy/core/cluster';
 
 /** The generated passwords of a cluster. They are the same on all members, because roles are replicated. */
 export interface Credentials {
-  /** The generated password of the superuser role for administrators. An administrator may have changed the role's password since. */
+  /**
+   * The generated password of the superuser role for administrators. An administrator may have changed the role's
+   * password since.
+   */
   readonly superuser: string;
   /** The name of that superuser: `postgres`, or possibly another name in an adopted cluster. */
   readonly superuserRole: string;
@@ -13,15 +16,28 @@ export interface Credentials {
   readonly replication: string;
   /** The password of `understudy_router`. */
   readonly router: string;
-  /** The password that a standby cluster uses to stream from its source cluster. Defaults to the password of `understudy_replication`. */
+  /**
+   * The password that a standby cluster uses to stream from its source cluster. Defaults to the password of
+   * `understudy_replication`.
+   */
   readonly source?: string;
-  /** The agent role's passwords from the other generations of secrets. Logins try these too, because a replica may not have replayed a password rotation yet. */
+  /**
+   * The agent role's passwords from the other generations of secrets. Logins try these too, because a replica may not
+   * have replayed a password rotation yet.
+   */
   readonly otherAgentPasswords?: readonly string[];
-  /** The passwords that the agent role had before the superuser's password was last rotated. They are used to detect an outdated server: if the agent role there still has one of these passwords, that server has not received the current `superuser` password either. */
-  readonly agentPasswordsBeforeSuperuser?: readonly string[];
+  /**
+   * The passwords that the agent role had before the superuser's password was last rotated. They are used to detect an
+   * outdated server: if the agent role there still has one of these passwords, that server has not received the current
+   * `superuser` password either.
+   */
+  readonly agentPasswordsBeforeSuperuserRotation?: readonly string[];
 }
 
-/** The name of the superuser in a cluster that Understudy created. The role is meant for administrators, and Understudy does not depend on it. */
+/**
+ * The name of the superuser in a cluster that Understudy created. The role is meant for administrators, and Understudy
+ * does not depend on it.
+ */
 export const DEFAULT_SUPERUSER = 'postgres';
 export const ROUTER_ROLE = 'understudy_router';
 export { AGENT_ROLE };
@@ -32,11 +48,18 @@ export const AGENT_DATABASE = 'understudy_agent';
 export interface Login {
   readonly user: string;
   readonly password: string;
-  /** True if the role is a superuser. Its session can then also disable the libraries that role or database settings preload. */
+  /**
+   * True if the role is a superuser. Its session can then also disable the libraries that role or database settings
+   * preload.
+   */
   readonly isSuperuser?: boolean;
 }
 
-/** Returns the agents' login. The password is derived from the superuser, replication and router passwords, so every machine can compute it, even in a cluster created before the agent role existed. The superuser's password alone is not enough to compute it. */
+/**
+ * Returns the agents' login. The password is derived from the superuser, replication and router passwords, so every
+ * machine can compute it, even in a cluster created before the agent role existed. The superuser's password alone is
+ * not enough to compute it.
+ */
 export function agentLogin({ superuser, replication, router }: Credentials): Login {
   const password = createHmac('sha256', JSON.stringify([superuser, replication, router]))
     .update(AGENT_ROLE)
@@ -48,7 +71,8 @@ export function agentLogin({ superuser, replication, router }: Credentials): Log
  * Returns the logins for superuser access to a member's server, in the order in which they are tried:
  *
  * 1. The agent role.
- * 2. The agent role without superuser-only session settings. Monitoring then still works if the role has lost SUPERUSER.
+ * 2. The agent role without superuser-only session settings. Monitoring then still works if the role has lost
+ *    SUPERUSER.
  * 3. The superuser role for administrators, for servers on which the agent role does not exist yet.
  * 4. The agent role with its passwords from before or after a rotation.
  */

@@ -4,7 +4,7 @@ import { readFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { Account } from '../os/account.ts';
 import { errnoOf } from '../os/errors.ts';
-import { makePrivateDirectory, restrictMode, writeFileAtomically } from '../os/files.ts';
+import { makePrivateDirectory, restrictPermissions, writeFileAtomically } from '../os/files.ts';
 
 /** The paths of the CA certificate, the machine's certificate and its key, in PEM format. */
 export interface TlsFilePaths {
@@ -18,7 +18,10 @@ export function tlsFilePaths(directory: string): TlsFilePaths {
   return { ca: join(directory, 'ca.crt'), cert: join(directory, 'machine.crt'), key: join(directory, 'machine.key') };
 }
 
-/** Copies the TLS files into a directory that only PostgreSQL's operating-system account can read. The copy is needed because PostgreSQL rejects a key file that another account owns. Returns true if a file changed. */
+/**
+ * Copies the TLS files into a directory that only PostgreSQL's operating-system account can read. The copy is needed
+ * because PostgreSQL rejects a key file that another account owns. Returns true if a file changed.
+ */
 export async function installTlsFiles(
   account: Account | null,
   sources: TlsFilePaths,
@@ -27,14 +30,15 @@ export async function installTlsFiles(
   await makePrivateDirectory(account, directory);
   const targets = tlsFilePaths(directory);
   let changed = false;
-  // Write the key last. If the server reloads before the key is written, it finds that the certificate and the key do not match, and keeps using the previous pair.
+  // Write the key last. If the server reloads before the key is written, it finds that the certificate and the key do
+  // not match, and keeps using the previous pair.
   for (const fileKind of ['ca', 'cert', 'key'] as const) {
     const text = await readFile(sources[fileKind], 'utf8');
     if (text === (await readIfExists(targets[fileKind]))) continue;
     await writeFileAtomically(account, targets[fileKind], text);
     changed = true;
   }
-  await restrictMode(targets.key, 0o600);
+  await restrictPermissions(targets.key, 0o600);
   return changed;
 }
 

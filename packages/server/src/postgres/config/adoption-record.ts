@@ -10,7 +10,10 @@ import type { Account } from '../os/account.ts';
 import { errnoOf } from '../os/errors.ts';
 import { writeFileAtomically } from '../os/files.ts';
 
-/** The file locations and original configuration of an adopted server. The record is written to the member directory before Understudy first changes the server, and is kept until `understudy release`. */
+/**
+ * The file locations and original configuration of an adopted server. The record is written to the member directory
+ * before Understudy first changes the server, and is kept until `understudy release`.
+ */
 export interface AdoptionRecord {
   readonly schema: 1;
   readonly dataDirectory: string;

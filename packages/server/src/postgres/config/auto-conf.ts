@@ -3,7 +3,10 @@
 
 import { quoteSetting } from './settings.ts';
 
-/** These settings are not restored to their values from before the adoption, because the old values refer to servers that may have changed roles since. `understudy release` computes new values instead. */
+/**
+ * These settings are not restored to their values from before the adoption, because the old values refer to servers
+ * that may have changed roles since. `understudy release` computes new values instead.
+ */
 const REPLICATION_SETTINGS: ReadonlySet<string> = new Set([
   'primary_conninfo',
   'primary_slot_name',
@@ -26,7 +29,7 @@ function parseSettingName(line: string): string | null {
  * 2. The lines of `originalText` that the adoption removed, except replication settings.
  * 3. `settings`, which override both.
  */
-export function renderUnmanagedAutoConf(
+export function renderAutoConfForUnmanagedServer(
   currentText: string,
   originalText: string,
   settings: ReadonlyMap<string, string>,

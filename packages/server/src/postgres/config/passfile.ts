@@ -1,6 +1,10 @@
-// Manages the password file that a replica's walreceiver authenticates with. The file is named after the application_name, and is stored outside the data directory.
+// Manages the password file that a replica's walreceiver authenticates with. The file is named after the
+// application_name, and is stored outside the data directory.
 //
-// Deleting the file guarantees that the replica cannot reconnect to its upstream. Clearing primary_conninfo is not enough, because a startup process that has not reloaded yet may launch one more walreceiver. Without the file, that walreceiver cannot authenticate. The replica connects to its next upstream under another application_name, so the deleted file never reappears.
+// Deleting the file guarantees that the replica cannot reconnect to its upstream. Clearing primary_conninfo is not
+// enough, because a startup process that has not reloaded yet may launch one more walreceiver. Without the file, that
+// walreceiver cannot authenticate. The replica connects to its next upstream under another application_name, so the
+// deleted file never reappears.
 
 import { existsSync, lchownSync, mkdirSync, readdirSync, readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
@@ -30,7 +34,10 @@ export function writePassfile(
   replaceFileWithoutFsync(account, path, formatPassfileLine(password));
 }
 
-/** Updates the password if the file exists. This function must never recreate a deleted file. It is synchronous, as is removePassfiles, so no deletion can happen between the check and the write. */
+/**
+ * Updates the password if the file exists. This function must never recreate a deleted file. It is synchronous, as is
+ * removePassfiles, so no deletion can happen between the check and the write.
+ */
 export function updatePassfile(account: Account | null, path: string, password: string): void {
   if (existsSync(path) && readFileSync(path, 'utf8') !== formatPassfileLine(password))
     replaceFileWithoutFsync(account, path, formatPassfileLine(password));

@@ -1,4 +1,5 @@
-// Computes the settings that PostgreSQL needs in order to recover a given data directory. For example, limits such as max_connections must be at least as high as on the primary that wrote the WAL.
+// Computes the settings that PostgreSQL needs in order to recover a given data directory. For example, limits such as
+// max_connections must be at least as high as on the primary that wrote the WAL.
 
 import { readdir, readFile } from 'node:fs/promises';
 import { join } from 'node:path';
@@ -15,8 +16,12 @@ const TIMEOUT_MS = 10_000;
 /** PostgreSQL versions before 14.5 neither have nor need allow_in_place_tablespaces. */
 const MIN_IN_PLACE_TABLESPACES_VERSION = 140_005;
 
-/** Returns a command-line argument for each hot standby limit, such as max_connections, that is configured lower on this replica than on the primary (CheckRequiredParameterValues in xlogrecovery.c). The argument sets the primary's value, and overrides every configuration file. The configured values are read with `postgres -C`. */
-export async function computeStandbyLimitArgs(spec: ServerSpec): Promise<readonly string[]> {
+/**
+ * Returns a command-line argument for each hot standby limit, such as max_connections, that is configured lower on this
+ * replica than on the primary (CheckRequiredParameterValues in xlogrecovery.c). The argument sets the primary's value,
+ * and overrides every configuration file. The configured values are read with `postgres -C`.
+ */
+export async function computeHotStandbyLimitArgs(spec: ServerSpec): Promise<readonly string[]> {
   const { requiredStandbySettings } = await readControlFile(spec.paths.dataDirectory);
   if (requiredStandbySettings === null || (await areDefaultsSufficient(spec, requiredStandbySettings))) return [];
   const args = await Promise.all(
@@ -30,9 +35,11 @@ export async function computeStandbyLimitArgs(spec: ServerSpec): Promise<readonl
 }
 
 /**
- * Returns the command-line arguments that PostgreSQL needs in order to start on this data directory. A directory restored or copied from another server may contain:
+ * Returns the command-line arguments that PostgreSQL needs in order to start on this data directory. A directory
+ * restored or copied from another server may contain:
  *
- * - In-place tablespaces, which recovery rejects without allow_in_place_tablespaces (CheckTablespaceDirectory in xlogrecovery.c).
+ * - In-place tablespaces, which recovery rejects without allow_in_place_tablespaces (CheckTablespaceDirectory in
+ *   xlogrecovery.c).
  * - More prepared transactions than max_prepared_transactions permits.
  */
 export async function computeRequiredStartupArgs(spec: ServerSpec): Promise<readonly string[]> {
@@ -48,7 +55,10 @@ export async function computeRequiredStartupArgs(spec: ServerSpec): Promise<read
   ];
 }
 
-/** The value of max_prepared_transactions during a recovery, when the number of prepared transactions in the WAL is unknown. */
+/**
+ * The value of max_prepared_transactions during a recovery, when the number of prepared transactions in the WAL is
+ * unknown.
+ */
 const RECOVERY_PREPARED_TRANSACTIONS = 1000;
 
 /**
@@ -71,7 +81,10 @@ export async function computeRecoverySettings(
   ];
 }
 
-/** Returns true if the hot standby limits are high enough and come only from Understudy's defaults or the operator's settings. This shortcut avoids starting five `postgres -C` processes in the middle of a failover. */
+/**
+ * Returns true if the hot standby limits are high enough and come only from Understudy's defaults or the operator's
+ * settings. This shortcut avoids starting five `postgres -C` processes in the middle of a failover.
+ */
 async function areDefaultsSufficient(
   { paths, settings }: ServerSpec,
   requiredSettings: Readonly<Record<string, number>>,
@@ -97,8 +110,11 @@ async function readConfiguredValue({ account, paths, provider }: ServerSpec, nam
 
 const RUNNING_SETTINGS_SQL = `SELECT name, setting FROM pg_catalog.pg_settings WHERE name IN (${HOT_STANDBY_SETTINGS.map(name => `'${name}'`).join(', ')}) ORDER BY name`;
 
-/** Describes each hot standby limit that is lower on this replica than on its primary. PostgreSQL pauses replay when there is such a limit. If replay is paused although the list is empty, a user has paused it. */
-export async function findSettingsBelowPrimary(
+/**
+ * Describes each hot standby limit that is lower on this replica than on its primary. PostgreSQL pauses replay when
+ * there is such a limit. If replay is paused although the list is empty, a user has paused it.
+ */
+export async function findSettingsLowerThanOnPrimary(
   connection: Connection,
   dataDirectory: string,
 ): Promise<readonly string[]> {

@@ -1,4 +1,5 @@
-// Reads and writes the configuration files in a data directory. postgresql.conf includes three files, and later ones override earlier ones:
+// Reads and writes the configuration files in a data directory. postgresql.conf includes three files, and later ones
+// override earlier ones:
 //
 // 1. understudy-defaults.conf
 // 2. user.conf
@@ -61,7 +62,11 @@ export async function copySettingsFiles(account: Account | null, from: string, t
 
 const USER_CONF = '# Your own PostgreSQL settings. Understudy never touches this file.\n';
 
-/** Adapts the configuration files in a data directory that was copied from another cluster. Adds the include lines if they are missing. Also replaces pg_hba.conf, because the copied rules may require certificates that this cluster does not have. */
+/**
+ * Adapts the configuration files in a data directory that was copied from another cluster. Adds the include lines if
+ * they are missing. Also replaces pg_hba.conf, because the copied rules may require certificates that this cluster does
+ * not have.
+ */
 export async function adaptCopiedSettingsFiles(
   account: Account | null,
   dataDirectory: string,
@@ -77,7 +82,10 @@ export async function adaptCopiedSettingsFiles(
   await writeFileAtomically(account, join(dataDirectory, 'pg_hba.conf'), renderHba(replicationAuth));
 }
 
-/** Creates any missing configuration files. They are missing in a clone of an adopted server that keeps its configuration outside its data directory. */
+/**
+ * Creates any missing configuration files. They are missing in a clone of an adopted server that keeps its
+ * configuration outside its data directory.
+ */
 export async function createMissingSettingsFiles(
   account: Account | null,
   dataDirectory: string,
@@ -174,7 +182,7 @@ export async function writeDefaultsFile(
  * machine crash is normally harmless, because the file is written again at every start. The exception is a primary's
  * synchronous_standby_names, which must survive a crash: call fsyncManagedConfig after changing it.
  */
-export async function writeManagedConfigUnsynced(inputs: ManagedConfigInputs): Promise<void> {
+export async function writeManagedConfigWithoutFsync(inputs: ManagedConfigInputs): Promise<void> {
   const { account, dataDirectory, major } = inputs;
   await removeAutoConfOverrides(account, dataDirectory, major);
   replaceFileWithoutFsync(account, managedConfigPath(dataDirectory), renderManagedConfig(inputs));
@@ -205,7 +213,10 @@ export async function loadReplicationSettings(dataDirectory: string): Promise<Re
   return replication;
 }
 
-/** Removes the settings that failover depends on from postgresql.auto.conf. ALTER SYSTEM writes that file, and it overrides all other files. Returns the names of the removed settings. */
+/**
+ * Removes the settings that failover depends on from postgresql.auto.conf. ALTER SYSTEM writes that file, and it
+ * overrides all other files. Returns the names of the removed settings.
+ */
 export async function removeAutoConfOverrides(
   account: Account | null,
   dataDirectory: string,

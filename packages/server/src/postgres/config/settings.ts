@@ -20,11 +20,18 @@ import { renderSynchronousStandbyNames, type SynchronousStandbyNames } from './s
 export interface Upstream {
   readonly host: string;
   readonly port: number;
-  /** The replica's application_name: its member ID and the term (the election number), such as n2_t7. A primary from an earlier term does not list this name in its synchronous_standby_names, so the replica cannot acknowledge that primary's commits by accident. */
+  /**
+   * The replica's application_name: its member ID and the term (the election number), such as n2_t7. A primary from an
+   * earlier term does not list this name in its synchronous_standby_names, so the replica cannot acknowledge that
+   * primary's commits by accident.
+   */
   readonly applicationName: string;
   /** Physical slot on the upstream, or null. */
   readonly slotName: string | null;
-  /** The role and TLS settings for connecting to an upstream in another cluster, as a standby cluster does. Absent if the upstream is a member of this cluster. */
+  /**
+   * The role and TLS settings for connecting to an upstream in another cluster, as a standby cluster does. Absent if
+   * the upstream is a member of this cluster.
+   */
   readonly source?: SourceConnectionSpec;
 }
 
@@ -38,7 +45,10 @@ export interface ReplicationSettings {
   readonly upstream: Upstream | null;
 }
 
-/** Settings that isolate a server. It has no upstream, so it receives no WAL. Its synchronous_standby_names matches no standby, so it cannot confirm commits to clients. */
+/**
+ * Settings that isolate a server. It has no upstream, so it receives no WAL. Its synchronous_standby_names matches no
+ * standby, so it cannot confirm commits to clients.
+ */
 export const ISOLATED_REPLICATION_SETTINGS: ReplicationSettings = {
   synchronousNames: { kind: 'blocked' },
   upstream: null,
@@ -66,13 +76,13 @@ export interface ServerSettings {
    */
   readonly tlsDirectory: string | null;
   /** The settings that an adopted server retains. Null if Understudy created the server. */
-  readonly adopted: AdoptedSettings | null;
+  readonly adopted: PreAdoptionSettings | null;
 }
 
 /**
  * Settings of an adopted server that Understudy's configuration must preserve, because existing clients depend on them.
  */
-export interface AdoptedSettings {
+export interface PreAdoptionSettings {
   /** listen_addresses. */
   readonly listenAddresses: string;
   /** unix_socket_directories. */
@@ -96,7 +106,10 @@ export const DEFAULT_SETTINGS: Omit<ServerSettings, 'port'> = {
   adopted: null,
 };
 
-/** Returns the WAL size limits for a disk of this size. On a small disk the defaults are reduced to a fraction of the disk, so that WAL alone cannot fill it. */
+/**
+ * Returns the WAL size limits for a disk of this size. On a small disk the defaults are reduced to a fraction of the
+ * disk, so that WAL alone cannot fill it.
+ */
 export function computeWalLimits(
   diskSizeBytes: number,
 ): Pick<ServerSettings, 'maxWalMb' | 'slotWalKeepMb' | 'walKeepMb'> {
@@ -143,7 +156,7 @@ export function primaryConninfo(upstream: Upstream, passfile: string, tlsDirecto
     keepalives_interval: '1',
     keepalives_count: '2',
     tcp_user_timeout: '2500',
-    ...(upstream.source?.tls ? sourceTlsConninfo(upstream.source.tls) : memberTlsConninfo(tlsDirectory)),
+    ...(upstream.source?.tls ? sourceClusterTlsConninfo(upstream.source.tls) : memberTlsConninfo(tlsDirectory)),
   });
 }
 
@@ -158,8 +171,11 @@ export function memberTlsConninfo(directory: string | null): Record<string, stri
   return { sslmode: 'verify-ca', sslrootcert: ca, sslcert: cert, sslkey: key };
 }
 
-/** Returns the libpq TLS options for connections to another cluster: the one that a standby cluster or an import replicates from. */
-export function sourceTlsConninfo({ mode, rootCert, cert, key }: SourceTlsSettings): Record<string, string> {
+/**
+ * Returns the libpq TLS options for connections to another cluster: the one that a standby cluster or an import
+ * replicates from.
+ */
+export function sourceClusterTlsConninfo({ mode, rootCert, cert, key }: SourceTlsSettings): Record<string, string> {
   const files = { sslrootcert: rootCert, sslcert: cert, sslkey: key };
   const presentFiles = Object.entries(files).filter((entry): entry is [string, string] => entry[1] !== null);
   return { sslmode: mode, ...Object.fromEntries(presentFiles) };
@@ -194,7 +210,8 @@ export function renderDefaultsConf(settings: ServerSettings): string {
       ['max_standby_streaming_delay', '1s'],
       // A delayed replica would hold back vacuum on the primary by its whole delay.
       ['hot_standby_feedback', settings.applyDelayMs > 0 ? 'off' : 'on'],
-      // A read on a replica may have to wait for WAL records that no commit has flushed on the primary. Such records are only sent once the WAL writer flushes them, which takes up to 200 ms with the default delay.
+      // A read on a replica may have to wait for WAL records that no commit has flushed on the primary. Such records
+      // are only sent once the WAL writer flushes them, which takes up to 200 ms with the default delay.
       ['wal_writer_delay', '10ms'],
       ['checkpoint_timeout', '5min'],
       ['max_wal_size', `${settings.maxWalMb}MB`],
@@ -206,7 +223,10 @@ export function renderDefaultsConf(settings: ServerSettings): string {
   );
 }
 
-/** Renders understudy.conf: the settings that failover depends on. That file is included last, so no other included file overrides it. `passfile` is the path of the password file for connecting to the upstream. Pure. */
+/**
+ * Renders understudy.conf: the settings that failover depends on. That file is included last, so no other included file
+ * overrides it. `passfile` is the path of the password file for connecting to the upstream. Pure.
+ */
 export function renderUnderstudyConf(
   major: number,
   settings: ServerSettings,
@@ -236,7 +256,9 @@ export function renderUnderstudyConf(
     ['max_slot_wal_keep_size', `${settings.slotWalKeepMb}MB`],
     // With the default of 5 s, replicas would take that long to reconnect to a restarted primary.
     ['wal_retrieve_retry_interval', '20ms'],
-    // An idle walreceiver requests a reply from the primary after half this time. While the primary is alive, a replica has therefore always received a recent message from it. The replica's agent reports that contact, which prevents a needless failover.
+    // An idle walreceiver requests a reply from the primary after half this time. While the primary is alive, a replica
+    // has therefore always received a recent message from it. The replica's agent reports that contact, which prevents
+    // a needless failover.
     ['wal_receiver_timeout', '2000ms'],
     ['wal_sender_timeout', '2000ms'],
     ['wal_receiver_status_interval', '1s'],
@@ -244,10 +266,13 @@ export function renderUnderstudyConf(
     ['tcp_keepalives_interval', '1'],
     ['tcp_keepalives_count', '3'],
     ['recovery_target_timeline', 'latest'],
-    // During an election, a replica must stop receiving WAL so that its reported position is final. The replica must not fetch WAL from an archive either.
+    // During an election, a replica must stop receiving WAL so that its reported position is final. The replica must
+    // not fetch WAL from an archive either.
     ['restore_command', ''],
     ['recovery_min_apply_delay', `${settings.applyDelayMs}ms`],
-    // An automatic restart after a backend crash would reset shared memory without the agent noticing. That would lose the last received WAL position and the flag that makes commits wait for standbys. With this setting the postmaster exits instead, and the agent notices at once.
+    // An automatic restart after a backend crash would reset shared memory without the agent noticing. That would lose
+    // the last received WAL position and the flag that makes commits wait for standbys. With this setting the
+    // postmaster exits instead, and the agent notices at once.
     ['restart_after_crash', 'off'],
     ['synchronous_standby_names', renderSynchronousStandbyNames(replication.synchronousNames)],
     ['primary_conninfo', upstream ? primaryConninfo(upstream, passfile, settings.tlsDirectory) : ''],
@@ -264,25 +289,36 @@ export function renderUnderstudyConf(
     );
   }
   if (major >= 17) {
-    // Slots can only be synchronized from a primary. If the upstream is another replica, PostgreSQL would retry forever.
+    // Slots can only be synchronized from a primary. If the upstream is another replica, PostgreSQL would retry
+    // forever.
     const streamsFromPrimary =
       upstream?.slotName && parseAnyApplicationName(upstream.applicationName)?.upstream === null;
     lines.push(['sync_replication_slots', streamsFromPrimary && settings.walLevel === 'logical' ? 'on' : 'off']);
     lines.push(['synchronized_standby_slots', synchronousStandbySlotNames(replication.synchronousNames).join(', ')]);
   }
-  // The agent advances the WAL archiver's slots with a function call instead of streaming from them, so PostgreSQL always considers those slots idle. If the archive were unreachable for long, an idle timeout would invalidate the slots, and WAL that is not archived yet would be lost.
+  // The agent advances the WAL archiver's slots with a function call instead of streaming from them, so PostgreSQL
+  // always considers those slots idle. If the archive were unreachable for long, an idle timeout would invalidate the
+  // slots, and WAL that is not archived yet would be lost.
   if (major >= 18) lines.push(['idle_replication_slot_timeout', '0']);
   const text = renderLines('Owned by Understudy and rewritten by it. Put your own settings into user.conf.', lines);
   return `${STATE_PREFIX}${JSON.stringify(replication)}\n${text}`;
 }
 
-/** Returns the physical slots of the synchronous standbys, for synchronized_standby_slots. With that setting, a consumer of a logical failover slot only receives changes that all these standbys have, so any newly elected primary has everything that the consumer has seen. Without the setting, the consumer's position could be ahead of the new primary's WAL, and the consumer would skip the new primary's changes up to that position. */
+/**
+ * Returns the physical slots of the synchronous standbys, for synchronized_standby_slots. With that setting, a consumer
+ * of a logical failover slot only receives changes that all these standbys have, so any newly elected primary has
+ * everything that the consumer has seen. Without the setting, the consumer's position could be ahead of the new
+ * primary's WAL, and the consumer would skip the new primary's changes up to that position.
+ */
 function synchronousStandbySlotNames(names: SynchronousStandbyNames): readonly string[] {
   if (names.kind !== 'quorum') return [];
   return names.names.flatMap(name => parseReplicaApplicationName(name)?.id ?? []).map(memberSlotName);
 }
 
-/** Backup tools leave these settings in postgresql.auto.conf. A primary ignores them. A replica, however, would stop replay at the recovery target while still acknowledging commits, and could later be promoted without those commits. */
+/**
+ * Backup tools leave these settings in postgresql.auto.conf. A primary ignores them. A replica, however, would stop
+ * replay at the recovery target while still acknowledging commits, and could later be promoted without those commits.
+ */
 const RECOVERY_SETTINGS = [
   'recovery_target',
   'recovery_target_action',

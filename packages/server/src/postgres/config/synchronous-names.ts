@@ -3,9 +3,12 @@
 /**
  * The standbys whose acknowledgement a commit waits for.
  *
- * Every server starts as `blocked`: commits wait for a standby that does not exist. The server stays blocked until the cluster's quorum rule (which standbys must acknowledge a commit, and how many) is applied.
+ * Every server starts as `blocked`: commits wait for a standby that does not exist. The server stays blocked until the
+ * cluster's quorum rule (which standbys must acknowledge a commit, and how many) is applied.
  *
- * Starting with an empty list would be unsafe, because commits would not wait at all in two situations: after a promotion, and between the postmaster's start and the checkpointer's first reading of the configuration (SyncRepWaitForLSN in syncrep.c skips the wait until sync_standbys_defined is set).
+ * Starting with an empty list would be unsafe, because commits would not wait at all in two situations: after a
+ * promotion, and between the postmaster's start and the checkpointer's first reading of the configuration
+ * (SyncRepWaitForLSN in syncrep.c skips the wait until sync_standbys_defined is set).
  */
 export type SynchronousStandbyNames =
   | { readonly kind: 'blocked' }
@@ -55,8 +58,13 @@ export interface WalSenderPriority {
   readonly syncPriority: number;
 }
 
-/** Returns true if every walsender that could unblock a waiting commit has loaded `value` as its synchronous_standby_names. Each walsender reloads its configuration separately, and uses the old value until then. The check relies on sync_priority, which is above 0 only if the walsender's standby is listed in the value that the walsender has loaded. */
-export function haveWalSendersReloaded(value: string, senders: readonly WalSenderPriority[]): boolean {
+/**
+ * Returns true if every walsender that could unblock a waiting commit has loaded `value` as its
+ * synchronous_standby_names. Each walsender reloads its configuration separately, and uses the old value until then.
+ * The check relies on sync_priority, which is above 0 only if the walsender's standby is listed in the value that the
+ * walsender has loaded.
+ */
+export function haveWalSendersLoadedStandbyNames(value: string, senders: readonly WalSenderPriority[]): boolean {
   const names = parseSynchronousStandbyNames(value);
   if (names === null) return false;
   return senders

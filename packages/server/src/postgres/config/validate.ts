@@ -7,7 +7,10 @@ import { runCommand } from '../os/command.ts';
 
 const TIMEOUT_MS = 10_000;
 
-/** Returns PostgreSQL's error message if PostgreSQL rejects the name or value of one of these settings, or else null. Runs `postgres -C`, which parses all settings and needs no data directory. */
+/**
+ * Returns PostgreSQL's error message if PostgreSQL rejects the name or value of one of these settings, or else null.
+ * Runs `postgres -C`, which parses all settings and needs no data directory.
+ */
 export async function validateSettings(
   provider: PostgresProvider,
   account: Account | null,
@@ -28,7 +31,10 @@ export async function validateSettings(
   return messages.length > 0 ? messages.join(' ').replace(/\.$/, '') : stderr.trim();
 }
 
-/** The settings that choose how data and WAL are compressed. A PostgreSQL build without the matching compression library cannot read such data or WAL, even if its version is the same. */
+/**
+ * The settings that choose how data and WAL are compressed. A PostgreSQL build without the matching compression library
+ * cannot read such data or WAL, even if its version is the same.
+ */
 export const COMPRESSION_SETTINGS = ['default_toast_compression', 'wal_compression'] as const;
 
 /**

@@ -5,7 +5,7 @@ import { createHash } from 'node:crypto';
 import { type Extract, extract } from 'tar-stream';
 import type { FileDigest } from '../formats/backup-manifest.ts';
 import type { Tablespace } from '../instance/tablespaces.ts';
-import { BufferReleaser } from '../os/buffer-release.ts';
+import { ConsumedBufferTracker } from '../os/buffer-release.ts';
 
 /**
  * Consumes the archives of a base backup in order, and computes the digest of each file under the path that the
@@ -57,7 +57,10 @@ export class TarArchiveHasher {
   }
 }
 
-/** Returns a tablespace's path relative to the data directory. That path is a symbolic link or, for an in-place tablespace, a directory. */
+/**
+ * Returns a tablespace's path relative to the data directory. That path is a symbolic link or, for an in-place
+ * tablespace, a directory.
+ */
 export function tablespacePath(oid: string): string {
   return `pg_tblspc/${oid}`;
 }
@@ -65,13 +68,13 @@ export function tablespacePath(oid: string): string {
 /** Returns the digest of each file in a tar stream, keyed by `prefix` plus the file's path. */
 export async function hashTarEntries(archive: Extract, prefix: string = ''): Promise<ReadonlyMap<string, FileDigest>> {
   const digests = new Map<string, FileDigest>();
-  const releaser = new BufferReleaser();
+  const releaser = new ConsumedBufferTracker();
   for await (const entry of archive) {
     const hash = createHash('sha256');
     let size = 0;
     for await (const chunk of entry as AsyncIterable<Buffer>) {
       releaser.advanceTo(chunk);
-      releaser.releaseConsumed();
+      releaser.freeConsumed();
       hash.update(chunk);
       size += chunk.length;
     }

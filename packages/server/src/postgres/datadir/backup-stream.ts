@@ -80,7 +80,10 @@ function readArchiveName(message: Buffer): BackupStreamEvent {
 
 export type BackupKind = 'full' | 'incremental';
 
-/** Returns the BASE_BACKUP command in the syntax of this major version. The label appears in backup_label and in the server log. The backup includes its own WAL, so the command need not wait for WAL archiving, which may be failing. */
+/**
+ * Returns the BASE_BACKUP command in the syntax of this major version. The label appears in backup_label and in the
+ * server log. The backup includes its own WAL, so the command need not wait for WAL archiving, which may be failing.
+ */
 export function baseBackupCommand(major: number, kind: BackupKind = 'full'): string {
   return major >= 15
     ? `BASE_BACKUP (LABEL 'understudy', PROGRESS, CHECKPOINT 'fast', WAL, WAIT false, MANIFEST 'yes', MANIFEST_CHECKSUMS 'SHA256'${kind === 'incremental' ? ', INCREMENTAL' : ''})`

@@ -1,4 +1,5 @@
-// Takes a base backup into a local directory, and verifies such a backup against its manifest. `restore.ts` turns a backup into a data directory.
+// Takes a base backup into a local directory, and verifies such a backup against its manifest. `restore.ts` turns a
+// backup into a data directory.
 
 import { createReadStream, createWriteStream, type WriteStream } from 'node:fs';
 import { readdir, readFile, rename, rm } from 'node:fs/promises';
@@ -39,7 +40,12 @@ export interface BackupInfo {
   readonly files: number;
 }
 
-/** Takes a base backup of a running server, including the WAL that the backup needs, into a new directory. The backup is written to a staging directory, verified against its manifest, and then renamed, so `directory` never holds an incomplete backup. Throws `data-directory-foreign` if `directory` already exists. Also throws `clone-unverified` and the errors of withConnection. */
+/**
+ * Takes a base backup of a running server, including the WAL that the backup needs, into a new directory. The backup is
+ * written to a staging directory, verified against its manifest, and then renamed, so `directory` never holds an
+ * incomplete backup. Throws `data-directory-foreign` if `directory` already exists. Also throws `clone-unverified` and
+ * the errors of withConnection.
+ */
 export async function takeBackup(endpoint: Endpoint, cluster: string, directory: string): Promise<BackupInfo> {
   if (await exists(directory)) throw new PostgresError('data-directory-foreign', `${directory} exists already`);
   const staging = `${directory}.unfinished`;
@@ -162,7 +168,7 @@ export function assertManifestMatches(mismatches: readonly string[]): void {
 class FileSink implements BackupSink {
   bytes = 0;
   readonly #directory: string;
-  readonly #digests = new TarArchiveHasher(() => this.#resumeIfReady());
+  readonly #hasher = new TarArchiveHasher(() => this.#resumeIfReady());
   readonly #files: WriteStream[] = [];
   readonly #closePromises: Promise<void>[] = [];
   readonly #manifest: WriteStream;
@@ -181,14 +187,14 @@ class FileSink implements BackupSink {
     this.#archive?.end();
     this.#archive = this.#open(tablespace === null ? BACKUP_FILES.archive : `${tablespace.oid}.tar`);
     this.#archive.on('drain', () => this.#resumeIfReady());
-    this.#digests.begin(tablespace);
+    this.#hasher.begin(tablespace);
   }
 
   writeArchive(data: Buffer): boolean {
     for (const { errored } of this.#files) if (errored) throw errored;
     this.bytes += data.length;
     this.#archive?.write(data);
-    this.#digests.write(data);
+    this.#hasher.write(data);
     return this.#hasCapacity;
   }
 
@@ -207,18 +213,18 @@ class FileSink implements BackupSink {
   async end(): Promise<ReadonlyMap<string, FileDigest>> {
     this.#archive?.end();
     this.#manifest.end();
-    const [digests] = await Promise.all([this.#digests.end(), ...this.#closePromises]);
+    const [digests] = await Promise.all([this.#hasher.end(), ...this.#closePromises]);
     return digests;
   }
 
   async abort(): Promise<void> {
-    this.#digests.abort();
+    this.#hasher.abort();
     for (const file of this.#files) file.destroy();
     await Promise.allSettled(this.#closePromises);
   }
 
   get #hasCapacity(): boolean {
-    return this.#archive?.writableNeedDrain !== true && !this.#digests.isFull;
+    return this.#archive?.writableNeedDrain !== true && !this.#hasher.isFull;
   }
 
   #resumeIfReady(): void {

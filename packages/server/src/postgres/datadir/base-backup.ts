@@ -45,7 +45,12 @@ const UPLOAD_CHUNK_BYTES = 64 * 1024;
  */
 const STALL_TIMEOUT_MS = 60_000;
 
-/** Runs BASE_BACKUP on a walsender connection and streams the backup into the sink. The socket is paused while the sink is full, so only a few socket reads are buffered, however slow the disk is. If `priorManifest` (the manifest of an earlier backup) is given, the backup is incremental (PostgreSQL 17 and later). Throws `clone-failed` and any error of the sink. */
+/**
+ * Runs BASE_BACKUP on a walsender connection and streams the backup into the sink. The socket is paused while the sink
+ * is full, so only a few socket reads are buffered, however slow the disk is. If `priorManifest` (the manifest of an
+ * earlier backup) is given, the backup is incremental (PostgreSQL 17 and later). Throws `clone-failed` and any error of
+ * the sink.
+ */
 export async function streamBaseBackup(
   connection: Connection,
   major: number,
@@ -118,7 +123,12 @@ async function uploadManifest({ client, stream }: Connection, manifest: Buffer):
   await once(client.query(query), 'end').finally(() => stream.setTimeout(0, abort));
 }
 
-/** Takes CopyData messages off the socket before the `pg` driver parses them. The driver's parser would copy each message several times, which is most of the cost of receiving a backup. All other messages reach the driver unchanged. `onCopyData` must copy any data that it keeps. Returns a function that ends the interception and must only be called between messages. */
+/**
+ * Takes CopyData messages off the socket before the `pg` driver parses them. The driver's parser would copy each
+ * message several times, which is most of the cost of receiving a backup. All other messages reach the driver
+ * unchanged. `onCopyData` must copy any data that it keeps. Returns a function that ends the interception and must only
+ * be called between messages.
+ */
 function interceptCopyData(
   stream: Socket,
   onCopyData: (data: Buffer) => void,
@@ -129,7 +139,8 @@ function interceptCopyData(
   const onFrame = (type: number, chunk: Buffer, start: number, end: number): void => {
     if (type === BackendMessageType.copyData) onCopyData(chunk.subarray(start + FRAME_HEADER_BYTES, end));
     else for (const listener of driverListeners) listener(Buffer.from(chunk.subarray(start, end)));
-    // A message ended in the newest chunk, so the earlier chunks can be freed. If the scanner assembled the message from several chunks, the assembled buffer can be freed too.
+    // A message ended in the newest chunk, so the earlier chunks can be freed. If the scanner assembled the message
+    // from several chunks, the assembled buffer can be freed too.
     if (chunk.buffer !== chunks.at(-1)?.buffer) freeBuffer(chunk.buffer);
     for (const consumedChunk of chunks.splice(0, chunks.length - 1))
       if (consumedChunk.length === consumedChunk.buffer.byteLength) freeBuffer(consumedChunk.buffer);
@@ -156,7 +167,10 @@ function interceptCopyData(
   };
 }
 
-/** Forwards backup events to a sink, batching archive data into blocks. An archive's last block is flushed when the next archive or the manifest begins, and one of the two always follows. */
+/**
+ * Forwards backup events to a sink, batching archive data into blocks. An archive's last block is flushed when the next
+ * archive or the manifest begins, and one of the two always follows.
+ */
 class BlockBatcher {
   readonly #sink: BackupSink;
   #block = Buffer.allocUnsafeSlow(BATCH_BYTES);

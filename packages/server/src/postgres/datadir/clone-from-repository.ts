@@ -1,4 +1,5 @@
-// Creates a replica from the backup repository of an external tool such as pgBackRest, Barman or WAL-G. The source (the member that the new replica streams from) then only has to send recent WAL instead of all its data.
+// Creates a replica from the backup repository of an external tool such as pgBackRest, Barman or WAL-G. The source (the
+// member that the new replica streams from) then only has to send recent WAL instead of all its data.
 
 import { randomBytes } from 'node:crypto';
 import { readdir, rename, rm } from 'node:fs/promises';
@@ -17,10 +18,10 @@ import { type Postmaster, spawnPostmaster } from '../instance/postmaster.ts';
 import { ensureSlot } from '../instance/slots.ts';
 import { PostgresError } from '../os/errors.ts';
 import { exists, makePrivateDirectory, writeFileAtomically } from '../os/files.ts';
-import { runOperatorCommand } from '../os/operator-command.ts';
+import { runConfiguredShellCommand } from '../os/shell-command.ts';
 import { monotonicMs, raceTimeout } from '../os/wait.ts';
 import { createDataDirectoryAtomically, writeSettingsWithoutReplication } from './create.ts';
-import { NO_CONNECTIONS_ARGS, shutDownPostmaster } from './follow-source.ts';
+import { NON_LISTENING_POSTMASTER_ARGS, shutDownPostmaster } from './import-streaming.ts';
 
 /** A repository of pgBackRest, Barman or WAL-G, accessed through two shell commands. */
 export interface BackupRepository {
@@ -49,9 +50,13 @@ const STALL_TIMEOUT_MS = 60_000;
 const SEGMENT_NAME = /^[0-9A-F]{24}$/;
 
 /**
- * Creates this member's data directory from an external tool's backup. The backup needs WAL from the repository, but members never fetch WAL from an archive (their restore_command is empty). The restored copy therefore first runs as a temporary standby until it has caught up with the source. That standby accepts no connections, and never counts as a synchronous standby.
+ * Creates this member's data directory from an external tool's backup. The backup needs WAL from the repository, but
+ * members never fetch WAL from an archive (their restore_command is empty). The restored copy therefore first runs as a
+ * temporary standby until it has caught up with the source. That standby accepts no connections, and never counts as a
+ * synchronous standby.
  *
- * Nothing is left behind on error. Throws `clone-failed`, `system-identifier-mismatch`, the error of the restore command, and the errors of withConnection.
+ * Nothing is left behind on error. Throws `clone-failed`, `system-identifier-mismatch`, the error of the restore
+ * command, and the errors of withConnection.
  */
 export async function cloneFromRepository(spec: ServerSpec, options: RepositoryCloneOptions): Promise<void> {
   const { credentials, settings } = spec;
@@ -64,7 +69,8 @@ export async function cloneFromRepository(spec: ServerSpec, options: RepositoryC
   };
   const withSourceConnection: WithSourceConnection = use =>
     withConnection(endpoint, { timeoutMs: QUERY_TIMEOUT_MS, applicationName: 'understudy_clone', signal }, use);
-  // Tablespaces are not supported. The tools restore them to their original paths. If the source runs on this machine, that would overwrite its files.
+  // Tablespaces are not supported. The tools restore them to their original paths. If the source runs on this machine,
+  // that would overwrite its files.
   const [tablespaces = []] = await withSourceConnection(connection =>
     connection.query("SELECT pg_catalog.pg_ls_dir('pg_tblspc')"),
   );
@@ -83,7 +89,11 @@ export async function cloneFromRepository(spec: ServerSpec, options: RepositoryC
   await createDataDirectoryAtomically(spec, populate, signal);
 }
 
-/** Runs the restore command in a uniquely named directory, and then renames the directory to `staging`. The unique name is needed because a restore that is driven from another machine may keep writing after it was aborted. Those writes must not reach the directory of the next attempt. */
+/**
+ * Runs the restore command in a uniquely named directory, and then renames the directory to `staging`. The unique name
+ * is needed because a restore that is driven from another machine may keep writing after it was aborted. Those writes
+ * must not reach the directory of the next attempt.
+ */
 async function fetchBackup(
   { account }: ServerSpec,
   { repository, signal }: RepositoryCloneOptions,
@@ -95,7 +105,7 @@ async function fetchBackup(
   const fetchDirectory = `${staging}-${randomBytes(4).toString('hex')}`;
   await makePrivateDirectory(account, fetchDirectory);
   try {
-    await runOperatorCommand(
+    await runConfiguredShellCommand(
       account,
       repository.fetchBackup,
       { PGDATA: fetchDirectory },
@@ -127,7 +137,10 @@ async function assertUsableBackup(staging: string, systemId: string): Promise<vo
     throw new PostgresError('clone-failed', 'the backup has tablespaces');
 }
 
-/** Replaces the backup's configuration files with the source's current ones. The backup's files may admit users who have since been locked out, and the backup tool may have modified the files (Barman turns archiving off). */
+/**
+ * Replaces the backup's configuration files with the source's current ones. The backup's files may admit users who have
+ * since been locked out, and the backup tool may have modified the files (Barman turns archiving off).
+ */
 async function fetchSettingsFiles(
   { account, settings }: ServerSpec,
   connection: Connection,
@@ -188,7 +201,7 @@ async function catchUp(
       account,
       { ...paths, dataDirectory: staging, configFile: null },
       [],
-      [...NO_CONNECTIONS_ARGS, ...recoveryArgs],
+      [...NON_LISTENING_POSTMASTER_ARGS, ...recoveryArgs],
     );
     if (
       await waitForCatchUp(postmaster, staging, applicationName, withSourceConnection, signal).finally(() =>
@@ -205,7 +218,10 @@ async function catchUp(
   }
 }
 
-/** Waits until the restored copy is streaming, and has replayed up to the position that the source had when streaming began. Returns false if the postmaster exited or replay stalled. */
+/**
+ * Waits until the restored copy is streaming, and has replayed up to the position that the source had when streaming
+ * began. Returns false if the postmaster exited or replay stalled.
+ */
 async function waitForCatchUp(
   postmaster: Postmaster,
   staging: string,
@@ -227,7 +243,7 @@ async function waitForCatchUp(
     if (targetLsn !== null && lsn >= targetLsn) return true;
     const file =
       (await readdir(join(staging, 'pg_wal')))
-        .filter(each => SEGMENT_NAME.test(each))
+        .filter(name => SEGMENT_NAME.test(name))
         .sort()
         .at(-1) ?? '';
     if (file > lastProgress.file) Object.assign(lastProgress, { file, atMs: monotonicMs() });

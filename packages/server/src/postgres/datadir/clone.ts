@@ -1,4 +1,5 @@
-// Creates a replica's data directory from a base backup of a running server (the source), as pg_basebackup does. The archives are unpacked as they arrive, and verified against the manifest.
+// Creates a replica's data directory from a base backup of a running server (the source), as pg_basebackup does. The
+// archives are unpacked as they arrive, and verified against the manifest.
 
 import { isAbsolute, join } from 'node:path';
 import type { SourceConnectionSpec, SourceServerAddress } from '@understudy/core/cluster';
@@ -15,18 +16,21 @@ import {
   parseManifest,
 } from '../formats/backup-manifest.ts';
 import { ensureSlot } from '../instance/slots.ts';
-import { sourceEndpoint } from '../instance/standby-source.ts';
+import { sourceServerEndpoint } from '../instance/standby-source.ts';
 import { allocateTablespaceDirectory, type Tablespace } from '../instance/tablespaces.ts';
 import { markBufferFreeable } from '../os/buffer-release.ts';
 import { errnoOf, PostgresError } from '../os/errors.ts';
 import { makePrivateDirectory, writeFileAtomically } from '../os/files.ts';
 import { type BackupSink, streamBaseBackup } from './base-backup.ts';
 import { createDataDirectoryAtomically, writeSettingsWithoutReplication } from './create.ts';
-import { type TarEntries, unpackArchive } from './unpack.ts';
+import { type TarEntryIterator, unpackArchive } from './unpack.ts';
 
 export interface CloneProgress {
   readonly bytesDone: number;
-  /** The source's estimate of the total size, or null until it is known. The estimate excludes WAL, so `bytesDone` may end up higher. */
+  /**
+   * The source's estimate of the total size, or null until it is known. The estimate excludes WAL, so `bytesDone` may
+   * end up higher.
+   */
   readonly bytesTotal: number | null;
 }
 
@@ -88,7 +92,7 @@ export function toCloneError(error: unknown, signal: AbortSignal | undefined): u
 }
 
 function cloneSourceEndpoint(spec: ServerSpec, { source, standbyOf }: CloneOptions): Endpoint {
-  if (standbyOf) return sourceEndpoint(spec, standbyOf, source);
+  if (standbyOf) return sourceServerEndpoint(spec, standbyOf, source);
   return {
     ...source,
     user: REPLICATION_ROLE,
@@ -134,7 +138,10 @@ export async function receiveBaseBackup(
   });
 }
 
-/** Streams and unpacks concurrently. If either task fails, the other is stopped. Both tasks have finished by the time this function returns or throws. */
+/**
+ * Streams and unpacks concurrently. If either task fails, the other is stopped. Both tasks have finished by the time
+ * this function returns or throws.
+ */
 async function streamAndUnpack(connection: Connection, sink: UnpackingSink, major: number): Promise<CloneResult> {
   const failures: unknown[] = [];
   const streamed = streamBaseBackup(connection, major, sink).then(
@@ -283,14 +290,14 @@ class UnpackingSink implements BackupSink {
 
   /** Waits for the tablespaces first, because the links in pg_tblspc need their final locations. */
   async #unpackDataDirectory(
-    entries: TarEntries,
+    entries: TarEntryIterator,
     tablespacesUnpacked: readonly Promise<unknown>[],
   ): Promise<ReadonlyMap<string, FileDigest>> {
     await Promise.all(tablespacesUnpacked);
     return await unpackArchive(entries, this.#directory, this.#spec.account, this.#tablespacePaths);
   }
 
-  async #unpackTablespace(entries: TarEntries, tablespace: Tablespace): Promise<ReadonlyMap<string, FileDigest>> {
+  async #unpackTablespace(entries: TarEntryIterator, tablespace: Tablespace): Promise<ReadonlyMap<string, FileDigest>> {
     const { account, paths } = this.#spec;
     const { oid, location } = tablespace;
     const tablespaceDirectory = isAbsolute(location)

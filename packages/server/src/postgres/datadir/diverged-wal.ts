@@ -30,13 +30,20 @@ interface DivergedWal {
 interface ArchiveOptions {
   /** Where this server's history diverges from the cluster's. */
   readonly forkLsn: Lsn;
-  /** The name of the archive, such as `term-7`. Each time a server rejoins the cluster it uses a new name. An existing archive of the same name is replaced. */
+  /**
+   * The name of the archive, such as `term-7`. Each time a server rejoins the cluster it uses a new name. An existing
+   * archive of the same name is replaced.
+   */
   readonly name: string;
   /** Larger archives are rejected with `archive-too-large`. */
   readonly maxBytes: number;
 }
 
-/** Copies a stopped server's WAL, starting at the fork point, into `<member>/diverged/<name>`, and records the LSN range in `range.json`. Call this function before a rewind or a new clone destroys that WAL. Keeps the ten newest archives. Throws `archive-too-large` or `data-directory-corrupt`. */
+/**
+ * Copies a stopped server's WAL, starting at the fork point, into `<member>/diverged/<name>`, and records the LSN range
+ * in `range.json`. Call this function before a rewind or a new clone destroys that WAL. Keeps the ten newest archives.
+ * Throws `archive-too-large` or `data-directory-corrupt`.
+ */
 export async function archiveDivergedWal(spec: ServerSpec, options: ArchiveOptions): Promise<DivergedWal> {
   const { dataDirectory, divergedDirectory } = spec.paths;
   const control = await readControlFile(dataDirectory);
@@ -93,7 +100,10 @@ export function selectDivergedSegments(
     .sort();
 }
 
-/** Returns true if PostgreSQL has only preallocated or recycled this segment for later use. Such segments can add up to max_wal_size. They are recognized by the WAL address in their first page, which does not match the file name. */
+/**
+ * Returns true if PostgreSQL has only preallocated or recycled this segment for later use. Such segments can add up to
+ * max_wal_size. They are recognized by the WAL address in their first page, which does not match the file name.
+ */
 async function isPreallocated(walDirectory: string, name: string, segmentBytes: number): Promise<boolean> {
   if (!WAL_SEGMENT_NAME.test(name)) return false;
   const file = await open(join(walDirectory, name));

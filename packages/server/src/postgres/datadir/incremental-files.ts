@@ -30,9 +30,12 @@ interface IncrementalHeader {
 }
 
 /**
- * Turns the unpacked incremental backup in `directory` into a full backup, in place, as pg_combinebackup does. `paths` lists the files in `directory`. `fullBackupDirectory` holds the unpacked full backup on which the incremental backup is based. Files are moved out of `fullBackupDirectory`, not copied. Throws `clone-unverified`.
+ * Turns the unpacked incremental backup in `directory` into a full backup, in place, as pg_combinebackup does. `paths`
+ * lists the files in `directory`. `fullBackupDirectory` holds the unpacked full backup on which the incremental backup
+ * is based. Files are moved out of `fullBackupDirectory`, not copied. Throws `clone-unverified`.
  *
- * The visibility map of a changed table is deleted. In several minor versions of PostgreSQL 17 and 18, incremental backups miss changes to the map, and index-only scans would then return deleted rows. VACUUM rebuilds the map.
+ * The visibility map of a changed table is deleted. In several minor versions of PostgreSQL 17 and 18, incremental
+ * backups miss changes to the map, and index-only scans would then return deleted rows. VACUUM rebuilds the map.
  */
 export async function combineBackups(
   directory: string,
@@ -56,34 +59,37 @@ export async function combineBackups(
   await writeFile(label, (await readFile(label, 'utf8')).replaceAll(/^INCREMENTAL FROM .*\n/gm, ''));
 }
 
-/** Applies the incremental file `from` to the full file `to`, then deletes `from`. Returns false if `from` contained no changes. */
+/**
+ * Applies the incremental file `from` to the full file `to`, then deletes `from`. Returns false if `from` contained no
+ * changes.
+ */
 async function applyIncrementalFile(from: string, to: string): Promise<boolean> {
-  const source = await open(from);
+  const incrementalFile = await open(from);
   try {
-    const changes = await readIncrementalHeader(source, from);
+    const changes = await readIncrementalHeader(incrementalFile, from);
     if (changes.blockNumbers.length === 0 && (await stat(to)).size === changes.truncationBlockLength * BLOCK_BYTES)
       return false;
-    const target = await open(to, 'r+');
-    await copyBlocks(source, changes, target).finally(() => target.close());
+    const fullFile = await open(to, 'r+');
+    await copyBlocks(incrementalFile, changes, fullFile).finally(() => fullFile.close());
     return true;
   } finally {
-    await source.close();
+    await incrementalFile.close();
     await rm(from);
   }
 }
 
 async function copyBlocks(
-  source: FileHandle,
+  incrementalFile: FileHandle,
   { truncationBlockLength, blockNumbers, dataOffset }: IncrementalHeader,
-  target: FileHandle,
+  fullFile: FileHandle,
 ): Promise<void> {
-  await target.truncate(truncationBlockLength * BLOCK_BYTES);
+  await fullFile.truncate(truncationBlockLength * BLOCK_BYTES);
   for (let first = 0, end = 1; first < blockNumbers.length; first = end++) {
     while (end - first < MAX_RUN_BLOCKS && blockNumbers[end] === blockNumbers[end - 1]! + 1) end += 1;
-    const run = await readAt(source, dataOffset + first * BLOCK_BYTES, (end - first) * BLOCK_BYTES);
+    const run = await readAt(incrementalFile, dataOffset + first * BLOCK_BYTES, (end - first) * BLOCK_BYTES);
     const position = blockNumbers[first]! * BLOCK_BYTES;
     for (let writtenBytes = 0; writtenBytes < run.length; )
-      writtenBytes += (await target.write(run, writtenBytes, run.length - writtenBytes, position + writtenBytes))
+      writtenBytes += (await fullFile.write(run, writtenBytes, run.length - writtenBytes, position + writtenBytes))
         .bytesWritten;
   }
 }
@@ -97,7 +103,8 @@ async function readIncrementalHeader(file: FileHandle, path: string): Promise<In
     throw new PostgresError('clone-unverified', `${path} is not a file of an incremental backup`);
   const blockNumberBytes = await readAt(file, FIXED_HEADER_BYTES, 4 * count);
   const blockNumbers = Array.from({ length: count }, (_, i) => blockNumberBytes.readUInt32LE(4 * i));
-  // For a truncated table, early PostgreSQL versions store the length of the whole table in the header of each incremental file. The length is therefore capped at one segment.
+  // For a truncated table, early PostgreSQL versions store the length of the whole table in the header of each
+  // incremental file. The length is therefore capped at one segment.
   return { truncationBlockLength: Math.min(head.readUInt32LE(8), BLOCKS_PER_SEGMENT), blockNumbers, dataOffset };
 }
 

@@ -8,7 +8,11 @@ import { REPLICATION_ROLE, type ServerSettings } from '../config/settings.ts';
 import { installSettingsFiles } from '../config/settings-files.ts';
 import type { MemberPaths } from '../formats/layout.ts';
 import type { PostgresProvider } from '../install/provider.ts';
-import { AGENT_DATABASE_STATEMENTS, createScramVerifier, managedObjectStatements } from '../instance/managed-roles.ts';
+import {
+  AGENT_DATABASE_SETUP_STATEMENTS,
+  createScramVerifier,
+  managedSchemaStatements,
+} from '../instance/managed-roles.ts';
 import { quotePasswordLiteral, runSingleUser } from '../instance/single-user.ts';
 import type { Account } from '../os/account.ts';
 import { runCommand } from '../os/command.ts';
@@ -27,7 +31,12 @@ export interface InitdbOptions {
   readonly signal?: AbortSignal;
 }
 
-/** Creates a new database cluster with checksums, UTF-8, SCRAM for every connection, and Understudy's roles and settings. The work is done in a staging directory that is renamed into place at the end. The roles are created in single-user mode, so no client can connect meanwhile. Throws `data-directory-foreign` (if the directory already exists), `initdb-failed` or `disk-full`. */
+/**
+ * Creates a new database cluster with checksums, UTF-8, SCRAM for every connection, and Understudy's roles and
+ * settings. The work is done in a staging directory that is renamed into place at the end. The roles are created in
+ * single-user mode, so no client can connect meanwhile. Throws `data-directory-foreign` (if the directory already
+ * exists), `initdb-failed` or `disk-full`.
+ */
 export async function initializeDataDirectory(options: InitdbOptions): Promise<void> {
   const { account, settings } = options;
   await createDataDirectoryAtomically(options, async staging => {
@@ -110,12 +119,14 @@ function roleStatements(credentials: Credentials): readonly string[] {
     `CREATE ROLE ${AGENT_ROLE} SUPERUSER REPLICATION LOGIN PASSWORD '${agentVerifier}'`,
     `CREATE ROLE ${REPLICATION_ROLE} LOGIN REPLICATION PASSWORD ${quotePasswordLiteral(replication)}`,
     `CREATE ROLE ${ROUTER_ROLE} LOGIN PASSWORD ${quotePasswordLiteral(router)}`,
-    // Create the agent database's objects in `postgres`, use `postgres` as the template of the agent database, and then drop the objects from `postgres`. That is faster than starting single-user mode a second time in the new database.
-    ...managedObjectStatements(agentVerifier),
+    // Create the agent database's objects in `postgres`, use `postgres` as the template of the agent database, and then
+    // drop the objects from `postgres`. That is faster than starting single-user mode a second time in the new
+    // database.
+    ...managedSchemaStatements(agentVerifier),
     `CREATE DATABASE ${AGENT_DATABASE} TEMPLATE postgres`,
     'DROP SCHEMA understudy CASCADE',
     // Revoke the router role's privileges in `postgres`, which would otherwise prevent dropping the role later.
     `DROP OWNED BY ${ROUTER_ROLE}`,
-    ...AGENT_DATABASE_STATEMENTS,
+    ...AGENT_DATABASE_SETUP_STATEMENTS,
   ];
 }

@@ -21,7 +21,7 @@ import {
   readBackupInfo,
 } from './backup.ts';
 import { createDataDirectoryAtomically, writeSettingsWithoutReplication } from './create.ts';
-import { unpackInPlaceTablespace, unpackStream } from './unpack.ts';
+import { unpackArchiveStream, unpackInPlaceTablespace } from './unpack.ts';
 
 /**
  * Creates a member's data directory from a backup. It unpacks and verifies the backup, recovers to its end, and sets
@@ -49,20 +49,28 @@ export async function restoreBackup(spec: ServerSpec, backupDirectory: string): 
       account,
       provider,
       directory: staging,
-      statements: newClusterStatements(credentials),
+      statements: restoreAsNewClusterStatements(credentials),
       settings,
     });
     return info;
   });
 }
 
-/** Returns the statements that turn a copy of another cluster's data into an independent cluster: one that sets the superuser's password, followed by those of `postRestoreStatements`. */
-export function newClusterStatements(credentials: Credentials): readonly string[] {
+/**
+ * Returns the statements that turn a copy of another cluster's data into an independent cluster: one that sets the
+ * superuser's password, followed by those of `postRestoreStatements`.
+ */
+export function restoreAsNewClusterStatements(credentials: Credentials): readonly string[] {
   const { superuser, superuserRole } = credentials;
   return [passwordStatement({ user: superuserRole, password: superuser }), ...postRestoreStatements(credentials)];
 }
 
-/** Returns the statements to run after restoring earlier data. The statements set the current password on each of Understudy's roles that exists. (The agent later recreates a role that was dropped or renamed.) They also disable logical subscriptions, which would otherwise fetch changes that were already consumed, or that are meant for the original server. */
+/**
+ * Returns the statements to run after restoring earlier data. The statements set the current password on each of
+ * Understudy's roles that exists. (The agent later recreates a role that was dropped or renamed.) They also disable
+ * logical subscriptions, which would otherwise fetch changes that were already consumed, or that are meant for the
+ * original server.
+ */
 export function postRestoreStatements(credentials: Credentials): readonly string[] {
   const { replication, router } = credentials;
   const logins = [
@@ -91,7 +99,7 @@ async function unpackBackup({ account }: ServerSpec, backupDirectory: string, st
     );
   const inPlaceTablespaces = new Map(oids.map(oid => [oid, null]));
   addDigests(
-    await unpackStream(
+    await unpackArchiveStream(
       createReadStream(join(backupDirectory, BACKUP_FILES.archive)),
       staging,
       account,

@@ -14,17 +14,24 @@ import { BlockWriter } from '../os/block-writer.ts';
 import { PostgresError } from '../os/errors.ts';
 import { tablespacePath } from './archive-digests.ts';
 
-/** An iterator over the entries of a tar stream. Obtain the iterator before writing to the stream, because entries that arrive without a listener are lost. */
-export type TarEntries = ReturnType<Extract[typeof Symbol.asyncIterator]>;
+/**
+ * An iterator over the entries of a tar stream. Obtain the iterator before writing to the stream, because entries that
+ * arrive without a listener are lost.
+ */
+export type TarEntryIterator = ReturnType<Extract[typeof Symbol.asyncIterator]>;
 
 /**
  * Files up to this size are written in one call. That covers nearly all of the thousand or so files in a new cluster.
  */
 const SMALL_FILE_BYTES = 256 * 1024;
 
-/** Unpacks a tar stream into `directory` without fsync, and returns the digest of every file by path. `tablespacePaths` maps each tablespace OID to the target of its symlink in pg_tblspc, or to null for an in-place tablespace. Throws `clone-failed` on any other link, or on a path that leads outside the directory. */
+/**
+ * Unpacks a tar stream into `directory` without fsync, and returns the digest of every file by path. `tablespacePaths`
+ * maps each tablespace OID to the target of its symlink in pg_tblspc, or to null for an in-place tablespace. Throws
+ * `clone-failed` on any other link, or on a path that leads outside the directory.
+ */
 export async function unpackArchive(
-  archive: Extract | TarEntries,
+  archive: Extract | TarEntryIterator,
   directory: string,
   account: Account | null,
   tablespacePaths: ReadonlyMap<string, string | null> = new Map(),
@@ -42,7 +49,7 @@ export async function unpackArchive(
       entry.resume();
       continue;
     }
-    const path = safePath(entry.header);
+    const path = validatedEntryPath(entry.header);
     const target = join(directory, path);
     if (entry.header.type === 'directory') {
       await makeDirectory(account, target);
@@ -65,17 +72,18 @@ export async function unpackArchive(
  * Like unpackArchive, but reads from a byte stream. No write is in progress when this returns or throws, so the caller
  * can delete the directory after an error.
  */
-export async function unpackStream(
-  source: Readable,
+export async function unpackArchiveStream(
+  input: Readable,
   directory: string,
   account: Account | null,
   tablespacePaths: ReadonlyMap<string, string | null> = new Map(),
 ): Promise<Map<string, FileDigest>> {
   const archive = extract();
-  const piping = pipeline(source, archive);
+  const piping = pipeline(input, archive);
   const unpacked = unpackArchive(archive, directory, account, tablespacePaths);
   const [piped, digests] = await Promise.allSettled([piping, unpacked]);
-  // Prefer the unpacking error, which also covers a failure of the input stream. If unpacking fails, the pipeline reports only that its consumer went away.
+  // Prefer the unpacking error, which also covers a failure of the input stream. If unpacking fails, the pipeline
+  // reports only that its consumer went away.
   if (digests.status === 'rejected') throw digests.reason;
   if (piped.status === 'rejected') throw piped.reason;
   return digests.value;
@@ -86,18 +94,18 @@ export async function unpackStream(
  * Returns digests under the paths that the manifest uses.
  */
 export async function unpackInPlaceTablespace(
-  source: Readable,
+  input: Readable,
   directory: string,
   oid: string,
   account: Account | null,
 ): Promise<Map<string, FileDigest>> {
   const name = tablespacePath(oid);
   for (const path of [dirname(name), name]) await makeDirectory(account, join(directory, path));
-  const digests = await unpackStream(source, join(directory, name), account);
+  const digests = await unpackArchiveStream(input, join(directory, name), account);
   return new Map([...digests].map(([path, digest]) => [`${name}/${path}`, digest]));
 }
 
-function safePath(header: Header): string {
+function validatedEntryPath(header: Header): string {
   const path = normalize(header.name).replace(/\/$/, '');
   if (path.startsWith('/') || path === '..' || path.startsWith('../'))
     throw new PostgresError('clone-failed', `the backup holds a path outside of it: ${header.name}`);
@@ -121,7 +129,10 @@ async function readAll(content: AsyncIterable<Buffer>): Promise<Buffer> {
   return Buffer.concat(chunks);
 }
 
-/** Writes synchronously, because the four system calls only touch the page cache. Going through Node.js's thread pool would make the calls twenty times slower. */
+/**
+ * Writes synchronously, because the four system calls only touch the page cache. Going through Node.js's thread pool
+ * would make the calls twenty times slower.
+ */
 function writeSmallFile(account: Account | null, path: string, content: Buffer): FileDigest {
   const fd = openSync(path, 'w', 0o600);
   try {

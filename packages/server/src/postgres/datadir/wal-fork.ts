@@ -7,13 +7,19 @@ import { readWalEndFromFiles } from '../formats/wal-reader.ts';
 
 const MAX_LSN = 2n ** 64n;
 
-/** The part of a stopped server's WAL that the primary lacks. `fromLsn` is the fork point. `endLsn` is the end of the stopped server's WAL, or null if that is uncertain. */
+/**
+ * The part of a stopped server's WAL that the primary lacks. `fromLsn` is the fork point. `endLsn` is the end of the
+ * stopped server's WAL, or null if that is uncertain.
+ */
 export interface DivergedWalRange {
   readonly fromLsn: Lsn;
   readonly endLsn: Lsn | null;
 }
 
-/** Finds the diverged WAL of a server that cannot be queried. Returns null if the server has no WAL that the primary lacks. Throws if the server's files cannot be read. */
+/**
+ * Finds the diverged WAL of a server that cannot be queried. Returns null if the server has no WAL that the primary
+ * lacks. Throws if the server's files cannot be read.
+ */
 export async function findDivergedWalRange(
   dataDirectory: string,
   primary: Omit<WalPosition, 'lsn'>,

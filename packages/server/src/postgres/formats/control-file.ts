@@ -29,7 +29,11 @@ export interface ControlFile {
   /** Where recovery from that checkpoint begins. */
   readonly redoLsn: Lsn;
   readonly timeline: number;
-  /** The settings that must be at least as high on a standby as on its primary, such as max_connections. The values are those of the server that wrote the latest WAL. Null if the pg_control layout of this PostgreSQL version is unknown, or the values are implausible. */
+  /**
+   * The settings that must be at least as high on a standby as on its primary, such as max_connections. The values are
+   * those of the server that wrote the latest WAL. Null if the pg_control layout of this PostgreSQL version is unknown,
+   * or the values are implausible.
+   */
   readonly requiredStandbySettings: Readonly<Record<string, number>> | null;
   /** The fields needed for recovery and rewind. Null if the pg_control layout of this PostgreSQL version is unknown. */
   readonly recovery: {
@@ -145,7 +149,11 @@ export async function readControlFile(dataDirectory: string): Promise<ControlFil
   }
 }
 
-/** Returns a copy of pg_control with the state set to archive recovery and minRecoveryPoint set to `end`. The server then becomes consistent once it has replayed up to `end`. Throws `data-directory-corrupt` if the input's checksum is wrong. */
+/**
+ * Returns a copy of pg_control with the state set to archive recovery and minRecoveryPoint set to `end`. The server
+ * then becomes consistent once it has replayed up to `end`. Throws `data-directory-corrupt` if the input's checksum is
+ * wrong.
+ */
 export function withMinRecoveryPoint(bytes: Buffer, end: { readonly timeline: number; readonly lsn: Lsn }): Buffer {
   const minRecoveryOffset = findLayout(bytes)?.minRecoveryPoint ?? USED_BYTES;
   // The checksum is the last field. Its offset depends on the version, so try each offset until the checksum matches.

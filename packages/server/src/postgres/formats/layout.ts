@@ -1,4 +1,5 @@
-// Defines the layout of a member's directory, and chooses where a cluster's data is stored. An "adopted" server is an existing PostgreSQL server that Understudy took over in place.
+// Defines the layout of a member's directory, and chooses where a cluster's data is stored. An "adopted" server is an
+// existing PostgreSQL server that Understudy took over in place.
 
 import { readFile } from 'node:fs/promises';
 import { join } from 'node:path';
@@ -7,7 +8,10 @@ import { type Account, canAccess } from '../os/account.ts';
 import { PostgresError } from '../os/errors.ts';
 import { exists } from '../os/files.ts';
 
-/** The paths of one member's files. All are inside the member directory, so that renames between them are atomic. The exceptions are an adopted server's data and configuration. */
+/**
+ * The paths of one member's files. All are inside the member directory, so that renames between them are atomic. The
+ * exceptions are an adopted server's data and configuration.
+ */
 export interface MemberPaths {
   readonly memberDirectory: string;
   readonly dataDirectory: string;
@@ -48,7 +52,10 @@ export function dataDirectoryArgs({ dataDirectory, configFile }: Omit<ServerLoca
   return ['-D', dataDirectory, ...(configFile === null ? [] : ['-c', `config_file=${configFile}`])];
 }
 
-/** The suffix of a data directory that is still being built. If a build is interrupted, the next one removes the leftover directory. */
+/**
+ * The suffix of a data directory that is still being built. If a build is interrupted, the next one removes the
+ * leftover directory.
+ */
 const STAGING_SUFFIX = '.unfinished';
 
 /** Returns the directory in which a data directory is built before it is renamed into place. */
@@ -58,7 +65,10 @@ export function stagingDirectoryPath(paths: MemberPaths): string {
 
 export interface ClusterDirectory {
   readonly path: string;
-  /** The reason why the default directory could not be used. Null if the default directory is used, or if the path was given explicitly. */
+  /**
+   * The reason why the default directory could not be used. Null if the default directory is used, or if the path was
+   * given explicitly.
+   */
   readonly fallbackReason: string | null;
 }
 

@@ -53,7 +53,7 @@ export function pageChecksum(words: Uint32Array, blockNumber: number): number {
     mix(sums, i % SUM_COUNT, word);
   }
   for (let i = 0; i < 2 * SUM_COUNT; i++) mix(sums, i % SUM_COUNT, 0);
-  const folded = (sums.reduce((sum, each) => sum ^ each, 0) ^ blockNumber) >>> 0;
+  const folded = (sums.reduce((result, partialSum) => result ^ partialSum, 0) ^ blockNumber) >>> 0;
   return (folded % 65_535) + 1;
 }
 

@@ -1,4 +1,5 @@
-// Patches CREATE TABLESPACE records in WAL segments, so that a restored copy creates its tablespaces inside its own data directory instead of at the original server's paths.
+// Patches CREATE TABLESPACE records in WAL segments, so that a restored copy creates its tablespaces inside its own
+// data directory instead of at the original server's paths.
 
 import { crc32c } from './crc32c.ts';
 
@@ -26,9 +27,12 @@ const SLASH = 0x2f;
 const MAX_RECORD_BYTES = PATH_OFFSETS[1] + 1024;
 
 /**
- * Returns the WAL segment with the location cleared in every CREATE TABLESPACE record, so that replay creates an in-place tablespace. Without this, a restored copy would write into the original server's tablespace directory, because create_tablespace_directories in tablespace.c reuses an existing directory. The input buffer may be modified.
+ * Returns the WAL segment with the location cleared in every CREATE TABLESPACE record, so that replay creates an
+ * in-place tablespace. Without this, a restored copy would write into the original server's tablespace directory,
+ * because create_tablespace_directories in tablespace.c reuses an existing directory. The input buffer may be modified.
  *
- * `readPrevious` and `readNext` fetch the adjacent segments for a record that spans a segment boundary. They return null if that segment does not exist.
+ * `readPrevious` and `readNext` fetch the adjacent segments for a record that spans a segment boundary. They return
+ * null if that segment does not exist.
  */
 export async function clearTablespaceLocations(
   segment: Buffer,
@@ -41,13 +45,16 @@ export async function clearTablespaceLocations(
   const continuesInNext = clearLocations(segment);
   const nextSegment = continuesInNext ? await readNext() : null;
   if (previousSegment === null && nextSegment === null) return segment;
-  const joined = Buffer.concat([previousSegment, segment, nextSegment].filter(each => each !== null));
+  const joined = Buffer.concat([previousSegment, segment, nextSegment].filter(part => part !== null));
   clearLocations(joined);
   const start = previousSegment?.length ?? 0;
   return joined.subarray(start, start + segment.length);
 }
 
-/** True if this segment may start inside a CREATE TABLESPACE record, at or before the record's path. The byte to clear is then in this segment while the record starts in the previous one, so both segments are needed. */
+/**
+ * True if this segment may start inside a CREATE TABLESPACE record, at or before the record's path. The byte to clear
+ * is then in this segment while the record starts in the previous one, so both segments are needed.
+ */
 function mayStartInsideRecord(segment: Buffer): boolean {
   const remaining = segment.readUInt32LE(PAGE_LAYOUT.remainingLengthOffset);
   if ((segment.readUInt16LE(PAGE_LAYOUT.infoOffset) & XLP_FIRST_IS_CONTRECORD) === 0 || remaining > MAX_RECORD_BYTES)
@@ -60,7 +67,10 @@ function mayStartInsideRecord(segment: Buffer): boolean {
   return continuation.at(-1) === 0 && pathOffsets.some(offset => offset >= 0 && continuation[offset] === SLASH);
 }
 
-/** Patches the CREATE TABLESPACE records that lie entirely within `wal`. Returns true if the last record continues in the next segment and may be a CREATE TABLESPACE. */
+/**
+ * Patches the CREATE TABLESPACE records that lie entirely within `wal`. Returns true if the last record continues in
+ * the next segment and may be a CREATE TABLESPACE.
+ */
 function clearLocations(wal: Buffer): boolean {
   const pages = new WalBuffer(wal);
   for (let offset = pages.firstRecord(); offset !== null; ) {
@@ -81,7 +91,10 @@ function clearLocations(wal: Buffer): boolean {
   return false;
 }
 
-/** Clears the record's path and updates its checksum. Changes nothing and returns false if the existing checksum is wrong, which means that the bytes are stale file content. */
+/**
+ * Clears the record's path and updates its checksum. Changes nothing and returns false if the existing checksum is
+ * wrong, which means that the bytes are stale file content.
+ */
 function clearLocation(record: Buffer): boolean {
   const computeCrc = (): number =>
     crc32c(record.subarray(0, RECORD_LAYOUT.crcOffset), crc32c(record.subarray(RECORD_LAYOUT.headerBytes)));

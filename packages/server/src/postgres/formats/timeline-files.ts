@@ -46,7 +46,12 @@ export async function readTimelineHistory(dataDirectory: string, timeline: numbe
   }
 }
 
-/** The content of a placeholder history file. A promotion takes the first timeline number above the current one that has no history file (findNewestTimeLine in timeline.c), so placeholders make the promotion skip numbers. The placeholders must be kept after the promotion, because a replica fetches from the new primary the history file of every timeline between its own and the new one. */
+/**
+ * The content of a placeholder history file. A promotion takes the first timeline number above the current one that has
+ * no history file (findNewestTimeLine in timeline.c), so placeholders make the promotion skip numbers. The placeholders
+ * must be kept after the promotion, because a replica fetches from the new primary the history file of every timeline
+ * between its own and the new one.
+ */
 const PLACEHOLDER_TEXT = '# understudy: this timeline was never written\n';
 
 interface HistoryFiles {
@@ -55,7 +60,9 @@ interface HistoryFiles {
   readonly placeholderTimelines: readonly number[];
 }
 
-/** Reads the history files in pg_wal for timelines above `afterTimeline`. Each past failover has left a history file. */
+/**
+ * Reads the history files in pg_wal for timelines above `afterTimeline`. Each past failover has left a history file.
+ */
 export async function listHistoryFiles(dataDirectory: string, afterTimeline = 0): Promise<HistoryFiles> {
   const directory = join(dataDirectory, 'pg_wal');
   const names = (await readdir(directory)).filter(
@@ -80,7 +87,11 @@ async function readIfExists(path: string): Promise<string | null> {
   });
 }
 
-/** Returns the timeline that a stopped primary was writing. pg_control is not enough: after a fast promotion it shows the old timeline until the next checkpoint. The newest history file is reliable, for two reasons. A promotion writes that file before any WAL, and a primary only has history files for the timelines it created and their ancestors. */
+/**
+ * Returns the timeline that a stopped primary was writing. pg_control is not enough: after a fast promotion it shows
+ * the old timeline until the next checkpoint. The newest history file is reliable, for two reasons. A promotion writes
+ * that file before any WAL, and a primary only has history files for the timelines it created and their ancestors.
+ */
 export async function readStoppedPrimaryTimeline(dataDirectory: string, checkpointTimeline: number): Promise<number> {
   const { newestTimeline } = await listHistoryFiles(dataDirectory, checkpointTimeline);
   if (newestTimeline <= checkpointTimeline) return checkpointTimeline;
@@ -88,7 +99,10 @@ export async function readStoppedPrimaryTimeline(dataDirectory: string, checkpoi
   return ancestors.some(end => end.timeline === checkpointTimeline) ? newestTimeline : checkpointTimeline;
 }
 
-/** Returns the newest timeline that may have changed a stopped server's data files. The server's last checkpoint may be on an older timeline. */
+/**
+ * Returns the newest timeline that may have changed a stopped server's data files. The server's last checkpoint may be
+ * on an older timeline.
+ */
 export async function readDataFilesTimeline(
   dataDirectory: string,
   { state, timeline, recovery }: ControlFile,
@@ -125,7 +139,11 @@ export async function reservePromotionTimeline(
   }
 }
 
-/** Removes the placeholders above the newest real timeline. They are left by a promotion that was prepared but never ran, or by a walreceiver that fetched only some of the history files. PostgreSQL refuses to start if the newest history file is a placeholder, because that file does not list the server's current timeline as an ancestor. */
+/**
+ * Removes the placeholders above the newest real timeline. They are left by a promotion that was prepared but never
+ * ran, or by a walreceiver that fetched only some of the history files. PostgreSQL refuses to start if the newest
+ * history file is a placeholder, because that file does not list the server's current timeline as an ancestor.
+ */
 export async function removeUnusedTimelinePlaceholders(dataDirectory: string): Promise<void> {
   const { newestTimeline, placeholderTimelines } = await listHistoryFiles(dataDirectory);
   for (const timeline of placeholderTimelines.filter(number => number > newestTimeline)) {

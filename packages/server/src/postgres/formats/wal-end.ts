@@ -25,11 +25,18 @@ export interface WalEnd {
 /**
  * Returns the position up to which a standby durably holds WAL, or null while that is uncertain.
  *
- * After a restart, `receiveLsn` is null, and replay is still working through WAL that was flushed and acknowledged earlier, so `replayLsn` understates the end. The startup process requests streaming only after it has read all local WAL (WaitForWALToBecomeAvailable in xlogrecovery.c). All local WAL has therefore been read once `receiveLsn` is set or the startup process is waiting. Streaming resumes at the start of a segment, so `receiveLsn` may be behind `replayLsn`, and the greater of the two is used.
+ * After a restart, `receiveLsn` is null, and replay is still working through WAL that was flushed and acknowledged
+ * earlier, so `replayLsn` understates the end. The startup process requests streaming only after it has read all local
+ * WAL (WaitForWALToBecomeAvailable in xlogrecovery.c). All local WAL has therefore been read once `receiveLsn` is set
+ * or the startup process is waiting. Streaming resumes at the start of a segment, so `receiveLsn` may be behind
+ * `replayLsn`, and the greater of the two is used.
  *
- * The end found by replay may be slightly lower than the position received before the restart, because an incomplete last record is dropped. This loses no commit, since a commit is acknowledged only when its whole record has arrived.
+ * The end found by replay may be slightly lower than the position received before the restart, because an incomplete
+ * last record is dropped. This loses no commit, since a commit is acknowledged only when its whole record has arrived.
  *
- * Received WAL may be on a newer timeline than replayed WAL, and only a running walreceiver reports the received timeline. Without a walreceiver, the end is known only if no newer history file was fetched, or once everything has been replayed.
+ * Received WAL may be on a newer timeline than replayed WAL, and only a running walreceiver reports the received
+ * timeline. Without a walreceiver, the end is known only if no newer history file was fetched, or once everything has
+ * been replayed.
  */
 export function computeWalEnd(inputs: WalEndInputs): WalEnd | null {
   const { receiveLsn, replayLsn, replayTimeline, receivedTimeline } = inputs;

@@ -47,20 +47,25 @@ export async function readWalEndFromFiles(dataDirectory: string): Promise<WalEnd
   const end = await findEndOfRecords(new WalPageReader(directory, lineage, systemId, segmentBytes), redoLsn);
   // A concurrent restartpoint may have removed segments that had not been read yet.
   const isUnchanged = (await readControlFile(dataDirectory)).redoLsn === redoLsn;
-  return end !== null && isUnchanged && isOnLineage(lineage, end) ? end : null;
+  return end !== null && isUnchanged && isWithinTimelineRange(lineage, end) ? end : null;
 }
 
 /** A timeline and its ancestors, oldest first. `endLsn` is null for the newest timeline. */
 type TimelineLineage = readonly { readonly timeline: number; readonly endLsn: Lsn | null }[];
 
-/** True if `lsn` is within the range of `timeline`: after that timeline's start, and not past the point where the next timeline branched off. */
-function isOnLineage(lineage: TimelineLineage, { timeline, lsn }: WalEnd): boolean {
+/**
+ * True if `lsn` is within the range of `timeline`: after that timeline's start, and not past the point where the next
+ * timeline branched off.
+ */
+function isWithinTimelineRange(lineage: TimelineLineage, { timeline, lsn }: WalEnd): boolean {
   const index = lineage.findIndex(entry => entry.timeline === timeline);
   const [begin, end] = [lineage[index - 1]?.endLsn ?? 0n, lineage[index]?.endLsn ?? null];
   return lsn > begin && (end === null || lsn <= end);
 }
 
-/** Returns the end of the last valid record, reading from `from`. Returns null if there is no valid record at `from`. */
+/**
+ * Returns the end of the last valid record, reading from `from`. Returns null if there is no valid record at `from`.
+ */
 async function findEndOfRecords(pages: WalPageReader, from: Lsn): Promise<WalEnd | null> {
   let end: WalEnd | null = null;
   for await (const { nextLsn } of readWalRecords(pages, from)) end = { timeline: pages.timeline, lsn: nextLsn };
@@ -88,13 +93,16 @@ export interface WalRecord {
  */
 const MIN_RETAINED_BODY_BYTES = 1024;
 
-/** Yields the records starting at `from`. Stops at the first record that is incomplete or does not link back to its predecessor. */
+/**
+ * Yields the records starting at `from`. Stops at the first record that is incomplete or does not link back to its
+ * predecessor.
+ */
 export async function* readWalRecords(pages: WalPageReader, from: Lsn): AsyncGenerator<WalRecord, void> {
   let previous: Lsn | null = null;
-  for (let at = from; ; ) {
-    const record = await readRecord(pages, at, previous);
+  for (let startLsn = from; ; ) {
+    const record = await readRecord(pages, startLsn, previous);
     if (record === null) return;
-    at = record.nextLsn;
+    startLsn = record.nextLsn;
     if (record.lsn === null) continue;
     previous = record.lsn;
     yield record;
@@ -105,11 +113,11 @@ export async function* readWalRecords(pages: WalPageReader, from: Lsn): AsyncGen
 type RecordOrGap = WalRecord | { readonly lsn: null; readonly nextLsn: Lsn };
 
 /** Returns the record at `startLsn`, or null if there is no complete record that links back to `previous`. */
-async function readRecord(pages: WalPageReader, at: Lsn, previous: Lsn | null): Promise<RecordOrGap | null> {
-  let pageLsn = at - (at % BigInt(PAGE_BYTES));
+async function readRecord(pages: WalPageReader, startLsn: Lsn, previous: Lsn | null): Promise<RecordOrGap | null> {
+  let pageLsn = startLsn - (startLsn % BigInt(PAGE_BYTES));
   let page = await pages.read(pageLsn);
   if (page === null) return null;
-  let offset = Math.max(Number(at - pageLsn), pages.headerBytes(pageLsn));
+  let offset = Math.max(Number(startLsn - pageLsn), pages.headerBytes(pageLsn));
   const lsn = pageLsn + BigInt(offset);
   const length = page.readUInt32LE(offset);
   if (length < RECORD_HEADER_BYTES) return null;

@@ -1,4 +1,5 @@
-// Physical import: fills a new cluster from a base backup of an external server (the "source"), and can keep streaming WAL from the source until the cutover. The source keeps running independently.
+// Physical import: fills a new cluster from a base backup of an external server (the "source"), and can keep streaming
+// WAL from the source until the cutover. The source keeps running independently.
 
 import { randomBytes } from 'node:crypto';
 import { rm } from 'node:fs/promises';
@@ -9,8 +10,8 @@ import { installSettingsFiles } from '../config/settings-files.ts';
 import type { ServerSpec } from '../config/spec.ts';
 import { type CloneProgress, receiveBaseBackup, toCloneError } from '../datadir/clone.ts';
 import { createDataDirectoryAtomically, writeSettingsWithoutReplication } from '../datadir/create.ts';
-import { type FollowSourceOptions, followSourceUntilCutover } from '../datadir/follow-source.ts';
-import { newClusterStatements } from '../datadir/restore.ts';
+import { type ImportStreamingOptions, streamImportUntilCutover } from '../datadir/import-streaming.ts';
+import { restoreAsNewClusterStatements } from '../datadir/restore.ts';
 import { stagingDirectoryPath } from '../formats/layout.ts';
 import { createScramVerifier } from '../instance/managed-roles.ts';
 import { attachToPostmaster, findPostmaster } from '../instance/postmaster.ts';
@@ -27,11 +28,17 @@ export interface ExternalServerInfo {
   readonly bytes: number;
   /** The server's max_prepared_transactions. A copy needs at least the same value to replay the server's WAL. */
   readonly maxPreparedTransactions: number;
-  /** True if the server's synchronous_standby_names contains `*`. Any standby, including the copy, could then acknowledge the server's commits. */
+  /**
+   * True if the server's synchronous_standby_names contains `*`. Any standby, including the copy, could then
+   * acknowledge the server's commits.
+   */
   readonly hasWildcardSynchronousStandby: boolean;
   /** The locales that must be installed to open the server's databases. */
   readonly locales: readonly string[];
-  /** The glibc version that determined the order of the server's text indexes, such as `2.36`. Null if PostgreSQL's own collation rules are used or the version is unknown. */
+  /**
+   * The glibc version that determined the order of the server's text indexes, such as `2.36`. Null if PostgreSQL's own
+   * collation rules are used or the version is unknown.
+   */
   readonly libcVersion: string | null;
   /** True if the server's text indexes are sorted by the operating system's collation rules. */
   readonly usesLibcCollation: boolean;
@@ -40,14 +47,18 @@ export interface ExternalServerInfo {
 /** SQL condition for the C and POSIX locales, which exist everywhere and never change. */
 const isBuiltinLocaleSql = (column: string): string => `${column} IN ('C', 'POSIX') OR ${column} LIKE 'C.%'`;
 
-/** Checks that the role may take a base backup and, if `willStream`, open a physical replication connection. Throws `clone-failed` and connection errors. */
-export async function assertCanTakeBaseBackup(endpoint: Endpoint, willFollow: boolean): Promise<void> {
+/**
+ * Checks that the role may take a base backup and, if `willStream`, open a physical replication connection. Throws
+ * `clone-failed` and connection errors.
+ */
+export async function assertCanTakeBaseBackup(endpoint: Endpoint, willStream: boolean): Promise<void> {
   const options = { timeoutMs: QUERY_TIMEOUT_MS };
-  if (willFollow)
+  if (willStream)
     await withConnection({ ...endpoint, protocol: 'replication' }, options, connection =>
       connection.query('IDENTIFY_SYSTEM'),
     );
-  // A successful connection is not enough. Managed services accept replication connections from roles without the REPLICATION attribute, but allow those roles only logical replication.
+  // A successful connection is not enough. Managed services accept replication connections from roles without the
+  // REPLICATION attribute, but allow those roles only logical replication.
   const sql = 'SELECT rolname FROM pg_catalog.pg_roles WHERE rolname = current_user AND (rolsuper OR rolreplication)';
   const [rows = []] = await withConnection(endpoint, options, connection => connection.query(sql));
   if (rows.length === 0) throw new PostgresError('clone-failed', 'the role does not have REPLICATION');
@@ -88,20 +99,26 @@ export async function inspectExternalServer(endpoint: Endpoint): Promise<Externa
 
 export interface PhysicalImportOptions {
   readonly onProgress: (progress: CloneProgress) => void;
-  /** Options for streaming from the source after the base backup, until the cutover. If null, the copy is as of the end of the backup. */
-  readonly followOptions: FollowSourceOptions | null;
+  /**
+   * Options for streaming from the source after the base backup, until the cutover. If null, the copy is as of the end
+   * of the backup.
+   */
+  readonly followOptions: ImportStreamingOptions | null;
   /** The source's max_prepared_transactions. */
   readonly maxPreparedTransactions: number;
   readonly signal?: AbortSignal;
 }
 
 /**
- * Creates a member's data directory from a physical copy of an external server. The copy has all databases and roles as of the end of the backup or, if `followOptions` is set, as of the cutover. The source's configuration is discarded, because it was written for another machine. The role `postgres` is created if necessary, and gets this cluster's password. Nothing is left behind on error.
+ * Creates a member's data directory from a physical copy of an external server. The copy has all databases and roles as
+ * of the end of the backup or, if `followOptions` is set, as of the cutover. The source's configuration is discarded,
+ * because it was written for another machine. The role `postgres` is created if necessary, and gets this cluster's
+ * password. Nothing is left behind on error.
  *
  * @returns The number of client sessions still open on the source at the cutover, or null if `followOptions` is null.
  * @throws The errors of cloneServer, and `initdb-failed`.
  */
-export async function importPhysically(
+export async function runPhysicalImport(
   spec: ServerSpec,
   source: Endpoint,
   options: PhysicalImportOptions,
@@ -117,7 +134,8 @@ export async function importPhysically(
     await rm(join(staging, 'standby.signal'), { force: true });
     for (const name of ['postgresql.conf', 'pg_ident.conf'])
       await writeFileAtomically(account, join(staging, name), '');
-    // Carry over the source's max_prepared_transactions, unless the operator has set a value. The setting goes into postgresql.auto.conf, as with ALTER SYSTEM, so that it overrides every other configuration file.
+    // Carry over the source's max_prepared_transactions, unless the operator has set a value. The setting goes into
+    // postgresql.auto.conf, as with ALTER SYSTEM, so that it overrides every other configuration file.
     const needsPreparedSetting =
       maxPreparedTransactions > 0 && settings.operatorSettings['max_prepared_transactions'] === undefined;
     const autoConfText = needsPreparedSetting ? `max_prepared_transactions = ${maxPreparedTransactions}\n` : '';
@@ -126,7 +144,7 @@ export async function importPhysically(
     const remainingSessions =
       followOptions === null
         ? null
-        : await followSourceUntilCutover(spec, source, staging, followOptions, () => walRetention?.close());
+        : await streamImportUntilCutover(spec, source, staging, followOptions, () => walRetention?.close());
     await writeSettingsWithoutReplication(spec, staging);
     // Archive recovery makes the copy start a new timeline, while the source continues on the old one.
     await writeFileAtomically(account, join(staging, 'recovery.signal'), '');
@@ -135,7 +153,7 @@ export async function importPhysically(
       provider,
       directory: staging,
       statements: [
-        ...newClusterStatements(credentials),
+        ...restoreAsNewClusterStatements(credentials),
         superuserStatement(createScramVerifier(credentials.superuser)),
       ],
       // fsync can be off, because the whole directory is synced afterwards.
@@ -153,7 +171,10 @@ export async function importPhysically(
   }
 }
 
-/** Makes the source retain WAL, through a replication slot, until the returned connection is closed or lost. The slot is temporary, so it cannot be left behind. */
+/**
+ * Makes the source retain WAL, through a replication slot, until the returned connection is closed or lost. The slot is
+ * temporary, so it cannot be left behind.
+ */
 async function retainWal(source: Endpoint): Promise<{ close(): void }> {
   const connection = await openConnection(source, { timeoutMs: QUERY_TIMEOUT_MS });
   try {

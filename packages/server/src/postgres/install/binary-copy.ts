@@ -9,8 +9,8 @@ import { exists } from '../os/files.ts';
 import { createMissingSymlinks } from './symlinks.ts';
 
 /** Static libraries and build files are a third of the package and of no use to a running server. */
-function isNeededAtRuntime(source: string): boolean {
-  return extname(source) !== '.a' && !source.endsWith('/pkgconfig');
+function isNeededAtRuntime(path: string): boolean {
+  return extname(path) !== '.a' && !path.endsWith('/pkgconfig');
 }
 
 /**
@@ -44,7 +44,10 @@ export async function copyBinaries(packageDirectory: string, copyDirectory: stri
   return join(destination, 'native');
 }
 
-/** Renames `staging` to `destination`. An existing `destination` is moved away first: it is either a damaged copy, or a copy that another process has just created. */
+/**
+ * Renames `staging` to `destination`. An existing `destination` is moved away first: it is either a damaged copy, or a
+ * copy that another process has just created.
+ */
 async function replaceDirectory(staging: string, destination: string): Promise<void> {
   try {
     await rename(staging, destination);
@@ -57,7 +60,10 @@ async function replaceDirectory(staging: string, destination: string): Promise<v
   }
 }
 
-/** Hashes the names and sizes of all regular files that a copy must contain. Symlinks are left out, because they are recreated from the package's pg-symlinks.json. */
+/**
+ * Hashes the names and sizes of all regular files that a copy must contain. Symlinks are left out, because they are
+ * recreated from the package's pg-symlinks.json.
+ */
 async function fingerprintTree(root: string): Promise<string> {
   const hash = createHash('sha256');
   const entries = await readdir(root, { recursive: true, withFileTypes: true });

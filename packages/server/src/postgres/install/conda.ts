@@ -12,7 +12,10 @@ import { PostgresError } from '../os/errors.ts';
 const INSTALLERS = ['micromamba', 'mamba', 'conda'];
 const INSTALL_TIMEOUT_MS = 600_000;
 
-/** Returns the path of the conda environment for this major version. When Understudy runs as root, the path is under /var/lib, because PostgreSQL's account cannot enter root's home directory. */
+/**
+ * Returns the path of the conda environment for this major version. When Understudy runs as root, the path is under
+ * /var/lib, because PostgreSQL's account cannot enter root's home directory.
+ */
 export function condaEnvironmentPath(major: number, account: Account | null): string {
   const parent =
     account === null
@@ -38,7 +41,11 @@ export async function ensureCondaBinaries(major: number, account: Account | null
   return binDirectory;
 }
 
-/** Installs into a uniquely named directory and, once the installation is complete, makes `environment` a symbolic link to that directory. The directory itself cannot be renamed into place, because a conda environment embeds its own path. */
+/**
+ * Installs into a uniquely named directory and, once the installation is complete, makes `environment` a symbolic link
+ * to that directory. The directory itself cannot be renamed into place, because a conda environment embeds its own
+ * path.
+ */
 async function installInto(environment: string, packageSpec: string): Promise<void> {
   const prefix = `${environment}.${process.pid}`;
   const link = `${prefix}.link`;

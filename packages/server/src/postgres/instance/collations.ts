@@ -2,7 +2,12 @@
 
 import type { Connection } from '../client/connection.ts';
 
-/** Finds the databases whose indexes were built with a different version of the default collation than this machine has. Returns a message that names them, or null if there are none. Another operating system release may sort text differently, and an index then misses rows without any error. PostgreSQL 15 and later record the version per database (see pg_database_collation_actual_version). */
+/**
+ * Finds the databases whose indexes were built with a different version of the default collation than this machine has.
+ * Returns a message that names them, or null if there are none. Another operating system release may sort text
+ * differently, and an index then misses rows without any error. PostgreSQL 15 and later record the version per database
+ * (see pg_database_collation_actual_version).
+ */
 export async function findCollationMismatch(connection: Connection, major: number): Promise<string | null> {
   if (major < 15) return null;
   const [rows] = await connection.query(

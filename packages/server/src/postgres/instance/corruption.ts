@@ -146,13 +146,20 @@ export interface ChecksumScanOptions {
   readonly endpoint: () => Endpoint;
 }
 
-/** Scans a server's files for corruption. Each step first checks the files that PostgreSQL has logged errors about, and then continues a pass over all files. Once found, corruption is rechecked at every step until it disappears, for example after a new clone. */
+/**
+ * Scans a server's files for corruption. Each step first checks the files that PostgreSQL has logged errors about, and
+ * then continues a pass over all files. Once found, corruption is rechecked at every step until it disappears, for
+ * example after a new clone.
+ */
 export class ChecksumScan {
   readonly #options: ChecksumScanOptions;
   #logOffset: number | null = null;
   #remainingFiles: string[] = [];
   #nextPage = 0;
-  /** True if data checksums are on and the block size is `PAGE_BYTES`. Null until a query for these settings has succeeded. */
+  /**
+   * True if data checksums are on and the block size is `PAGE_BYTES`. Null until a query for these settings has
+   * succeeded.
+   */
   #hasChecksums: boolean | null = null;
   #knownCorruption: { readonly corruption: DataCorruption; readonly message: string } | null = null;
 
@@ -278,7 +285,7 @@ export class ChecksumScan {
 
   async #queryValue(database: string | null, sql: string): Promise<string | null> {
     const endpoint = { ...this.#options.endpoint(), ...(database === null ? {} : { database }) };
-    const use = (connection: Connection): ReturnType<Connection['query']> => connection.query(sql);
-    return (await withConnection(endpoint, { timeoutMs: TIMEOUT_MS }, use))[0]?.[0]?.['name'] ?? null;
+    const runQuery = (connection: Connection): ReturnType<Connection['query']> => connection.query(sql);
+    return (await withConnection(endpoint, { timeoutMs: TIMEOUT_MS }, runQuery))[0]?.[0]?.['name'] ?? null;
   }
 }

@@ -1,4 +1,5 @@
-// Fencing: kills all processes of a server, to guarantee that it can no longer write or acknowledge commits. A server is also fenced before its files are removed.
+// Fencing: kills all processes of a server, to guarantee that it can no longer write or acknowledge commits. A server
+// is also fenced before its files are removed.
 
 import { rm } from 'node:fs/promises';
 import { memberPaths, stagingDirectoryPath } from '../formats/layout.ts';
@@ -10,11 +11,14 @@ import { pollUntil } from '../os/wait.ts';
 const POLL_MS = 5;
 
 /**
- * Kills every process of the server in this data directory, waits until they are gone, and returns how many were killed. This also works on processes suspended by SIGSTOP, and on the orphans of a dead postmaster.
+ * Kills every process of the server in this data directory, waits until they are gone, and returns how many were
+ * killed. This also works on processes suspended by SIGSTOP, and on the orphans of a dead postmaster.
  *
- * Killing the process group is not enough, because each PostgreSQL child has its own session (setsid in fork_process.c). The postmaster gets SIGSTOP first, so that it cannot fork while its children are being killed.
+ * Killing the process group is not enough, because each PostgreSQL child has its own session (setsid in
+ * fork_process.c). The postmaster gets SIGSTOP first, so that it cannot fork while its children are being killed.
  *
- * @throws `fence-incomplete` if a process is still alive after `timeoutMs`. A process that is blocked on a disk dies only when the disk responds.
+ * @throws `fence-incomplete` if a process is still alive after `timeoutMs`. A process that is blocked on a disk dies
+ *   only when the disk responds.
  */
 export async function fenceServer(dataDirectory: string, timeoutMs: number): Promise<number> {
   const killed = new Set<string>();

@@ -6,7 +6,11 @@ import { type Account, chownToAccount } from '../os/account.ts';
 /** The size at which the log is rotated. One rotated file is kept. */
 const LOG_LIMIT_BYTES: number = 16 * 1024 * 1024;
 
-/** Opens the log for a postmaster. The log is a file rather than a pipe to the agent, because PostgreSQL must keep running when the agent is dead, and must not block in write(2) when the agent is suspended. Append mode lets rotateLog truncate the file while the server runs. */
+/**
+ * Opens the log for a postmaster. The log is a file rather than a pipe to the agent, because PostgreSQL must keep
+ * running when the agent is dead, and must not block in write(2) when the agent is suspended. Append mode lets
+ * rotateLog truncate the file while the server runs.
+ */
 export async function openLog(account: Account | null, path: string): Promise<FileHandle> {
   if ((await lstat(path).catch(() => null))?.isSymbolicLink()) await rm(path);
   const file = await open(path, 'a', 0o600);
@@ -14,7 +18,11 @@ export async function openLog(account: Account | null, path: string): Promise<Fi
   return file;
 }
 
-/** If the log was deleted or renamed, the server keeps writing to the old file. On Linux, this function then makes `path` a symbolic link to the postmaster's stderr (/proc/PID/fd/2). Through the link, the old file is still read and rotated, and cannot fill the disk unnoticed. */
+/**
+ * If the log was deleted or renamed, the server keeps writing to the old file. On Linux, this function then makes
+ * `path` a symbolic link to the postmaster's stderr (/proc/PID/fd/2). Through the link, the old file is still read and
+ * rotated, and cannot fill the disk unnoticed.
+ */
 export async function relinkDeletedLog(path: string, postmasterPid: number): Promise<void> {
   if ((await lstat(path).catch(() => null)) !== null) return;
   const output = `/proc/${postmasterPid}/fd/2`;

@@ -1,25 +1,31 @@
-// Creates and repairs the roles, database and functions that Understudy needs inside PostgreSQL. The primary's agent reconciles these objects periodically, so that an administrator's changes cannot lock out agents, replicas or routers.
+// Creates and repairs the roles, database and functions that Understudy needs inside PostgreSQL. The primary's agent
+// reconciles these objects periodically, so that an administrator's changes cannot lock out agents, replicas or
+// routers.
 
 import { randomBytes } from 'node:crypto';
-import { formatVerifier, makeVerifier, parseVerifier } from '@understudy/wire';
+import { deriveScramVerifier, formatScramVerifier, parseScramVerifier } from '@understudy/wire';
 import type { Connection, QueryRow } from '../client/connection.ts';
 import { AGENT_DATABASE, AGENT_ROLE, agentLogin, type Credentials, ROUTER_ROLE } from '../client/credentials.ts';
 import { REPLICATION_ROLE } from '../config/settings.ts';
 
-const SECRET_QUERY =
+const USER_SECRET_SQL =
   'SELECT a.rolpassword, a.rolvaliduntil, a.rolcanlogin FROM pg_catalog.pg_authid a WHERE a.rolname = user_name';
 
 /** The catalogs that the router reads for each client login. */
 const LOGIN_CATALOGS = ['pg_roles', 'pg_database', 'pg_db_role_setting'].map(name => `pg_catalog.${name}`);
 
-/** Idempotent statements that grant the router's role its privileges and create `understudy.user_secret(name)`, which returns a user's SCRAM verifier. Only superusers can read pg_authid, so the function is SECURITY DEFINER with a fixed search_path, and only the router may call it. */
+/**
+ * Idempotent statements that grant the router's role its privileges and create `understudy.user_secret(name)`, which
+ * returns a user's SCRAM verifier. Only superusers can read pg_authid, so the function is SECURITY DEFINER with a fixed
+ * search_path, and only the router may call it.
+ */
 const ROUTER_SETUP_STATEMENTS: readonly string[] = [
   `GRANT pg_monitor TO ${ROUTER_ROLE}`,
   'CREATE SCHEMA IF NOT EXISTS understudy',
   'REVOKE ALL ON SCHEMA understudy FROM PUBLIC',
   `CREATE OR REPLACE FUNCTION understudy.user_secret(user_name pg_catalog.name, OUT verifier pg_catalog.text, OUT valid_until pg_catalog.timestamptz, OUT can_login pg_catalog.bool)
      RETURNS SETOF pg_catalog.record LANGUAGE sql STABLE STRICT SECURITY DEFINER SET search_path = pg_catalog, pg_temp
-     AS $$${SECRET_QUERY}$$`,
+     AS $$${USER_SECRET_SQL}$$`,
   'REVOKE ALL ON FUNCTION understudy.user_secret(pg_catalog.name) FROM PUBLIC',
   `GRANT USAGE ON SCHEMA understudy TO ${ROUTER_ROLE}`,
   `GRANT EXECUTE ON FUNCTION understudy.user_secret(pg_catalog.name) TO ${ROUTER_ROLE}`,
@@ -32,9 +38,11 @@ const ROUTER_SETUP_STATEMENTS: readonly string[] = [
  * Returns the statements that create the `understudy` schema in the agent database, with two functions:
  *
  * 1. `user_secret(name)`, which the router calls. The agent role owns it.
- * 2. `restore_agent()`, which makes the agent role a superuser again. It runs as the bootstrap superuser (OID 10), because PostgreSQL does not allow that role to lose its privileges. Only the agent role and the replication role may call it.
+ * 2. `restore_agent()`, which makes the agent role a superuser again. It runs as the bootstrap superuser (OID 10),
+ *    because PostgreSQL does not allow that role to lose its privileges. Only the agent role and the replication role
+ *    may call it.
  */
-export function managedObjectStatements(agentVerifier: string): readonly string[] {
+export function managedSchemaStatements(agentVerifier: string): readonly string[] {
   return [
     ...ROUTER_SETUP_STATEMENTS,
     `ALTER SCHEMA understudy OWNER TO ${AGENT_ROLE}`,
@@ -50,8 +58,11 @@ export function managedObjectStatements(agentVerifier: string): readonly string[
   ];
 }
 
-/** Sets the owner and privileges of the agent database. The database is marked as a template, because PostgreSQL refuses to drop templates. That also protects the agent role, because a role that owns a database cannot be dropped. */
-export const AGENT_DATABASE_STATEMENTS: readonly string[] = [
+/**
+ * Sets the owner and privileges of the agent database. The database is marked as a template, because PostgreSQL refuses
+ * to drop templates. That also protects the agent role, because a role that owns a database cannot be dropped.
+ */
+export const AGENT_DATABASE_SETUP_STATEMENTS: readonly string[] = [
   `ALTER DATABASE ${AGENT_DATABASE} OWNER TO ${AGENT_ROLE}`,
   `ALTER DATABASE ${AGENT_DATABASE} ALLOW_CONNECTIONS true CONNECTION LIMIT -1 IS_TEMPLATE true`,
   `ALTER DATABASE ${AGENT_DATABASE} RESET ALL`,
@@ -88,7 +99,10 @@ function managedRoles(credentials: Credentials): readonly ManagedRole[] {
 
 const IS_SUPERUSER_SQL = 'SELECT rolsuper AS yes FROM pg_catalog.pg_roles WHERE rolname = current_user';
 
-/** Repairs must not wait for a synchronous standby, because the change being repaired may have locked that standby out. Lock waits are kept short. */
+/**
+ * Repairs must not wait for a synchronous standby, because the change being repaired may have locked that standby out.
+ * Lock waits are kept short.
+ */
 const REPAIR_SESSION_SQL = "SET synchronous_commit = local; SET lock_timeout = '500ms'";
 
 const rolesCheckSql = (roles: readonly ManagedRole[]): string => `SELECT r.rolname AS name, r.rolpassword AS secret,
@@ -108,7 +122,7 @@ const FUNCTIONS_CHECK_SQL = `SELECT pg_catalog.pg_has_role('${ROUTER_ROLE}', 'pg
     SELECT FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_namespace n ON n.oid = p.pronamespace
     WHERE n.nspname = 'understudy' AND p.proname = 'restore_agent' AND p.prosecdef AND p.proowner = 10) AND EXISTS (
     SELECT FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_namespace n ON n.oid = p.pronamespace
-    WHERE n.nspname = 'understudy' AND p.proname = 'user_secret' AND p.prosrc = $$${SECRET_QUERY}$$ AND p.prosecdef AND p.proowner = '${AGENT_ROLE}'::pg_catalog.regrole
+    WHERE n.nspname = 'understudy' AND p.proname = 'user_secret' AND p.prosrc = $$${USER_SECRET_SQL}$$ AND p.prosecdef AND p.proowner = '${AGENT_ROLE}'::pg_catalog.regrole
       AND pg_catalog.has_schema_privilege('${ROUTER_ROLE}', n.oid, 'USAGE') AND pg_catalog.has_function_privilege('${ROUTER_ROLE}', p.oid, 'EXECUTE')) AS well,
     (SELECT max(pg_catalog.split_part(p.prosrc, '''', 2)) FROM pg_catalog.pg_proc p WHERE p.proname = 'restore_agent' AND p.pronamespace = pg_catalog.to_regnamespace('understudy')) AS secret`;
 
@@ -126,7 +140,10 @@ export class ManagedObjectReconciler {
     this.#credentials = credentials;
   }
 
-  /** Repairs the objects. Call this only on a primary. Returns descriptions of what was restored. `needsReconnect` is true if the remaining checks need a new connection to the agent database. Throws connection errors. */
+  /**
+   * Repairs the objects. Call this only on a primary. Returns descriptions of what was restored. `needsReconnect` is
+   * true if the remaining checks need a new connection to the agent database. Throws connection errors.
+   */
   async reconcile(
     connection: Connection,
   ): Promise<{ readonly restored: readonly string[]; readonly needsReconnect: boolean }> {
@@ -148,22 +165,23 @@ export class ManagedObjectReconciler {
     const database = await queryOne(connection, DATABASE_CHECK_SQL);
     if (database?.['well'] !== 't') {
       if (!database) await connection.query(`CREATE DATABASE ${AGENT_DATABASE} TEMPLATE template0`);
-      for (const statement of AGENT_DATABASE_STATEMENTS) await connection.query(statement);
+      for (const statement of AGENT_DATABASE_SETUP_STATEMENTS) await connection.query(statement);
       restored.push(`the database ${AGENT_DATABASE}`);
     }
     if (database?.['here'] !== 't') return { restored, needsReconnect: true };
     const functions = await queryOne(connection, FUNCTIONS_CHECK_SQL);
-    // restore_agent() has the agent role's verifier in its body. Recreate the function if that verifier is outdated. Otherwise a call would reset the role to a password from before a rotation.
+    // restore_agent() has the agent role's verifier in its body. Recreate the function if that verifier is outdated.
+    // Otherwise a call would reset the role to a password from before a rotation.
     if (
       !functions ||
       !this.#isCorrect(functions, { name: 'restore_agent()', password: agentLogin(this.#credentials).password })
     ) {
       const dropStatements = ['user_secret(pg_catalog.name)', 'restore_agent()'].map(
-        each => `DROP FUNCTION IF EXISTS understudy.${each}`,
+        signature => `DROP FUNCTION IF EXISTS understudy.${signature}`,
       );
       for (const statement of [
         ...dropStatements,
-        ...managedObjectStatements(createScramVerifier(agentLogin(this.#credentials).password)),
+        ...managedSchemaStatements(createScramVerifier(agentLogin(this.#credentials).password)),
       ])
         await connection.query(statement);
       restored.push('the functions of the schema understudy, and who may use them');
@@ -182,17 +200,20 @@ export class ManagedObjectReconciler {
 }
 
 /**
- * Sets the superuser's new password after a password rotation. Administrators may change that password themselves, so it is set only once instead of being reconciled.
+ * Sets the superuser's new password after a password rotation. Administrators may change that password themselves, so
+ * it is set only once instead of being reconciled.
  *
- * The change is still pending as long as the agent role has a password from before the rotation. The caller updates the agent role only after this function, so an interrupted rotation is resumed after a crash or failover. A superuser role that was dropped or has no password is left alone.
+ * The change is still pending as long as the agent role has a password from before the rotation. The caller updates the
+ * agent role only after this function, so an interrupted rotation is resumed after a crash or failover. A superuser
+ * role that was dropped or has no password is left alone.
  */
 async function applySuperuserPasswordRotation(
   connection: Connection,
   credentials: Credentials,
   agentVerifier: string,
 ): Promise<void> {
-  const { superuser, superuserRole, agentPasswordsBeforeSuperuser = [] } = credentials;
-  if (!agentPasswordsBeforeSuperuser.some(password => passwordMatchesVerifier(agentVerifier, password))) return;
+  const { superuser, superuserRole, agentPasswordsBeforeSuperuserRotation = [] } = credentials;
+  if (!agentPasswordsBeforeSuperuserRotation.some(password => passwordMatchesVerifier(agentVerifier, password))) return;
   const secret = (
     await queryOne(connection, `SELECT rolpassword FROM pg_catalog.pg_authid WHERE rolname = '${superuserRole}'`)
   )?.['rolpassword'];
@@ -221,15 +242,20 @@ async function restoreRole(
 const SALT_BYTES = 16;
 const ITERATIONS = 4096;
 
-/** Returns a SCRAM verifier with a random salt. Putting a verifier in a statement, instead of the password, keeps the password out of the server log. */
+/**
+ * Returns a SCRAM verifier with a random salt. Putting a verifier in a statement, instead of the password, keeps the
+ * password out of the server log.
+ */
 export function createScramVerifier(password: string): string {
-  return formatVerifier(makeVerifier(password, randomBytes(SALT_BYTES), ITERATIONS));
+  return formatScramVerifier(deriveScramVerifier(password, randomBytes(SALT_BYTES), ITERATIONS));
 }
 
 /** True if the stored SCRAM verifier belongs to this password. */
 export function passwordMatchesVerifier(secret: string, password: string): boolean {
-  const stored = parseVerifier(secret);
-  return stored !== null && makeVerifier(password, stored.salt, stored.iterations).storedKey.equals(stored.storedKey);
+  const stored = parseScramVerifier(secret);
+  return (
+    stored !== null && deriveScramVerifier(password, stored.salt, stored.iterations).storedKey.equals(stored.storedKey)
+  );
 }
 
 async function queryOne(connection: Connection, sql: string): Promise<QueryRow | undefined> {

@@ -12,8 +12,8 @@ import {
 import { type Connection, OBSERVER_APPLICATION_NAME, type QueryRow } from '../client/connection.ts';
 import { parseConninfo } from '../client/conninfo.ts';
 import { STAT_ACTIVITY_SQL, STAT_REPLICATION_SQL } from '../client/stat-functions.ts';
-import { findSettingsBelowPrimary } from '../config/recovery-settings.ts';
-import { haveWalSendersReloaded } from '../config/synchronous-names.ts';
+import { findSettingsLowerThanOnPrimary } from '../config/recovery-settings.ts';
+import { haveWalSendersLoadedStandbyNames } from '../config/synchronous-names.ts';
 import { listHistoryFiles, readTimelineHistory } from '../formats/timeline-files.ts';
 import { computeWalEnd } from '../formats/wal-end.ts';
 import { PostgresError } from '../os/errors.ts';
@@ -23,7 +23,10 @@ import { parseSlotRows, type ReplicationSlot, slotsQuery } from './slots.ts';
 interface CommonObservation {
   /** The system identifier, in decimal. */
   readonly systemId: string;
-  /** The postmaster's start time, in milliseconds on the server's wall clock. A changed value shows that the server has restarted. */
+  /**
+   * The postmaster's start time, in milliseconds on the server's wall clock. A changed value shows that the server has
+   * restarted.
+   */
   readonly startedAtMs: number;
   /** server_version_num, e.g. 180004. */
   readonly serverVersion: number;
@@ -40,7 +43,10 @@ interface WalReceiverDetails {
   readonly receivedAt: string | null;
 }
 
-/** The state of a running primary or replica at one moment. On a replica, `source` has details of the walreceiver, or is null if no walreceiver is running. */
+/**
+ * The state of a running primary or replica at one moment. On a replica, `source` has details of the walreceiver, or is
+ * null if no walreceiver is running.
+ */
 export type ServerObservation = CommonObservation &
   (PrimaryServerReport | (ReplicaServerReport & { readonly source: WalReceiverDetails | null }));
 
@@ -111,7 +117,7 @@ async function tryObserve(
   const [replayTimeline, stillReplica] = await readReplayTimeline(connection);
   if (!stillReplica) return null;
   const lacks =
-    replayPosition?.[0]?.['paused'] === 't' ? await findSettingsBelowPrimary(connection, dataDirectory) : [];
+    replayPosition?.[0]?.['paused'] === 't' ? await findSettingsLowerThanOnPrimary(connection, dataDirectory) : [];
   const replica = await readReplica(dataDirectory, {
     startupWait: startupWait?.[0],
     receivePosition: receivePosition?.[0],
@@ -126,7 +132,10 @@ async function tryObserve(
 /** The number of observations made on each connection. */
 const observationCounts = new WeakMap<Connection, number>();
 
-/** Runs the statements, which must be the same on every call. From the second call on a connection, they run as prepared statements, because planning them costs the server more than executing them. */
+/**
+ * Runs the statements, which must be the same on every call. From the second call on a connection, they run as prepared
+ * statements, because planning them costs the server more than executing them.
+ */
 async function runCachedStatements(
   connection: Connection,
   statements: readonly string[],
@@ -147,7 +156,12 @@ function readCommonFields(row: QueryRow): Omit<CommonObservation, 'slots'> {
   };
 }
 
-/** Returns the timeline that a standby is replaying, and whether the server is still a standby. Only IDENTIFY_SYSTEM reports the exact timeline; pg_control_checkpoint() lags by a restartpoint. Call this after reading the WAL positions. A standby only moves forward, so those positions are then on the returned timeline or one of its ancestors. */
+/**
+ * Returns the timeline that a standby is replaying, and whether the server is still a standby. Only IDENTIFY_SYSTEM
+ * reports the exact timeline; pg_control_checkpoint() lags by a restartpoint. Call this after reading the WAL
+ * positions. A standby only moves forward, so those positions are then on the returned timeline or one of its
+ * ancestors.
+ */
 async function readReplayTimeline(connection: Connection): Promise<readonly [timeline: number, inRecovery: boolean]> {
   const [system] = await connection.query('IDENTIFY_SYSTEM');
   const [recovery] = await connection.query('SELECT pg_catalog.pg_is_in_recovery() AS in_recovery');
@@ -169,7 +183,7 @@ async function readPrimary(
     flushLsn: parseLsn(writePosition['flush_lsn'] ?? ''),
     senders,
     synchronousNames: common.synchronousNames,
-    synchronousNamesInForce: haveWalSendersReloaded(common.synchronousNames, senders),
+    synchronousNamesInForce: haveWalSendersLoadedStandbyNames(common.synchronousNames, senders),
     failoverSlots: common.slots.filter(slot => slot.kind === 'logical' && slot.failover).map(slot => slot.name),
   };
 }
@@ -184,10 +198,13 @@ interface ReplicaRows {
 }
 
 /**
- * Builds a replica's report. The reported WAL end is correct only because the replay position is read last, after the startup process's wait event and the received position:
+ * Builds a replica's report. The reported WAL end is correct only because the replay position is read last, after the
+ * startup process's wait event and the received position:
  *
- * - If the startup process was waiting for WAL, it had already replayed everything. The replay position read afterwards is therefore the end of the WAL.
- * - A timeline switch resets the received position to the start of a segment. The replay position read afterwards still covers the WAL received before the switch.
+ * - If the startup process was waiting for WAL, it had already replayed everything. The replay position read afterwards
+ *   is therefore the end of the WAL.
+ * - A timeline switch resets the received position to the start of a segment. The replay position read afterwards still
+ *   covers the WAL received before the switch.
  */
 async function readReplica(
   dataDirectory: string,
@@ -202,7 +219,8 @@ async function readReplica(
     replayTimeline: rows.replayTimeline,
     receivedTimeline: source?.receivedTimeline ?? null,
     startupWaitsForWal: rows.startupWait?.['waits'] === 't',
-    // If a walreceiver reports the timeline, skip listing the history files. Every failover adds a file, so the listing gets slower over time.
+    // If a walreceiver reports the timeline, skip listing the history files. Every failover adds a file, so the listing
+    // gets slower over time.
     newestTimeline:
       source?.receivedTimeline ?? (await listHistoryFiles(dataDirectory, rows.replayTimeline)).newestTimeline,
   });

@@ -1,4 +1,5 @@
-// Starts a postmaster as a child process, or attaches to a postmaster that an earlier agent left running. In both cases, reports when the postmaster exits.
+// Starts a postmaster as a child process, or attaches to a postmaster that an earlier agent left running. In both
+// cases, reports when the postmaster exits.
 
 import { spawn } from 'node:child_process';
 import { existsSync } from 'node:fs';
@@ -33,7 +34,11 @@ export interface Postmaster {
 
 const EXIT_POLL_MS = 20;
 
-/** Starts `postgres` directly, without pg_ctl, so that its exit is reported as a child process event. The postmaster runs in a separate OS session and outlives this process. It creates Unix sockets in the member directory and in `extraSocketDirectories`. Throws `start-failed` if the program cannot be run. */
+/**
+ * Starts `postgres` directly, without pg_ctl, so that its exit is reported as a child process event. The postmaster
+ * runs in a separate OS session and outlives this process. It creates Unix sockets in the member directory and in
+ * `extraSocketDirectories`. Throws `start-failed` if the program cannot be run.
+ */
 export async function spawnPostmaster(
   provider: PostgresProvider,
   account: Account | null,
@@ -79,13 +84,19 @@ export async function spawnPostmaster(
   }
 }
 
-/** Removes the socket and lock files of an earlier postmaster. An unrelated process may since have been given the PID recorded in a lock file, and PostgreSQL would then refuse to start. */
+/**
+ * Removes the socket and lock files of an earlier postmaster. An unrelated process may since have been given the PID
+ * recorded in a lock file, and PostgreSQL would then refuse to start.
+ */
 async function removeSockets(directory: string): Promise<void> {
   const names = (await readdir(directory)).filter(isSocketFile);
   await Promise.all(names.map(name => rm(join(directory, name), { force: true })));
 }
 
-/** Returns the running postmaster of this data directory, or null. The PID in postmaster.pid may be stale, so it is accepted only if it belongs to one of this server's processes. */
+/**
+ * Returns the running postmaster of this data directory, or null. The PID in postmaster.pid may be stale, so it is
+ * accepted only if it belongs to one of this server's processes.
+ */
 export async function findPostmaster(dataDirectory: string): Promise<ProcessInfo | null> {
   const file = await readPostmasterPidFile(dataDirectory);
   if (!file) return null;

@@ -1,4 +1,6 @@
-// Promotes a replica onto a given timeline, and reads the transaction ID boundary: every transaction of the old primary with an ID at or above the boundary was lost in the failover. Routers use the boundary to determine whether commits that were in flight took effect.
+// Promotes a replica onto a given timeline, and reads the transaction ID boundary: every transaction of the old primary
+// with an ID at or above the boundary was lost in the failover. Routers use the boundary to determine whether commits
+// that were in flight took effect.
 
 import type { Lsn } from '@understudy/core/cluster';
 import type { Connection } from '../client/connection.ts';
@@ -16,7 +18,10 @@ export interface PromotionResult {
   readonly timeline: number;
   /** Where the new timeline begins. */
   readonly switchLsn: Lsn;
-  /** The transaction ID boundary (xid8, in decimal). Before its promotion, the replica had received no commit with this ID or a higher one. Null if the boundary is unknown because replay had not finished before the promotion. */
+  /**
+   * The transaction ID boundary (xid8, in decimal). Before its promotion, the replica had received no commit with this
+   * ID or a higher one. Null if the boundary is unknown because replay had not finished before the promotion.
+   */
   readonly xidBoundary: string | null;
 }
 
@@ -37,7 +42,12 @@ const XID_BOUNDARY_SQL = 'SELECT pg_catalog.pg_snapshot_xmax(pg_catalog.pg_curre
  */
 const XID_BOUNDARY_WAIT_MS = 250;
 
-/** Promotes a running replica that has stopped receiving WAL, and resolves when the server accepts writes. `timeline` is the number that the new timeline must have, or null to let PostgreSQL choose. Set synchronous_standby_names beforehand, so that it already applies to the first commit. Throws `promote-timeout`, `timeline-unavailable` and connection errors. */
+/**
+ * Promotes a running replica that has stopped receiving WAL, and resolves when the server accepts writes. `timeline` is
+ * the number that the new timeline must have, or null to let PostgreSQL choose. Set synchronous_standby_names
+ * beforehand, so that it already applies to the first commit. Throws `promote-timeout`, `timeline-unavailable` and
+ * connection errors.
+ */
 export async function promoteServer(
   spec: ServerSpec,
   running: RunningServer,
@@ -81,7 +91,10 @@ export async function waitForPromotion(
   return { timeline: newTimeline, switchLsn: parentTimeline?.endLsn ?? 0n };
 }
 
-/** Reads the transaction ID boundary, or returns null if replay does not finish in time. Call this after the server has stopped receiving WAL, but before the promotion, because a promoted server assigns new transaction IDs. */
+/**
+ * Reads the transaction ID boundary, or returns null if replay does not finish in time. Call this after the server has
+ * stopped receiving WAL, but before the promotion, because a promoted server assigns new transaction IDs.
+ */
 async function readXidBoundary(connection: Connection): Promise<string | null> {
   const tryRead = async (): Promise<string | null> => {
     const [hasReplayed, boundary] = await connection.query(`${REPLAY_IDLE_SQL}; ${XID_BOUNDARY_SQL}`);

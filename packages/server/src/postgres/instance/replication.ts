@@ -1,6 +1,8 @@
-// Changes a server's replication settings: its upstream and its synchronous_standby_names. Failover safety depends on these changes, so most functions here wait until the change is verifiably in effect.
+// Changes a server's replication settings: its upstream and its synchronous_standby_names. Failover safety depends on
+// these changes, so most functions here wait until the change is verifiably in effect.
 //
-// synchronous_standby_names is called "blocked" when it lists only a standby that never exists, so that no commit can be acknowledged.
+// synchronous_standby_names is called "blocked" when it lists only a standby that never exists, so that no commit can
+// be acknowledged.
 
 import type { QueryRow } from '../client/connection.ts';
 import { STAT_ACTIVITY_SQL, STAT_REPLICATION_SQL } from '../client/stat-functions.ts';
@@ -10,12 +12,12 @@ import { primaryConninfo } from '../config/settings.ts';
 import {
   fsyncManagedConfig,
   loadReplicationSettings,
-  writeManagedConfigUnsynced,
+  writeManagedConfigWithoutFsync,
   writeManagedSettingsFiles,
 } from '../config/settings-files.ts';
 import type { ServerSpec } from '../config/spec.ts';
 import {
-  haveWalSendersReloaded,
+  haveWalSendersLoadedStandbyNames,
   renderSynchronousStandbyNames,
   type SynchronousStandbyNames,
 } from '../config/synchronous-names.ts';
@@ -39,7 +41,7 @@ export async function writeReplicationSettings(spec: ServerSpec, replication: Re
  * effect at the next reload.
  */
 async function updateRunningReplicationSettings(spec: ServerSpec, replication: ReplicationSettings): Promise<void> {
-  await writeSettingsAndPassfile(writeManagedConfigUnsynced, spec, replication);
+  await writeSettingsAndPassfile(writeManagedConfigWithoutFsync, spec, replication);
 }
 
 async function writeSettingsAndPassfile(
@@ -77,8 +79,12 @@ function upstreamPassfile({ paths }: ServerSpec, upstream: Upstream | null): str
   return passfilePath(paths.passfileDirectory, upstream?.applicationName ?? 'none');
 }
 
-/** Makes a running replica stream from this upstream, and sets its synchronous_standby_names to blocked. Resolves when the postmaster has loaded the settings; the walreceiver then connects and retries by itself. Throws `settings-not-in-force`. */
-export async function followUpstream(
+/**
+ * Makes a running replica stream from this upstream, and sets its synchronous_standby_names to blocked. Resolves when
+ * the postmaster has loaded the settings; the walreceiver then connects and retries by itself. Throws
+ * `settings-not-in-force`.
+ */
+export async function setUpstream(
   spec: ServerSpec,
   running: RunningServer,
   upstream: Upstream,
@@ -95,7 +101,9 @@ export async function followUpstream(
   );
 }
 
-/** Like `setUpstream`, but does not wait for the change to take effect. Used for a server that accepts no connections. */
+/**
+ * Like `setUpstream`, but does not wait for the change to take effect. Used for a server that accepts no connections.
+ */
 export async function setUpstreamNoWait(
   spec: ServerSpec,
   running: Pick<RunningServer, 'reload'>,
@@ -113,9 +121,12 @@ const WAL_RECEIVERS_SQL = `SELECT pg_catalog.current_setting('primary_conninfo')
 /**
  * Guarantees that a running server receives no more WAL.
  *
- * The streaming password is deleted first, so that no new walreceiver can connect. The function then waits until every existing walreceiver has exited. It checks pg_stat_activity, which unlike pg_stat_wal_receiver also shows a walreceiver that is still connecting.
+ * The streaming password is deleted first, so that no new walreceiver can connect. The function then waits until every
+ * existing walreceiver has exited. It checks pg_stat_activity, which unlike pg_stat_wal_receiver also shows a
+ * walreceiver that is still connecting.
  *
- * Normally the startup process stops the walreceiver. A startup process that is waiting for recovery_min_apply_delay does not, so in that case this function terminates the walreceiver, as ShutdownWalRcv would.
+ * Normally the startup process stops the walreceiver. A startup process that is waiting for recovery_min_apply_delay
+ * does not, so in that case this function terminates the walreceiver, as ShutdownWalRcv would.
  *
  * @throws `isolate-timeout`, in which case nothing is guaranteed and the caller must fence the server.
  */
@@ -149,9 +160,12 @@ const SYNC_STATE_SQL = `SELECT pg_catalog.current_setting('synchronous_standby_n
   SELECT application_name, w.state, sync_priority FROM ${STAT_REPLICATION_SQL} LIMIT 200`;
 
 /**
- * Sets synchronous_standby_names. Resolves only when the postmaster and every walsender have loaded the value. On a replica only the postmaster matters, because no commits wait on a replica's walsenders.
+ * Sets synchronous_standby_names. Resolves only when the postmaster and every walsender have loaded the value. On a
+ * replica only the postmaster matters, because no commits wait on a replica's walsenders.
  *
- * When the setting changes from empty, PostgreSQL can show the new value for a while before enforcing it. In that case this function first sets the blocked value, and checks that a test commit waits. As a result, real standby names are already enforced by the time the server shows them. Throws `settings-not-in-force`.
+ * When the setting changes from empty, PostgreSQL can show the new value for a while before enforcing it. In that case
+ * this function first sets the blocked value, and checks that a test commit waits. As a result, real standby names are
+ * already enforced by the time the server shows them. Throws `settings-not-in-force`.
  */
 export async function setSynchronousNames(
   spec: ServerSpec,
@@ -160,7 +174,8 @@ export async function setSynchronousNames(
   timeoutMs: number,
 ): Promise<void> {
   const { synchronousNames: previousNames } = await loadReplicationSettings(spec.paths.dataDirectory);
-  // Also run the check when going from blocked to real names. An earlier call may have set the blocked value and then timed out before it saw its test commit wait.
+  // Also run the check when going from blocked to real names. An earlier call may have set the blocked value and then
+  // timed out before it saw its test commit wait.
   if (
     previousNames.kind === 'none' ? names.kind !== 'none' : previousNames.kind === 'blocked' && names.kind === 'quorum'
   ) {
@@ -181,7 +196,9 @@ async function applySynchronousNames(
   const isInEffect = ([setting, senders]: readonly (readonly QueryRow[])[]): boolean => {
     const row = setting?.[0];
     if (row?.['names'] !== expected) return false;
-    return row['in_recovery'] === 't' || haveWalSendersReloaded(expected, (senders ?? []).map(parseSenderPriority));
+    return (
+      row['in_recovery'] === 't' || haveWalSendersLoadedStandbyNames(expected, (senders ?? []).map(parseSenderPriority))
+    );
   };
   await pollServerUntil(
     running,
@@ -192,7 +209,11 @@ async function applySynchronousNames(
   );
 }
 
-/** Sets synchronous_standby_names without waiting for the value to take effect. Use this only on a server whose commits stay blocked until the new value is loaded. The configuration file is fsynced before the reload, so that after a machine crash the file still names the standbys that acknowledged the last commits. */
+/**
+ * Sets synchronous_standby_names without waiting for the value to take effect. Use this only on a server whose commits
+ * stay blocked until the new value is loaded. The configuration file is fsynced before the reload, so that after a
+ * machine crash the file still names the standbys that acknowledged the last commits.
+ */
 export async function setSynchronousNamesNoWait(
   spec: ServerSpec,
   running: RunningServer,
@@ -212,7 +233,11 @@ function parseSenderPriority(row: QueryRow): { applicationName: string; state: s
   };
 }
 
-/** Polls a query until `isDone` accepts its result. If a backend shows a new setting, the postmaster has loaded that setting too. A new backend inherits the postmaster's settings, and the postmaster signals existing backends only after its own reload (process_pm_reload_request in postmaster.c). */
+/**
+ * Polls a query until `isDone` accepts its result. If a backend shows a new setting, the postmaster has loaded that
+ * setting too. A new backend inherits the postmaster's settings, and the postmaster signals existing backends only
+ * after its own reload (process_pm_reload_request in postmaster.c).
+ */
 async function pollServerUntil(
   running: RunningServer,
   timeoutMs: number,

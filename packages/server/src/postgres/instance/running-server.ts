@@ -1,4 +1,5 @@
-// A minimal interface to a running server. The code for replication settings, promotion and `understudy release` uses this interface instead of depending on PostgresServer.
+// A minimal interface to a running server. The code for replication settings, promotion and `understudy release` uses
+// this interface instead of depending on PostgresServer.
 
 import type { Connection } from '../client/connection.ts';
 

@@ -3,7 +3,10 @@
 import { type Endpoint, withConnection } from '../client/connection.ts';
 import { AGENT_DATABASE } from '../client/credentials.ts';
 
-/** At most this many databases are processed. Each database needs a new connection during the failover, and processing more would bring little benefit. */
+/**
+ * At most this many databases are processed. Each database needs a new connection during the failover, and processing
+ * more would bring little benefit.
+ */
 const MAX_DATABASES = 10;
 const DATABASES_SQL = `SELECT datname AS name FROM pg_catalog.pg_database WHERE datallowconn AND NOT datistemplate AND datname <> '${AGENT_DATABASE}' ORDER BY oid LIMIT ${MAX_DATABASES}`;
 
@@ -13,7 +16,11 @@ const DATABASES_SQL = `SELECT datname AS name FROM pg_catalog.pg_database WHERE 
  */
 const SEQ_LOG_VALS = 32;
 
-/** Advances each sequence that has enough values left. The statement uses nextval, which unlike setval can never move a sequence backwards while other sessions use it. The commit need not wait for replicas, because nextval takes effect without a commit. */
+/**
+ * Advances each sequence that has enough values left. The statement uses nextval, which unlike setval can never move a
+ * sequence backwards while other sessions use it. The commit need not wait for replicas, because nextval takes effect
+ * without a commit.
+ */
 const ADVANCE_SQL = `SET synchronous_commit = off;
   SELECT pg_catalog.count(pg_catalog.nextval(seqrelid::pg_catalog.regclass))
   FROM pg_catalog.pg_sequence JOIN pg_catalog.pg_class c ON c.oid = seqrelid AND relpersistence = 'p',
@@ -23,11 +30,14 @@ const ADVANCE_SQL = `SET synchronous_commit = off;
     AND CASE WHEN seqincrement > 0 THEN last <= seqmax - most ELSE last >= seqmin - most END`;
 
 /**
- * Makes every sequence of a new primary skip the values that the old primary may have handed out last, as PostgreSQL itself does after a crash.
+ * Makes every sequence of a new primary skip the values that the old primary may have handed out last, as PostgreSQL
+ * itself does after a crash.
  *
- * The WAL for those values may never have arrived, so the new primary could hand them out again. Routers replay interrupted transactions with the values obtained from the old primary, so the same value would then be used twice.
+ * The WAL for those values may never have arrived, so the new primary could hand them out again. Routers replay
+ * interrupted transactions with the values obtained from the old primary, so the same value would then be used twice.
  *
- * The connections are opened before `promotion` resolves, so that the sequences are advanced before clients can use them. Throws connection errors.
+ * The connections are opened before `promotion` resolves, so that the sequences are advanced before clients can use
+ * them. Throws connection errors.
  */
 export async function advanceSequences(
   endpoint: Endpoint,

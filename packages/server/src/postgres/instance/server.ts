@@ -10,7 +10,7 @@ import { pingServer } from '../client/ping.ts';
 import { socketDirectory } from '../client/unix-socket.ts';
 import { reconcileHbaRules } from '../config/managed-hba.ts';
 import { type PendingRestartSettings, readPendingRestartSettings } from '../config/pending-restart.ts';
-import { findSettingsBelowPrimary } from '../config/recovery-settings.ts';
+import { findSettingsLowerThanOnPrimary } from '../config/recovery-settings.ts';
 import { REPLICATION_ROLE, type ReplicationSettings, type Upstream } from '../config/settings.ts';
 import { loadReplicationSettings, removeAutoConfOverrides, writeDefaultsFile } from '../config/settings-files.ts';
 import { type ServerSpec } from '../config/spec.ts';
@@ -36,12 +36,11 @@ import {
   spawnPostmaster,
 } from './postmaster.ts';
 import { type PromotionResult, promoteServer, waitForPromotion } from './promote.ts';
-import { convertToUnmanagedServer, removeManagedFiles } from './release.ts';
 import {
-  followUpstream,
   refreshStreamingPassword,
   setSynchronousNames,
   setSynchronousNamesNoWait,
+  setUpstream,
   setUpstreamNoWait,
   stopReceivingWal,
 } from './replication.ts';
@@ -49,7 +48,8 @@ import type { RunningServer } from './running-server.ts';
 import { advanceSequences } from './sequences.ts';
 import { advanceSlot, dropSlot, ensureSlot, listSlots, type ReplicationSlot } from './slots.ts';
 import { walEndsWithShutdownCheckpoint } from './standby-source.ts';
-import { classifyStartFailure, FENCE_TIMEOUT_MS, prepareStart, type StartRole } from './start.ts';
+import { classifyStartFailure, FENCE_TIMEOUT_MS, prepareServerStart, type ServerStartRole } from './start.ts';
+import { convertToUnmanagedServer, removeManagedFiles } from './unmanage.ts';
 import { promoteBySignal, UnqueryableReplica } from './unqueryable-replica.ts';
 
 export interface StopResult {
@@ -58,15 +58,25 @@ export interface StopResult {
 }
 
 const READY_POLL_MS = 10;
-/** The timeout of the first attempt to connect to a starting server. The timeout doubles after each failed attempt, up to the maximum. */
+/**
+ * The timeout of the first attempt to connect to a starting server. The timeout doubles after each failed attempt, up
+ * to the maximum.
+ */
 const MIN_CONNECT_TIMEOUT_MS = 1000;
 const MAX_CONNECT_TIMEOUT_MS = 8000;
 
-/** Returns the next transaction ID as of the latest checkpoint, but only if that is an end-of-recovery or shutdown checkpoint. The query recognizes these two kinds by a redo position that equals the checkpoint's own position (CreateCheckPoint in xlog.c). */
+/**
+ * Returns the next transaction ID as of the latest checkpoint, but only if that is an end-of-recovery or shutdown
+ * checkpoint. The query recognizes these two kinds by a redo position that equals the checkpoint's own position
+ * (CreateCheckPoint in xlog.c).
+ */
 const NEXT_XID_AT_START_SQL = `SELECT (split_part(next_xid, ':', 1)::numeric * 4294967296 + split_part(next_xid, ':', 2)::numeric)::text AS xid
   FROM pg_catalog.pg_control_checkpoint() WHERE redo_lsn = checkpoint_lsn`;
 
-/** Controls one PostgreSQL server, which runs as a child process. This class executes commands and makes no decisions. Methods that change something must not be called concurrently, except `fence`, which may be called at any time. */
+/**
+ * Controls one PostgreSQL server, which runs as a child process. This class executes commands and makes no decisions.
+ * Methods that change something must not be called concurrently, except `fence`, which may be called at any time.
+ */
 export class PostgresServer {
   #spec: ServerSpec;
   readonly #disk: DiskProbe;
@@ -105,7 +115,9 @@ export class PostgresServer {
     this.#spec = { ...this.#spec, provider };
   }
 
-  /** Replaces the credentials. They are applied by the next calls to reconcileManagedObjects and reconcileConfigFiles. */
+  /**
+   * Replaces the credentials. They are applied by the next calls to reconcileManagedObjects and reconcileConfigFiles.
+   */
   setCredentials(credentials: Credentials): void {
     this.#spec = { ...this.#spec, credentials };
     this.#objectReconciler = new ManagedObjectReconciler(credentials);
@@ -168,13 +180,13 @@ export class PostgresServer {
    * of an earlier postmaster are killed first. Throws `already-running`, `not-running` (no data directory),
    * `standby-data-directory` or `start-failed`.
    */
-  async start(startRole: StartRole): Promise<void> {
+  async start(startRole: ServerStartRole): Promise<void> {
     const { paths, provider, account } = this.spec;
     if (await this.attachIfRunning())
       throw new PostgresError('already-running', `a postmaster (${this.pid}) already runs in ${paths.dataDirectory}`);
     if (!(await hasDataDirectory(paths, provider)))
       throw new PostgresError('not-running', `there is no data directory ${paths.dataDirectory}`);
-    const startupArgs = await prepareStart(this.spec, startRole);
+    const startupArgs = await prepareServerStart(this.spec, startRole);
     this.#logOffset = await readLogSize(paths.logFile);
     const postmaster = await spawnPostmaster(
       provider,
@@ -219,7 +231,11 @@ export class PostgresServer {
       });
   }
 
-  /** True if postmaster.pid reports that the server accepts connections. Also true if that file is missing or has another PID. Always false while logins hang (see probeLogin). The file is read instead of trying to connect, because a starting server forks a process for every connection attempt. */
+  /**
+   * True if postmaster.pid reports that the server accepts connections. Also true if that file is missing or has
+   * another PID. Always false while logins hang (see probeLogin). The file is read instead of trying to connect,
+   * because a starting server forks a process for every connection attempt.
+   */
   async acceptsConnections(): Promise<boolean> {
     if (this.#isLoginBlocked) return false;
     const file = await readPostmasterPidFile(this.spec.paths.dataDirectory);
@@ -227,9 +243,12 @@ export class PostgresServer {
   }
 
   /**
-   * Checks whether logins hang, and updates `isLoginBlocked`. Call this when the agent has not yet managed to query the server and cannot log in. Repeat the call until a login succeeds.
+   * Checks whether logins hang, and updates `isLoginBlocked`. Call this when the agent has not yet managed to query the
+   * server and cannot log in. Repeat the call until a login succeeds.
    *
-   * A replica replays its primary's exclusive locks. If VACUUM FULL, for example, locks a catalog that logins read, all logins on the replica block until the locking transaction ends. If the primary is lost meanwhile, they block until the replica is promoted. isUnqueryableReplica returns true during that time.
+   * A replica replays its primary's exclusive locks. If VACUUM FULL, for example, locks a catalog that logins read, all
+   * logins on the replica block until the locking transaction ends. If the primary is lost meanwhile, they block until
+   * the replica is promoted. isUnqueryableReplica returns true during that time.
    */
   async probeLogin(timeoutMs: number): Promise<void> {
     const didRespond = await withConnection(this.endpoint, { timeoutMs }, connection =>
@@ -248,7 +267,10 @@ export class PostgresServer {
     return this.#isLoginBlocked;
   }
 
-  /** True if the server is a replica that has reached a consistent recovery state but accepts no connections; see UnqueryableReplica. This is also briefly true during a normal start, just before a replica accepts connections. */
+  /**
+   * True if the server is a replica that has reached a consistent recovery state but accepts no connections; see
+   * UnqueryableReplica. This is also briefly true during a normal start, just before a replica accepts connections.
+   */
   async isUnqueryableReplica(): Promise<boolean> {
     if (await this.acceptsConnections()) return false;
     this.#requirePostmaster();
@@ -290,7 +312,10 @@ export class PostgresServer {
     return await pingServer({ host: this.#address, port: this.spec.settings.port }, timeoutMs);
   }
 
-  /** Restores the HBA rules and settings that login and failover depend on, and reloads the server if needed. Returns descriptions of what was restored. */
+  /**
+   * Restores the HBA rules and settings that login and failover depend on, and reloads the server if needed. Returns
+   * descriptions of what was restored.
+   */
   async reconcileConfigFiles(): Promise<readonly string[]> {
     const { account, paths, provider } = this.#spec;
     const removedOverrides = await removeAutoConfOverrides(account, paths.dataDirectory, provider.version.major);
@@ -346,7 +371,11 @@ export class PostgresServer {
     return (await readControlFile(this.spec.paths.dataDirectory)).systemId;
   }
 
-  /** Promotes a replica that has stopped receiving WAL, and resolves when the server accepts writes. `timeline` is the number of the new timeline, or null to let PostgreSQL choose. This also works for a replica that accepts no connections yet. */
+  /**
+   * Promotes a replica that has stopped receiving WAL, and resolves when the server accepts writes. `timeline` is the
+   * number of the new timeline, or null to let PostgreSQL choose. This also works for a replica that accepts no
+   * connections yet.
+   */
   async promote(timeline: number | null, timeoutMs: number): Promise<PromotionResult> {
     if (await this.isUnqueryableReplica()) return await this.#promoteUnqueryable(timeline, timeoutMs);
     return await promoteServer(this.spec, this.#asRunningServer(), timeline, timeoutMs);
@@ -386,10 +415,10 @@ export class PostgresServer {
    * Makes the replica stream from `upstream`, and waits until the setting is loaded. If the replica accepts no
    * connections, it cannot be queried, so this returns right after the reload signal.
    */
-  async follow(upstream: Upstream, timeoutMs: number): Promise<void> {
+  async streamFrom(upstream: Upstream, timeoutMs: number): Promise<void> {
     this.#unqueryableReplica.markMayReceiveWal();
     if (await this.isUnqueryableReplica()) return await setUpstreamNoWait(this.spec, this.#asRunningServer(), upstream);
-    await followUpstream(this.spec, this.#asRunningServer(), upstream, timeoutMs);
+    await setUpstream(this.spec, this.#asRunningServer(), upstream, timeoutMs);
   }
 
   /** Stops the server from receiving WAL, and resolves when that is certain. Throws `isolate-timeout`. */
@@ -397,14 +426,18 @@ export class PostgresServer {
     await stopReceivingWal(this.spec, this.#asRunningServer(), timeoutMs);
   }
 
-  /** Resumes replay if a user has paused it. PostgreSQL also pauses replay by itself when a setting such as max_connections is lower than on the primary. Such a pause is left alone, because resuming would shut the server down. */
+  /**
+   * Resumes replay if a user has paused it. PostgreSQL also pauses replay by itself when a setting such as
+   * max_connections is lower than on the primary. Such a pause is left alone, because resuming would shut the server
+   * down.
+   */
   async resumeReplay(timeoutMs: number): Promise<void> {
     const { dataDirectory } = this.spec.paths;
     await this.#withConnection(timeoutMs, async connection => {
       const [rows] = await connection.query(
         'SELECT pg_catalog.pg_is_wal_replay_paused() AS paused WHERE pg_catalog.pg_is_in_recovery()',
       );
-      if (rows?.[0]?.['paused'] !== 't' || (await findSettingsBelowPrimary(connection, dataDirectory)).length > 0)
+      if (rows?.[0]?.['paused'] !== 't' || (await findSettingsLowerThanOnPrimary(connection, dataDirectory)).length > 0)
         return;
       await connection.query('SELECT pg_catalog.pg_wal_replay_resume()');
     });
@@ -438,7 +471,10 @@ export class PostgresServer {
     await convertToUnmanagedServer(this.#spec, this.#asRunningServer(), timeoutMs);
   }
 
-  /** The last step of `understudy release`: removes Understudy's files and closes the agent's connections. The server keeps running, unmanaged. */
+  /**
+   * The last step of `understudy release`: removes Understudy's files and closes the agent's connections. The server
+   * keeps running, unmanaged.
+   */
   async finishRelease(): Promise<void> {
     await removeManagedFiles(this.#spec);
     if (this.#postmaster) this.reload();
@@ -456,7 +492,10 @@ export class PostgresServer {
     await this.#withConnection(timeoutMs, connection => connection.query('CHECKPOINT'));
   }
 
-  /** Returns the first transaction ID that this primary assigned after it was started. Returns null once a later checkpoint has replaced the one from the start. */
+  /**
+   * Returns the first transaction ID that this primary assigned after it was started. Returns null once a later
+   * checkpoint has replaced the one from the start.
+   */
   async readStartXidBoundary(timeoutMs: number): Promise<string | null> {
     return await this.#withConnection(
       timeoutMs,
@@ -464,7 +503,10 @@ export class PostgresServer {
     );
   }
 
-  /** Returns the settings that await a restart. Also returns the running and the configured value of each limit that must be at least as high on a standby as on its primary, such as max_connections. */
+  /**
+   * Returns the settings that await a restart. Also returns the running and the configured value of each limit that
+   * must be at least as high on a standby as on its primary, such as max_connections.
+   */
   async readPendingRestartSettings(timeoutMs: number): Promise<PendingRestartSettings> {
     return await this.#withConnection(timeoutMs, readPendingRestartSettings);
   }
@@ -490,7 +532,8 @@ export class PostgresServer {
     const { restored, needsReconnect } = await this.#maintenanceConnections
       .use(withFallback, 'cached', timeoutMs, reconcile)
       .catch((error: unknown) => {
-        // If all passwords were changed before this server became the primary, every login fails. A monitoring connection that was opened earlier is still authenticated, so use that connection for the repair.
+        // If all passwords were changed before this server became the primary, every login fails. A monitoring
+        // connection that was opened earlier is still authenticated, so use that connection for the repair.
         if (
           !(
             error instanceof PostgresError &&
@@ -537,7 +580,7 @@ export class PostgresServer {
   }
 
   /** Deletes the file that reserves disk space. On a full disk, this makes room for a write that must not fail. */
-  releaseDiskReserve(): void {
+  freeDiskReserve(): void {
     this.#disk.freeReservedSpace();
   }
 

@@ -1,4 +1,5 @@
-// Runs SQL and recovery in PostgreSQL's single-user mode, so that a data directory can be prepared before any client can connect.
+// Runs SQL and recovery in PostgreSQL's single-user mode, so that a data directory can be prepared before any client
+// can connect.
 
 import { AGENT_DATABASE } from '../client/credentials.ts';
 import type { PostgresProvider } from '../install/provider.ts';
@@ -64,7 +65,8 @@ export async function runSingleUser(options: SingleUserOptions): Promise<SingleU
       ['--single', '-j', ...settings.flatMap(setting => ['-c', setting]), '-D', directory, database],
       { input, timeoutMs: TIMEOUT_MS, ...(signal ? { signal } : {}) },
     );
-    // Keep the log of every attempt. Recovery runs before the database is opened, so the recovery messages may come from an attempt that then failed because the database does not exist.
+    // Keep the log of every attempt. Recovery runs before the database is opened, so the recovery messages may come
+    // from an attempt that then failed because the database does not exist.
     log += stderr;
     if (exitCode === 0)
       return { log, values: [...stdout.matchAll(/^\s+\d+: \w+ = "(.*)"\s+\(typeid/gm)].map(match => match[1]!) };

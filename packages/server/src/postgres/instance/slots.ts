@@ -62,7 +62,10 @@ export async function ensureSlot(connection: Connection, name: string): Promise<
   }
 }
 
-/** Advances an inactive physical slot, so that the slot does not retain WAL that the replica already has. Never moves a slot backwards. */
+/**
+ * Advances an inactive physical slot, so that the slot does not retain WAL that the replica already has. Never moves a
+ * slot backwards.
+ */
 export async function advanceSlot(connection: Connection, name: string, to: Lsn): Promise<void> {
   const slot = quoteSlotName(name);
   const lsn = `'${formatLsn(to)}'::pg_catalog.pg_lsn`;

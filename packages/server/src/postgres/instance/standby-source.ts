@@ -1,13 +1,14 @@
-// A standby cluster replicates from an external cluster, its "source". This file observes the source's servers, maintains a replication slot on them, and detects a clean shutdown of the source.
+// A standby cluster replicates from an external cluster, its "source". This file observes the source's servers,
+// maintains a replication slot on them, and detects a clean shutdown of the source.
 
 import {
   HOT_STANDBY_SETTINGS,
   type Lsn,
   parseLsn,
   type SourceConnectionSpec,
-  type SourceFaultCode,
   type SourceServerAddress,
   type SourceServerFault,
+  type SourceServerFaultCode,
   type TimelineHistory,
 } from '@understudy/core/cluster';
 import type { ObservedSourceServer } from '@understudy/core/failover';
@@ -19,7 +20,7 @@ import { PostgresError } from '../os/errors.ts';
 import { advanceSlot, ensureSlot } from './slots.ts';
 
 /** Returns the endpoint of a source server, with the login that this cluster uses for streaming. */
-export function sourceEndpoint(
+export function sourceServerEndpoint(
   { credentials, settings }: ServerSpec,
   source: SourceConnectionSpec,
   { host, port }: SourceServerAddress,
@@ -34,7 +35,7 @@ export function sourceEndpoint(
 }
 
 /** The conditions that a source server must meet for this cluster to stream from it. */
-export interface SourceRequirements {
+export interface SourceServerRequirements {
   /** The system identifier in decimal, or null to accept any. */
   readonly systemId: string | null;
   readonly major: number;
@@ -43,7 +44,7 @@ export interface SourceRequirements {
   readonly slotName: string;
 }
 
-export interface SourceObservation {
+export interface SourceServerObservation {
   readonly systemId: string;
   readonly server: ObservedSourceServer;
 }
@@ -56,13 +57,16 @@ const observeSql = (slot: string): string => `SELECT pg_catalog.pg_is_in_recover
   SELECT name, setting FROM pg_catalog.pg_settings WHERE name IN (${HOT_STANDBY_SETTINGS.map(name => `'${name}'`).join(', ')});
   SELECT restart_lsn FROM pg_catalog.pg_replication_slots WHERE slot_name = '${slot}' AND wal_status IS DISTINCT FROM 'lost'`;
 
-/** Returns the role, timeline and WAL position of one source server. Throws {@link IncompatibleSourceError} if the server does not meet `requirements`. Also throws connection errors. */
-export async function observeSource(
+/**
+ * Returns the role, timeline and WAL position of one source server. Throws {@link IncompatibleSourceError} if the
+ * server does not meet `requirements`. Also throws connection errors.
+ */
+export async function observeSourceServer(
   connection: Connection,
   address: SourceServerAddress,
-  requirements: SourceRequirements,
+  requirements: SourceServerRequirements,
   histories: HistoryCache,
-): Promise<SourceObservation> {
+): Promise<SourceServerObservation> {
   const [identity] = await connection.query('IDENTIFY_SYSTEM');
   const row = identity?.[0];
   const systemId = row?.['systemid'] ?? '';
@@ -118,9 +122,9 @@ async function fetchHistory(
 /** A source server responds, but this cluster cannot stream from it. Retrying does not help. */
 export class IncompatibleSourceError extends Error {
   override readonly name = 'UnfitSource';
-  readonly code: SourceFaultCode;
+  readonly code: SourceServerFaultCode;
 
-  constructor(code: SourceFaultCode, message: string) {
+  constructor(code: SourceServerFaultCode, message: string) {
     super(message);
     this.code = code;
   }
@@ -134,21 +138,34 @@ export function classifySourceError({ host, port }: SourceServerAddress, error: 
   return { host, port, code: isLoginFailure ? 'login' : 'unreachable', why };
 }
 
-/** Creates the standby cluster's slot on a source server if the slot is missing. If the slot is inactive, advances it to `flushedLsn`, the position up to which this cluster has flushed WAL. */
-export async function maintainSourceSlot(connection: Connection, slot: string, flushedLsn: Lsn | null): Promise<void> {
+/**
+ * Creates the standby cluster's slot on a source server if the slot is missing. If the slot is inactive, advances it to
+ * `flushedLsn`, the position up to which this cluster has flushed WAL.
+ */
+export async function maintainSlotOnSourceServer(
+  connection: Connection,
+  slot: string,
+  flushedLsn: Lsn | null,
+): Promise<void> {
   await ensureSlot(connection, slot);
   if (flushedLsn !== null) await advanceSlot(connection, slot, flushedLsn);
 }
 
-/** A shutdown checkpoint record is 120 bytes long, or 128 from PostgreSQL 19 on. This limit leaves room for that record, but not for another one after it. */
+/**
+ * A shutdown checkpoint record is 120 bytes long, or 128 from PostgreSQL 19 on. This limit leaves room for that record,
+ * but not for another one after it.
+ */
 const MAX_SHUTDOWN_RECORD_BYTES = 136n;
 const WAL_PAGE_BYTES = 8192n;
 const LONGEST_PAGE_HEADER_BYTES = 40n;
 
 /**
- * True if a replica's WAL ends with the checkpoint of a clean shutdown. Returns null while the replica has not replayed everything.
+ * True if a replica's WAL ends with the checkpoint of a clean shutdown. Returns null while the replica has not replayed
+ * everything.
  *
- * CHECKPOINT forces a restartpoint, which makes pg_control point to the last replayed checkpoint. That checkpoint is a shutdown checkpoint if its redo position equals its own position. An online checkpoint always has other records between the two positions (given a wal_level above minimal).
+ * CHECKPOINT forces a restartpoint, which makes pg_control point to the last replayed checkpoint. That checkpoint is a
+ * shutdown checkpoint if its redo position equals its own position. An online checkpoint always has other records
+ * between the two positions (given a wal_level above minimal).
  */
 export async function walEndsWithShutdownCheckpoint(connection: Connection): Promise<boolean | null> {
   await connection.query('CHECKPOINT');
@@ -167,7 +184,10 @@ export async function walEndsWithShutdownCheckpoint(connection: Connection): Pro
   return redo === checkpoint && isShutdownCheckpointLastRecord(checkpoint, replayed);
 }
 
-/** True if the WAL from `checkpoint` to `end` has room only for the shutdown checkpoint record, plus a page header if the record crosses a page boundary. */
+/**
+ * True if the WAL from `checkpoint` to `end` has room only for the shutdown checkpoint record, plus a page header if
+ * the record crosses a page boundary.
+ */
 export function isShutdownCheckpointLastRecord(checkpoint: Lsn, end: Lsn): boolean {
   if (end <= checkpoint) return false;
   const crossesPage = checkpoint / WAL_PAGE_BYTES !== (end - 1n) / WAL_PAGE_BYTES;

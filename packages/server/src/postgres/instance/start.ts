@@ -3,7 +3,7 @@
 import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { reconcileHbaRules, restoreIncludeLines } from '../config/managed-hba.ts';
-import { computeRequiredStartupArgs, computeStandbyLimitArgs } from '../config/recovery-settings.ts';
+import { computeHotStandbyLimitArgs, computeRequiredStartupArgs } from '../config/recovery-settings.ts';
 import type { Upstream } from '../config/settings.ts';
 import { type ServerSpec } from '../config/spec.ts';
 import type { SynchronousStandbyNames } from '../config/synchronous-names.ts';
@@ -15,16 +15,22 @@ import { exists, writeFileAtomically } from '../os/files.ts';
 import { fenceServer } from './fence.ts';
 import { writeReplicationSettings } from './replication.ts';
 
-/** The role that a server starts in. A replica always starts with a synchronous_standby_names that no standby matches, so that the server cannot acknowledge commits by accident after a promotion. */
-export type StartRole =
+/**
+ * The role that a server starts in. A replica always starts with a synchronous_standby_names that no standby matches,
+ * so that the server cannot acknowledge commits by accident after a promotion.
+ */
+export type ServerStartRole =
   | { readonly role: 'primary'; readonly synchronousNames: SynchronousStandbyNames }
   | { readonly role: 'replica'; readonly upstream: Upstream | null };
 
 /** Long enough for SIGKILL to take effect on an overloaded machine, as long as its disk responds. */
 export const FENCE_TIMEOUT_MS = 10_000;
 
-/** Prepares a data directory for starting a postmaster in this role. Returns additional command-line arguments for the postmaster. Throws `standby-data-directory`. */
-export async function prepareStart(spec: ServerSpec, startRole: StartRole): Promise<readonly string[]> {
+/**
+ * Prepares a data directory for starting a postmaster in this role. Returns additional command-line arguments for the
+ * postmaster. Throws `standby-data-directory`.
+ */
+export async function prepareServerStart(spec: ServerSpec, startRole: ServerStartRole): Promise<readonly string[]> {
   const { account, paths } = spec;
   const { dataDirectory } = paths;
   if (startRole.role === 'primary') await assertNotStandby(dataDirectory);
@@ -40,12 +46,16 @@ export async function prepareStart(spec: ServerSpec, startRole: StartRole): Prom
   if (startRole.role === 'replica') await writeFileAtomically(account, standbySignal, '');
   else await rm(standbySignal, { force: true });
   return [
-    ...(startRole.role === 'replica' ? await computeStandbyLimitArgs(spec) : []),
+    ...(startRole.role === 'replica' ? await computeHotStandbyLimitArgs(spec) : []),
     ...(await computeRequiredStartupArgs(spec)),
   ];
 }
 
-/** Throws if the directory belongs to a standby or is a base backup. Such a server may become a primary only by promotion. If started as a primary, it would finish recovery without a timeline switch, and write WAL on the same timeline as the real primary. */
+/**
+ * Throws if the directory belongs to a standby or is a base backup. Such a server may become a primary only by
+ * promotion. If started as a primary, it would finish recovery without a timeline switch, and write WAL on the same
+ * timeline as the real primary.
+ */
 async function assertNotStandby(dataDirectory: string): Promise<void> {
   const { state } = await readControlFile(dataDirectory);
   const isStandby = state === 'shut-down-in-recovery' || state === 'in-archive-recovery';

@@ -75,19 +75,19 @@ export async function readServerStatistics(endpoint: Endpoint, major: number): P
   const readNumber = (row: QueryRow | undefined, column: string): number => Math.max(0, Number(row?.[column] ?? 0));
   const row = server?.[0];
   return {
-    databases: databases.map(each => ({
-      name: each['name'] ?? '',
-      bytes: readNumber(each, 'bytes'),
-      transactionIdAge: readNumber(each, 'age'),
+    databases: databases.map(entry => ({
+      name: entry['name'] ?? '',
+      bytes: readNumber(entry, 'bytes'),
+      transactionIdAge: readNumber(entry, 'age'),
     })),
     walBytes: readNumber(row, 'wal'),
-    sessions: Object.fromEntries(sessions.map(each => [each['state'] ?? 'other', readNumber(each, 'sessions')])),
+    sessions: Object.fromEntries(sessions.map(entry => [entry['state'] ?? 'other', readNumber(entry, 'sessions')])),
     sessionsLimit: readNumber(row, 'sessions_limit'),
-    blockedSessions: sessions.reduce((sum, each) => sum + readNumber(each, 'blocked'), 0),
+    blockedSessions: sessions.reduce((sum, entry) => sum + readNumber(entry, 'blocked'), 0),
     longBlockedSessions: readNumber(waiting?.[0], 'waiting'),
     blockerPids: (waiting?.[0]?.['blockers'] ?? '').split(' ').filter(Boolean).map(Number),
-    longestTransactionMs: Math.max(0, ...sessions.map(each => readNumber(each, 'longest_ms'))),
-    slots: slots.map(each => ({ name: each['name'] ?? '', retainedWalBytes: readNumber(each, 'held') })),
+    longestTransactionMs: Math.max(0, ...sessions.map(entry => readNumber(entry, 'longest_ms'))),
+    slots: slots.map(entry => ({ name: entry['name'] ?? '', retainedWalBytes: readNumber(entry, 'held') })),
     recoveryConflicts: readNumber(row, 'conflicts'),
     checkpoints: { timed: readNumber(row, 'timed'), requested: readNumber(row, 'requested') },
   };

@@ -1,4 +1,5 @@
-// Verifies that synchronous replication is really in effect after synchronous_standby_names changes from empty. The check makes a test commit and observes that the commit waits.
+// Verifies that synchronous replication is really in effect after synchronous_standby_names changes from empty. The
+// check makes a test commit and observes that the commit waits.
 
 import type { Connection } from '../client/connection.ts';
 import { STAT_ACTIVITY_SQL } from '../client/stat-functions.ts';
@@ -16,9 +17,12 @@ const TEST_COMMIT_SQL = `BEGIN; SET LOCAL synchronous_commit = on; SET LOCAL log
   SELECT pg_logical_emit_message(true, 'understudy', ''); COMMIT`;
 
 /**
- * Resolves once a test commit has been seen to wait. The server must have a synchronous_standby_names that no standby satisfies. Resolves at once on a replica.
+ * Resolves once a test commit has been seen to wait. The server must have a synchronous_standby_names that no standby
+ * satisfies. Resolves at once on a replica.
  *
- * When synchronous_standby_names changes from empty, commits keep skipping the wait until the checkpointer has read the new value (SyncRepUpdateSyncStandbysDefined in syncrep.c). The checkpointer does not reload while it flushes a checkpoint, and no view shows whether it has reloaded.
+ * When synchronous_standby_names changes from empty, commits keep skipping the wait until the checkpointer has read the
+ * new value (SyncRepUpdateSyncStandbysDefined in syncrep.c). The checkpointer does not reload while it flushes a
+ * checkpoint, and no view shows whether it has reloaded.
  *
  * @throws `settings-not-in-force`, and the errors of withConnection.
  */
@@ -39,7 +43,10 @@ export async function waitUntilSyncRepEnforced(running: RunningServer, timeoutMs
     );
 }
 
-/** Runs a test commit on `committer`. If the commit waits for a standby, cancels the wait through `observer` and returns true. Returns null if the commit did not wait. */
+/**
+ * Runs a test commit on `committer`. If the commit waits for a standby, cancels the wait through `observer` and returns
+ * true. Returns null if the commit did not wait.
+ */
 async function didCommitWait(committer: Connection, pid: number, observer: Connection): Promise<true | null> {
   const committed = committer.query(TEST_COMMIT_SQL);
   while ((await raceTimeout(committed, POLL_MS)) === null) {

@@ -1,4 +1,5 @@
-// Decides where a member stores its tablespaces. PostgreSQL replicates a tablespace's path to every replica, but members on the same machine must not share that directory.
+// Decides where a member stores its tablespaces. PostgreSQL replicates a tablespace's path to every replica, but
+// members on the same machine must not share that directory.
 
 import { randomBytes } from 'node:crypto';
 import { lchown, mkdir, readdir, readlink, rename, rm, symlink } from 'node:fs/promises';
@@ -26,10 +27,14 @@ export async function listLinkedTablespaces(dataDirectory: string): Promise<read
   const found = await Promise.all(
     names.map(async oid => ({ oid, location: await readlink(join(directory, oid)).catch(() => null) })),
   );
-  return found.filter((each): each is Tablespace => each.location !== null);
+  return found.filter((tablespace): tablespace is Tablespace => tablespace.location !== null);
 }
 
-/** Creates and returns the directory for this member's copy of a tablespace. The original location is used if it exists and is unused, as on another machine with the same mount point. Otherwise a directory inside the member directory is used. `versionDirectory` is the name of PostgreSQL's subdirectory, `PG_<major>_<catalog version>`. */
+/**
+ * Creates and returns the directory for this member's copy of a tablespace. The original location is used if it exists
+ * and is unused, as on another machine with the same mount point. Otherwise a directory inside the member directory is
+ * used. `versionDirectory` is the name of PostgreSQL's subdirectory, `PG_<major>_<catalog version>`.
+ */
 export async function allocateTablespaceDirectory(
   account: Account | null,
   paths: Pick<MemberPaths, 'memberDirectory'>,
@@ -37,14 +42,17 @@ export async function allocateTablespaceDirectory(
   versionDirectory: string,
 ): Promise<string> {
   if (isAbsolute(location) && (await tryClaimLocation(account, location, versionDirectory))) return location;
-  const privateLocation = newPrivateLocation(paths, oid);
+  const privateLocation = generatePrivateLocation(paths, oid);
   await makePrivateDirectory(account, privateLocation);
   await tryClaimLocation(account, privateLocation, versionDirectory);
   return privateLocation;
 }
 
-/** Returns a new path for a tablespace inside the member directory. The random suffix avoids a collision with the files of an earlier clone, which may still be needed. */
-function newPrivateLocation({ memberDirectory }: Pick<MemberPaths, 'memberDirectory'>, oid: string): string {
+/**
+ * Returns a new path for a tablespace inside the member directory. The random suffix avoids a collision with the files
+ * of an earlier clone, which may still be needed.
+ */
+function generatePrivateLocation({ memberDirectory }: Pick<MemberPaths, 'memberDirectory'>, oid: string): string {
   return join(memberDirectory, 'tablespaces', `${oid}-${randomBytes(3).toString('hex')}`);
 }
 
@@ -87,7 +95,11 @@ async function listSiblingLocations({
   return names.length === 0 ? null : new Set(found.flat().map(({ location }) => location));
 }
 
-/** Renames the tablespace directories that only this member uses, to make way for a new clone. If `isOnlyMemberOnMachine` is true, all of the member's tablespaces are renamed, including those outside the member directory. */
+/**
+ * Renames the tablespace directories that only this member uses, to make way for a new clone. If
+ * `isOnlyMemberOnMachine` is true, all of the member's tablespaces are renamed, including those outside the member
+ * directory.
+ */
 export async function moveTablespacesAside(paths: MemberPaths, isOnlyMemberOnMachine: boolean): Promise<void> {
   for (const path of await listExclusiveVersionDirectories(paths, paths.dataDirectory, isOnlyMemberOnMachine)) {
     await rm(`${path}${REPLACED_SUFFIX}`, { recursive: true, force: true });
@@ -145,7 +157,9 @@ export type TablespaceRelocation = 'not-shared' | 'separated' | 'shared-files';
 /**
  * Gives a replica a separate directory for a tablespace that it shares with another member on the same machine.
  *
- * A replica replays CREATE TABLESPACE with the primary's path, so both servers would write the same files. This function repoints the replica's link in pg_tblspc, normally before anything is written. Returns `shared-files` if the replica may already have written to the shared directory, in which case only a new clone is safe.
+ * A replica replays CREATE TABLESPACE with the primary's path, so both servers would write the same files. This
+ * function repoints the replica's link in pg_tblspc, normally before anything is written. Returns `shared-files` if the
+ * replica may already have written to the shared directory, in which case only a new clone is safe.
  */
 export async function relocateSharedTablespace(
   account: Account | null,
@@ -157,7 +171,7 @@ export async function relocateSharedTablespace(
   const versionDirectoryNames = (await readdir(location).catch(() => [])).filter(
     name => name.startsWith('PG_') && !name.endsWith(REPLACED_SUFFIX),
   );
-  const privateLocation = newPrivateLocation(paths, oid);
+  const privateLocation = generatePrivateLocation(paths, oid);
   await makePrivateDirectory(account, privateLocation);
   for (const versionDirectory of versionDirectoryNames)
     await tryClaimLocation(account, privateLocation, versionDirectory);

@@ -19,7 +19,11 @@ const UNLOGGED_RELATIONS_SQL = `SELECT pg_catalog.format('%I.%I', n.nspname, c.r
   WHERE c.relpersistence = 'u' AND pg_catalog.pg_relation_size(c.oid) > 0 AND (c.relkind = 'r' OR c.relkind = 'S' AND NOT EXISTS (
     SELECT FROM pg_catalog.pg_depend d WHERE d.classid = 'pg_catalog.pg_class'::pg_catalog.regclass AND d.objid = c.oid AND d.deptype IN ('a', 'i')))
   ORDER BY 3, 1 LIMIT 1000`;
-/** Session settings for ALTER … SET LOGGED or UNLOGGED. The lock timeout keeps clients from queueing behind a blocked ALTER. Event triggers are disabled, because the change is only temporary. The commits need not wait for replicas: any later synchronous commit also replicates the WAL before it, and the primary sends all its WAL before it exits. */
+/**
+ * Session settings for ALTER … SET LOGGED or UNLOGGED. The lock timeout keeps clients from queueing behind a blocked
+ * ALTER. Event triggers are disabled, because the change is only temporary. The commits need not wait for replicas: any
+ * later synchronous commit also replicates the WAL before it, and the primary sends all its WAL before it exits.
+ */
 const ALTER_SESSION_SQL =
   "SET lock_timeout = '1s'; SET session_replication_role = replica; SET synchronous_commit = local";
 
@@ -44,7 +48,10 @@ export function formatRelationNames(relations: readonly UnloggedRelation[]): str
   return formatNameList(relations.map(({ database, name }) => `${name} (database ${database})`));
 }
 
-/** Lists a server's unlogged relations in two groups: those that a planned change of primary preserves, and those that it empties. The smallest relations are preserved, up to MAX_PRESERVED_BYTES in total. Throws connection errors. */
+/**
+ * Lists a server's unlogged relations in two groups: those that a planned change of primary preserves, and those that
+ * it empties. The smallest relations are preserved, up to MAX_PRESERVED_BYTES in total. Throws connection errors.
+ */
 export async function listUnloggedRelations(
   endpoint: Endpoint,
 ): Promise<{ readonly preserved: readonly UnloggedRelation[]; readonly lost: readonly UnloggedRelation[] }> {
@@ -64,42 +71,48 @@ export async function listUnloggedRelations(
   let totalBytes = 0;
   const sorted = relations
     .toSorted((a, b) => a.bytes - b.bytes)
-    .map(({ bytes, ...each }) => ({ each, isPreserved: (totalBytes += bytes) <= MAX_PRESERVED_BYTES }));
+    .map(({ bytes, ...relation }) => ({ relation, isPreserved: (totalBytes += bytes) <= MAX_PRESERVED_BYTES }));
   const select = (isPreserved: boolean): readonly UnloggedRelation[] =>
-    sorted.filter(each => each.isPreserved === isPreserved).map(({ each }) => each);
+    sorted.filter(relation => relation.isPreserved === isPreserved).map(({ relation }) => relation);
   return { preserved: select(true), lost: select(false) };
 }
 
-/** Sets relations to LOGGED or UNLOGGED, and returns the relations that were changed. Foreign keys may require a certain order, so failed relations are retried until a round makes no progress. Relations that still fail, usually because they are locked, stay as they are. */
+/**
+ * Sets relations to LOGGED or UNLOGGED, and returns the relations that were changed. Foreign keys may require a certain
+ * order, so failed relations are retried until a round makes no progress. Relations that still fail, usually because
+ * they are locked, stay as they are.
+ */
 export async function setRelationPersistence(
   endpoint: Endpoint,
   relations: readonly UnloggedRelation[],
   persistence: 'LOGGED' | 'UNLOGGED',
 ): Promise<readonly UnloggedRelation[]> {
   const changed: UnloggedRelation[] = [];
-  for (const database of new Set(relations.map(each => each.database))) {
-    const use = async (connection: Connection): Promise<void> => {
+  for (const database of new Set(relations.map(relation => relation.database))) {
+    const alterRelations = async (connection: Connection): Promise<void> => {
       await connection.query(ALTER_SESSION_SQL);
-      let remaining = relations.filter(each => each.database === database);
+      let remaining = relations.filter(relation => relation.database === database);
       for (let previousCount = remaining.length + 1; remaining.length < previousCount && remaining.length > 0; ) {
         previousCount = remaining.length;
         const failed: UnloggedRelation[] = [];
-        for (const each of remaining) {
-          const isDone = await connection.query(`ALTER ${each.kind} ${each.name} SET ${persistence}`).then(
+        for (const relation of remaining) {
+          const isDone = await connection.query(`ALTER ${relation.kind} ${relation.name} SET ${persistence}`).then(
             () => true,
             () => false,
           );
-          (isDone ? changed : failed).push(each);
+          (isDone ? changed : failed).push(relation);
         }
         remaining = failed;
       }
     };
-    await withConnection({ ...endpoint, database }, { timeoutMs: ALTER_TIMEOUT_MS }, use).catch(() => undefined);
+    await withConnection({ ...endpoint, database }, { timeoutMs: ALTER_TIMEOUT_MS }, alterRelations).catch(
+      () => undefined,
+    );
   }
   return changed;
 }
 
-const TIMEOUT_MS = 3000;
+const WARNING_QUERY_TIMEOUT_MS = 3000;
 const TEMP_SESSIONS_SQL = `SELECT count(DISTINCT relnamespace) AS sessions FROM pg_catalog.pg_class WHERE relpersistence = 't' AND relkind = 'r'`;
 const PREPARED_TRANSACTIONS_SQL = 'SELECT gid AS name FROM pg_catalog.pg_prepared_xacts ORDER BY prepared LIMIT 100';
 
@@ -111,8 +124,8 @@ const PREPARED_TRANSACTIONS_SQL = 'SELECT gid AS name FROM pg_catalog.pg_prepare
 export async function listSwitchoverWarnings(endpoint: Endpoint): Promise<readonly string[]> {
   const queryValues = async (database: string | null, sql: string): Promise<readonly string[]> => {
     const target = database === null ? endpoint : { ...endpoint, database };
-    const use = (connection: Connection): ReturnType<Connection['query']> => connection.query(sql);
-    return ((await withConnection(target, { timeoutMs: TIMEOUT_MS }, use))[0] ?? []).map(
+    const runQuery = (connection: Connection): ReturnType<Connection['query']> => connection.query(sql);
+    return ((await withConnection(target, { timeoutMs: WARNING_QUERY_TIMEOUT_MS }, runQuery))[0] ?? []).map(
       row => row['name'] ?? row['sessions'] ?? '',
     );
   };

@@ -15,7 +15,9 @@ import { readLog } from './log-file.ts';
 /**
  * Tracks a standby through its files while it accepts no connections. One instance covers one run of the postmaster.
  *
- * A consistent standby refuses connections while a transaction is open that has more subtransactions than PostgreSQL tracks in memory. No snapshot can be built until that transaction ends (ProcArrayApplyRecoveryInfo in procarray.c). The standby still has all of its data, so it can be promoted.
+ * A consistent standby refuses connections while a transaction is open that has more subtransactions than PostgreSQL
+ * tracks in memory. No snapshot can be built until that transaction ends (ProcArrayApplyRecoveryInfo in procarray.c).
+ * The standby still has all of its data, so it can be promoted.
  */
 export class UnqueryableReplica {
   readonly #paths: MemberPaths;
@@ -49,7 +51,10 @@ export class UnqueryableReplica {
     return this.#isConsistent;
   }
 
-  /** If the standby is certain to receive no more WAL, reports it as a replica, with the end position of its WAL. Otherwise reports it as starting. */
+  /**
+   * If the standby is certain to receive no more WAL, reports it as a replica, with the end position of its WAL.
+   * Otherwise reports it as starting.
+   */
   async observe(): Promise<ReplicaServerReport | Extract<ServerReport, { kind: 'starting' }>> {
     const { dataDirectory } = this.#paths;
     if (this.#isIsolated) {

@@ -24,7 +24,11 @@ export function findAccount(passwd: string, name: string): Account | null {
   return null;
 }
 
-/** Returns the account to run PostgreSQL as. Returns null (the current user) if this process is not root. For root, returns the account `postgres`, or `nobody` if `postgres` does not exist. Throws `no-unprivileged-account` if neither exists. */
+/**
+ * Returns the account to run PostgreSQL as. Returns null (the current user) if this process is not root. For root,
+ * returns the account `postgres`, or `nobody` if `postgres` does not exist. Throws `no-unprivileged-account` if neither
+ * exists.
+ */
 export async function chooseAccount(): Promise<Account | null> {
   if (process.getuid?.() !== 0) return null;
   const passwd = await readFile('/etc/passwd', 'utf8');
@@ -50,7 +54,8 @@ const ACCESS_BITS: Record<AccessMode, number> = { enter: 1, read: 5, write: 7 };
 export async function canAccess(account: Account | null, path: string, access: AccessMode): Promise<boolean> {
   const target = resolve(path);
   const directories = [target];
-  for (let at = target; dirname(at) !== at; at = dirname(at)) directories.push(dirname(at));
+  for (let ancestor = target; dirname(ancestor) !== ancestor; ancestor = dirname(ancestor))
+    directories.push(dirname(ancestor));
   for (const directory of directories) {
     let info: { uid: number; gid: number; mode: number };
     try {

@@ -1,7 +1,7 @@
 // Double-buffered file writing, used for the large files of a base backup.
 
 import type { FileHandle } from 'node:fs/promises';
-import { BufferReleaser } from './buffer-release.ts';
+import { ConsumedBufferTracker } from './buffer-release.ts';
 
 /** Every write is a round trip through the thread pool, so small chunks are batched into blocks of this size. */
 const BLOCK_BYTES = 1024 * 1024;
@@ -15,12 +15,15 @@ export class BlockWriter {
   #fillBuffer: Buffer = Buffer.allocUnsafe(BLOCK_BYTES);
   #writeBuffer: Buffer = Buffer.allocUnsafe(BLOCK_BYTES);
   #filledBytes = 0;
-  readonly #releaser = new BufferReleaser();
+  readonly #consumedBuffers = new ConsumedBufferTracker();
   /** The write in progress, or the last one if it has finished. */
   #pendingWrite: Promise<void> = Promise.resolve();
 
   #unsyncedBytes = 0;
-  /** The fdatasync in progress, or null. A failed sync is kept in this field so that end() reports it. The kernel reports a lost write only once, so a later sync would succeed and hide the failure. */
+  /**
+   * The fdatasync in progress, or null. A failed sync is kept in this field so that end() reports it. The kernel
+   * reports a lost write only once, so a later sync would succeed and hide the failure.
+   */
   #pendingSync: Promise<void> | null = null;
 
   /** Directs further writes to this file. Call waitForPendingIo for the previous file first. */
@@ -32,7 +35,7 @@ export class BlockWriter {
 
   /** Appends data, which the caller must not modify afterwards. Rejects if an earlier write failed. */
   async write(data: Buffer): Promise<void> {
-    this.#releaser.advanceTo(data);
+    this.#consumedBuffers.advanceTo(data);
     if (data.length >= BLOCK_BYTES) {
       if (this.#filledBytes > 0) await this.#flush();
       return await this.#startWrite(data);
@@ -68,9 +71,10 @@ export class BlockWriter {
   /** Waits for the previous write to finish, then starts writing `block`. Does not wait for the new write. */
   async #startWrite(block: Buffer): Promise<void> {
     await this.#pendingWrite;
-    this.#releaser.releaseConsumed();
+    this.#consumedBuffers.freeConsumed();
     this.#pendingWrite = this.#file === null ? Promise.resolve() : writeAll(this.#file, block);
-    // A write error is thrown by the next call that awaits the write. Until then, this empty handler keeps Node.js from reporting an unhandled rejection.
+    // A write error is thrown by the next call that awaits the write. Until then, this empty handler keeps Node.js from
+    // reporting an unhandled rejection.
     this.#pendingWrite.catch(() => undefined);
     this.#unsyncedBytes += block.length;
     if (this.#file === null || this.#pendingSync !== null || this.#unsyncedBytes < WRITEBACK_BYTES) return;
@@ -80,7 +84,10 @@ export class BlockWriter {
   }
 }
 
-/** Writes the whole block, in one system call unless the kernel accepts only part of it. `writeFile` would split the block into many calls. */
+/**
+ * Writes the whole block, in one system call unless the kernel accepts only part of it. `writeFile` would split the
+ * block into many calls.
+ */
 async function writeAll(file: FileHandle, block: Buffer): Promise<void> {
   for (let writtenBytes = 0; writtenBytes < block.length; )
     writtenBytes += (await file.write(block, writtenBytes)).bytesWritten;

@@ -1,4 +1,6 @@
-// Frees large buffers as soon as they have been consumed, instead of waiting for the garbage collector. Waiting has two costs: V8 runs a full collection for every 64 MB of buffers allocated, and each new buffer needs fresh pages from the kernel, which take longer to map than to fill. When streaming gigabytes, these costs took a third of the time.
+// Frees large buffers as soon as they have been consumed, instead of waiting for the garbage collector. Waiting has two
+// costs: V8 runs a full collection for every 64 MB of buffers allocated, and each new buffer needs fresh pages from the
+// kernel, which take longer to map than to fill. When streaming gigabytes, these costs took a third of the time.
 
 import { MessageChannel } from 'node:worker_threads';
 
@@ -19,14 +21,20 @@ export function freeBuffer(memory: ArrayBufferLike): void {
   if (memory instanceof ArrayBuffer && memory.byteLength > Buffer.poolSize * 2) closedPort.postMessage(null, [memory]);
 }
 
-/** Allows a ConsumedBufferTracker to free the memory behind this chunk. Call it only if the stream's single reader is the only user of that memory. */
+/**
+ * Allows a ConsumedBufferTracker to free the memory behind this chunk. Call it only if the stream's single reader is
+ * the only user of that memory.
+ */
 export function markBufferFreeable(chunk: Buffer): Buffer {
   freeableBuffers.add(chunk.buffer);
   return chunk;
 }
 
-/** Tracks which buffers of a stream the reader has finished with, so that they can be freed. Only buffers marked with markBufferFreeable are tracked. A buffer counts as consumed when the reader advances to the next one. */
-export class BufferReleaser {
+/**
+ * Tracks which buffers of a stream the reader has finished with, so that they can be freed. Only buffers marked with
+ * markBufferFreeable are tracked. A buffer counts as consumed when the reader advances to the next one.
+ */
+export class ConsumedBufferTracker {
   #current: ArrayBufferLike | null = null;
   readonly #consumed: ArrayBufferLike[] = [];
 
@@ -37,7 +45,7 @@ export class BufferReleaser {
   }
 
   /** Frees the consumed buffers. Call it only when no write of earlier data is still in progress. */
-  releaseConsumed(): void {
+  freeConsumed(): void {
     for (const memory of this.#consumed.splice(0)) freeBuffer(memory);
   }
 }

@@ -28,10 +28,17 @@ const PROBE_FLAGS =
 const PROBE_BYTES = 8192;
 /** The disk space that one of Understudy's small files takes. */
 const BLOCK_BYTES = 4096;
-/** With less free space than one WAL segment, the disk counts as full even if a small write succeeds, because PostgreSQL would crash when it creates the next segment. */
+/**
+ * With less free space than one WAL segment, the disk counts as full even if a small write succeeds, because PostgreSQL
+ * would crash when it creates the next segment.
+ */
 const MIN_FREE_BYTES = 16 * 1024 ** 2;
 
-/** Probes the disk under a data directory. At most one probe runs at a time, because on a hung disk each probe would occupy one of Node's few file system threads forever. A call made while a probe is running waits for that probe's result. */
+/**
+ * Probes the disk under a data directory. At most one probe runs at a time, because on a hung disk each probe would
+ * occupy one of Node's few file system threads forever. A call made while a probe is running waits for that probe's
+ * result.
+ */
 export class DiskProbe {
   readonly #directory: string;
   /** pg_wal may be on a separate disk. */
@@ -81,7 +88,8 @@ export class DiskProbe {
 function truncateOneBlock(path: string): boolean {
   let file: number;
   try {
-    // Check and truncate through one file descriptor, because the directory's owner could replace the file with a symbolic link at any moment.
+    // Check and truncate through one file descriptor, because the directory's owner could replace the file with a
+    // symbolic link at any moment.
     file = openSync(path, constants.O_WRONLY | constants.O_NOFOLLOW | constants.O_NONBLOCK);
   } catch {
     return false;
@@ -120,7 +128,8 @@ async function writeAndSync(directory: string, walDirectory: string, account: Ac
       await freeBytesAt(directory),
       await freeBytesAt(walDirectory).catch(() => Number.POSITIVE_INFINITY),
     );
-    // Do not rely on the test write to fail. A process that runs as root can still use the blocks that the file system reserves for root, but PostgreSQL cannot.
+    // Do not rely on the test write to fail. A process that runs as root can still use the blocks that the file system
+    // reserves for root, but PostgreSQL cannot.
     if (freeBytes < MIN_FREE_BYTES) return { kind: 'full', freeBytes };
     const path = join(directory, PROBE_FILE);
     const file = await open(path, PROBE_FLAGS, 0o600);

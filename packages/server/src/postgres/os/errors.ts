@@ -4,7 +4,10 @@
 export type PostgresErrorCode =
   /** There are no binaries for this platform, or none in the given directory. */
   | 'binaries-not-found'
-  /** The binaries exist but do not run. The next code, `version-unsupported`, means that their major version is outside 14 to 19. */
+  /**
+   * The binaries exist but do not run. The next code, `version-unsupported`, means that their major version is outside
+   * 14 to 19.
+   */
   | 'binaries-unusable'
   | 'version-unsupported'
   /** Running as root and neither `postgres` nor `nobody` exists. */
@@ -16,7 +19,10 @@ export type PostgresErrorCode =
   /** The data directory was made by another major version. */
   | 'data-directory-version'
   | 'data-directory-corrupt'
-  /** The data directory was about to start as a primary, although it last ran as a standby or is a base backup that has not been recovered. Starting it would write WAL on another server's timeline. */
+  /**
+   * The data directory was about to start as a primary, although it last ran as a standby or is a base backup that has
+   * not been recovered. Starting it would write WAL on another server's timeline.
+   */
   | 'standby-data-directory'
   | 'initdb-failed'
   | 'port-in-use'
@@ -44,7 +50,10 @@ export type PostgresErrorCode =
   | 'disk-full'
   | 'rewind-impossible'
   | 'rewind-failed'
-  /** `understudy release` (which turns a member back into a standalone PostgreSQL server) could not rewrite the server's configuration, so the server remains a member. */
+  /**
+   * `understudy release` (which turns a member back into a standalone PostgreSQL server) could not rewrite the server's
+   * configuration, so the server remains a member.
+   */
   | 'release-failed'
   | 'archive-too-large';
 
@@ -73,7 +82,11 @@ export function errnoOf(error: unknown): string | null {
   return error instanceof Error && 'code' in error && typeof error.code === 'string' ? error.code : null;
 }
 
-/** Formats an error on one line: the message, then up to three lines of the detail in parentheses. If the detail is a server log, only the error lines are used, since the other lines are hints and shutdown messages. Otherwise the first lines of the detail are used. */
+/**
+ * Formats an error on one line: the message, then up to three lines of the detail in parentheses. If the detail is a
+ * server log, only the error lines are used, since the other lines are hints and shutdown messages. Otherwise the first
+ * lines of the detail are used.
+ */
 export function formatErrorWithDetail({
   message,
   detail,

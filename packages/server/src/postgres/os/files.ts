@@ -37,9 +37,11 @@ export async function writeFileAtomically(
 }
 
 /**
- * Replaces a file atomically, with synchronous calls and without fsync, so a machine crash may bring the old content back. The file has mode 0600 and is owned by the account.
+ * Replaces a file atomically, with synchronous calls and without fsync, so a machine crash may bring the old content
+ * back. The file has mode 0600 and is owned by the account.
  *
- * Meant for files that change during a failover, when an fsync or a thread pool round trip would add to the downtime. Use it only for files that are rewritten at every server start.
+ * Meant for files that change during a failover, when an fsync or a thread pool round trip would add to the downtime.
+ * Use it only for files that are rewritten at every server start.
  */
 export function replaceFileWithoutFsync(account: Account | null, path: string, content: string): void {
   const tempPath = `${path}.${randomBytes(4).toString('hex')}.tmp`;
@@ -70,7 +72,10 @@ export async function syncDirectory(path: string): Promise<void> {
   }
 }
 
-/** Creates a directory that only the account may enter. Missing parent directories are created with mode 0711, so that the account can pass through them. */
+/**
+ * Creates a directory that only the account may enter. Missing parent directories are created with mode 0711, so that
+ * the account can pass through them.
+ */
 export async function makePrivateDirectory(account: Account | null, path: string): Promise<void> {
   await mkdir(dirname(path), { recursive: true, mode: 0o711 });
   await mkdir(path, { recursive: true, mode: 0o700 });
@@ -83,7 +88,7 @@ export async function makePrivateDirectory(account: Account | null, path: string
  * (checkDataDir in miscinit.c allows at most 0750) and its TLS key (check_ssl_key_file_permissions in
  * be-secure-common.c requires 0600).
  */
-export async function restrictMode(path: string, maxMode: number): Promise<void> {
+export async function restrictPermissions(path: string, maxMode: number): Promise<void> {
   if (!(await exists(path))) return;
   const { mode } = await stat(path);
   if ((mode & 0o777 & ~maxMode) !== 0) await chmod(path, mode & maxMode);

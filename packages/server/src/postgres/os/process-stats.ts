@@ -36,7 +36,10 @@ export function readServerProcessStats(postmasterPid: number): ServerProcessStat
   return { stopped: isStoppedState(stat), waitsForDisk, cpuWaitMsByTask };
 }
 
-/** Returns the WAL file that a starting server is replaying, read from the title of the startup process. Returns null if no file is being replayed, or if /proc is unavailable. */
+/**
+ * Returns the WAL file that a starting server is replaying, read from the title of the startup process. Returns null if
+ * no file is being replayed, or if /proc is unavailable.
+ */
 export function findWalFileBeingReplayed(postmasterPid: number): string | null {
   const children = tryRead(`/proc/${postmasterPid}/task/${postmasterPid}/children`) ?? '';
   for (const pid of children.split(' ').filter(Boolean).slice(0, MAX_CHILDREN)) {
@@ -46,12 +49,18 @@ export function findWalFileBeingReplayed(postmasterPid: number): string | null {
   return null;
 }
 
-/** Extracts the WAL file name from a process title such as `postgres: main: startup recovering 000000010000000000000007`. PostgreSQL pads the title with zero bytes. */
+/**
+ * Extracts the WAL file name from a process title such as `postgres: main: startup recovering
+ * 000000010000000000000007`. PostgreSQL pads the title with zero bytes.
+ */
 export function parseRecoveryTitle(title: string): string | null {
   return /\bstartup recovering ([0-9A-F]{24})/.exec(title)?.[1] ?? null;
 }
 
-/** True if the process was stopped by a signal. False if it was not, or if its state cannot be read. The check reads only one small file, so the agent can afford it in every iteration of its loop. */
+/**
+ * True if the process was stopped by a signal. False if it was not, or if its state cannot be read. The check reads
+ * only one small file, so the agent can afford it in every iteration of its loop.
+ */
 export function isProcessStopped(pid: number): boolean {
   return isStoppedState(tryRead(`/proc/${pid}/stat`) ?? '');
 }
@@ -61,7 +70,10 @@ function isStoppedState(stat: string): boolean {
   return state === 'T' || state === 't';
 }
 
-/** Returns the state letter from /proc/PID/stat. The letter comes after the program name, which may contain any character. */
+/**
+ * Returns the state letter from /proc/PID/stat. The letter comes after the program name, which may contain any
+ * character.
+ */
 function parseProcessState(stat: string): string {
   return stat.slice(stat.lastIndexOf(')') + 2, stat.lastIndexOf(')') + 3);
 }
@@ -80,7 +92,10 @@ export function cpuWaitBetweenMs(earlier: ServerProcessStats, later: ServerProce
   return sumMs;
 }
 
-/** Returns the run queue wait time from /proc/PID/schedstat, in milliseconds. The second number in the file is that time in nanoseconds (Documentation/scheduler/sched-stats.rst). */
+/**
+ * Returns the run queue wait time from /proc/PID/schedstat, in milliseconds. The second number in the file is that time
+ * in nanoseconds (Documentation/scheduler/sched-stats.rst).
+ */
 export function parseSchedstat(text: string): number {
   const waitedNs = Number(text.split(' ')[1]);
   return Number.isFinite(waitedNs) ? waitedNs / 1e6 : 0;

@@ -21,7 +21,11 @@ export interface ProcessInfo {
   readonly startedAt: string;
 }
 
-/** Returns all live processes of a server: the PostgreSQL processes that have `dataDirectory` as their working directory, and their descendants, such as archive commands. Matching on the working directory also finds the children of a postmaster that has died. */
+/**
+ * Returns all live processes of a server: the PostgreSQL processes that have `dataDirectory` as their working
+ * directory, and their descendants, such as archive commands. Matching on the working directory also finds the children
+ * of a postmaster that has died.
+ */
 export async function listServerProcesses(dataDirectory: string): Promise<readonly ProcessInfo[]> {
   const directory = await realpath(dataDirectory).catch(() => dataDirectory);
   const allProcesses = await listProcesses();
@@ -59,8 +63,8 @@ async function listProcesses(): Promise<readonly ProcessInfo[]> {
     return parsePsOutput((await execFileAsync('ps', ['-axo', 'pid=,ppid=,state=,lstart=,ucomm='])).stdout);
   const pids = (await readdir('/proc')).filter(name => /^\d+$/.test(name)).map(Number);
   const found: ProcessInfo[] = [];
-  for (let at = 0; at < pids.length; at += BATCH_SIZE) {
-    found.push(...pids.slice(at, at + BATCH_SIZE).flatMap(pid => readProcess(pid) ?? []));
+  for (let batchStart = 0; batchStart < pids.length; batchStart += BATCH_SIZE) {
+    found.push(...pids.slice(batchStart, batchStart + BATCH_SIZE).flatMap(pid => readProcess(pid) ?? []));
     await nextTurn();
   }
   return found;
@@ -132,7 +136,10 @@ async function findPidsByCwdWithLsof(directory: string): Promise<ReadonlySet<num
   return new Set(output.split('\n').filter(Boolean).map(Number));
 }
 
-/** True if the server that runs in `dataDirectory` has an open file under `directory`. Always true outside Linux, where this cannot be checked. */
+/**
+ * True if the server that runs in `dataDirectory` has an open file under `directory`. Always true outside Linux, where
+ * this cannot be checked.
+ */
 export async function hasOpenFilesUnder(dataDirectory: string, directory: string): Promise<boolean> {
   if (process.platform !== 'linux') return true;
   const prefix = `${await realpath(directory).catch(() => directory)}/`;

@@ -28,7 +28,10 @@ export type RelationKey = string;
 /** The changes that WAL records made to the main forks of relations. */
 export interface RelationChanges {
   readonly blocks: ReadonlyMap<RelationKey, ReadonlySet<number>>;
-  /** For each relation that was created or truncated, the number of the first block whose old content is invalid. All later blocks are invalid too. */
+  /**
+   * For each relation that was created or truncated, the number of the first block whose old content is invalid. All
+   * later blocks are invalid too.
+   */
   readonly firstInvalidBlock: ReadonlyMap<RelationKey, number>;
   /** The OIDs of databases that were created, moved or dropped. */
   readonly databases: ReadonlySet<number>;
@@ -44,9 +47,13 @@ export function isCheckpointRecord({ resourceManager, info }: WalRecord): boolea
 }
 
 /**
- * Throws `rewind-impossible` if the record commits a transaction that began before the last common checkpoint. `checkpointXid` is the nextXid of that checkpoint. Call this for each record that either server wrote after the two servers diverged.
+ * Throws `rewind-impossible` if the record commits a transaction that began before the last common checkpoint.
+ * `checkpointXid` is the nextXid of that checkpoint. Call this for each record that either server wrote after the two
+ * servers diverged.
  *
- * The two servers may disagree on whether such a transaction committed, so its rows may carry hint bits with the wrong outcome. A standby sets hint bits without writing WAL, so the rewind cannot tell which pages are affected. Replay rewrites the rows written after the checkpoint, but not the older rows (findings/rewind-keeps-a-lost-commit.sh).
+ * The two servers may disagree on whether such a transaction committed, so its rows may carry hint bits with the wrong
+ * outcome. A standby sets hint bits without writing WAL, so the rewind cannot tell which pages are affected. Replay
+ * rewrites the rows written after the checkpoint, but not the older rows (findings/rewind-keeps-a-lost-commit.sh).
  */
 export function assertNotCommitOfPreCheckpointXid(
   { resourceManager, info, xid }: WalRecord,
@@ -58,7 +65,11 @@ export function assertNotCommitOfPreCheckpointXid(
     throw rewindImpossibleError(`transaction ${xid} committed on one side only, and is older than the last checkpoint`);
 }
 
-/** Throws `rewind-impossible` for a record that cannot be replayed after a rewind. Replaying such a record copies or removes a whole directory (dbase_redo, tblspc_redo). After a rewind, that directory no longer has the content it had when the record was written. */
+/**
+ * Throws `rewind-impossible` for a record that cannot be replayed after a rewind. Replaying such a record copies or
+ * removes a whole directory (dbase_redo, tblspc_redo). After a rewind, that directory no longer has the content it had
+ * when the record was written.
+ */
 export function assertReplayableAfterRewind({ resourceManager, info }: WalRecord): void {
   if (resourceManager === RMGR.database && (info & 0xf0) === DATABASE_FILE_COPY)
     throw rewindImpossibleError('a database was copied or moved file by file');

@@ -1,4 +1,6 @@
-// The analysis phase of a rewind. The "source" is the current primary, and the "fork" is the position at which the stopped server's WAL diverges from the source's WAL. This phase finds the fork and the last checkpoint before it, reads the diverged WAL, and checks that rewinding is safe.
+// The analysis phase of a rewind. The "source" is the current primary, and the "fork" is the position at which the
+// stopped server's WAL diverges from the source's WAL. This phase finds the fork and the last checkpoint before it,
+// reads the diverged WAL, and checks that rewinding is safe.
 
 import { join } from 'node:path';
 import { findLastCommonLsn, formatLsn, type Lsn } from '@understudy/core/cluster';
@@ -82,7 +84,10 @@ export async function analyzeDivergence(directory: string, major: number, source
   };
 }
 
-/** Checks the WAL that the source wrote after the fork. That WAL must already have been fetched into `walDirectory`. Returns the end position of the last complete record. Throws `rewind-impossible`. */
+/**
+ * Checks the WAL that the source wrote after the fork. That WAL must already have been fetched into `walDirectory`.
+ * Returns the end position of the last complete record. Throws `rewind-impossible`.
+ */
 export async function verifySourceWal(
   walDirectory: string,
   source: RewindSource,
@@ -99,16 +104,22 @@ export async function verifySourceWal(
   return endLsn;
 }
 
-/** Searches backwards for a checkpoint that precedes the fork and is known to have been flushed to the data files. The search starts at the fork or at the checkpoint in pg_control, whichever is earlier. A standby's WAL may contain checkpoints after its last restartpoint, but the standby may not have flushed the changes that those checkpoints cover. */
+/**
+ * Searches backwards for a checkpoint that precedes the fork and is known to have been flushed to the data files. The
+ * search starts at the fork or at the checkpoint in pg_control, whichever is earlier. A standby's WAL may contain
+ * checkpoints after its last restartpoint, but the standby may not have flushed the changes that those checkpoints
+ * cover.
+ */
 async function findCheckpointBefore(
   pages: WalPageReader,
   { checkpointLsn }: ControlFile,
   forkLsn: Lsn,
 ): Promise<WalRecord> {
-  for (let at = checkpointLsn < forkLsn ? checkpointLsn : forkLsn; ; ) {
-    const record = (await readWalRecords(pages, at).next()).value ?? null;
-    if (record === null || record.previousLsn >= at) throw rewindImpossibleError(`its WAL at ${formatLsn(at)} is gone`);
+  for (let lsn = checkpointLsn < forkLsn ? checkpointLsn : forkLsn; ; ) {
+    const record = (await readWalRecords(pages, lsn).next()).value ?? null;
+    if (record === null || record.previousLsn >= lsn)
+      throw rewindImpossibleError(`its WAL at ${formatLsn(lsn)} is gone`);
     if (record.lsn < forkLsn && isCheckpointRecord(record)) return record;
-    at = record.previousLsn;
+    lsn = record.previousLsn;
   }
 }

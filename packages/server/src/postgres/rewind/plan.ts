@@ -26,7 +26,7 @@ export interface RewindPlan {
 }
 
 /** The server's block size (BLCKSZ) and relation segment size (RELSEG_SIZE), both in bytes. */
-export interface StorageGeometry {
+export interface BlockAndSegmentSizes {
   readonly blockBytes: number;
   readonly relationSegmentBytes: number;
 }
@@ -45,7 +45,10 @@ export const REWIND_DATA_FOLDERS: readonly string[] = [
   'pg_xact',
 ];
 
-/** Folders that hold a server's transient state. A base backup leaves them empty (excludeDirContents in basebackup.c), and so does a rewind. */
+/**
+ * Folders that hold a server's transient state. A base backup leaves them empty (excludeDirContents in basebackup.c),
+ * and so does a rewind.
+ */
 export const REWIND_EMPTIED_FOLDERS: readonly string[] = [
   'pg_dynshmem',
   'pg_notify',
@@ -96,7 +99,7 @@ export function planRewind(
   local: FileListing,
   source: FileListing,
   changes: RelationChanges,
-  { blockBytes, relationSegmentBytes }: StorageGeometry,
+  { blockBytes, relationSegmentBytes }: BlockAndSegmentSizes,
 ): RewindPlan {
   const sourceEntries = new Map(
     [...source].filter(([path]) => !TRANSIENT_FILE.test(path) && !isUnlogged(path, source)),
@@ -107,7 +110,9 @@ export function planRewind(
     if (size === null) continue;
     const file = parseRelationFile(path);
     const localSize = local.get(path) ?? null;
-    // Fetch the whole file unless the local WAL records every block that changed in it. The WAL has no such records for a table that is unlogged on the target, and the source may have reused that table's file number for a different table (findings/rewind-keeps-unlogged-rows.sh).
+    // Fetch the whole file unless the local WAL records every block that changed in it. The WAL has no such records for
+    // a table that is unlogged on the target, and the source may have reused that table's file number for a different
+    // table (findings/rewind-keeps-unlogged-rows.sh).
     if (
       file?.fork !== 'main' ||
       localSize === null ||
@@ -115,7 +120,8 @@ export function planRewind(
       isUnlogged(path, local)
     ) {
       truncateTo.set(path, 0);
-      // For a non-relation file, request one block more than the listed size, because the source may replace the file with a longer one before the file is read.
+      // For a non-relation file, request one block more than the listed size, because the source may replace the file
+      // with a longer one before the file is read.
       fetch.push({ path, offset: 0, length: file === null ? size + blockBytes : size });
       continue;
     }
@@ -141,7 +147,10 @@ export function planRewind(
   };
 }
 
-/** True if `path` is a fork of an unlogged relation other than the init fork. A standby has only the init fork of such a relation. */
+/**
+ * True if `path` is a fork of an unlogged relation other than the init fork. A standby has only the init fork of such a
+ * relation.
+ */
 function isUnlogged(path: string, listing: FileListing): boolean {
   const file = parseRelationFile(path);
   return file !== null && file.fork !== 'init' && listing.has(`${file.stem}_init`);
@@ -170,7 +179,10 @@ export function walFileNameForLsn({ timeline, history, walSegmentBytes }: WalLay
   return walSegmentName(ancestor?.timeline ?? timeline, lsn, walSegmentBytes);
 }
 
-/** Returns one byte range per WAL file, covering the WAL from the start of the segment that contains `fromLsn` up to `toLsn`. */
+/**
+ * Returns one byte range per WAL file, covering the WAL from the start of the segment that contains `fromLsn` up to
+ * `toLsn`.
+ */
 export function walFileRanges(layout: WalLayout, fromLsn: Lsn, toLsn: Lsn): readonly FileRange[] {
   const { walSegmentBytes } = layout;
   const ranges: FileRange[] = [];

@@ -1,6 +1,11 @@
-// Rewinds a stopped server whose WAL has diverged from that of the primary (the "source"), so that the server can become a replica without a full clone. The method is pg_rewind's; docs/internals/rewind.md lists the differences.
+// Rewinds a stopped server whose WAL has diverged from that of the primary (the "source"), so that the server can
+// become a replica without a full clone. The method is pg_rewind's; docs/internals/rewind.md lists the differences.
 //
-// The stopped server's WAL shows which blocks it changed after the fork, the position at which the two servers diverged. Those blocks, all non-relation files and the primary's WAL since the fork are first fetched into a temporary directory and checked. Only then is the data directory renamed, patched, synced and renamed back. A backup_label makes the next start replay from the last checkpoint before the fork, which brings in the primary's changes.
+// The stopped server's WAL shows which blocks it changed after the fork, the position at which the two servers
+// diverged. Those blocks, all non-relation files and the primary's WAL since the fork are first fetched into a
+// temporary directory and checked. Only then is the data directory renamed, patched, synced and renamed back. A
+// backup_label makes the next start replay from the last checkpoint before the fork, which brings in the primary's
+// changes.
 
 import { constants, copyFile, mkdir, open, readdir, readFile, rename, rm } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
@@ -59,7 +64,10 @@ interface FetchedData {
   readonly divergence: Divergence;
   readonly filePlan: RewindPlan;
   readonly readSpooled: RangeReader;
-  /** The directory that holds the source's timeline history files and WAL, starting with the segment that contains the fork. */
+  /**
+   * The directory that holds the source's timeline history files and WAL, starting with the segment that contains the
+   * fork.
+   */
   readonly walDirectory: string;
   /** The rewound server is consistent once it has replayed up to this position. */
   readonly endLsn: Lsn;
@@ -175,7 +183,10 @@ async function planWalFetch(
   };
 }
 
-/** Renames the data directory to the staging path, applies the changes, and renames it back. A half-rewound directory is therefore never mistaken for a valid data directory. */
+/**
+ * Renames the data directory to the staging path, applies the changes, and renames it back. A half-rewound directory is
+ * therefore never mistaken for a valid data directory.
+ */
 async function applyInStaging({ account, paths }: ServerSpec, fetched: FetchedData): Promise<number> {
   const directory = stagingDirectoryPath(paths);
   await rm(directory, { recursive: true, force: true });
@@ -216,7 +227,8 @@ async function applyChanges(
     await copyFile(join(walDirectory, name), path, constants.COPYFILE_EXCL);
     await chownToAccount(account, path);
   }
-  // The plan has replaced pg_control with the source's copy. Edit that copy so that it describes a standby that becomes consistent at `endLsn`.
+  // The plan has replaced pg_control with the source's copy. Edit that copy so that it describes a standby that becomes
+  // consistent at `endLsn`.
   const controlFilePath = join(directory, 'global', 'pg_control');
   await writeFileAtomically(
     account,

@@ -5,13 +5,13 @@ import pg from 'pg';
 import type { QueryRow } from '../client/connection.ts';
 import { parseTimelineHistory } from '../formats/timeline-files.ts';
 import { rewindImpossibleError } from './changes.ts';
-import type { FileListing, FileRange, StorageGeometry } from './plan.ts';
+import type { BlockAndSegmentSizes, FileListing, FileRange } from './plan.ts';
 
 /** Runs a query on the source as a superuser, with a timeout. */
 export type SourceQuery = (text: string) => Promise<readonly QueryRow[]>;
 
 /** The primary that a server is rewound to. */
-export interface RewindSource extends StorageGeometry {
+export interface RewindSource extends BlockAndSegmentSizes {
   readonly systemId: string;
   readonly timeline: number;
   readonly history: TimelineHistory;
@@ -65,7 +65,10 @@ export async function listSourceFiles(query: SourceQuery, folders: readonly stri
   return new Map(rows.map(({ path, size }) => [path!, size === null ? null : Number(size)]));
 }
 
-/** Returns the content of each range. An entry is shorter than requested if the file has shrunk, and null if the file was removed. */
+/**
+ * Returns the content of each range. An entry is shorter than requested if the file has shrunk, and null if the file
+ * was removed.
+ */
 export async function readSourceRanges(
   query: SourceQuery,
   ranges: readonly FileRange[],
@@ -76,7 +79,10 @@ export async function readSourceRanges(
   return rows.map(({ content }) => (typeof content === 'string' ? Buffer.from(content, 'hex') : null));
 }
 
-/** Returns the source's flush and checkpoint positions. The source's data files contain no change beyond `flushLsn`. That position may be in the middle of a WAL record. */
+/**
+ * Returns the source's flush and checkpoint positions. The source's data files contain no change beyond `flushLsn`.
+ * That position may be in the middle of a WAL record.
+ */
 export async function readSourceWalPositions(
   query: SourceQuery,
 ): Promise<{ readonly flushLsn: Lsn; readonly lastCheckpointLsn: Lsn }> {

@@ -1,10 +1,14 @@
-// Buffers the data that a rewind fetches in a local file, so that the data directory is still untouched if the connection to the primary breaks halfway.
+// Buffers the data that a rewind fetches in a local file, so that the data directory is still untouched if the
+// connection to the primary breaks halfway.
 
 import type { FileHandle } from 'node:fs/promises';
 import { batchFileRanges, type FileRange } from './plan.ts';
 import { FETCH_BATCH_BYTES, type RangeReader } from './target.ts';
 
-/** Fetches the ranges in batches and appends them to `file`, which must be empty. Returns a reader that reads them back: each call ignores its argument and returns the next batch. */
+/**
+ * Fetches the ranges in batches and appends them to `file`, which must be empty. Returns a reader that reads them back:
+ * each call ignores its argument and returns the next batch.
+ */
 export async function spoolRangesToFile(
   file: FileHandle,
   ranges: readonly FileRange[],

@@ -17,7 +17,10 @@ export interface RewindTarget {
   readonly account: Account | null;
 }
 
-/** Returns the content of each range. An entry is shorter than requested if the file ends early, and null if the file does not exist. */
+/**
+ * Returns the content of each range. An entry is shorter than requested if the file ends early, and null if the file
+ * does not exist.
+ */
 export type RangeReader = (ranges: readonly FileRange[]) => Promise<readonly (Buffer | null)[]>;
 
 /** Recursively lists these folders of a local directory, like listSourceFiles. Missing folders are skipped. */
@@ -61,7 +64,10 @@ interface FileChunk {
   readonly content: Buffer | null;
 }
 
-/** Writes the chunks, or deletes the file if the source (the primary) has removed it. If the source truncated or removed the file during the rewind, WAL replay does the same on the target later. */
+/**
+ * Writes the chunks, or deletes the file if the source (the primary) has removed it. If the source truncated or removed
+ * the file during the rewind, WAL replay does the same on the target later.
+ */
 async function writeChunks(target: RewindTarget, path: string, chunks: readonly FileChunk[]): Promise<void> {
   if (chunks.some(({ content }) => content === null)) return await rm(join(target.directory, path), { force: true });
   await withFile(target, path, file =>

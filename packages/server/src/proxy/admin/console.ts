@@ -1,33 +1,33 @@
 // The proxy's admin console, similar to PgBouncer's SHOW commands.
 
-import type { RouterShowTable } from '@understudy/core/sql';
+import type { RouterTableName } from '@understudy/core/sql';
 import type { LocalStatementResult } from '@understudy/router';
 import type { WorkerContext } from '../workers/worker-context.ts';
-import { type AdminTableSources, collectTableRows, formatAdminTable } from './tables.ts';
+import { type AdminRowProviders, collectTableRows, formatAdminTable } from './tables.ts';
 
 /**
  * Serves `SHOW understudy.clients`, `servers`, `pools` and `stats` by combining this worker's rows with those of the
  * other workers.
  */
 export class AdminConsole {
-  readonly #sources: AdminTableSources;
+  readonly #rowProviders: AdminRowProviders;
   readonly #worker: Pick<WorkerContext, 'workerCount' | 'request'>;
 
-  constructor(sources: AdminTableSources, workerContext: Pick<WorkerContext, 'workerCount' | 'request'>) {
-    this.#sources = sources;
+  constructor(rowProviders: AdminRowProviders, workerContext: Pick<WorkerContext, 'workerCount' | 'request'>) {
+    this.#rowProviders = rowProviders;
     this.#worker = workerContext;
   }
 
-  localRows(table: RouterShowTable): ReturnType<typeof collectTableRows> {
-    return collectTableRows(table, this.#sources);
+  localRows(table: RouterTableName): ReturnType<typeof collectTableRows> {
+    return collectTableRows(table, this.#rowProviders);
   }
 
-  show(table: RouterShowTable): LocalStatementResult | Promise<LocalStatementResult> {
+  show(table: RouterTableName): LocalStatementResult | Promise<LocalStatementResult> {
     if (this.#worker.workerCount === 1) return formatAdminTable(table, [this.localRows(table)]);
     return this.#showForAllWorkers(table);
   }
 
-  async #showForAllWorkers(table: RouterShowTable): Promise<LocalStatementResult> {
+  async #showForAllWorkers(table: RouterTableName): Promise<LocalStatementResult> {
     const responses = await this.#worker.request({ kind: 'table', table });
     return formatAdminTable(table, [
       this.localRows(table),

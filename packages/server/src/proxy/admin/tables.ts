@@ -1,6 +1,6 @@
 // Row types and formatting of the admin tables `SHOW understudy.clients`, `servers`, `pools` and `stats`.
 
-import type { RouterShowTable } from '@understudy/core/sql';
+import type { RouterTableName } from '@understudy/core/sql';
 import type { ClientActivity, LocalStatementResult, PoolStatsRow } from '@understudy/router';
 
 /** One row of `SHOW understudy.clients`. */
@@ -37,25 +37,25 @@ export interface AdminRowByTable {
 }
 
 /** Functions that produce one worker's rows for each table on demand. */
-export type AdminTableSources = { readonly [T in RouterShowTable]: () => Iterable<AdminRowByTable[T]> };
+export type AdminRowProviders = { readonly [T in RouterTableName]: () => Iterable<AdminRowByTable[T]> };
 
 /** Maximum number of rows in a table. Further rows are dropped, because the result is built in memory. */
 const MAX_ROWS = 10_000;
 
 /** Returns one worker's rows for a table. */
 export function collectTableRows(
-  table: RouterShowTable,
-  sources: AdminTableSources,
-): AdminRowByTable[RouterShowTable][] {
-  const collected: AdminRowByTable[RouterShowTable][] = [];
-  for (const row of sources[table]()) if (collected.push(row) >= MAX_ROWS) break;
+  table: RouterTableName,
+  rowProviders: AdminRowProviders,
+): AdminRowByTable[RouterTableName][] {
+  const collected: AdminRowByTable[RouterTableName][] = [];
+  for (const row of rowProviders[table]()) if (collected.push(row) >= MAX_ROWS) break;
   return collected;
 }
 
 /** Combines the rows from all workers into the result of `SHOW understudy.<table>`. */
 export function formatAdminTable(
-  table: RouterShowTable,
-  rowsByWorker: readonly (readonly AdminRowByTable[RouterShowTable][])[],
+  table: RouterTableName,
+  rowsByWorker: readonly (readonly AdminRowByTable[RouterTableName][])[],
 ): LocalStatementResult {
   switch (table) {
     case 'clients':
@@ -123,6 +123,6 @@ function mergeByKey<T>(items: readonly T[], key: (item: T) => string, combine: (
 
 const formatSeconds = (ms: number): string => (ms / 1000).toFixed(1);
 
-function toShowResult(columns: readonly string[], collected: readonly (readonly string[])[]): LocalStatementResult {
-  return { columns, rows: collected.slice(0, MAX_ROWS), tag: 'SHOW' };
+function toShowResult(columns: readonly string[], rows: readonly (readonly string[])[]): LocalStatementResult {
+  return { columns, rows: rows.slice(0, MAX_ROWS), tag: 'SHOW' };
 }

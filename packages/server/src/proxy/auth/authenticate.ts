@@ -1,4 +1,5 @@
-// Authenticates a client with SCRAM-SHA-256. The exchange reveals the client's SCRAM ClientKey, which the proxy then uses to log in to the PostgreSQL servers as that client.
+// Authenticates a client with SCRAM-SHA-256. The exchange reveals the client's SCRAM ClientKey, which the proxy then
+// uses to log in to the PostgreSQL servers as that client.
 
 import { randomBytes } from 'node:crypto';
 import type { Socket } from 'node:net';
@@ -48,16 +49,18 @@ export async function authenticateClient(
   });
   const scramServer = new ScramServer(secret, randomBytes(18).toString('base64'), channelBinding);
   try {
-    socket.write(backend.authenticationSasl(ScramServer.mechanisms(channelBinding)));
+    socket.write(backend.encodeAuthenticationSasl(ScramServer.mechanisms(channelBinding)));
     const clientFirstMessage = await messages.next();
     if (clientFirstMessage === null) return null;
     const { mechanism, data } = frontend.readSaslInitialResponse(clientFirstMessage);
-    socket.write(backend.authenticationSaslContinue(scramServer.challenge(mechanism, data)));
+    socket.write(backend.encodeAuthenticationSaslContinue(scramServer.challenge(mechanism, data)));
     const clientFinalMessage = await messages.next();
     if (clientFinalMessage === null) return null;
     const outcome = scramServer.verify(frontend.readSaslResponse(clientFinalMessage));
     if (outcome.kind === 'refused') return 'refused';
-    socket.write(Buffer.concat([backend.authenticationSaslFinal(outcome.serverFinal), backend.AUTHENTICATION_OK]));
+    socket.write(
+      Buffer.concat([backend.encodeAuthenticationSaslFinal(outcome.serverFinal), backend.AUTHENTICATION_OK]),
+    );
     return { identity: { user, keys: outcome.keys }, login, connectionLimit, unreadBytes: messages.unreadBytes() };
   } catch (error) {
     if (error instanceof ProtocolError) throw protocolViolationError(error.message);

@@ -40,14 +40,20 @@ export interface AuthenticatedClient {
   readonly unreadBytes: Buffer;
 }
 
-/** The outcome for a new connection. `closed` means that the connection has already been closed, after an error response if there was one to send. */
+/**
+ * The outcome for a new connection. `closed` means that the connection has already been closed, after an error response
+ * if there was one to send.
+ */
 export type AcceptResult =
   | ({ readonly kind: 'session' } & AuthenticatedClient)
   | ({ readonly kind: 'replication' } & AuthenticatedClient)
   | { readonly kind: 'cancel'; readonly socket: Socket; readonly key: BackendCancelKey }
   | { readonly kind: 'closed' };
 
-/** Up to this many clients beyond `maxClients` may still authenticate, because the proxy learns only during the login whether the role may use a reserved connection. */
+/**
+ * Up to this many clients beyond `maxClients` may still authenticate, because the proxy learns only during the login
+ * whether the role may use a reserved connection.
+ */
 const MAX_RESERVED_SLOTS = 10;
 
 const CLOSED: AcceptResult = { kind: 'closed' };
@@ -98,7 +104,10 @@ export class ClientAcceptor {
     }
   }
 
-  /** Drops the oldest pending login once `maxClients` logins are pending, so that stalled logins cannot lock other clients out. */
+  /**
+   * Drops the oldest pending login once `maxClients` logins are pending, so that stalled logins cannot lock other
+   * clients out.
+   */
   #evictOldestIfFull(): void {
     if (this.#pendingLogins.size < this.#options.maxClients) return;
     const [oldest] = this.#pendingLogins;
@@ -111,7 +120,7 @@ export class ClientAcceptor {
     try {
       const negotiated = negotiateProtocol(handshake.protocolMinorVersion, parameters);
       if (negotiated.mustNotifyClient)
-        socket.write(backend.negotiateProtocolVersion(negotiated.minor, negotiated.unknownOptions));
+        socket.write(backend.encodeNegotiateProtocolVersion(negotiated.minor, negotiated.unknownOptions));
       const kind = isReplication(parameters.get('replication')) ? 'replication' : 'session';
       const user = parameters.get('user');
       if (user === undefined || user === '') throw missingUserError();

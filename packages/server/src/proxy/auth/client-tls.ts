@@ -45,8 +45,8 @@ export class ClientTls {
   /** Rejects if the certificate or key is invalid. */
   static async create(options: ClientTlsOptions): Promise<ClientTls> {
     // The module is loaded lazily because the X.509 library that it imports is large.
-    const { computeTlsServerEndPoint } = await import('../../certificates/channel-binding.ts');
-    return new ClientTls(options, computeTlsServerEndPoint(options.cert));
+    const { computeChannelBindingData } = await import('../../certificates/channel-binding.ts');
+    return new ClientTls(options, computeChannelBindingData(options.cert));
   }
 
   /**

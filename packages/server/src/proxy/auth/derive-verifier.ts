@@ -3,7 +3,7 @@
 import { randomBytes } from 'node:crypto';
 import type { ServerAddress } from '@understudy/router';
 import { connectAsRouterRole, LoginRefused } from '@understudy/router';
-import { makeVerifier, type ScramVerifier } from '@understudy/wire';
+import { deriveScramVerifier, type ScramVerifier } from '@understudy/wire';
 import type { ProxyOptions } from '../options.ts';
 
 /**
@@ -16,9 +16,12 @@ const SALT_BYTES = 16;
 const INVALID_AUTHORIZATION = '28';
 
 /**
- * Derives a verifier for `password`, using the salt that the PostgreSQL servers store for the role. The salts must match, because the proxy logs in to the servers with the SCRAM keys from the client's login, and those keys depend on the salt.
+ * Derives a verifier for `password`, using the salt that the PostgreSQL servers store for the role. The salts must
+ * match, because the proxy logs in to the servers with the SCRAM keys from the client's login, and those keys depend on
+ * the salt.
  *
- * The salt is obtained by logging in to the first server that responds. Returns null if that server rejects the password, and throws if no server responds.
+ * The salt is obtained by logging in to the first server that responds. Returns null if that server rejects the
+ * password, and throws if no server responds.
  */
 export async function deriveVerifierWithServerSalt(
   servers: readonly ServerAddress[],
@@ -36,7 +39,7 @@ export async function deriveVerifierWithServerSalt(
       });
       const { salt, iterations } = connection.salt ?? { salt: randomBytes(SALT_BYTES), iterations: ITERATIONS };
       connection.end();
-      return makeVerifier(password, salt, iterations);
+      return deriveScramVerifier(password, salt, iterations);
     } catch (error) {
       if (error instanceof LoginRefused && error.fields.code.startsWith(INVALID_AUTHORIZATION)) return null;
       failure = error as Error;

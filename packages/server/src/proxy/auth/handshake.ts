@@ -11,11 +11,11 @@ import {
 } from '@understudy/router';
 import {
   type BackendCancelKey,
-  InvalidStartupPacket,
+  InvalidStartupPacketError,
   ProtocolError,
   readStartupPacket,
   TLS_HANDSHAKE_BYTE,
-  UnsupportedProtocol,
+  UnsupportedProtocolError,
 } from '@understudy/wire';
 import type { ClientTls } from './client-tls.ts';
 
@@ -57,13 +57,14 @@ export async function performHandshake(plainSocket: Socket, tls: ClientTls | nul
       parsed = readStartupPacket(data);
     } catch (error) {
       if (!(error instanceof ProtocolError)) throw error;
-      if (error instanceof InvalidStartupPacket) {
-        // The bytes are not a startup packet, so close without an error message. node-postgres, for example, sends such bytes when a client is ended before it has connected.
+      if (error instanceof InvalidStartupPacketError) {
+        // The bytes are not a startup packet, so close without an error message. node-postgres, for example, sends such
+        // bytes when a client is ended before it has connected.
         socket.end();
         return { kind: 'disconnected' };
       }
       const failure =
-        error instanceof UnsupportedProtocol
+        error instanceof UnsupportedProtocolError
           ? unsupportedProtocolError(error.message)
           : protocolViolationError(error.message);
       return { kind: 'refused', socket, failure };

@@ -2,7 +2,10 @@
 
 /** Parameters of the login throttle. Times are in milliseconds. */
 export interface LoginThrottleOptions {
-  /** How long the response to the first failed login is delayed. The delay doubles with each further failure, up to `maxDelayMs`. 0 disables delays. */
+  /**
+   * How long the response to the first failed login is delayed. The delay doubles with each further failure, up to
+   * `maxDelayMs`. 0 disables delays.
+   */
   readonly delayMs: number;
   readonly maxDelayMs: number;
   /** Number of recorded failures at which further attempts are rejected without checking the password. */
@@ -25,7 +28,11 @@ interface FailureBucket {
   atMs: number;
 }
 
-/** Tracks failed logins in one leaky bucket per (address, role) pair. The role is part of the key so that one misconfigured service does not lock out other services behind the same address. A login with the correct password is never delayed. */
+/**
+ * Tracks failed logins in one leaky bucket per (address, role) pair. The role is part of the key so that one
+ * misconfigured service does not lock out other services behind the same address. A login with the correct password is
+ * never delayed.
+ */
 export class LoginThrottle {
   readonly #options: LoginThrottleOptions;
   readonly #buckets = new Map<string, FailureBucket>();
@@ -63,9 +70,11 @@ export class LoginThrottle {
 }
 
 /**
- * Returns the key of the bucket for an address and a role. An IPv6 address is cut to its first four colon-separated fields, which approximates the /64 prefix (a single customer usually has the whole prefix).
+ * Returns the key of the bucket for an address and a role. An IPv6 address is cut to its first four colon-separated
+ * fields, which approximates the /64 prefix (a single customer usually has the whole prefix).
  *
- * `::` is not expanded. If `::` falls within the prefix, as in `2001:db8::1`, addresses in the same /64 can get different keys.
+ * `::` is not expanded. If `::` falls within the prefix, as in `2001:db8::1`, addresses in the same /64 can get
+ * different keys.
  */
 function bucketKey(address: string, user: string): string {
   const unmappedAddress = address.startsWith('::ffff:') ? address.slice(7) : address;

@@ -3,12 +3,14 @@
 import { connect, type Socket } from 'node:net';
 import type { ServerAddress } from '@understudy/router';
 import { BackendLogin, type BackendTlsCredentials, startBackendTls } from '@understudy/router';
-import { FrameScanner, type ScramCredential, startupMessage } from '@understudy/wire';
+import { encodeStartupMessage, FrameScanner, type ScramCredential } from '@understudy/wire';
 
 /**
- * Logs in to the primary and then pipes bytes unchanged in both directions. Resolves with the socket to the primary once the pipe is set up. Rejects with LoginRefused or the socket's error.
+ * Logs in to the primary and then pipes bytes unchanged in both directions. Resolves with the socket to the primary
+ * once the pipe is set up. Rejects with LoginRefused or the socket's error.
  *
- * Replication commands and bidirectional COPY cannot be routed, so the client's connection does not survive a failover. It closes together with the connection to the primary.
+ * Replication commands and bidirectional COPY cannot be routed, so the client's connection does not survive a failover.
+ * It closes together with the connection to the primary.
  */
 export async function pipeReplicationClientToPrimary(request: {
   readonly client: Socket;
@@ -55,7 +57,7 @@ export async function pipeReplicationClientToPrimary(request: {
       });
       server.once('error', reject);
       server.once('close', () => reject(new Error('the server closed the connection')));
-      server.write(startupMessage(request.parameters));
+      server.write(encodeStartupMessage(request.parameters));
     });
   } catch (error) {
     plainSocket.destroy();

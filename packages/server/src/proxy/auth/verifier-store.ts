@@ -10,12 +10,15 @@ import {
   parseLoginProfile,
   UNKNOWN_LOGIN_PROFILE,
 } from '@understudy/router';
-import { parseVerifier, type ScramSecret, type ScramVerifier } from '@understudy/wire';
+import { parseScramVerifier, type ScramSecret, type ScramVerifier } from '@understudy/wire';
 import type { ProxyOptions } from '../options.ts';
 import { deriveVerifierWithServerSalt } from './derive-verifier.ts';
 
-/** The two FROM items that can supply a role's verifier. `function` calls a SECURITY DEFINER function that is created with the cluster and has a fixed search_path. `catalog` reads pg_authid directly. */
-const VERIFIER_SOURCES: Readonly<Record<'function' | 'catalog', (user: string) => string>> = {
+/**
+ * The two FROM items that can supply a role's verifier. `function` calls a SECURITY DEFINER function that is created
+ * with the cluster and has a fixed search_path. `catalog` reads pg_authid directly.
+ */
+const VERIFIER_FROM_ITEMS: Readonly<Record<'function' | 'catalog', (user: string) => string>> = {
   function: user => `understudy.user_secret(${user})`,
   catalog: user =>
     `(SELECT rolpassword AS verifier, rolvaliduntil AS valid_until, rolcanlogin AS can_login
@@ -31,9 +34,9 @@ const roleAndDatabaseFromClause = (user: string, database: string): string =>
  * never called. A role whose password has expired returns no row. NOLOGIN is left for the server to report. As in
  * PostgreSQL, CONNECTION LIMIT does not apply to superusers.
  */
-const secretQuery = (user: string, database: string, kind: 'function' | 'catalog'): string =>
+const verifierQuery = (user: string, database: string, kind: 'function' | 'catalog'): string =>
   `SELECT s.verifier, CASE WHEN r.rolsuper THEN -1 ELSE r.rolconnlimit END, ${LOGIN_PROFILE_COLUMNS}
-     FROM ${VERIFIER_SOURCES[kind](quoteUntrusted(user))} AS s, ${roleAndDatabaseFromClause(user, database)}
+     FROM ${VERIFIER_FROM_ITEMS[kind](quoteUntrusted(user))} AS s, ${roleAndDatabaseFromClause(user, database)}
       AND (s.valid_until IS NULL OR s.valid_until OPERATOR(pg_catalog.>) pg_catalog.now())`;
 
 const profileQuery = (user: string, database: string): string =>
@@ -76,7 +79,9 @@ export class ScramVerifierStore {
     string,
     { readonly result: Promise<RoleRecord | null>; next: Promise<RoleRecord | null> | null }
   >();
-  /** Seeds the mock salt of nonexistent roles. Like a real salt, a mock salt must be the same on every login attempt. */
+  /**
+   * Seeds the mock salt of nonexistent roles. Like a real salt, a mock salt must be the same on every login attempt.
+   */
   readonly #mockSecret: Buffer = randomBytes(32);
   #connection: BackendConnection | null = null;
   readonly #pendingConnects = new Set<AbortController>();
@@ -87,7 +92,11 @@ export class ScramVerifierStore {
     this.#servers = servers;
   }
 
-  /** Returns the secret to authenticate `user` against, or a mock secret if there is no such role. The secret is fetched on every login, so that new roles and passwords work immediately. If no server is reachable, a recently cached secret is used, and the promise rejects if none is cached. */
+  /**
+   * Returns the secret to authenticate `user` against, or a mock secret if there is no such role. The secret is fetched
+   * on every login, so that new roles and passwords work immediately. If no server is reachable, a recently cached
+   * secret is used, and the promise rejects if none is cached.
+   */
   async lookup(user: string, database: string): Promise<RoleAuthInfo> {
     const role = await this.#lookupCoalesced(user, database).catch((error: unknown) =>
       this.#getCachedOrThrow(user, database, error as Error),
@@ -100,7 +109,10 @@ export class ScramVerifierStore {
     return { secret: { kind: 'mock', salt }, connectionLimit: -1, login: UNKNOWN_LOGIN_PROFILE };
   }
 
-  /** Drops the connections when a new term begins (a new primary was elected), so that a query stuck on a hung server is retried on another server. */
+  /**
+   * Drops the connections when a new term begins (a new primary was elected), so that a query stuck on a hung server is
+   * retried on another server.
+   */
   onTermChange(term: number): void {
     if (term === this.#term) return;
     this.#term = term;
@@ -120,7 +132,11 @@ export class ScramVerifierStore {
     return cached.role;
   }
 
-  /** Coalesces concurrent lookups of the same role and database. A caller that arrives during a lookup does not share its result, because the password may have changed since that lookup started. All such callers share one further lookup instead. */
+  /**
+   * Coalesces concurrent lookups of the same role and database. A caller that arrives during a lookup does not share
+   * its result, because the password may have changed since that lookup started. All such callers share one further
+   * lookup instead.
+   */
   #lookupCoalesced(user: string, database: string): Promise<RoleRecord | null> {
     const lookupKey = cacheKey(user, database);
     const pending = this.#pendingLookups.get(lookupKey);
@@ -142,7 +158,7 @@ export class ScramVerifierStore {
     const role =
       secrets.kind === 'users'
         ? await this.#fetchFromUsersFile(user, database, secrets.passwords)
-        : await this.#fetchFromServer(secretQuery(user, database, secrets.kind));
+        : await this.#fetchFromServer(verifierQuery(user, database, secrets.kind));
     if (this.#cache.size >= this.#options.maxSecrets) this.#cache.delete(this.#cache.keys().next().value as string);
     const password = secrets.kind === 'users' ? secrets.passwords[user] : undefined;
     this.#cache.set(entryKey, { role, atMs: performance.now(), ...(password === undefined ? {} : { password }) });
@@ -152,7 +168,7 @@ export class ScramVerifierStore {
   async #fetchFromServer(sql: string): Promise<RoleRecord | null> {
     const [row] = await this.#query(sql);
     const [text, limit] = row ?? [];
-    const verifier = typeof text === 'string' ? parseVerifier(text) : null;
+    const verifier = typeof text === 'string' ? parseScramVerifier(text) : null;
     return verifier === null ? null : { verifier, connectionLimit: Number(limit ?? -1), login: parseLoginProfile(row) };
   }
 
@@ -178,13 +194,15 @@ export class ScramVerifierStore {
     if (cached?.password === password && performance.now() - cached.atMs <= this.#options.secretTtlMs)
       return cached.role?.verifier ?? null;
     return (
-      parseVerifier(password) ?? (await deriveVerifierWithServerSalt(this.#servers(), user, password, this.#options))
+      parseScramVerifier(password) ??
+      (await deriveVerifierWithServerSalt(this.#servers(), user, password, this.#options))
     );
   }
 
   async #query(sql: string): Promise<(string | null)[][]> {
     const [preferredServer] = this.#servers();
-    // Drop a connection that is not to the preferred server. It may be to a replica that was used while there was no primary, and a replica's copy of the roles may be out of date.
+    // Drop a connection that is not to the preferred server. It may be to a replica that was used while there was no
+    // primary, and a replica's copy of the roles may be out of date.
     if (
       this.#connection !== null &&
       preferredServer !== undefined &&

@@ -8,7 +8,10 @@ import type { ProxyOptions } from '../options.ts';
 /**
  * Commits a WAL message, which the synchronous standbys must acknowledge, and returns synchronous_standby_names.
  *
- * Each standby's name contains the term (election number) of the primary that it streams from. Before a new primary can be elected, so many standbys must stop streaming from the old primary that the old primary can no longer commit. Therefore, if the names contain the expected term and the commit succeeds, the server was still the primary when the commit was sent.
+ * Each standby's name contains the term (election number) of the primary that it streams from. Before a new primary can
+ * be elected, so many standbys must stop streaming from the old primary that the old primary can no longer commit.
+ * Therefore, if the names contain the expected term and the commit succeeds, the server was still the primary when the
+ * commit was sent.
  */
 const LEADERSHIP_CHECK_SQL = `SELECT pg_catalog.pg_logical_emit_message(true, 'understudy', ''), pg_catalog.current_setting('synchronous_standby_names')`;
 
@@ -40,7 +43,7 @@ export class PrimaryLeadershipCheck {
       const connection = await this.#connection!.open;
       timer = setTimeout(() => connection.destroy(new Error('no proof in time')), timeoutMs);
       const [row] = await connection.query(LEADERSHIP_CHECK_SQL);
-      return standbyNamesMatchTerm(String(row?.[1] ?? ''), term);
+      return synchronousStandbysAreAllInTerm(String(row?.[1] ?? ''), term);
     } catch {
       this.#connection = null;
       return false;
@@ -84,8 +87,11 @@ export class PrimaryLeadershipCheck {
   }
 }
 
-/** True if synchronous_standby_names requires acknowledgements, and every standby name in it ends in the given term (election number). For example, `ANY 1 (n2_t7, n3_t7)` matches term 7. */
-export function standbyNamesMatchTerm(synchronousNames: string, term: number): boolean {
+/**
+ * True if synchronous_standby_names requires acknowledgements, and every standby name in it ends in the given term
+ * (election number). For example, `ANY 1 (n2_t7, n3_t7)` matches term 7.
+ */
+export function synchronousStandbysAreAllInTerm(synchronousNames: string, term: number): boolean {
   const names = /^ANY [1-9]\d* \((.+)\)$/.exec(synchronousNames)?.[1]?.split(', ') ?? [];
   return names.length > 0 && names.every(name => name.endsWith(`_t${term}`));
 }

@@ -1,4 +1,6 @@
-// Provides the topology to a proxy in an Understudy cluster. The topology is derived from the cluster state and the member reports in the store. The proxy's copy of that data is called its view. If neither the store nor the primary confirms in time that the view is current, the topology is marked stale.
+// Provides the topology to a proxy in an Understudy cluster. The topology is derived from the cluster state and the
+// member reports in the store. The proxy's copy of that data is called its view. If neither the store nor the primary
+// confirms in time that the view is current, the topology is marked stale.
 
 import type { FailoverConfig, MemberId, MemberReport, Store, VersionedState } from '@understudy/core/cluster';
 import {
@@ -22,7 +24,10 @@ const INITIAL_TOPOLOGY: Topology = {
 export interface TopologyConfirmationOptions {
   /** A view that has not been confirmed for this long is stale. */
   readonly ttlMs: number;
-  /** Asks the server directly whether it is still the primary of the term (election number). Called only while the store is unresponsive. */
+  /**
+   * Asks the server directly whether it is still the primary of the term (election number). Called only while the store
+   * is unresponsive.
+   */
   readonly isStillPrimary: (server: RoutableServer, term: number, timeoutMs: number) => Promise<boolean>;
 }
 
@@ -34,7 +39,10 @@ export interface StoreTopologyOptions {
   readonly confirmation: TopologyConfirmationOptions | null;
 }
 
-/** The primary is asked directly once the view has gone unconfirmed for `ttlMs / LEADERSHIP_CHECK_TTL_DIVISOR`. The view's age is checked every `ttlMs / CHECKS_PER_TTL`. */
+/**
+ * The primary is asked directly once the view has gone unconfirmed for `ttlMs / LEADERSHIP_CHECK_TTL_DIVISOR`. The
+ * view's age is checked every `ttlMs / CHECKS_PER_TTL`.
+ */
 const LEADERSHIP_CHECK_TTL_DIVISOR = 3;
 const CHECKS_PER_TTL = 10;
 
@@ -52,8 +60,8 @@ export class StoreTopologySource implements ProxyTopologySource {
   #versionedState: VersionedState | null = null;
   #drainDeadline: DrainDeadline | null = null;
   #topology: Topology = INITIAL_TOPOLOGY;
-  #signature = '';
-  #onSourcePosition: (lsn: bigint, atMs: number) => void = () => undefined;
+  #serializedTopology = '';
+  #onSourceClusterPosition: (lsn: bigint, atMs: number) => void = () => undefined;
 
   constructor(
     store: Store,
@@ -77,7 +85,7 @@ export class StoreTopologySource implements ProxyTopologySource {
       },
       onReport: report => {
         this.#reports.set(report.id, report);
-        this.#emitSourcePosition(report);
+        this.#emitSourceClusterPosition(report);
         this.#update();
       },
     });
@@ -87,7 +95,10 @@ export class StoreTopologySource implements ProxyTopologySource {
     return this.#topology;
   }
 
-  /** ID of the switchover request for which the router is draining transactions from the primary, or null if it is not draining. The cluster state holds that request in its `intent` field. */
+  /**
+   * ID of the switchover request for which the router is draining transactions from the primary, or null if it is not
+   * draining. The cluster state holds that request in its `operation` field.
+   */
   get drainingSwitchoverId(): string | null {
     return this.#topology.primary.kind === 'draining' ? (this.#drainDeadline?.intentId ?? null) : null;
   }
@@ -98,14 +109,17 @@ export class StoreTopologySource implements ProxyTopologySource {
   }
 
   onUpstreamPosition(listener: (lsn: bigint, atMs: number) => void): void {
-    this.#onSourcePosition = listener;
+    this.#onSourceClusterPosition = listener;
   }
 
-  /** In a standby cluster, passes on the newest WAL position of the source cluster, as reported by the member that replicates from the source. */
-  #emitSourcePosition({ id, source }: MemberReport): void {
+  /**
+   * In a standby cluster, passes on the newest WAL position of the source cluster, as reported by the member that
+   * replicates from the source.
+   */
+  #emitSourceClusterPosition({ id, source }: MemberReport): void {
     const state = this.#versionedState?.state;
     if (!state?.standby || state.rule?.primary !== id || !source?.newest) return;
-    this.#onSourcePosition(source.newest.lsn, this.#now() - source.newest.ageMs);
+    this.#onSourceClusterPosition(source.newest.lsn, this.#now() - source.newest.ageMs);
   }
 
   /** There is nothing to wait for: the store delivers its state as soon as it can. */
@@ -125,10 +139,10 @@ export class StoreTopologySource implements ProxyTopologySource {
   }
 
   #updateDrain(): void {
-    const intent = this.#versionedState ? findOperationRequiringDrain(this.#versionedState.state) : null;
-    if (intent === null) this.#drainDeadline = null;
-    else if (this.#drainDeadline?.intentId !== intent.id)
-      this.#drainDeadline = { intentId: intent.id, untilMs: this.#now() + this.#config.drainTimeoutMs };
+    const operation = this.#versionedState ? findOperationRequiringDrain(this.#versionedState.state) : null;
+    if (operation === null) this.#drainDeadline = null;
+    else if (this.#drainDeadline?.intentId !== operation.id)
+      this.#drainDeadline = { intentId: operation.id, untilMs: this.#now() + this.#config.drainTimeoutMs };
   }
 
   get #isStale(): boolean {
@@ -157,15 +171,18 @@ export class StoreTopologySource implements ProxyTopologySource {
     const derived = buildTopology(this.#versionedState.state, this.#reports, this.#drainDeadline);
     const withSockets = this.#membersDirectory === null ? derived : withUnixSockets(derived, this.#membersDirectory);
     const topology = this.#isStale ? markStale(withSockets) : withSockets;
-    const signature = serializeTopology(topology);
-    if (signature === this.#signature) return;
-    this.#signature = signature;
+    const serialized = serializeTopology(topology);
+    if (serialized === this.#serializedTopology) return;
+    this.#serializedTopology = serialized;
     this.#topology = topology;
     for (const listener of this.#listeners) listener(topology);
   }
 }
 
-/** Marks the topology as stale and its primary as unconfirmed. The router then holds back new requests that need the primary, because that server may no longer be the primary, or may be unable to get commits acknowledged. */
+/**
+ * Marks the topology as stale and its primary as unconfirmed. The router then holds back new requests that need the
+ * primary, because that server may no longer be the primary, or may be unable to get commits acknowledged.
+ */
 function markStale(topology: Topology): Topology {
   const { primary } = topology;
   const unconfirmedPrimary =

@@ -43,17 +43,21 @@ function addStats(a: ProxyStats, b: ProxyStats): ProxyStats {
   };
 }
 
-/** Filters the workers' events, so that an event emitted by every worker is reported only once. `router-held` (requests are waiting for a primary) is reported when the first worker starts to wait, and `router-released` when the last worker stops waiting. */
+/**
+ * Filters the workers' events, so that an event emitted by every worker is reported only once. `router-held` (requests
+ * are waiting for a primary) is reported when the first worker starts to wait, and `router-released` when the last
+ * worker stops waiting.
+ */
 export class WorkerEventDeduplicator {
   readonly #workersAwaitingPrimary = new Set<number>();
-  #lastReportedSwitchTerm = 0;
+  #lastReportedPrimaryTerm = 0;
 
   /** Returns the event if it should be reported. Returns null if the same event is reported for another worker. */
   filter(workerIndex: number, event: UnsavedEvent): UnsavedEvent | null {
     switch (event.kind) {
       case 'router-switched': {
-        const alreadyReported = event.term !== null && event.term <= this.#lastReportedSwitchTerm;
-        this.#lastReportedSwitchTerm = Math.max(this.#lastReportedSwitchTerm, event.term ?? 0);
+        const alreadyReported = event.term !== null && event.term <= this.#lastReportedPrimaryTerm;
+        this.#lastReportedPrimaryTerm = Math.max(this.#lastReportedPrimaryTerm, event.term ?? 0);
         return alreadyReported ? null : event;
       }
       case 'router-held': {
@@ -75,10 +79,13 @@ export class WorkerEventDeduplicator {
   }
 }
 
-/** Tracks which workers have drained for a switchover. A worker has drained when none of its clients has a transaction open on the primary. */
+/**
+ * Tracks which workers have drained for a switchover. A worker has drained when none of its clients has a transaction
+ * open on the primary.
+ */
 export class WorkerDrainTracker {
   readonly #getRunningWorkers: () => readonly number[];
-  #intentId: string | null = null;
+  #switchoverId: string | null = null;
   #reported = false;
   readonly #drainedWorkers = new Set<number>();
 
@@ -88,9 +95,9 @@ export class WorkerDrainTracker {
   }
 
   /** Records that a worker has drained. Returns true if it was the last worker to do so. */
-  record(workerIndex: number, intentId: string): boolean {
-    if (intentId !== this.#intentId) {
-      this.#intentId = intentId;
+  record(workerIndex: number, switchoverId: string): boolean {
+    if (switchoverId !== this.#switchoverId) {
+      this.#switchoverId = switchoverId;
       this.#reported = false;
       this.#drainedWorkers.clear();
     }
@@ -98,10 +105,15 @@ export class WorkerDrainTracker {
     return this.#shouldReport();
   }
 
-  /** Handles the exit of a worker. Returns the switchover's ID if the exit completes the drain, because all remaining workers have already drained. Otherwise returns null. */
+  /**
+   * Handles the exit of a worker. Returns the switchover's ID if the exit completes the drain, because all remaining
+   * workers have already drained. Otherwise returns null.
+   */
   onWorkerExit(workerIndex: number): string | null {
     this.#drainedWorkers.delete(workerIndex);
-    return this.#intentId !== null && this.#drainedWorkers.size > 0 && this.#shouldReport() ? this.#intentId : null;
+    return this.#switchoverId !== null && this.#drainedWorkers.size > 0 && this.#shouldReport()
+      ? this.#switchoverId
+      : null;
   }
 
   #shouldReport(): boolean {

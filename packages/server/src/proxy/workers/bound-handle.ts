@@ -1,4 +1,5 @@
-// Low-level access to bound TCP sockets, through an internal function of Node.js. This access is needed to share a port among threads and to use a socket passed by systemd.
+// Low-level access to bound TCP sockets, through an internal function of Node.js. This access is needed to share a port
+// among threads and to use a socket passed by systemd.
 
 import net from 'node:net';
 import { getSystemErrorName } from 'node:util';
@@ -33,7 +34,10 @@ export function bindSocketHandle(address: string, port: number, family: 4 | 6): 
   throw new Error(`the router cannot listen on port ${port} of ${address}: ${getSystemErrorName(errno)}`);
 }
 
-/** Wraps an inherited file descriptor, and returns the handle and its bound address. Throws if the descriptor is not a TCP socket that clients can connect to. */
+/**
+ * Wraps an inherited file descriptor, and returns the handle and its bound address. Throws if the descriptor is not a
+ * TCP socket that clients can connect to.
+ */
 export function openInheritedSocketHandle(fd: number): {
   readonly handle: BoundSocketHandle;
   readonly address: BoundAddress;

@@ -25,8 +25,8 @@ const EXIT_FLUSH_MS = 50;
 
 interface RunningWorker {
   readonly thread: Worker;
-  readonly control: IpcLink;
-  readonly peers: IpcLink;
+  readonly controlChannel: IpcLink;
+  readonly peerChannel: IpcLink;
   readonly startedAtMs: number;
   listening: boolean;
   /** The error that the worker reported or threw, if any. */
@@ -44,12 +44,16 @@ export interface WorkerHubOptions {
   readonly exit: (code: number) => void;
 }
 
-/** The main thread of a proxy with several workers. The hub starts the worker threads, restarts any that die, aggregates their statistics and events, and relays messages between them. A worker sends the hub the same messages that a proxy process sends its supervisor. Client and server traffic never passes through the hub. */
+/**
+ * The main thread of a proxy with several workers. The hub starts the worker threads, restarts any that die, aggregates
+ * their statistics and events, and relays messages between them. A worker sends the hub the same messages that a proxy
+ * process sends its supervisor. Client and server traffic never passes through the hub.
+ */
 export class WorkerHub {
   readonly #startMessage: ProxyStartMessage;
   readonly #threadModuleUrl: URL;
   readonly #exit: (code: number) => void;
-  readonly #control: IpcLink;
+  readonly #controlChannel: IpcLink;
   readonly #store: RemoteStore;
   readonly #workerCount: number;
   readonly #commitCounterMemory: SharedArrayBuffer = SharedCommitCounter.allocateMemory();
@@ -74,9 +78,9 @@ export class WorkerHub {
     this.#threadModuleUrl = threadModuleUrl;
     this.#exit = exit;
     this.#clientCountMemory = PerWorkerCounter.allocateMemory(workerCount);
-    this.#control = openChannel(link, 'control');
+    this.#controlChannel = openChannel(link, 'control');
     this.#store = new RemoteStore(openChannel(link, 'store'));
-    this.#control.onMessage(message => this.#onSupervisorMessage(message as MessageToProxy));
+    this.#controlChannel.onMessage(message => this.#onSupervisorMessage(message as MessageToProxy));
     link.onClose(() => exit(0));
   }
 
@@ -131,7 +135,7 @@ export class WorkerHub {
   }
 
   #broadcast(message: MessageToProxy): void {
-    for (const { control } of this.#workers.values()) control.send(message);
+    for (const { controlChannel } of this.#workers.values()) controlChannel.send(message);
   }
 
   #exitWhenStopped(): void {
@@ -142,7 +146,7 @@ export class WorkerHub {
   }
 
   #sendToSupervisor(message: MessageFromProxy): void {
-    this.#control.send(message);
+    this.#controlChannel.send(message);
   }
 
   #sendStats(): void {
@@ -169,16 +173,16 @@ export class WorkerHub {
     const link = createMessagePortLink(thread);
     const worker: RunningWorker = {
       thread,
-      control: openChannel(link, 'control'),
-      peers: openChannel(link, 'peers'),
+      controlChannel: openChannel(link, 'control'),
+      peerChannel: openChannel(link, 'peers'),
       startedAtMs: performance.now(),
       listening: false,
       failure: null,
     };
     this.#workers.set(workerIndex, worker);
     const stopServingStore = serveStore(this.#store, openChannel(link, 'store'));
-    worker.control.onMessage(message => this.#onWorkerMessage(workerIndex, worker, message as MessageFromProxy));
-    worker.peers.onMessage(message => this.#relay(workerIndex, message as MessageToHub));
+    worker.controlChannel.onMessage(message => this.#onWorkerMessage(workerIndex, worker, message as MessageFromProxy));
+    worker.peerChannel.onMessage(message => this.#relay(workerIndex, message as MessageToHub));
     thread.on('error', error => {
       worker.failure = error.message;
     });
@@ -187,7 +191,8 @@ export class WorkerHub {
       this.#workers.delete(workerIndex);
       this.#onWorkerExit(workerIndex, worker);
     });
-    if (this.#isSamplingStatements) worker.control.send({ kind: 'watch', active: true } satisfies MessageToProxy);
+    if (this.#isSamplingStatements)
+      worker.controlChannel.send({ kind: 'watch', active: true } satisfies MessageToProxy);
   }
 
   #onWorkerExit(workerIndex: number, { startedAtMs, failure }: RunningWorker): void {
@@ -237,7 +242,7 @@ export class WorkerHub {
         if (
           this.#hasReportedListening ||
           this.#workers.size < this.#workerCount ||
-          ![...this.#workers.values()].every(w => w.listening)
+          ![...this.#workers.values()].every(other => other.listening)
         )
           return;
         this.#hasReportedListening = true;
@@ -291,7 +296,7 @@ export class WorkerHub {
   }
 
   #sendToWorker(workerIndex: number, message: MessageFromHub): void {
-    this.#workers.get(workerIndex)?.peers.send(message);
+    this.#workers.get(workerIndex)?.peerChannel.send(message);
   }
 }
 

@@ -6,13 +6,24 @@ import { isIP, type Server } from 'node:net';
 import { type BoundSocketHandle, bindSocketHandle, openInheritedSocketHandle } from './bound-handle.ts';
 
 const DUPLICATE_TIMEOUT_MS = 10_000;
-/** The script of a child process that sends every received handle back to its parent. The kernel gives each copy a new descriptor. */
+/**
+ * The script of a child process that sends every received handle back to its parent. The kernel gives each copy a new
+ * descriptor.
+ */
 const ECHO_SCRIPT = "process.on('message', (message, handle) => process.send(message, handle));";
 
-/** A bound port with one file descriptor per worker thread. Threads cannot share a descriptor, because Node.js closes a thread's listening descriptor when the thread exits. Node.js has no `dup`, and no SO_REUSEPORT before version 22, so the descriptor is duplicated by passing the socket to a child process and back. */
+/**
+ * A bound port with one file descriptor per worker thread. Threads cannot share a descriptor, because Node.js closes a
+ * thread's listening descriptor when the thread exits. Node.js has no `dup`, and no SO_REUSEPORT before version 22, so
+ * the descriptor is duplicated by passing the socket to a child process and back.
+ */
 export class SharedListeningSocket {
   readonly #handle: BoundSocketHandle;
-  /** Handles of the descriptors that were given to worker threads. Each thread closes its own descriptor. The handles are kept from garbage collection, because collecting one would close its descriptor number again, and the number may have been reused by then. */
+  /**
+   * Handles of the descriptors that were given to worker threads. Each thread closes its own descriptor. The handles
+   * are kept from garbage collection, because collecting one would close its descriptor number again, and the number
+   * may have been reused by then.
+   */
   readonly #duplicates: BoundSocketHandle[] = [];
 
   private constructor(handle: BoundSocketHandle) {

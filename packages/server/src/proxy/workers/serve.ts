@@ -1,4 +1,6 @@
-// Runs one proxy worker, as a process or as a thread. The worker connects a `ProxyServer` to the cluster's topology and to the parent's control channel. The parent is either the supervisor or, in a proxy with several workers, the hub (the main thread).
+// Runs one proxy worker, as a process or as a thread. The worker connects a `ProxyServer` to the cluster's topology and
+// to the parent's control channel. The parent is either the supervisor or, in a proxy with several workers, the hub
+// (the main thread).
 
 import type { UnsavedEvent } from '@understudy/core/cluster';
 import type { ProxyTopologySource, RouterEvent, StatementSampler } from '@understudy/router';
@@ -65,7 +67,10 @@ export function runProxyWorker(
   });
 }
 
-/** Returns the milliseconds since `atNs`, a timestamp taken by another process with `hrtime`. `hrtime` is the only monotonic clock that all threads and processes of a machine share. */
+/**
+ * Returns the milliseconds since `atNs`, a timestamp taken by another process with `hrtime`. `hrtime` is the only
+ * monotonic clock that all threads and processes of a machine share.
+ */
 function ageMs(atNs: bigint): number {
   return Number(process.hrtime.bigint() - atNs) / 1e6;
 }
@@ -90,7 +95,11 @@ function createTopologySource(
   }
 }
 
-/** Creates the topology source that reads the cluster state from the store. `viewTtlMs` is set if the store can become unreachable while this process runs. In that case the topology counts as stale once the store has not confirmed it for `viewTtlMs`. */
+/**
+ * Creates the topology source that reads the cluster state from the store. `viewTtlMs` is set if the store can become
+ * unreachable while this process runs. In that case the topology counts as stale once the store has not confirmed it
+ * for `viewTtlMs`.
+ */
 function createStoreTopology(
   { failover, viewTtlMs, membersDirectory }: Extract<ProxyStartMessage, { kind: 'begin' }>,
   store: RemoteStore,
@@ -130,7 +139,7 @@ async function startProxy(
   sampling: SamplingControl,
 ): Promise<RunningProxy> {
   const onEvent = (event: RouterEvent): void =>
-    send({ kind: 'event', event: toEventDraft(event, topology.current().term) });
+    send({ kind: 'event', event: toUnsavedEvent(event, topology.current().term) });
   const server = new ProxyServer(options, topology, onEvent, workerContext);
   await topology.start();
   const address = await server.start();
@@ -181,27 +190,27 @@ function startDrainReports(
   send: (message: MessageFromProxy) => void,
 ): () => void {
   let timer: NodeJS.Timeout | null = null;
-  let lastReportedIntentId: string | null = null;
+  let lastReportedSwitchoverId: string | null = null;
   const check = (): void => {
     const intentId = topology.drainingSwitchoverId;
-    if (intentId === null || intentId === lastReportedIntentId) {
+    if (intentId === null || intentId === lastReportedSwitchoverId) {
       if (timer) clearInterval(timer);
       timer = null;
       return;
     }
-    if (server.countBusyOnPrimary > 0) {
+    if (server.busyOnPrimaryCount > 0) {
       timer ??= setInterval(check, DRAIN_POLL_MS);
       return;
     }
-    lastReportedIntentId = intentId;
+    lastReportedSwitchoverId = intentId;
     send({ kind: 'drained', intentId });
     check();
   };
   return topology.subscribe(check);
 }
 
-function toEventDraft(event: RouterEvent, term: number): UnsavedEvent {
-  const draft = (kind: UnsavedEvent['kind'], message: string, member: string | null = null): UnsavedEvent => ({
+function toUnsavedEvent(event: RouterEvent, term: number): UnsavedEvent {
+  const createEvent = (kind: UnsavedEvent['kind'], message: string, member: string | null = null): UnsavedEvent => ({
     kind,
     message,
     member,
@@ -211,26 +220,26 @@ function toEventDraft(event: RouterEvent, term: number): UnsavedEvent {
   });
   switch (event.kind) {
     case 'switched':
-      return draft(
+      return createEvent(
         'router-switched',
         `The router sends writes to ${event.primary}, the primary of term ${event.term}.`,
         event.primary,
       );
     case 'held':
-      return draft('router-held', `The router holds statements: ${event.reason}.`);
+      return createEvent('router-held', `The router holds statements: ${event.reason}.`);
     case 'released':
-      return draft(
+      return createEvent(
         'router-released',
         `The router resumed after holding statements for ${Math.round(event.heldMs)} ms.`,
       );
     case 'interrupted':
       return {
-        ...draft('work-interrupted', formatFailoverOutcomeCounts(event.counts)),
+        ...createEvent('work-interrupted', formatFailoverOutcomeCounts(event.counts)),
         term: event.term,
         inputs: event.counts,
       };
     case 'warning':
-      return draft('router-warning', event.message);
+      return createEvent('router-warning', event.message);
     default:
       return event satisfies never;
   }

@@ -1,6 +1,6 @@
 // Defines what a proxy worker shares with the other workers, and the messages that they exchange.
 
-import type { RouterShowTable } from '@understudy/core/sql';
+import type { RouterTableName } from '@understudy/core/sql';
 import type { RouterPeerMessage } from '@understudy/router';
 import { SharedCommitCounter } from '@understudy/router';
 import type { BackendCancelKey } from '@understudy/wire';
@@ -9,7 +9,7 @@ import { PerWorkerCounter } from './shared-counts.ts';
 
 /** A request from one worker to others. */
 export type WorkerPeerRequest =
-  | { readonly kind: 'table'; readonly table: RouterShowTable }
+  | { readonly kind: 'table'; readonly table: RouterTableName }
   /** Asks how many clients are logged in as this PostgreSQL role. */
   | { readonly kind: 'role'; readonly user: string }
   /**
@@ -18,7 +18,7 @@ export type WorkerPeerRequest =
   | { readonly kind: 'cancel'; readonly key: BackendCancelKey };
 
 export type WorkerPeerResponse =
-  | { readonly kind: 'table'; readonly rows: readonly AdminRowByTable[RouterShowTable][] }
+  | { readonly kind: 'table'; readonly rows: readonly AdminRowByTable[RouterTableName][] }
   | { readonly kind: 'role'; readonly clients: number }
   | { readonly kind: 'cancel' };
 
@@ -33,7 +33,10 @@ export interface PeerMessageHandler {
   handleNotification(notification: WorkerPeerNotification): void;
 }
 
-/** A worker's link to the other workers of its proxy. All workers share the port, the client count and the commit counter. */
+/**
+ * A worker's link to the other workers of its proxy. All workers share the port, the client count and the commit
+ * counter.
+ */
 export interface WorkerContext {
   /** This worker's index, from 0 to `workerCount` - 1. */
   readonly workerIndex: number;
@@ -53,7 +56,7 @@ export interface WorkerContext {
 }
 
 /** Returns the context for a proxy with a single worker, optionally with an inherited listening socket. */
-export function singleWorkerContext(listenFd: number | null = null): WorkerContext {
+export function createSingleWorkerContext(listenFd: number | null = null): WorkerContext {
   return {
     workerIndex: 0,
     workerCount: 1,

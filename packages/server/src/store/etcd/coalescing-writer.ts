@@ -1,6 +1,9 @@
 // Serializes and coalesces the writes to one etcd key.
 
-/** Runs one write at a time. While a write is running, only the most recently submitted value is kept for the next write. The promise for a superseded value settles when the newer value's write does. */
+/**
+ * Runs one write at a time. While a write is running, only the most recently submitted value is kept for the next
+ * write. The promise for a superseded value settles when the newer value's write does.
+ */
 export class CoalescingWriter<Value> {
   readonly #write: (value: Value) => Promise<void>;
   #running: Promise<void> | null = null;

@@ -41,7 +41,10 @@ export class EtcdError extends Error {
   }
 }
 
-/** gRPC status codes (google.golang.org/grpc/codes). Those in `NON_RETRYABLE_CODES` are not retried, because any other node would return the same error. */
+/**
+ * gRPC status codes (google.golang.org/grpc/codes). Those in `NON_RETRYABLE_CODES` are not retried, because any other
+ * node would return the same error.
+ */
 const GRPC_INVALID_ARGUMENT = 3;
 export const GRPC_NOT_FOUND = 5;
 const GRPC_UNAUTHENTICATED = 16;
@@ -75,7 +78,7 @@ export interface EtcdStream {
 export class EtcdGateway {
   readonly #options: EtcdOptions;
   #tls: EtcdTls | null;
-  #agent: HttpAgent;
+  #httpAgent: HttpAgent;
   #endpoints: readonly string[];
   readonly #streams = new Set<EtcdStream>();
   #token: string | null = null;
@@ -85,13 +88,15 @@ export class EtcdGateway {
     this.#options = options;
     this.#endpoints = options.endpoints;
     this.#tls = options.tls;
-    this.#agent = this.#newAgent();
+    this.#httpAgent = this.#createHttpAgent();
   }
 
   /**
-   * Switches to new certificates once a node has accepted them. Running requests and open streams are unaffected, because etcd checks certificates only when a connection is established.
+   * Switches to new certificates once a node has accepted them. Running requests and open streams are unaffected,
+   * because etcd checks certificates only when a connection is established.
    *
-   * @throws `EtcdError` if no node accepts the certificates, or the error from Node.js if they are malformed. In both cases the old certificates stay in use.
+   * @throws `EtcdError` if no node accepts the certificates, or the error from Node.js if they are malformed. In both
+   *   cases the old certificates stay in use.
    */
   async useTls(tls: EtcdTls): Promise<void> {
     createSecureContext(tlsOptions(tls));
@@ -100,21 +105,24 @@ export class EtcdGateway {
         throw error.errors.at(-1);
       },
     );
-    const previousAgent = this.#agent;
+    const previousAgent = this.#httpAgent;
     this.#tls = tls;
-    this.#agent = this.#newAgent();
+    this.#httpAgent = this.#createHttpAgent();
     previousAgent.maxFreeSockets = 0;
     for (const sockets of Object.values(previousAgent.freeSockets))
       for (const socket of sockets ?? []) socket.destroy();
   }
 
-  #newAgent(): HttpAgent {
+  #createHttpAgent(): HttpAgent {
     const limits = { keepAlive: true, maxSockets: 16, maxFreeSockets: 4 };
     const secure = this.#options.endpoints.some(endpoint => endpoint.startsWith('https:'));
     return secure ? new HttpsAgent({ ...limits, ...tlsOptions(this.#tls) }) : new HttpAgent(limits);
   }
 
-  /** Tests whether a node accepts the certificates. Any HTTP response counts as success, because a node that rejects a certificate closes the connection without responding. */
+  /**
+   * Tests whether a node accepts the certificates. Any HTTP response counts as success, because a node that rejects a
+   * certificate closes the connection without responding.
+   */
   #tryTls(endpoint: string, tls: EtcdTls): Promise<void> {
     return new Promise((resolve, reject) => {
       const options = { ...tlsOptions(tls), agent: false as const, timeout: this.#options.attemptTimeoutMs };
@@ -146,7 +154,10 @@ export class EtcdGateway {
     throw lastError;
   }
 
-  /** Fetches etcd's member list and appends any new nodes to the list of endpoints. This finds replacement machines, which are missing from configuration files written before they joined. Throws `EtcdError`. */
+  /**
+   * Fetches etcd's member list and appends any new nodes to the list of endpoints. This finds replacement machines,
+   * which are missing from configuration files written before they joined. Throws `EtcdError`.
+   */
   async discoverEndpoints(): Promise<void> {
     const { members } = await this.call<{ members?: readonly { readonly clientURLs?: readonly string[] }[] }>(
       'cluster/member/list',
@@ -192,16 +203,19 @@ export class EtcdGateway {
     return stream;
   }
 
-  /** Moves an unresponsive node to the end of the list and closes the streams to that node. The streams would otherwise stay open for a long time without delivering data. */
+  /**
+   * Moves an unresponsive node to the end of the list and closes the streams to that node. The streams would otherwise
+   * stay open for a long time without delivering data.
+   */
   deprioritize(endpoint: string): void {
-    this.#endpoints = [...this.#endpoints.filter(each => each !== endpoint), endpoint];
+    this.#endpoints = [...this.#endpoints.filter(other => other !== endpoint), endpoint];
     for (const stream of this.#streams)
       if (stream.endpoint === endpoint) stream.close(new Error(`${endpoint} does not answer`));
   }
 
   close(): void {
     this.#closed = true;
-    this.#agent.destroy();
+    this.#httpAgent.destroy();
   }
 
   /** Runs a request with the auth token. Logs in again, once, if the token has expired or the node was restarted. */
@@ -271,12 +285,15 @@ export class EtcdGateway {
       'grpc-metadata-hasleader': 'true',
       ...(token === null ? {} : { authorization: token }),
     };
-    const options = { method: 'POST', headers, ...(pooled ? { agent: this.#agent } : { agent: false as const }) };
+    const options = { method: 'POST', headers, ...(pooled ? { agent: this.#httpAgent } : { agent: false as const }) };
     return secure ? httpsRequest(url, { ...options, ...tlsOptions(this.#tls) }) : httpRequest(url, options);
   }
 }
 
-/** Matches loopback and wildcard hosts, which an etcd node advertises by default. On another machine, such an address would reach the wrong node. */
+/**
+ * Matches loopback and wildcard hosts, which an etcd node advertises by default. On another machine, such an address
+ * would reach the wrong node.
+ */
 const LOOPBACK = /^(localhost|127\..*|\[::1\]|0\.0\.0\.0|\[::\])$/;
 
 function isUsableEndpoint(url: string, configuredUrl: string): boolean {

@@ -7,14 +7,17 @@ import { notifyListeners } from '../listeners.ts';
 import { decodeEtcdValue, type EtcdKeyValue, fromBase64, type StampedValue, type WriteStamp } from './values.ts';
 import type { EtcdKeyEvent } from './watch.ts';
 
-/** A message that a process publishes to the cluster's other processes through etcd, under a topic. `from` identifies the publisher. `content` is null once the publishing process has exited. */
-export interface StoreNotice {
+/**
+ * A message that a process publishes to the cluster's other processes through etcd, under a topic. `from` identifies
+ * the publisher. `content` is null once the publishing process has exited.
+ */
+export interface TopicMessage {
   readonly topic: string;
   readonly from: string;
   readonly content: unknown;
 }
 
-export type NoticeListener = (notice: StoreNotice) => void;
+export type TopicMessageListener = (topicMessage: TopicMessage) => void;
 
 /** The value of the state key. `change` is a unique ID of the write that produced it. */
 export interface StoredState {
@@ -32,8 +35,8 @@ export interface StoredState {
 export class EtcdKeyCache {
   readonly cache: StoreCache = new StoreCache(null);
   readonly #prefix: string;
-  readonly #notices = new Map<string, StoreNotice>();
-  readonly #listeners = new Set<NoticeListener>();
+  readonly #topicMessages = new Map<string, TopicMessage>();
+  readonly #listeners = new Set<TopicMessageListener>();
   /**
    * The stamp (writer ID and sequence number) of each key's latest value, used to ignore puts that arrive out of order.
    */
@@ -43,10 +46,13 @@ export class EtcdKeyCache {
     this.#prefix = prefix;
   }
 
-  /** Calls the listener with every cached topic message and then with each new one. Returns a function that unsubscribes. */
-  watchNotices(listener: NoticeListener): () => void {
+  /**
+   * Calls the listener with every cached topic message and then with each new one. Returns a function that
+   * unsubscribes.
+   */
+  watchTopicMessages(listener: TopicMessageListener): () => void {
     this.#listeners.add(listener);
-    for (const notice of this.#notices.values()) listener(notice);
+    for (const topicMessage of this.#topicMessages.values()) listener(topicMessage);
     return () => this.#listeners.delete(listener);
   }
 
@@ -60,26 +66,30 @@ export class EtcdKeyCache {
    * Replaces the cache with a full listing of the keys. In the first listing, broadcasts are skipped, because they were
    * sent before this process started watching.
    */
-  applySnapshot(keyValues: readonly EtcdKeyValue[], isFirst: boolean): void {
+  applySnapshot(keyValues: readonly EtcdKeyValue[], isFirstSnapshot: boolean): void {
     const presentKeys = new Set(keyValues.map(keyValue => this.#relativeKey(keyValue)));
-    const removed = [...[...this.cache.reportedMemberIds].map(id => `members/${id}`), ...this.#notices.keys()].filter(
-      relativeKey => !presentKeys.has(relativeKey),
-    );
+    const removed = [
+      ...[...this.cache.reportedMemberIds].map(id => `members/${id}`),
+      ...this.#topicMessages.keys(),
+    ].filter(relativeKey => !presentKeys.has(relativeKey));
     for (const relativeKey of removed) this.#remove(relativeKey);
     for (const keyValue of keyValues) {
       const relativeKey = this.#relativeKey(keyValue);
-      if (isFirst && relativeKey.startsWith('news/'))
+      if (isFirstSnapshot && relativeKey.startsWith('news/'))
         this.#stamps.set(relativeKey, decodeEtcdValue(keyValue.value ?? '').stamp);
       else this.applyEvent({ keyValue, deleted: false });
     }
   }
 
-  /** Applies one watch event. A value that cannot be decoded is logged and ignored, so a running process continues with the last readable state. Throws `state-newer` only if the state has a newer schema and no state is cached yet. */
+  /**
+   * Applies one watch event. A value that cannot be decoded is logged and ignored, so a running process continues with
+   * the last readable state. Throws `state-newer` only if the state has a newer schema and no state is cached yet.
+   */
   applyEvent({ keyValue, deleted }: EtcdKeyEvent): void {
     const relativeKey = this.#relativeKey(keyValue);
     try {
       if (deleted) this.#remove(relativeKey);
-      else if (relativeKey === 'state') this.cache.applyState(this.readState(keyValue));
+      else if (relativeKey === 'state') this.cache.applyState(this.decodeState(keyValue));
       else this.#applyValue(relativeKey, decodeEtcdValue(keyValue.value ?? ''));
     } catch (error) {
       const isNewerSchema = error instanceof UnderstudyError;
@@ -92,7 +102,7 @@ export class EtcdKeyCache {
   }
 
   /** Decodes the state key. Throws `state-newer` or `ZodError`. */
-  readState(keyValue: EtcdKeyValue): VersionedState {
+  decodeState(keyValue: EtcdKeyValue): VersionedState {
     const { state } = decodeEtcdValue(keyValue.value ?? '').content as { state: { schema?: unknown } };
     if (typeof state.schema === 'number' && state.schema > 1)
       throw new UnderstudyError('state-newer', { path: `${this.#prefix}state`, found: state.schema });
@@ -110,20 +120,21 @@ export class EtcdKeyCache {
     const [kind, topic, from] = relativeKey.split('/') as [string, string | undefined, string | undefined];
     if (kind === 'members') this.cache.applyReport(content as MemberReport);
     else if (kind === 'notices' && topic !== undefined && from !== undefined) {
-      const notice = { topic, from, content };
-      this.#notices.set(relativeKey, notice);
-      this.#notify(notice);
+      const topicMessage = { topic, from, content };
+      this.#topicMessages.set(relativeKey, topicMessage);
+      this.#notify(topicMessage);
     } else if (kind === 'news' && topic !== undefined)
-      for (const each of content as readonly unknown[]) this.#notify({ topic: 'news', from: topic, content: each });
+      for (const payload of content as readonly unknown[])
+        this.#notify({ topic: 'news', from: topic, content: payload });
   }
 
-  #notify(notice: StoreNotice): void {
-    notifyListeners(this.#listeners, listener => listener(notice));
+  #notify(topicMessage: TopicMessage): void {
+    notifyListeners(this.#listeners, listener => listener(topicMessage));
   }
 
   #remove(relativeKey: string): void {
     if (relativeKey.startsWith('members/')) this.cache.removeReport(relativeKey.slice('members/'.length));
-    const notice = this.#notices.get(relativeKey);
-    if (notice && this.#notices.delete(relativeKey)) this.#notify({ ...notice, content: null });
+    const topicMessage = this.#topicMessages.get(relativeKey);
+    if (topicMessage && this.#topicMessages.delete(relativeKey)) this.#notify({ ...topicMessage, content: null });
   }
 }

@@ -2,7 +2,11 @@
 
 import { EtcdError, type EtcdGateway, GRPC_NOT_FOUND } from './gateway.ts';
 
-/** A lease that makes etcd delete a process's keys after the process has exited, so that processes that start later do not see stale keys. The lease is not used for failure detection: each member measures the age of reports with its own clock. */
+/**
+ * A lease that makes etcd delete a process's keys after the process has exited, so that processes that start later do
+ * not see stale keys. The lease is not used for failure detection: each member measures the age of reports with its own
+ * clock.
+ */
 export class EtcdLease {
   readonly #gateway: EtcdGateway;
   readonly #ttlSeconds: number;
@@ -17,7 +21,10 @@ export class EtcdLease {
     this.#now = now;
   }
 
-  /** Runs a write with the lease, granting or renewing the lease as needed. If the lease has expired, the write is retried once with a new lease. */
+  /**
+   * Runs a write with the lease, granting or renewing the lease as needed. If the lease has expired, the write is
+   * retried once with a new lease.
+   */
   async withLease<Result>(write: (leaseId: string) => Promise<Result>): Promise<Result> {
     const id = await this.#ensureLease();
     try {

@@ -1,6 +1,9 @@
 // Lets a writer wait until the etcd watch has delivered its write.
 
-/** Tracks the revision up to which the watch has delivered all changes, and wakes callers that are waiting for a given revision. */
+/**
+ * Tracks the revision up to which the watch has delivered all changes, and wakes callers that are waiting for a given
+ * revision.
+ */
 export class WatchRevisionTracker {
   readonly #waiters = new Set<{ readonly revision: number; readonly resolve: () => void }>();
   #revision = 0;

@@ -1,8 +1,12 @@
 // The store of a multi-machine cluster, backed by etcd.
 //
-// One key holds the cluster state, and changes are compare-and-swap transactions on that key's `mod_revision`. Each member writes its report to a separate key, under a lease. A single watch on the prefix feeds all listeners.
+// One key holds the cluster state, and changes are compare-and-swap transactions on that key's `mod_revision`. Each
+// member writes its report to a separate key, under a lease. A single watch on the prefix feeds all listeners.
 //
-// A report counts as stored only once the watch has delivered it back to the process that wrote it. By then the process has also received everything that other members wrote earlier. When an agent measures how long another member has been silent, it counts only up to the time of its own last stored report. A delayed watch therefore cannot make another member appear unresponsive.
+// A report counts as stored only once the watch has delivered it back to the process that wrote it. By then the process
+// has also received everything that other members wrote earlier. When an agent measures how long another member has
+// been silent, it counts only up to the time of its own last stored report. A delayed watch therefore cannot make
+// another member appear unresponsive.
 
 import { randomUUID } from 'node:crypto';
 import { setTimeout as pause } from 'node:timers/promises';
@@ -16,7 +20,7 @@ import {
 } from '@understudy/core/cluster';
 import { CoalescingWriter } from './coalescing-writer.ts';
 import { EtcdError, EtcdGateway, type EtcdOptions, type EtcdStream, type EtcdTls } from './gateway.ts';
-import { EtcdKeyCache, type NoticeListener, type StoredState } from './key-cache.ts';
+import { EtcdKeyCache, type StoredState, type TopicMessageListener } from './key-cache.ts';
 import { EtcdLease } from './lease.ts';
 import { WatchRevisionTracker } from './progress.ts';
 import {
@@ -30,8 +34,11 @@ import {
 import { type EtcdKeyEvent, watchPrefix } from './watch.ts';
 
 /** A process's leased keys are deleted this many seconds after it has exited. */
-const LEASE_TTL_S = 5;
-/** The watch must deliver this process's own write within `attemptTimeoutMs` times this factor. Otherwise the watch is considered stuck (for example on a partitioned node) and is replaced. */
+const LEASE_TTL_SECONDS = 5;
+/**
+ * The watch must deliver this process's own write within `attemptTimeoutMs` times this factor. Otherwise the watch is
+ * considered stuck (for example on a partitioned node) and is replaced.
+ */
 const WATCH_LAG_TIMEOUT_FACTOR = 2;
 /** How often etcd's member list is refreshed. */
 const ENDPOINTS_INTERVAL_MS = 30_000;
@@ -70,7 +77,7 @@ export class EtcdStore implements Store {
   readonly #gateway: EtcdGateway;
   readonly #lease: EtcdLease;
   readonly #keyCache: EtcdKeyCache;
-  readonly #progress = new WatchRevisionTracker();
+  readonly #revisionTracker = new WatchRevisionTracker();
   readonly #writers = new Map<string, CoalescingWriter<unknown>>();
   readonly #instanceId = randomUUID();
   #writeCount = 0;
@@ -85,11 +92,13 @@ export class EtcdStore implements Store {
     this.#options = options;
     this.#gateway = new EtcdGateway(options);
     this.#keyCache = new EtcdKeyCache(options.prefix);
-    this.#lease = new EtcdLease(this.#gateway, LEASE_TTL_S, monotonicMs);
+    this.#lease = new EtcdLease(this.#gateway, LEASE_TTL_SECONDS, monotonicMs);
   }
 
   /**
-   * Opens the store. If the store has no state yet, writes the state returned by `createInitialState`. If several processes do so concurrently, only one write succeeds. Returns null if there is no state and `createInitialState` is null.
+   * Opens the store. If the store has no state yet, writes the state returned by `createInitialState`. If several
+   * processes do so concurrently, only one write succeeds. Returns null if there is no state and `createInitialState`
+   * is null.
    *
    * @throws `EtcdError`, `state-newer`
    */
@@ -126,7 +135,10 @@ export class EtcdStore implements Store {
     return this.#keyCache.cache.state!;
   }
 
-  /** When this process sent its latest write that the watch has delivered back (monotonic clock). Everything that any process stored before that time has been received. */
+  /**
+   * When this process sent its latest write that the watch has delivered back (monotonic clock). Everything that any
+   * process stored before that time has been received.
+   */
   get syncedAtMs(): number {
     return this.#syncedAtMs;
   }
@@ -143,7 +155,7 @@ export class EtcdStore implements Store {
 
   async read(): Promise<VersionedState> {
     const { kvs } = await this.#gateway.call<RangeResponse>('kv/range', { key: toBase64(this.#stateKey) });
-    const versioned = kvs?.[0] ? this.#keyCache.readState(kvs[0]) : null;
+    const versioned = kvs?.[0] ? this.#keyCache.decodeState(kvs[0]) : null;
     if (!versioned) throw new Error('the state of the cluster is gone from the store');
     this.#keyCache.cache.applyState(versioned);
     return versioned;
@@ -161,7 +173,7 @@ export class EtcdStore implements Store {
   }
 
   /** Publishes a message under a topic. The message stays in etcd until this process replaces it or exits. */
-  async publishNotice(topic: string, from: string, content: unknown): Promise<void> {
+  async publishTopicMessage(topic: string, from: string, content: unknown): Promise<void> {
     await this.#put(`notices/${topic}/${from}`, content);
   }
 
@@ -180,8 +192,8 @@ export class EtcdStore implements Store {
   }
 
   /** See `EtcdKeyCache.watchTopicMessages`. */
-  watchNotices(listener: NoticeListener): () => void {
-    return this.#keyCache.watchNotices(listener);
+  watchTopicMessages(listener: TopicMessageListener): () => void {
+    return this.#keyCache.watchTopicMessages(listener);
   }
 
   async close(): Promise<void> {
@@ -197,7 +209,11 @@ export class EtcdStore implements Store {
     return `${this.#options.prefix}state`;
   }
 
-  /** Replaces the state if its revision matches. An attempt whose response was lost may still have taken effect, and the retry on the next node would then fail the comparison. To tell that case from a real conflict, each change carries a unique ID. If the stored state has this change's ID, the change has succeeded. */
+  /**
+   * Replaces the state if its revision matches. An attempt whose response was lost may still have taken effect, and the
+   * retry on the next node would then fail the comparison. To tell that case from a real conflict, each change carries
+   * a unique ID. If the stored state has this change's ID, the change has succeeded.
+   */
   async #compareAndSwap(expectedRevision: number, state: ClusterState): Promise<CompareAndSwapResult> {
     const key = toBase64(this.#stateKey);
     const content: StoredState = { change: randomUUID(), state };
@@ -209,7 +225,7 @@ export class EtcdStore implements Store {
     if (response.succeeded) return { kind: 'done', current: { revision: Number(response.header.revision), state } };
     const keyValue = response.responses?.[0]?.response_range?.kvs?.[0];
     if (!keyValue) throw new Error('the state of the cluster is gone from the store');
-    const versioned = this.#keyCache.readState(keyValue);
+    const versioned = this.#keyCache.decodeState(keyValue);
     return {
       kind:
         (decodeEtcdValue(keyValue.value ?? '').content as StoredState).change === content.change ? 'done' : 'conflict',
@@ -249,7 +265,7 @@ export class EtcdStore implements Store {
   /** Waits until the watch has reached the revision. On timeout, replaces the watch and throws `EtcdError`. */
   async #waitForWatch(revision: number): Promise<void> {
     const timeoutMs = this.#options.attemptTimeoutMs * WATCH_LAG_TIMEOUT_FACTOR;
-    if (await this.#progress.waitFor(revision, timeoutMs)) return;
+    if (await this.#revisionTracker.waitFor(revision, timeoutMs)) return;
     this.#stream?.close(new WatchLagError(`the watch did not show revision ${revision} within ${timeoutMs} ms`));
     throw new EtcdError('unreachable', 'the watch of the store lags behind');
   }
@@ -259,7 +275,7 @@ export class EtcdStore implements Store {
       const sent = [...this.#queuedBroadcasts];
       try {
         await this.#put(`news/${from}`, sent);
-        this.#queuedBroadcasts = this.#queuedBroadcasts.filter(each => !sent.includes(each));
+        this.#queuedBroadcasts = this.#queuedBroadcasts.filter(message => !sent.includes(message));
         retryMs = MIN_BACKOFF_MS;
       } catch {
         await pause(retryMs);
@@ -273,7 +289,12 @@ export class EtcdStore implements Store {
     return { by: this.#instanceId, n: this.#writeCount };
   }
 
-  /** Keeps a watch open until the store is closed. A new watch normally resumes after the last delivered revision. It starts from a fresh read of all keys instead if that revision was compacted, or if the previous watch lagged or delivered nothing. Resuming a lagging watch could fail forever, because etcd sends up to a thousand missed revisions in one message, which can exceed the size limit on every retry. */
+  /**
+   * Keeps a watch open until the store is closed. A new watch normally resumes after the last delivered revision. It
+   * starts from a fresh read of all keys instead if that revision was compacted, or if the previous watch lagged or
+   * delivered nothing. Resuming a lagging watch could fail forever, because etcd sends up to a thousand missed
+   * revisions in one message, which can exceed the size limit on every retry.
+   */
   async #watchLoop(): Promise<void> {
     let retryMs = MIN_BACKOFF_MS;
     while (!this.#closed) {
@@ -291,7 +312,7 @@ export class EtcdStore implements Store {
     const { attemptTimeoutMs, prefix } = this.#options;
     try {
       const { error, compacted } = await new Promise<{ error: Error; compacted: boolean }>((resolve, reject) => {
-        watchPrefix(this.#gateway, prefix, this.#progress.revision + 1, attemptTimeoutMs, {
+        watchPrefix(this.#gateway, prefix, this.#revisionTracker.revision + 1, attemptTimeoutMs, {
           onEvents: (events, revision) => {
             receivedEvents = true;
             this.#applyEvents(events, revision);
@@ -321,7 +342,7 @@ export class EtcdStore implements Store {
       key: toBase64(prefix),
       range_end: toBase64(prefixRangeEnd(prefix)),
     });
-    this.#keyCache.applySnapshot(response.kvs ?? [], this.#progress.revision === 0);
+    this.#keyCache.applySnapshot(response.kvs ?? [], this.#revisionTracker.revision === 0);
     this.#advance(Number(response.header.revision));
   }
 
@@ -333,7 +354,7 @@ export class EtcdStore implements Store {
 
   #advance(revision: number): void {
     this.#receivedAtMs = monotonicMs();
-    this.#progress.advance(revision);
+    this.#revisionTracker.advance(revision);
   }
 }
 

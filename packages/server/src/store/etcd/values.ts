@@ -9,7 +9,10 @@ export interface EtcdKeyValue {
   readonly mod_revision?: string;
 }
 
-/** Identifies a write by process instance (`by`) and sequence number (`n`). etcd can still apply a timed-out put after a later put. Readers use the stamp to ignore the older value. */
+/**
+ * Identifies a write by process instance (`by`) and sequence number (`n`). etcd can still apply a timed-out put after a
+ * later put. Readers use the stamp to ignore the older value.
+ */
 export interface WriteStamp {
   readonly by: string;
   readonly n: number;

@@ -222,7 +222,7 @@ test('routers count as drained only for the current intent', () => {
   const intent = { kind: 'switchover', id: 'w', to: 'n2', fromTerm: 7, atMs: 0 } as const;
   const facts = makeTracker();
   expect(local(facts).routersDrained).toBe(false);
-  facts.recordDrained('w');
+  facts.recordRoutersDrained('w');
   expect(local(facts).routersDrained).toBe(false);
   facts.recordState(stateOf({ intent }), 300);
   expect(local(facts).routersDrained).toBe(true);

@@ -1,31 +1,31 @@
 import { mkdirSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from 'vitest';
-import { TermPromiseFile } from '../../../src/agent/state/promise-file.ts';
+import { PromisedTermFile } from '../../../src/agent/state/promise-file.ts';
 import { testDirectory } from '../../store/fixture.ts';
 
 test('starts at term 0, and a promise survives reopening', () => {
   const directory = testDirectory();
-  const promises = new TermPromiseFile(directory);
+  const promises = new PromisedTermFile(directory);
   expect(promises.term).toBe(0);
   promises.promiseTerm(3);
   expect(promises.term).toBe(3);
-  expect(new TermPromiseFile(directory).term).toBe(3);
+  expect(new PromisedTermFile(directory).term).toBe(3);
   promises.promiseTerm(7);
-  expect(new TermPromiseFile(directory).term).toBe(7);
+  expect(new PromisedTermFile(directory).term).toBe(7);
 });
 
 test('a lower term cannot be promised', () => {
   const directory = testDirectory();
-  const promises = new TermPromiseFile(directory);
+  const promises = new PromisedTermFile(directory);
   promises.promiseTerm(7);
   expect(() => promises.promiseTerm(6)).toThrow(RangeError);
-  expect([promises.term, new TermPromiseFile(directory).term]).toEqual([7, 7]);
+  expect([promises.term, new PromisedTermFile(directory).term]).toEqual([7, 7]);
 });
 
 test('repeating a promise does not write the file', () => {
   const directory = testDirectory();
-  const promises = new TermPromiseFile(directory);
+  const promises = new PromisedTermFile(directory);
   promises.promiseTerm(7);
   const { ino } = statSync(join(directory, 'promise.json'));
   promises.promiseTerm(7);
@@ -35,7 +35,7 @@ test('repeating a promise does not write the file', () => {
 test('the term is unchanged if the write fails', () => {
   const directory = join(testDirectory(), 'member');
   mkdirSync(directory);
-  const promises = new TermPromiseFile(directory);
+  const promises = new PromisedTermFile(directory);
   promises.promiseTerm(2);
   rmSync(directory, { recursive: true });
   expect(() => promises.promiseTerm(3)).toThrow('ENOENT');
@@ -48,7 +48,7 @@ test.each(['', 'null', '{}', '{"term":"7"}', '{"term":-1}', '{"term":1.5}', '{"t
     const directory = testDirectory();
     const file = join(directory, 'promise.json');
     writeFileSync(file, content);
-    expect(() => new TermPromiseFile(directory)).toThrow(expect.objectContaining({ code: 'state-corrupt' }));
+    expect(() => new PromisedTermFile(directory)).toThrow(expect.objectContaining({ code: 'state-corrupt' }));
     expect(readFileSync(file, 'utf8')).toBe(content);
   },
 );

@@ -1,7 +1,7 @@
 import { describe, expect, it } from 'vitest';
 import {
   detectProgramName,
-  findDataFlag,
+  findDataFlagValue,
   formatCommand,
   rewriteCommandHints,
 } from '../../../src/cli/context/command-hints.ts';
@@ -20,7 +20,7 @@ describe('commands in hints', () => {
     [['status', '--data=./west'], './west'],
     [['psql', '--', '--data', 'x'], null],
     [['status'], null],
-  ])('%j names the directory %s', (argv, data) => expect(findDataFlag(argv)).toBe(data));
+  ])('%j names the directory %s', (argv, data) => expect(findDataFlagValue(argv)).toBe(data));
 
   it.each([
     ['status --watch', 'npx understudy status --data ./west --watch'],

@@ -5,7 +5,7 @@ import { afterAll, beforeAll, expect, test } from 'vitest';
 import { CREDENTIALS, createSandbox, eventually, type Sandbox } from '../../../../../test/support/postgres-fixture.ts';
 import { Agent } from '../../../src/agent/agent.ts';
 import { InstalledBinaries } from '../../../src/agent/state/installed-binaries.ts';
-import { TermPromiseFile } from '../../../src/agent/state/promise-file.ts';
+import { PromisedTermFile } from '../../../src/agent/state/promise-file.ts';
 import { PromotionMarker } from '../../../src/agent/state/promotion-marker.ts';
 import { createInitialState, createMemberSpec } from '../../../src/cluster-dir/members.ts';
 import { chownToAccount, PostgresServer } from '../../../src/postgres/index.ts';
@@ -65,10 +65,10 @@ test('a running primary is fenced exactly once when a newer term is proposed, an
         async () => spec.provider,
         ({ postgres }) => postgres,
       ),
-      termPromiseFile: new TermPromiseFile(directory),
+      termPromiseFile: new PromisedTermFile(directory),
       promotionMarker: new PromotionMarker(directory),
       onEvent: event => events.push(event),
-      onLeft: () => undefined,
+      onLeftCluster: () => undefined,
       onReleased: () => undefined,
     },
   );

@@ -30,7 +30,7 @@ import { takeBaseBackup } from '../../../src/archive/base-backup.ts';
 import { compressArchiveObject, decompressArchiveObject } from '../../../src/archive/compression.ts';
 import { findTableDropsNewestFirst } from '../../../src/archive/dropped-tables.ts';
 import type { ArchiverServerAddress, MessageFromArchiver } from '../../../src/archive/messages.ts';
-import { type RecoveryOutcome, restoreToTarget } from '../../../src/archive/point-in-time-recovery.ts';
+import { type RecoveryOutcome, restoreToPointInTime } from '../../../src/archive/point-in-time-recovery.ts';
 import { openArchiveStorage } from '../../../src/archive/storage/open.ts';
 import { ArchiveError, type ArchiveStorage } from '../../../src/archive/storage/storage.ts';
 import { type VerifyRestoreOptions, verifyRestore } from '../../../src/archive/verify-restore.ts';
@@ -289,7 +289,7 @@ describe('a cluster archive in an S3 bucket', () => {
         const result = planRecovery(listing, at(moment)) as Extract<RecoveryPlanResult, { ok: true }>;
         expect(result).toMatchObject({ ok: true, plan: { timeline: 5, endsAtGap: false } });
         const copy = await sandbox.member(`copy${i}`);
-        await restoreToTarget(copy.spec, archive, {
+        await restoreToPointInTime(copy.spec, archive, {
           plan: result.plan,
           recoveryTarget: at(moment),
           minTimeline: null,
@@ -355,7 +355,7 @@ describe('a cluster archive in an S3 bucket', () => {
       const result = await archive.planRecovery(newest);
       if (!result.ok) throw new Error(result.error.kind);
       const copy = await sandbox.member(name);
-      await restoreToTarget(copy.spec, archive, {
+      await restoreToPointInTime(copy.spec, archive, {
         plan: result.plan,
         recoveryTarget: newest,
         minTimeline: null,
@@ -424,7 +424,7 @@ describe('a cluster archive in an S3 bucket', () => {
     const restore = async (read: (name: string) => Promise<Buffer | null>): Promise<RecoveryOutcome> => {
       const from = new FaultyStorage(storage);
       from.read = read;
-      return await restoreToTarget(copy.spec, (await Archive.openIfExists(from))!, {
+      return await restoreToPointInTime(copy.spec, (await Archive.openIfExists(from))!, {
         plan,
         recoveryTarget: newest,
         minTimeline: null,

@@ -59,7 +59,7 @@ test('it can be isolated while its startup process waits, and then follows again
   await n2.server.stopReceivingWal(20_000);
   expect(await observeReplica()).toMatchObject({ receiver: null, followsAs: null });
   expect(n2.server.pid).toBe(pid);
-  await n2.server.follow(upstream(2), 20_000);
+  await n2.server.streamFrom(upstream(2), 20_000);
   // PostgreSQL requests more WAL only after it has applied all that it has.
   expect(await observeReplica()).toMatchObject({ receiver: null, followsAs: 'n2_t2' });
   expect(await countRows(n2)).toBe(3);

@@ -144,7 +144,7 @@ describe.each(availableProviders())('a single server from the %s provider', kind
     const rotated = {
       ...CREDENTIALS,
       superuser: 'rotated',
-      agentPasswordsBeforeSuperuser: [agentLogin(CREDENTIALS).password],
+      agentPasswordsBeforeSuperuserRotation: [agentLogin(CREDENTIALS).password],
     };
     const reconcileWith = (credentials: Credentials): Promise<unknown> => {
       member.server.setCredentials(credentials);

@@ -11,9 +11,9 @@ import {
   type TestMember,
 } from '../../../../../test/support/postgres-fixture.ts';
 import { has } from '../../../../../test/support/requirements.ts';
-import type { CutoverCommand, FollowSourceOptions } from '../../../src/postgres/datadir/follow-source.ts';
+import type { ImportCutoverCommand, ImportStreamingOptions } from '../../../src/postgres/datadir/import-streaming.ts';
 import { findPgDumpDirectory } from '../../../src/postgres/import/logical/dump-programs.ts';
-import { importLogically } from '../../../src/postgres/import/logical/import.ts';
+import { runLogicalImport } from '../../../src/postgres/import/logical/import.ts';
 
 const SHOP = "the shop's";
 const SCHEMA = `SET ROLE app;
@@ -63,14 +63,14 @@ describe.runIf(has('postgresql-15'))('a logical copy into a newer major version'
 
   async function copy(
     { spec }: TestMember,
-    followOptions: FollowSourceOptions | null,
+    followOptions: ImportStreamingOptions | null,
     notes: string[],
     login = { user: 'postgres', password: CREDENTIALS.superuser },
   ): Promise<unknown> {
     const pgDumpDirectory = await findPgDumpDirectory(older.provider.version.major, spec.provider, spec.account);
     const source = { host: '127.0.0.1', port: old.spec.settings.port, database: 'postgres', ...login };
     const { signal } = new AbortController();
-    return await importLogically(spec, source, {
+    return await runLogicalImport(spec, source, {
       pgDumpDirectory,
       followOptions,
       onCopySize: () => undefined,
@@ -82,8 +82,12 @@ describe.runIf(has('postgresql-15'))('a logical copy into a newer major version'
   /** Starts a copy, and resolves once it has begun to follow the source. */
   async function follow(
     member: TestMember,
-  ): Promise<{ wish: CutoverCommand; notes: string[]; ended: Promise<unknown> }> {
-    const state = { wish: 'follow' as CutoverCommand, notes: [] as string[], ended: Promise.resolve<unknown>(null) };
+  ): Promise<{ wish: ImportCutoverCommand; notes: string[]; ended: Promise<unknown> }> {
+    const state = {
+      wish: 'follow' as ImportCutoverCommand,
+      notes: [] as string[],
+      ended: Promise.resolve<unknown>(null),
+    };
     const onCutoverRefused = (why: string): void => {
       state.wish = 'follow';
       state.notes.push(why);

@@ -255,7 +255,7 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
       before.kind === 'replica' && before.walEnd?.lsn,
     );
     // When the replica reconnects under its old name, the waiting commit is acknowledged.
-    await n2.server.follow(upstreamOf(n1, n2, 1), 5000);
+    await n2.server.streamFrom(upstreamOf(n1, n2, 1), 5000);
     expect(await pending).toBe('acknowledged');
     await writer.end();
   });
@@ -295,7 +295,7 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     await n1.server.setSynchronousNames({ kind: 'none' }, 5000);
     await cloneFrom(n1, n3);
     await startReplica(n1, n3, 1);
-    await n2.server.follow(upstreamOf(n1, n2, 1), 5000);
+    await n2.server.streamFrom(upstreamOf(n1, n2, 1), 5000);
     await eventually(async () => (await isStreaming(n2)) && (await isStreaming(n3)), 'both stream');
     // Isolate n3 first, or background WAL from the primary might reach only n3.
     await n3.server.stopReceivingWal(5000);
@@ -315,7 +315,7 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     });
 
     await n2.server.ensureSlot('slot_n3', 20_000);
-    await n3.server.follow(upstreamOf(n2, n3, 5), 5000);
+    await n3.server.streamFrom(upstreamOf(n2, n3, 5), 5000);
     await sql(n2, 'INSERT INTO t VALUES (-5)');
     await eventually(
       async () => (await sql(n3, 'SELECT 1 FROM t WHERE i = -5')).length === 1,
@@ -382,7 +382,7 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     // The rewind also fetched the WAL written in the meantime, so n1 becomes consistent without an upstream.
     await n1.server.start({ role: 'replica', upstream: null });
     await n1.server.waitUntilReady(60_000);
-    await n1.server.follow(upstreamOf(n2, n1, 5), 5000);
+    await n1.server.streamFrom(upstreamOf(n2, n1, 5), 5000);
     await eventually(() => isStreaming(n1), 'n1 streams');
     await eventually(async () => (await sql(n1, 'SELECT 1 FROM t WHERE i = -6')).length === 1, 'n1 has the new rows');
     expect(await sql(n1, 'SELECT 1 FROM t WHERE i = -7')).toEqual([]);

@@ -38,12 +38,12 @@ describe('limits of the proxy', () => {
       await WireClient.login(port, 'postgres', CREDENTIALS.superuser),
       await WireClient.login(port, 'postgres', CREDENTIALS.superuser),
     ];
-    writing.send(frontend.query('begin'), frontend.query('create table drained (i int)'));
+    writing.send(frontend.encodeQuery('begin'), frontend.encodeQuery('create table drained (i int)'));
     await writing.untilReady(2);
     const drained = stopping.drain(3_600_000);
     expect(await fatalErrorCode(idle)).toBe('57P01');
     await expect(WireClient.login(port, 'postgres', CREDENTIALS.superuser)).rejects.toThrow();
-    writing.send(frontend.query('commit'));
+    writing.send(frontend.encodeQuery('commit'));
     await writing.untilReady(1);
     expect(await fatalErrorCode(writing)).toBe('57P01');
     await drained;
@@ -58,7 +58,7 @@ describe('limits of the proxy', () => {
   test('an idle transaction is terminated and its locks are released', async () => {
     await sql(fixture.primary, 'CREATE TABLE locked (i int)');
     const c = await login(await startExtraProxy(fixture, { idleInTransactionTimeoutMs: 300 }));
-    c.send(frontend.query('begin'), frontend.query('lock table locked'));
+    c.send(frontend.encodeQuery('begin'), frontend.encodeQuery('lock table locked'));
     await c.untilReady(2);
     expect(await fatalErrorCode(c)).toBe('25P03');
     await sql(fixture.primary, "SET lock_timeout = '20s'; LOCK TABLE locked");
@@ -67,11 +67,11 @@ describe('limits of the proxy', () => {
   test('a statement that takes too long is cancelled, and the session continues', async () => {
     const withTimeout = await startExtraProxy(fixture, { queryTimeoutMs: 500 });
     const c = await login(withTimeout);
-    c.send(frontend.query('select pg_sleep(60)'));
+    c.send(frontend.encodeQuery('select pg_sleep(60)'));
     const error = (await c.untilReady()).find(m => m.type === 'E');
     expect(error && readErrorFields(error.frame).code).toBe('57014');
     await withTimeout.proxy.reload(testProxyOptions({}));
-    c.send(frontend.query('select 1'));
+    c.send(frontend.encodeQuery('select 1'));
     expect((await c.untilReady()).map(m => m.type).join('')).toBe('TDCZ');
     await c.end();
   });

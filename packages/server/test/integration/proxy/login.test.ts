@@ -1,7 +1,14 @@
 import { once } from 'node:events';
 import { readFileSync } from 'node:fs';
 import { connect } from 'node:net';
-import { backend, frontend, GSSENC_REQUEST, readErrorFields, SSL_REQUEST, startupMessage } from '@understudy/wire';
+import {
+  backend,
+  encodeStartupMessage,
+  frontend,
+  GSSENC_REQUEST,
+  readErrorFields,
+  SSL_REQUEST,
+} from '@understudy/wire';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { CREDENTIALS, eventually, sql } from '../../../../../test/support/postgres-fixture.ts';
@@ -142,21 +149,21 @@ describe('logging in through the proxy', () => {
     expect(String((await once(socket, 'data'))[0])).toBe('N');
     socket.write(SSL_REQUEST);
     expect(String((await once(socket, 'data'))[0])).toBe('N');
-    socket.write(startupMessage(new Map([['user', 'postgres']])));
+    socket.write(encodeStartupMessage(new Map([['user', 'postgres']])));
     expect((await once(socket, 'data'))[0][0]).toBe(0x52);
     socket.destroy();
   });
 
   test('trap 36: bytes pipelined behind an SSLRequest are rejected', async () => {
     const c = await WireClient.raw(fixture.port);
-    c.send(SSL_REQUEST, startupMessage(new Map([['user', 'postgres']])));
+    c.send(SSL_REQUEST, encodeStartupMessage(new Map([['user', 'postgres']])));
     const { type, frame } = await c.next();
     expect([type, readErrorFields(frame).code]).toEqual(['E', '08P01']);
   });
 
   test.each([
     ['protocol 2', Buffer.from([0, 0, 0, 9, 0, 2, 0, 0, 0])],
-    ['no user', startupMessage(new Map([['database', 'postgres']]))],
+    ['no user', encodeStartupMessage(new Map([['database', 'postgres']]))],
   ])('%s: a clear error and a closed connection', async (_name, bytes) => {
     const c = await WireClient.raw(fixture.port);
     c.send(bytes);
@@ -179,7 +186,7 @@ describe('logging in through the proxy', () => {
     const { port } = await startExtraProxy(fixture, { loginTimeoutMs: 300 });
     const silent = await WireClient.raw(port);
     const half = await WireClient.raw(port);
-    half.send(startupMessage(new Map([['user', 'postgres']])).subarray(0, 10));
+    half.send(encodeStartupMessage(new Map([['user', 'postgres']])).subarray(0, 10));
     await expect(silent.next()).rejects.toThrow('closed');
     await expect(half.next()).rejects.toThrow('closed');
   });
@@ -187,7 +194,7 @@ describe('logging in through the proxy', () => {
   test('trap 35: protocol versions and options are negotiated', async () => {
     const c = await WireClient.raw(fixture.port);
     c.send(
-      startupMessage(
+      encodeStartupMessage(
         new Map([
           ['user', 'postgres'],
           ['_pq_.grease', '1'],
@@ -224,7 +231,7 @@ describe('logging in through the proxy', () => {
 
   test('trap 40: replication connections reach the primary', async () => {
     const c = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser, { replication: 'database' });
-    c.send(frontend.query('IDENTIFY_SYSTEM'));
+    c.send(frontend.encodeQuery('IDENTIFY_SYSTEM'));
     const row = (await c.untilReady()).find(m => m.type === 'D');
     expect(row && backend.readDataRow(row.frame)[3]).toBe('postgres');
     await c.end();

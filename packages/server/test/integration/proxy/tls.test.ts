@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { connect as connectTls, type TLSSocket } from 'node:tls';
 import { promisify } from 'node:util';
-import { cancelRequest, readErrorFields, startupMessage } from '@understudy/wire';
+import { encodeCancelRequest, encodeStartupMessage, readErrorFields } from '@understudy/wire';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { CREDENTIALS } from '../../../../../test/support/postgres-fixture.ts';
 import { connectClient, type ProxyFixture, startProxyFixture } from '../../../../../test/support/proxy-fixture.ts';
@@ -87,7 +87,7 @@ describe('TLS at the proxy', () => {
     });
     await once(named, 'secureConnect');
     expect(named.getProtocol()).toBe(version);
-    named.write(startupMessage(new Map([['user', 'postgres']])));
+    named.write(encodeStartupMessage(new Map([['user', 'postgres']])));
     expect((await once(named, 'data'))[0][0]).toBe(0x52);
     named.destroy();
     const unnamed = connectTls({ host: 'localhost', port: fixture.port, ca: authority.cert, ...versions });
@@ -176,11 +176,11 @@ describe('mutual TLS at the proxy', () => {
 
   test('a connection without TLS may only send a cancel request', async () => {
     const c = await WireClient.raw(fixture.port);
-    c.send(startupMessage(new Map([['user', 'postgres']])));
+    c.send(encodeStartupMessage(new Map([['user', 'postgres']])));
     const { type, frame } = await c.next();
     expect([type, readErrorFields(frame).code]).toEqual(['E', '28000']);
     const canceller = await WireClient.raw(fixture.port);
-    canceller.send(cancelRequest({ processId: 1, secret: Buffer.alloc(4) }));
+    canceller.send(encodeCancelRequest({ processId: 1, secret: Buffer.alloc(4) }));
     await expect(canceller.next()).rejects.toThrow('closed');
   });
 });

@@ -106,8 +106,8 @@ describe.runIf(has('etcd'))('the etcd store', () => {
     useNewPrefix();
     const [a, b] = [await open(), await open()];
     const received: unknown[] = [];
-    b.watchNotices(({ topic, from, content }) => received.push([topic, from, content]));
-    await a.publishNotice('routers', 'p1', { clients: 1 });
+    b.watchTopicMessages(({ topic, from, content }) => received.push([topic, from, content]));
+    await a.publishTopicMessage('routers', 'p1', { clients: 1 });
     for (let i = 0; i < 50; i++) a.broadcast('n1', i);
     await until(() => received.length === 51, 'all published changes');
     expect(received).toEqual([
@@ -115,7 +115,7 @@ describe.runIf(has('etcd'))('the etcd store', () => {
       ...Array.from({ length: 50 }, (_, i) => ['news', 'n1', i]),
     ]);
     const late: unknown[] = [];
-    (await open()).watchNotices(({ topic, from, content }) => late.push([topic, from, content]));
+    (await open()).watchTopicMessages(({ topic, from, content }) => late.push([topic, from, content]));
     expect(late).toEqual([['routers', 'p1', { clients: 1 }]]);
     await a.close();
     await until(() => received.length === 52, 'the end of the process');
@@ -172,12 +172,12 @@ describe.runIf(has('etcd'))('the etcd store', () => {
     const a = await open({ endpoints: [etcd.endpoints[1]!] });
     const b = await open({ endpoints: [etcd.endpoints[0]!] });
     const received: unknown[] = [];
-    b.watchNotices(({ topic, from, content }) => received.push([topic, from, content]));
+    b.watchTopicMessages(({ topic, from, content }) => received.push([topic, from, content]));
     await killFirstNode();
     // etcd sends up to a thousand revisions in one response to a watch that is catching up.
-    for (let i = 0; i < 40; i++) await a.publishNotice('load', 'p1', `${i}`.padEnd(300_000, '.'));
+    for (let i = 0; i < 40; i++) await a.publishTopicMessage('load', 'p1', `${i}`.padEnd(300_000, '.'));
     a.broadcast('n1', 'the last event');
-    await a.publishNotice('routers', 'p1', 'now');
+    await a.publishTopicMessage('routers', 'p1', 'now');
     etcd.startNode(0);
     await etcd.waitUntilHealthy();
     await until(() => received.some(each => JSON.stringify(each) === '["routers","p1","now"]'), 'the current state');

@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest';
 import { parseSystemdService } from '../../../src/agent/actions/release-check.ts';
-import { renderUnmanagedAutoConf } from '../../../src/postgres/config/auto-conf.ts';
+import { renderAutoConfForUnmanagedServer } from '../../../src/postgres/config/auto-conf.ts';
 import { withManagedBlock, withoutManagedBlock } from '../../../src/postgres/config/managed-block.ts';
 import {
   DEFAULT_SETTINGS,
@@ -9,7 +9,7 @@ import {
   renderUnderstudyConf,
 } from '../../../src/postgres/config/settings.ts';
 import { managedHbaLines } from '../../../src/postgres/config/settings-files.ts';
-import { removeManagedIncludes } from '../../../src/postgres/instance/release.ts';
+import { removeManagedIncludes } from '../../../src/postgres/instance/unmanage.ts';
 
 test('a managed block can be added, replaced, and removed without a trace', () => {
   for (const text of ['', 'port = 5432\n', 'port = 5432', '# a\n\n\nb\n']) {
@@ -31,11 +31,15 @@ test('a released server keeps its running settings and gets its original ones ba
     ['max_wal_senders', '32'],
     ['primary_conninfo', "host='new' password='it''s'"],
   ]);
-  expect(renderUnmanagedAutoConf(now, before, settings)).toBe(
+  expect(renderAutoConfForUnmanagedServer(now, before, settings)).toBe(
     "# written by ALTER SYSTEM\nwork_mem = '9MB'\nwal_keep_size = '1GB'\nmax_wal_senders = '32'\nprimary_conninfo = 'host=''new'' password=''it''''s'''\n",
   );
-  const again = renderUnmanagedAutoConf(renderUnmanagedAutoConf(now, before, settings), before, settings);
-  expect(again).toBe(renderUnmanagedAutoConf(now, before, settings));
+  const again = renderAutoConfForUnmanagedServer(
+    renderAutoConfForUnmanagedServer(now, before, settings),
+    before,
+    settings,
+  );
+  expect(again).toBe(renderAutoConfForUnmanagedServer(now, before, settings));
 });
 
 test('an adopted server keeps its listen addresses, its higher limits and its own defaults', () => {

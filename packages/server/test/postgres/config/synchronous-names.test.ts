@@ -1,6 +1,6 @@
 import { describe, expect, test } from 'vitest';
 import {
-  haveWalSendersReloaded,
+  haveWalSendersLoadedStandbyNames,
   parseSynchronousStandbyNames,
   renderSynchronousStandbyNames,
 } from '../../../src/postgres/config/synchronous-names.ts';
@@ -37,14 +37,14 @@ describe('haveWalSendersReloaded', () => {
 
   test('requires every streaming walsender to have loaded the names', () => {
     const names = 'ANY 1 (n2_t7)';
-    expect(haveWalSendersReloaded(names, [sender('n2_t7', 1), sender('n3_t6', 0)])).toBe(true);
-    expect(haveWalSendersReloaded(names, [sender('n2_t7', 0)])).toBe(false);
-    expect(haveWalSendersReloaded(names, [sender('n3_t6', 1)])).toBe(false);
-    expect(haveWalSendersReloaded(names, [sender('understudy_clone', 1, 'backup')])).toBe(true);
-    expect(haveWalSendersReloaded('', [sender('n2_t7', 1)])).toBe(false);
+    expect(haveWalSendersLoadedStandbyNames(names, [sender('n2_t7', 1), sender('n3_t6', 0)])).toBe(true);
+    expect(haveWalSendersLoadedStandbyNames(names, [sender('n2_t7', 0)])).toBe(false);
+    expect(haveWalSendersLoadedStandbyNames(names, [sender('n3_t6', 1)])).toBe(false);
+    expect(haveWalSendersLoadedStandbyNames(names, [sender('understudy_clone', 1, 'backup')])).toBe(true);
+    expect(haveWalSendersLoadedStandbyNames('', [sender('n2_t7', 1)])).toBe(false);
   });
 
   test('is false for a value that Understudy did not write', () => {
-    expect(haveWalSendersReloaded('*', [])).toBe(false);
+    expect(haveWalSendersLoadedStandbyNames('*', [])).toBe(false);
   });
 });

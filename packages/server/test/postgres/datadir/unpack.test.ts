@@ -4,7 +4,7 @@ import { join } from 'node:path';
 import { Readable } from 'node:stream';
 import { pack } from 'tar-stream';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
-import { unpackStream } from '../../../src/postgres/datadir/unpack.ts';
+import { unpackArchiveStream } from '../../../src/postgres/datadir/unpack.ts';
 
 describe('unpacking a tar stream', () => {
   let directory: string;
@@ -24,7 +24,7 @@ describe('unpacking a tar stream', () => {
   };
 
   it('unpacks every file', async () => {
-    const digests = await unpackStream(Readable.from(await files('a', 'b')), directory, null);
+    const digests = await unpackArchiveStream(Readable.from(await files('a', 'b')), directory, null);
     expect([...digests].map(([name, { size }]) => [name, size])).toEqual([
       ['a', 100_000],
       ['b', 100_000],
@@ -36,12 +36,14 @@ describe('unpacking a tar stream', () => {
       yield (await files('c'))[0]!;
       throw new Error('the line was cut');
     };
-    await expect(unpackStream(Readable.from(cut()), directory, null)).rejects.toThrow('the line was cut');
+    await expect(unpackArchiveStream(Readable.from(cut()), directory, null)).rejects.toThrow('the line was cut');
   });
 
   it('rejects with the error of a failed write', async () => {
     writeFileSync(join(directory, 'file'), '');
-    await expect(unpackStream(Readable.from(await files('d', 'file/e', 'f')), directory, null)).rejects.toMatchObject({
+    await expect(
+      unpackArchiveStream(Readable.from(await files('d', 'file/e', 'f')), directory, null),
+    ).rejects.toMatchObject({
       code: 'ENOTDIR',
     });
   });

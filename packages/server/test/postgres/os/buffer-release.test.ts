@@ -1,14 +1,14 @@
 import { expect, it } from 'vitest';
-import { BufferReleaser, freeBuffer, markBufferFreeable } from '../../../src/postgres/os/buffer-release.ts';
+import { ConsumedBufferTracker, freeBuffer, markBufferFreeable } from '../../../src/postgres/os/buffer-release.ts';
 
 const BYTES = 1024 * 1024;
 
 it('frees only disposable buffers that the reader has moved past', () => {
   const parts = [markBufferFreeable(Buffer.alloc(BYTES)), Buffer.alloc(BYTES), markBufferFreeable(Buffer.alloc(BYTES))];
-  const spent = new BufferReleaser();
+  const spent = new ConsumedBufferTracker();
   for (const part of parts) for (const half of [part.subarray(0, 100), part.subarray(100)]) spent.advanceTo(half);
   expect(parts.map(({ length }) => length)).toEqual([BYTES, BYTES, BYTES]);
-  spent.releaseConsumed();
+  spent.freeConsumed();
   expect(parts.map(({ length }) => length)).toEqual([0, BYTES, BYTES]);
 });
 

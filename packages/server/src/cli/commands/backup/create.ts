@@ -5,7 +5,7 @@ import { EXIT_CODES, type ExitCode, formatBytes, UnderstudyError } from '@unders
 import { toBackupError } from '../../../cluster-dir/user-errors.ts';
 import { takeBackup } from '../../../postgres/index.ts';
 import { printPlan } from '../../client/run-operation.ts';
-import { connectToApi, resolveServerTls } from '../../client/target.ts';
+import { connectToApi, resolvePostgresTlsOptions } from '../../client/target.ts';
 import type { CommandContext } from '../../context/command-context.ts';
 import { type BackupCommandOptions, DEFAULT_BACKUP_DIRECTORY } from './options.ts';
 
@@ -30,7 +30,7 @@ export async function run(context: CommandContext, options: BackupCreateOptions)
     return printPlan(context, options, { allowed: true, member: status.primary, steps, refusal: null });
   }
   if (!options.json) context.terminal.err(`Copying ${status.primary ?? 'the primary'}…\n`);
-  const tls = await resolveServerTls(context, options, 'backup');
+  const tls = await resolvePostgresTlsOptions(context, options, 'backup');
   const endpoint = {
     host: url.hostname.replaceAll(/[[\]]/g, ''),
     port: Number(url.port),

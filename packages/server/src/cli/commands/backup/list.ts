@@ -12,20 +12,20 @@ interface ListedBackup extends BackupInfo {
 }
 
 export async function run(context: CommandContext, options: BackupCommandOptions): Promise<ExitCode> {
-  const parent = resolve(context.cwd, options.into ?? DEFAULT_BACKUP_DIRECTORY);
-  const backups = (await findBackups(parent)).toSorted((a, b) => a.takenAtMs - b.takenAtMs);
+  const backupsDirectory = resolve(context.cwd, options.into ?? DEFAULT_BACKUP_DIRECTORY);
+  const backups = (await findBackups(backupsDirectory)).toSorted((a, b) => a.takenAtMs - b.takenAtMs);
   if (options.json) context.terminal.out(`${JSON.stringify({ backups })}\n`);
   else if (backups.length === 0)
-    context.terminal.err(`There is no backup in ${parent}. \`understudy backup create\` creates one.\n`);
+    context.terminal.err(`There is no backup in ${backupsDirectory}. \`understudy backup create\` creates one.\n`);
   else context.terminal.out(backups.map(formatBackupLine).join(''));
   return EXIT_CODES.ok;
 }
 
-async function findBackups(parent: string): Promise<readonly ListedBackup[]> {
-  if (!existsSync(parent)) return [];
-  const subdirectories = readdirSync(parent, { withFileTypes: true }).filter(entry => entry.isDirectory());
+async function findBackups(backupsDirectory: string): Promise<readonly ListedBackup[]> {
+  if (!existsSync(backupsDirectory)) return [];
+  const subdirectories = readdirSync(backupsDirectory, { withFileTypes: true }).filter(entry => entry.isDirectory());
   const pendingReads = subdirectories.map(async ({ name }) => {
-    const directory = join(parent, name);
+    const directory = join(backupsDirectory, name);
     return await readBackupInfo(directory).then(
       metadata => ({ directory, ...metadata }),
       () => null,

@@ -3,9 +3,9 @@
 import type { ExitCode } from '@understudy/core/cluster';
 import { planMachineJoin } from '../../../machine/join.ts';
 import type { CommandContext } from '../../context/command-context.ts';
-import { loadMachine, type MachineCommandOptions, runSteps } from './steps.ts';
+import { loadMachineConfig, type MachineCommandOptions, runSteps } from './steps.ts';
 
 export async function run(context: CommandContext, options: MachineCommandOptions): Promise<ExitCode> {
-  const { steps, operatorNotes } = await planMachineJoin(loadMachine(context, options), false);
+  const { steps, operatorNotes } = await planMachineJoin(loadMachineConfig(context, options), false);
   return await runSteps(context, options, steps, operatorNotes);
 }

@@ -11,12 +11,12 @@ import { planMachineLeave, type RemoveMemberCallback } from '../../../machine/le
 import { loadServiceSettings } from '../../../settings/service.ts';
 import { ApiClient } from '../../client/api-client.ts';
 import type { CommandContext } from '../../context/command-context.ts';
-import { loadMachine, type MachineCommandOptions, requireConfirmation, runSteps } from './steps.ts';
+import { loadMachineConfig, type MachineCommandOptions, requireConfirmation, runSteps } from './steps.ts';
 
 const OPERATION_TIMEOUT_MS = 60_000;
 
 export async function run(context: CommandContext, options: MachineCommandOptions): Promise<ExitCode> {
-  const machine = loadMachine(context, options);
+  const machine = loadMachineConfig(context, options);
   const steps = await planMachineLeave(machine, await planMemberRemoval(context, machine));
   if (steps.length > 0)
     await requireConfirmation(
@@ -28,7 +28,11 @@ export async function run(context: CommandContext, options: MachineCommandOption
   return await runSteps(context, options, steps);
 }
 
-/** Returns a function that removes this machine's member from the cluster. Returns null if the machine has no member, or if the member was already removed. The function prefers the API of another running member, because the local member's service exits during the removal. */
+/**
+ * Returns a function that removes this machine's member from the cluster. Returns null if the machine has no member, or
+ * if the member was already removed. The function prefers the API of another running member, because the local member's
+ * service exits during the removal.
+ */
 async function planMemberRemoval(
   { env }: CommandContext,
   { directory, components, tls }: MachineConfig,
@@ -42,7 +46,8 @@ async function planMemberRemoval(
       token,
       tls.ca,
     );
-  // Removing a member deletes its directory. If the directory is missing, the member was already removed, and its API can no longer be queried.
+  // Removing a member deletes its directory. If the directory is missing, the member was already removed, and its API
+  // can no longer be queried.
   if (!existsSync(memberDirectory(clusterPaths(settings.data), name))) return null;
   const { members } = await apiAt(settings.host).status();
   if (!members.some(({ id }) => id === name)) return null;

@@ -1,4 +1,5 @@
-// `understudy machine recover`: restores the cluster state after etcd has lost its data. The state is taken from the copy that this machine's member keeps on disk.
+// `understudy machine recover`: restores the cluster state after etcd has lost its data. The state is taken from the
+// copy that this machine's member keeps on disk.
 
 import { join } from 'node:path';
 import { type ExitCode, UnderstudyError } from '@understudy/core/cluster';
@@ -10,7 +11,7 @@ import { EtcdError } from '../../../store/etcd/gateway.ts';
 import { EtcdStore } from '../../../store/etcd/store.ts';
 import { sleep } from '../../../waiting.ts';
 import type { CommandContext } from '../../context/command-context.ts';
-import { loadMachine, type MachineCommandOptions, runSteps } from './steps.ts';
+import { loadMachineConfig, type MachineCommandOptions, runSteps } from './steps.ts';
 
 /** How long to retry connecting to etcd. This allows a newly started etcd cluster to elect a leader. */
 const ETCD_TIMEOUT_MS = 30_000;
@@ -18,7 +19,7 @@ const RETRY_MS = 250;
 
 /** Writes the saved state into an empty etcd. An etcd that already has a state is not changed. */
 export async function run(context: CommandContext, options: MachineCommandOptions): Promise<ExitCode> {
-  const { directory } = loadMachine(context, options);
+  const { directory } = loadMachineConfig(context, options);
   const { name, etcd, settings } = loadServiceSettings(directory, join(directory, 'member.yaml'), context.env);
   if (await checkOrInitializeState(etcd, null))
     return await runSteps(context, options, [], ['etcd already has the state of the cluster.']);
@@ -33,14 +34,17 @@ export async function run(context: CommandContext, options: MachineCommandOption
   return await runSteps(context, options, [step], savedState.standby ? [] : [nextStepsNote]);
 }
 
-/** Returns true if etcd holds a cluster state. If etcd is empty and `createInitialState` is given, first writes the state which that function returns. Throws `store-unreachable`. */
+/**
+ * Returns true if etcd holds a cluster state. If etcd is empty and `createInitialState` is given, first writes the
+ * state which that function returns. Throws `store-unreachable`.
+ */
 async function checkOrInitializeState(
   etcd: ServiceSettings['etcd'],
-  initial: Parameters<typeof EtcdStore.open>[1],
+  createInitialState: Parameters<typeof EtcdStore.open>[1],
 ): Promise<boolean> {
   for (const deadlineMs = performance.now() + ETCD_TIMEOUT_MS; ; await sleep(RETRY_MS)) {
     try {
-      const store = await EtcdStore.open(etcd, initial);
+      const store = await EtcdStore.open(etcd, createInitialState);
       await store?.close();
       return store !== null;
     } catch (error) {

@@ -1,12 +1,13 @@
-// `understudy machine replace`: adds this machine to its cluster in place of a permanently lost machine. This machine takes over the lost machine's member name and etcd node name.
+// `understudy machine replace`: adds this machine to its cluster in place of a permanently lost machine. This machine
+// takes over the lost machine's member name and etcd node name.
 
 import type { ExitCode } from '@understudy/core/cluster';
 import { planMachineJoin } from '../../../machine/join.ts';
 import type { CommandContext } from '../../context/command-context.ts';
-import { loadMachine, type MachineCommandOptions, requireConfirmation, runSteps } from './steps.ts';
+import { loadMachineConfig, type MachineCommandOptions, requireConfirmation, runSteps } from './steps.ts';
 
 export async function run(context: CommandContext, options: MachineCommandOptions): Promise<ExitCode> {
-  const { steps, operatorNotes } = await planMachineJoin(loadMachine(context, options), true);
+  const { steps, operatorNotes } = await planMachineJoin(loadMachineConfig(context, options), true);
   const question = 'The machine that had these names must never be started again as it was. Go on?';
   if (steps.length > 0) await requireConfirmation(context, options, '`understudy machine replace`', question);
   return await runSteps(context, options, steps, operatorNotes);

@@ -4,7 +4,7 @@ import { EXIT_CODES, type ExitCode, formatBytes } from '@understudy/core/cluster
 import { type EtcdNodeStatus, fetchEtcdNodeStatus } from '../../../store/etcd/nodes.ts';
 import type { CommandContext } from '../../context/command-context.ts';
 import { formatTable, type TableColumn } from '../../output/table.ts';
-import { loadMachine, type MachineCommandOptions } from './steps.ts';
+import { loadMachineConfig, type MachineCommandOptions } from './steps.ts';
 
 const COLUMNS: readonly TableColumn<EtcdNodeStatus>[] = [
   { title: 'NODE', align: 'left', dropPriority: 0, cell: ({ name }) => name },
@@ -27,7 +27,7 @@ const COLUMNS: readonly TableColumn<EtcdNodeStatus>[] = [
 
 /** Exits with 3 if a node has a problem or an alarm, and with 4 if etcd has no leader. */
 export async function run(context: CommandContext, options: MachineCommandOptions): Promise<ExitCode> {
-  const { etcdEndpoints, tls } = loadMachine(context, options);
+  const { etcdEndpoints, tls } = loadMachineConfig(context, options);
   const nodes = await fetchEtcdNodeStatus(etcdEndpoints, tls);
   const { terminal } = context;
   terminal.out(

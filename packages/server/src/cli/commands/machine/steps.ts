@@ -13,7 +13,7 @@ export interface MachineCommandOptions extends CommonCliOptions {
 }
 
 /** Reads this machine's configuration from the --files directory. Throws `no-machine-files` or `bad-config`. */
-export function loadMachine(context: CommandContext, { files }: MachineCommandOptions): MachineConfig {
+export function loadMachineConfig(context: CommandContext, { files }: MachineCommandOptions): MachineConfig {
   return readMachineConfig(resolve(context.cwd, files));
 }
 

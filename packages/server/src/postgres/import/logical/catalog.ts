@@ -6,7 +6,10 @@ import { AGENT_DATABASE } from '../../client/credentials.ts';
 
 const QUERY_TIMEOUT_MS = 60_000;
 
-/** Runs statements one at a time in an ordinary session, and returns the rows of the last statement. If a signal is given, there is no timeout. Throws the same errors as withConnection. */
+/**
+ * Runs statements one at a time in an ordinary session, and returns the rows of the last statement. If a signal is
+ * given, there is no timeout. Throws the same errors as withConnection.
+ */
 export async function runStatements(
   endpoint: Endpoint,
   statements: readonly string[],
@@ -46,7 +49,12 @@ export const USER_DATABASES_SQL: string = `SELECT datname FROM pg_database WHERE
 const USER_TABLES_FROM = `pg_class c WHERE c.oid >= 16384 AND relkind = 'r' AND relpersistence <> 't'
   AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e')`;
 
-/** Lists user tables with `name`, `bytes`, `hidden` (true if the current role cannot see all rows) and `followed` (true if the table can be published for logical replication). A table without a replica identity must not be published, because the application's UPDATEs on it would then fail. From PostgreSQL 18 on, the same is true if the identity contains a generated column (CheckCmdReplicaIdentity in execReplication.c). */
+/**
+ * Lists user tables with `name`, `bytes`, `hidden` (true if the current role cannot see all rows) and `followed` (true
+ * if the table can be published for logical replication). A table without a replica identity must not be published,
+ * because the application's UPDATEs on it would then fail. From PostgreSQL 18 on, the same is true if the identity
+ * contains a generated column (CheckCmdReplicaIdentity in execReplication.c).
+ */
 export const USER_TABLES_SQL: string = `SELECT c.oid::regclass::text AS name, pg_table_size(c.oid) AS bytes,
   row_security_active(c.oid) OR NOT has_table_privilege(c.oid, 'SELECT') AS hidden, relpersistence = 'p' AND EXISTS (
     SELECT FROM pg_index WHERE indrelid = c.oid AND indimmediate AND indisvalid
@@ -54,7 +62,10 @@ export const USER_TABLES_SQL: string = `SELECT c.oid::regclass::text AS name, pg
       AND NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attgenerated <> '' AND (relreplident = 'f' OR attnum = ANY (indkey)))
   ) AS followed FROM ${USER_TABLES_FROM} ORDER BY 2 DESC, 1`;
 
-/** Computes a hash of the catalog rows of all user columns. The hash also detects DDL that changes the data but leaves the schema the same, such as dropping and recreating a table, or ALTER COLUMN … TYPE … USING. */
+/**
+ * Computes a hash of the catalog rows of all user columns. The hash also detects DDL that changes the data but leaves
+ * the schema the same, such as dropping and recreating a table, or ALTER COLUMN … TYPE … USING.
+ */
 export const COLUMNS_DIGEST_SQL: string = `SELECT sha256(convert_to(string_agg(concat_ws(' ', attrelid, attnum, xmin), ',' ORDER BY attrelid, attnum), 'UTF8'))
   FROM pg_attribute WHERE attnum > 0 AND attrelid IN (SELECT c.oid FROM ${USER_TABLES_FROM})`;
 
@@ -62,12 +73,14 @@ export const POPULATED_MATVIEWS_SQL =
   "SELECT oid::regclass::text FROM pg_class WHERE relkind = 'm' AND relispopulated ORDER BY oid";
 
 /**
- * Returns a query that lists the constraints that would block the import. Each row has a `drop` statement, and an `add` statement to restore the constraint later. There are two kinds:
+ * Returns a query that lists the constraints that would block the import. Each row has a `drop` statement, and an `add`
+ * statement to restore the constraint later. There are two kinds:
  *
  * 1. NOT VALID constraints, which existing rows may violate.
- * 2. Foreign keys of `deferredTables`, the tables that stay empty until they are copied at the cutover. These keys would make a replicated TRUNCATE of the referenced table fail.
+ * 2. Foreign keys of `deferredTables`, the tables that stay empty until they are copied at the cutover. These keys
+ *    would make a replicated TRUNCATE of the referenced table fail.
  */
-export function blockingConstraintsSql(deferredTables: readonly string[]): string {
+export function importBlockingConstraintsSql(deferredTables: readonly string[]): string {
   return `SELECT format('ALTER %s %s DROP CONSTRAINT %I', kind, name, conname) AS drop,
       format('ALTER %s %s ADD CONSTRAINT %I %s; COMMENT ON CONSTRAINT %3$I ON %5$s %2$s IS %6$L', kind, name, conname, pg_get_constraintdef(oid), nullif(kind, 'TABLE'), obj_description(oid, 'pg_constraint')) AS add
     FROM pg_constraint, LATERAL (SELECT 'TABLE', conrelid::regclass::text WHERE conrelid <> 0 UNION SELECT 'DOMAIN', contypid::regtype::text WHERE contypid <> 0) owner (kind, name)

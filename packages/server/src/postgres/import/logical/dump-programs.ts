@@ -7,7 +7,7 @@ import { Readable } from 'node:stream';
 import type { Endpoint } from '../../client/connection.ts';
 import { type Conninfo, formatConninfo } from '../../client/conninfo.ts';
 import { DEFAULT_SUPERUSER } from '../../client/credentials.ts';
-import { sourceTlsConninfo } from '../../config/settings.ts';
+import { sourceClusterTlsConninfo } from '../../config/settings.ts';
 import { ensureCondaBinaries, findCondaInstaller } from '../../install/conda.ts';
 import { detectPostgresVersion, type PostgresProvider } from '../../install/provider.ts';
 import type { Account } from '../../os/account.ts';
@@ -16,7 +16,10 @@ import { PostgresError } from '../../os/errors.ts';
 
 const OUTPUT_TAIL_CHARS = 4000;
 
-/** Returns a directory with a pg_dump that is new enough to read the source server, but not newer than this cluster's PostgreSQL. Throws `binaries-not-found`. */
+/**
+ * Returns a directory with a pg_dump that is new enough to read the source server, but not newer than this cluster's
+ * PostgreSQL. Throws `binaries-not-found`.
+ */
 export async function findPgDumpDirectory(
   sourceMajor: number,
   { binDirectory, version }: PostgresProvider,
@@ -52,7 +55,7 @@ export function buildImportConninfo(
     connect_timeout: '30',
     keepalives_idle: '30',
     options: ['statement_timeout=0', 'role=none', ...settings].map(setting => `-c ${setting}`).join(' '),
-    ...(tls && 'mode' in tls ? sourceTlsConninfo(tls) : {}),
+    ...(tls && 'mode' in tls ? sourceClusterTlsConninfo(tls) : {}),
   };
 }
 
@@ -61,7 +64,10 @@ const RESTORE_SETTINGS = ['session_replication_role=replica', 'default_transacti
 
 const PSQL_ARGS = ['-X', '-q', '-v', 'ON_ERROR_STOP=1'];
 
-/** Runs pg_dump, pg_dumpall and psql. If a program fails, the methods throw `clone-failed` with its error output. If the signal is aborted, they throw the signal's reason. */
+/**
+ * Runs pg_dump, pg_dumpall and psql. If a program fails, the methods throw `clone-failed` with its error output. If the
+ * signal is aborted, they throw the signal's reason.
+ */
 export class DumpPrograms {
   readonly #directory: string;
   readonly #signal: AbortSignal | undefined;

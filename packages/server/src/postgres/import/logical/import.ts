@@ -1,4 +1,6 @@
-// Logical import: fills a new cluster from an external server (the "source") by dump and restore, and can keep the cluster up to date by logical replication until the cutover. Logical import is used across major versions, and for hosted servers that allow no base backup.
+// Logical import: fills a new cluster from an external server (the "source") by dump and restore, and can keep the
+// cluster up to date by logical replication until the cutover. Logical import is used across major versions, and for
+// hosted servers that allow no base backup.
 
 import { createHash } from 'node:crypto';
 import { hostname } from 'node:os';
@@ -7,7 +9,7 @@ import type { Endpoint } from '../../client/connection.ts';
 import { AGENT_DATABASE } from '../../client/credentials.ts';
 import { passfilePath, removePassfiles, writePassfile } from '../../config/passfile.ts';
 import type { ServerSpec } from '../../config/spec.ts';
-import { type FollowSourceOptions, shutDownPostmaster } from '../../datadir/follow-source.ts';
+import { type ImportStreamingOptions, shutDownPostmaster } from '../../datadir/import-streaming.ts';
 import { initializeDataDirectory } from '../../datadir/initdb.ts';
 import { removeMemberDirectory } from '../../instance/fence.ts';
 import { readLogTail } from '../../instance/log-file.ts';
@@ -17,9 +19,9 @@ import { syncTree } from '../../os/files.ts';
 import { pollUntil } from '../../os/wait.ts';
 import { queryColumn, runStatements, USER_DATABASES_SQL } from './catalog.ts';
 import { DumpPrograms } from './dump-programs.ts';
-import { countClientSessions, followUntilCutover, waitForInitialSync } from './follow.ts';
-import { canReadPasswords, dumpRoles, isSameDump } from './roles.ts';
-import { changedDuringImportError, DatabaseSubscription } from './subscription.ts';
+import { areDumpsEquivalent, canReadPasswords, dumpRoles } from './roles.ts';
+import { createChangedDuringImportError, DatabaseSubscription } from './subscription.ts';
+import { countClientSessions, replicateUntilCutover, waitForInitialSync } from './sync-monitor.ts';
 
 const START_TIMEOUT_MS = 120_000;
 const PROGRESS_INTERVAL_MS = 2000;
@@ -28,8 +30,11 @@ const MAX_LISTED_TABLES = 10;
 interface LogicalImportOptions {
   /** The directory that contains pg_dump, as returned by findPgDumpDirectory. */
   readonly pgDumpDirectory: string;
-  /** Options for replicating from the source until the cutover. If null, there is no replication, and each database is copied as of the start of its dump. */
-  readonly followOptions: FollowSourceOptions | null;
+  /**
+   * Options for replicating from the source until the cutover. If null, there is no replication, and each database is
+   * copied as of the start of its dump.
+   */
+  readonly followOptions: ImportStreamingOptions | null;
   /** Reports the current size of the copy. */
   readonly onCopySize: (bytes: number) => void;
   /** Reports something that the operator must know, as a sentence without the final period. */
@@ -45,7 +50,10 @@ interface ImportContext extends LogicalImportOptions {
   readonly programs: DumpPrograms;
 }
 
-/** Checks that the source's login role can connect to every database to be imported. Throws the errors of withConnection. */
+/**
+ * Checks that the source's login role can connect to every database to be imported. Throws the errors of
+ * withConnection.
+ */
 export async function assertDatabasesReadable(source: Endpoint): Promise<void> {
   for (const database of await queryColumn(source, USER_DATABASES_SQL))
     await runStatements({ ...source, database }, []);
@@ -69,12 +77,13 @@ export async function assertCanPublish(source: Endpoint): Promise<void> {
 }
 
 /**
- * Creates a member's data directory by dump and restore and, if `followOptions` is set, by logical replication until the cutover. Nothing is left behind on error.
+ * Creates a member's data directory by dump and restore and, if `followOptions` is set, by logical replication until
+ * the cutover. Nothing is left behind on error.
  *
  * @returns The number of client sessions still open on the source at the cutover, or null if `followOptions` is null.
  * @throws PostgresError, or the signal's reason if aborted.
  */
-export async function importLogically(
+export async function runLogicalImport(
   spec: ServerSpec,
   source: Endpoint,
   options: LogicalImportOptions,
@@ -173,10 +182,11 @@ async function importDatabases(context: ImportContext): Promise<number | null> {
       await loadDatabase(context, database, () => createDatabase(context, database, []));
     return null;
   }
-  const sessions = await followDatabases(context, followOptions);
+  const sessions = await replicateDatabases(context, followOptions);
   if ((await queryColumn(source, USER_DATABASES_SQL)).join() !== databases.join())
-    throw changedDuringImportError('the list of databases');
-  if (!isSameDump(await dumpRoles(programs, source), rolesScript)) throw changedDuringImportError('a role');
+    throw createChangedDuringImportError('the list of databases');
+  if (!areDumpsEquivalent(await dumpRoles(programs, source), rolesScript))
+    throw createChangedDuringImportError('a role');
   return sessions;
 }
 
@@ -218,21 +228,22 @@ async function loadDatabase(
   }
 }
 
-async function followDatabases(context: ImportContext, followOptions: FollowSourceOptions): Promise<number> {
+async function replicateDatabases(context: ImportContext, followOptions: ImportStreamingOptions): Promise<number> {
   const { spec, source, target, programs, onNote, signal } = context;
   const { account, paths } = spec;
   const subscriptions = new Map<string, DatabaseSubscription>();
   writePassfile(account, paths.passfileDirectory, 'source', source.password);
   try {
     for (const database of context.databases) {
-      // The name is deterministic, so that if this import is killed, the next attempt can find and drop its slot and publication.
+      // The name is deterministic, so that if this import is killed, the next attempt can find and drop its slot and
+      // publication.
       const name = `understudy_copy_${createHash('sha256').update([hostname(), paths.dataDirectory, database].join()).digest('hex').slice(0, 12)}`;
       const subscription = new DatabaseSubscription({
         source: { ...source, database },
         target: { ...target, database },
         name,
         programs,
-        major: spec.provider.version.major,
+        targetMajor: spec.provider.version.major,
         onNote,
         signal,
       });
@@ -249,7 +260,7 @@ async function followDatabases(context: ImportContext, followOptions: FollowSour
     // Checkpoint now, so that little is left to write to disk during the cutover, while the application is waiting.
     await runStatements(target, ['CHECKPOINT'], signal);
     followOptions.onBegin();
-    const sessions = await followUntilCutover(source, [...subscriptions.values()], paths.logFile, {
+    const sessions = await replicateUntilCutover(source, [...subscriptions.values()], paths.logFile, {
       ...followOptions,
       signal,
     });

@@ -1,4 +1,5 @@
-// Dumps the roles of the external server (the "source") for a logical import, and compares dumps to detect changes during the import.
+// Dumps the roles of the external server (the "source") for a logical import, and compares dumps to detect changes
+// during the import.
 
 import type { Endpoint } from '../../client/connection.ts';
 import { AGENT_ROLE, DEFAULT_SUPERUSER, ROUTER_ROLE } from '../../client/credentials.ts';
@@ -13,7 +14,12 @@ export async function canReadPasswords(source: Endpoint): Promise<boolean> {
   return (await queryColumn(source, "SELECT has_table_privilege('pg_authid', 'SELECT')"))[0] === 't';
 }
 
-/** Returns a script that creates the source's roles in a new cluster. The superuser and Understudy's roles already exist in that cluster, and keep their passwords and attributes. GRANTED BY is removed, so that the superuser grants all memberships. From PostgreSQL 16 on, any other grantor must hold the ADMIN option, and a grantor recorded by an earlier version may lack it. */
+/**
+ * Returns a script that creates the source's roles in a new cluster. The superuser and Understudy's roles already exist
+ * in that cluster, and keep their passwords and attributes. GRANTED BY is removed, so that the superuser grants all
+ * memberships. From PostgreSQL 16 on, any other grantor must hold the ADMIN option, and a grantor recorded by an
+ * earlier version may lack it.
+ */
 export async function dumpRoles(programs: DumpPrograms, source: Endpoint): Promise<string> {
   const passwordArgs = (await canReadPasswords(source)) ? [] : ['--no-role-passwords'];
   const script = await programs.dump('pg_dumpall', source, [
@@ -33,7 +39,7 @@ export async function dumpRoles(programs: DumpPrograms, source: Endpoint): Promi
  * True if two dumps are equivalent. Ignores psql's random restrict key and the version comments. Also ignores LOGIN and
  * CONNECTION LIMIT, which operators change to lock a role out for the cutover.
  */
-export function isSameDump(a: string, b: string): boolean {
+export function areDumpsEquivalent(a: string, b: string): boolean {
   const ignored = /^(?:\\(?:un)?restrict |-- Dumped ).*$| (?:(?:NO)?LOGIN|CONNECTION LIMIT \d+)(?<=^ALTER ROLE .*)/gm;
   return a.replaceAll(ignored, '') === b.replaceAll(ignored, '');
 }

@@ -1,19 +1,21 @@
-// Manages the publication and subscription that replicate one database during a logical import, from the external server (the "source") to the new cluster (the "target"). At the cutover, copies everything that logical replication does not cover.
+// Manages the publication and subscription that replicate one database during a logical import, from the external
+// server (the "source") to the new cluster (the "target"). At the cutover, copies everything that logical replication
+// does not cover.
 
 import pg from 'pg';
 import type { Endpoint } from '../../client/connection.ts';
 import { formatConninfo } from '../../client/conninfo.ts';
 import { PostgresError } from '../../os/errors.ts';
 import {
-  blockingConstraintsSql,
   COLUMNS_DIGEST_SQL,
+  importBlockingConstraintsSql,
   POPULATED_MATVIEWS_SQL,
   queryColumn,
   runStatements,
   USER_TABLES_SQL,
 } from './catalog.ts';
 import { buildImportConninfo, type DumpPrograms } from './dump-programs.ts';
-import { isSameDump } from './roles.ts';
+import { areDumpsEquivalent } from './roles.ts';
 
 /** Identifies one database on the source and the target. */
 export interface SubscriptionOptions {
@@ -23,7 +25,7 @@ export interface SubscriptionOptions {
   readonly name: string;
   readonly programs: DumpPrograms;
   /** The target's major version. */
-  readonly major: number;
+  readonly targetMajor: number;
   readonly onNote: (note: string) => void;
   readonly signal: AbortSignal;
 }
@@ -70,7 +72,10 @@ export class DatabaseSubscription {
     return this.#publishedTables.length > 0 ? this.#options.name : null;
   }
 
-  /** Records the source's schema and tables. Call this before copying the schema. Returns the tables that cannot be published, largest first. */
+  /**
+   * Records the source's schema and tables. Call this before copying the schema. Returns the tables that cannot be
+   * published, largest first.
+   */
   async inspectSource(): Promise<readonly { readonly name: string; readonly bytes: number }[]> {
     const { source } = this.#options;
     [this.#columnsDigest] = await queryColumn(source, COLUMNS_DIGEST_SQL);
@@ -89,10 +94,13 @@ export class DatabaseSubscription {
       .map(({ name, bytes }) => ({ name: `${source.database}.${name}`, bytes: Number(bytes) }));
   }
 
-  /** Creates the publication and the subscription. Creating the subscription blocks until the transactions that are open on the source have ended. `passfile` is the path of a file with the source's password. */
+  /**
+   * Creates the publication and the subscription. Creating the subscription blocks until the transactions that are open
+   * on the source have ended. `passfile` is the path of a file with the source's password.
+   */
   async subscribe(passfile: string): Promise<void> {
-    const { source, target, name, major, onNote, signal } = this.#options;
-    const constraints = await runStatements(target, [blockingConstraintsSql(this.#unpublishedTables)]);
+    const { source, target, name, targetMajor, onNote, signal } = this.#options;
+    const constraints = await runStatements(target, [importBlockingConstraintsSql(this.#unpublishedTables)]);
     await runStatements(target, [DISABLE_TRIGGERS_SQL, ...constraints.map(({ drop }) => drop!)]);
     this.#addConstraintStatements = constraints.map(({ add }) => add!);
     const replicaTriggersSql = "pg_trigger WHERE tgenabled IN ('A', 'R')";
@@ -112,7 +120,7 @@ export class DatabaseSubscription {
     const conninfo = pg.escapeLiteral(formatConninfo({ ...buildImportConninfo(source, PUBLISHER_SETTINGS), passfile }));
     // Apply changes as the subscription's owner (the superuser), like pg_restore, because a table's owner may be
     // subject to the table's row security policies.
-    const options = major >= 16 ? 'streaming = off, run_as_owner = true' : 'streaming = off';
+    const options = targetMajor >= 16 ? 'streaming = off, run_as_owner = true' : 'streaming = off';
     const slowTimer = setTimeout(
       onNote,
       SLOW_SUBSCRIBE_WARNING_MS,
@@ -135,7 +143,10 @@ export class DatabaseSubscription {
     );
   }
 
-  /** A schema check that is cheap enough to run periodically. Throws `clone-unverified` if any column has changed on the source. */
+  /**
+   * A schema check that is cheap enough to run periodically. Throws `clone-unverified` if any column has changed on the
+   * source.
+   */
   async assertColumnsUnchanged(): Promise<void> {
     if ((await queryColumn(this.#options.source, COLUMNS_DIGEST_SQL))[0] !== this.#columnsDigest)
       throw this.#schemaChangedError();
@@ -147,10 +158,11 @@ export class DatabaseSubscription {
    */
   async finish(): Promise<void> {
     const { source, target, name, programs, signal } = this.#options;
-    // Stop replication before the sequences are copied. Otherwise a row could arrive later with an ID beyond the copied sequence's value, and the sequence would hand out that ID again.
+    // Stop replication before the sequences are copied. Otherwise a row could arrive later with an ID beyond the copied
+    // sequence's value, and the sequence would hand out that ID again.
     await runStatements(target, [DISABLE_TRIGGERS_SQL, `DROP SUBSCRIPTION IF EXISTS ${name}`]);
     await this.assertColumnsUnchanged();
-    if (!isSameDump(await this.#dumpSchema(), this.#schemaDump)) throw this.#schemaChangedError();
+    if (!areDumpsEquivalent(await this.#dumpSchema(), this.#schemaDump)) throw this.#schemaChangedError();
     await programs.dumpAndRestore(source, target, [
       '--data-only',
       '--encoding=UTF8',
@@ -172,7 +184,8 @@ export class DatabaseSubscription {
   /** Removes the subscription, slot and publication of this import, or of an earlier one that was killed. */
   async cleanUp(): Promise<void> {
     const { source, target, name } = this.#options;
-    // DROP SUBSCRIPTION also drops the slots of tables that are still syncing. Errors are ignored, because the target database may not exist yet.
+    // DROP SUBSCRIPTION also drops the slots of tables that are still syncing. Errors are ignored, because the target
+    // database may not exist yet.
     await runStatements(target, [`DROP SUBSCRIPTION IF EXISTS ${name}`]).catch(() => undefined);
     const slotFromSql = `FROM pg_replication_slots WHERE slot_name = '${name}'`;
     await runStatements(source, [
@@ -184,9 +197,11 @@ export class DatabaseSubscription {
   }
 
   /**
-   * Refreshes materialized views in repeated passes. One view may read another, perhaps through a function, and then fails until the other view is populated.
+   * Refreshes materialized views in repeated passes. One view may read another, perhaps through a function, and then
+   * fails until the other view is populated.
    *
-   * A view fails in every pass if its functions rely on a particular search_path. Guessing the path could resolve names to the wrong tables, so the operator is asked to refresh such a view.
+   * A view fails in every pass if its functions rely on a particular search_path. Guessing the path could resolve names
+   * to the wrong tables, so the operator is asked to refresh such a view.
    */
   async #refreshViews(views: readonly string[]): Promise<void> {
     const { target, onNote, signal } = this.#options;
@@ -213,12 +228,12 @@ export class DatabaseSubscription {
   }
 
   #schemaChangedError(): PostgresError {
-    return changedDuringImportError(`the schema of ${this.#options.source.database}`);
+    return createChangedDuringImportError(`the schema of ${this.#options.source.database}`);
   }
 }
 
 /** Returns the error for a change on the source that logical replication does not carry. */
-export function changedDuringImportError(changedObject: string): PostgresError {
+export function createChangedDuringImportError(changedObject: string): PostgresError {
   return new PostgresError(
     'clone-unverified',
     `${changedObject} changed during the copy, and logical replication does not carry that. Start again, and run no migration until the switch`,

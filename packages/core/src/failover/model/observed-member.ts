@@ -16,7 +16,10 @@ export interface StoreConnectionTiming {
 /**
  * Returns the updated record of a member after its report has arrived.
  *
- * In a one-way partition, a member's reports reach the store but the member receives nothing back, so it cannot see an election or vote. A report therefore does not count as two-way contact if its sender has had no response from the store for longer than `leaseMs`. This check is skipped just after the receiving agent has itself reconnected to the store, because that outage probably affected all members.
+ * In a one-way partition, a member's reports reach the store but the member receives nothing back, so it cannot see an
+ * election or vote. A report therefore does not count as two-way contact if its sender has had no response from the
+ * store for longer than `leaseMs`. This check is skipped just after the receiving agent has itself reconnected to the
+ * store, because that outage probably affected all members.
  */
 export function updateObservedMember(
   previous: ObservedMember | undefined,
@@ -24,12 +27,12 @@ export function updateObservedMember(
   arrivedAtMs: number,
   { leaseMs, storeReconnectedAtMs }: StoreConnectionTiming,
 ): ObservedMember {
-  const isParticipating = (report.unansweredMs ?? 0) <= leaseMs || arrivedAtMs - storeReconnectedAtMs <= leaseMs;
+  const hasTwoWayContact = (report.unansweredMs ?? 0) <= leaseMs || arrivedAtMs - storeReconnectedAtMs <= leaseMs;
   const lastSeenAtMs = arrivedAtMs + (report.restMs ?? 0);
   return {
     report,
     lastSeenAtMs,
     lastTwoWayContactAtMs:
-      isParticipating || !previous ? lastSeenAtMs : (previous.lastTwoWayContactAtMs ?? previous.lastSeenAtMs),
+      hasTwoWayContact || !previous ? lastSeenAtMs : (previous.lastTwoWayContactAtMs ?? previous.lastSeenAtMs),
   };
 }

@@ -1,4 +1,6 @@
-// Keeps a physical import up to date. The imported data directory (the copy) runs as a standby of the server that it was copied from (the source). Streaming ends when the operator has requested the cutover (`understudy switch`) and the copy has caught up.
+// Keeps a physical import up to date. The imported data directory (the copy) runs as a standby of the server that it
+// was copied from (the source). Streaming ends when the operator has requested the cutover (`understudy switch`) and
+// the copy has caught up.
 
 import { randomBytes } from 'node:crypto';
 import { rm } from 'node:fs/promises';
@@ -26,17 +28,20 @@ import { monotonicMs, pollUntil } from '../os/wait.ts';
  * - `switch`: cut over once the copy has caught up.
  * - `force-switch`: cut over even if the source is unreachable and its last writes may be missing.
  */
-export type CutoverCommand = 'follow' | 'switch' | 'force-switch';
+export type ImportCutoverCommand = 'follow' | 'switch' | 'force-switch';
 
 /** Callbacks that report on and control an import, physical or logical, while the copy streams from the source. */
-export interface FollowSourceOptions {
+export interface ImportStreamingOptions {
   /** Called when the copy begins to replicate from the source. */
   readonly onBegin: () => void;
   /** Called about once a second with the copy's lag in bytes of WAL, or with null while the copy is not streaming. */
   readonly onLag: (lagBytes: number | null) => void;
   /** Polled frequently for the operator's current instruction. */
-  readonly getCommand: () => CutoverCommand;
-  /** Called when a requested cutover is refused because it could lose data. The copy then resumes streaming. `reason` continues a sentence that begins with the source's name, for example "does not answer, …". */
+  readonly getCommand: () => ImportCutoverCommand;
+  /**
+   * Called when a requested cutover is refused because it could lose data. The copy then resumes streaming. `reason`
+   * continues a sentence that begins with the source's name, for example "does not answer, …".
+   */
   readonly onCutoverRefused: (reason: string) => void;
   readonly signal?: AbortSignal;
 }
@@ -51,18 +56,20 @@ const UNRESPONSIVE_TIMEOUT_MS = 5_000;
 const SHUTDOWN_TIMEOUT_MS = 300_000;
 
 /**
- * Runs the copy in `directory` as a standby of the source. The copy accepts no connections. It is shut down once the cutover has been requested and all WAL written before the request has arrived.
+ * Runs the copy in `directory` as a standby of the source. The copy accepts no connections. It is shut down once the
+ * cutover has been requested and all WAL written before the request has arrived.
  *
- * `onStreaming` is called when streaming has started. From then on, the source retains WAL for the copy only through `wal_keep_size`. No slot is used, because a slot would fill the source's disk if this process died.
+ * `onStreaming` is called when streaming has started. From then on, the source retains WAL for the copy only through
+ * `wal_keep_size`. No slot is used, because a slot would fill the source's disk if this process died.
  *
  * @returns The number of client sessions still open on the source. Their later writes are not in the copy.
  * @throws `clone-failed`, `start-failed`, and the signal's reason.
  */
-export async function followSourceUntilCutover(
+export async function streamImportUntilCutover(
   spec: ServerSpec,
   source: Endpoint,
   directory: string,
-  options: FollowSourceOptions,
+  options: ImportStreamingOptions,
   onStreaming: () => void,
 ): Promise<number> {
   const { account, paths, provider, settings } = spec;
@@ -90,7 +97,7 @@ export async function followSourceUntilCutover(
   await writeFileAtomically(account, join(directory, 'standby.signal'), '');
   writePassfile(account, paths.passfileDirectory, applicationName, source.password);
   options.onBegin();
-  let result: FollowResult | null = null;
+  let result: StreamingResult | null = null;
   try {
     do {
       const logOffset = await readLogSize(paths.logFile);
@@ -99,7 +106,7 @@ export async function followSourceUntilCutover(
         account,
         { ...paths, dataDirectory: directory, configFile: null },
         [],
-        NO_CONNECTIONS_ARGS,
+        NON_LISTENING_POSTMASTER_ARGS,
       );
       try {
         const lastSourceLsn = result?.lastSourceLsn ?? 0n;
@@ -111,7 +118,7 @@ export async function followSourceUntilCutover(
           readLogTail: () => readLogTail(paths.logFile, logOffset),
           onStreaming,
         };
-        result = await streamUntilCutover(stream, options);
+        result = await pollUntilCutover(stream, options);
       } finally {
         await shutDownPostmaster(postmaster);
       }
@@ -124,8 +131,12 @@ export async function followSourceUntilCutover(
   return result.kind === 'caught-up' ? result.clientSessions : 0;
 }
 
-/** Postmaster arguments for a copy that accepts no connections. With hot standby off, limits such as max_connections need not be as high as on the source. fsync is off, because the whole directory is synced before it becomes a member's data directory. */
-export const NO_CONNECTIONS_ARGS: readonly string[] = [
+/**
+ * Postmaster arguments for a copy that accepts no connections. With hot standby off, limits such as max_connections
+ * need not be as high as on the source. fsync is off, because the whole directory is synced before it becomes a
+ * member's data directory.
+ */
+export const NON_LISTENING_POSTMASTER_ARGS: readonly string[] = [
   '-c',
   'hot_standby=off',
   '-c',
@@ -135,7 +146,7 @@ export const NO_CONNECTIONS_ARGS: readonly string[] = [
 ];
 
 /** How streaming ended. `lastSourceLsn` is the last WAL position that the source reported. */
-type FollowResult = { readonly lastSourceLsn: Lsn } & (
+type StreamingResult = { readonly lastSourceLsn: Lsn } & (
   | { readonly kind: 'caught-up'; readonly clientSessions: number }
   | { readonly kind: 'unresponsive' }
 );
@@ -146,9 +157,9 @@ type FollowResult = { readonly lastSourceLsn: Lsn } & (
  * shutdown checkpoint.
  */
 async function canCutOver(
-  result: FollowResult,
+  result: StreamingResult,
   directory: string,
-  { getCommand, onCutoverRefused }: FollowSourceOptions,
+  { getCommand, onCutoverRefused }: ImportStreamingOptions,
 ): Promise<boolean> {
   if (result.kind === 'caught-up' || getCommand() === 'force-switch') return true;
   const { checkpointLsn, redoLsn } = await readControlFile(directory);
@@ -178,10 +189,10 @@ interface StreamContext {
   readonly onStreaming: () => void;
 }
 
-async function streamUntilCutover(
+async function pollUntilCutover(
   { source, applicationName, postmaster, readLogTail, onStreaming, ...previousRun }: StreamContext,
-  options: FollowSourceOptions,
-): Promise<FollowResult> {
+  options: ImportStreamingOptions,
+): Promise<StreamingResult> {
   const { onLag, signal, getCommand } = options;
   const connections = new ConnectionCache();
   let exited = false;
@@ -192,7 +203,7 @@ async function streamUntilCutover(
   let unresponsiveSinceMs: number | null = null;
   let streamingFailedSinceMs: number | null = null;
   let reportedAtMs = Number.NEGATIVE_INFINITY;
-  const poll = async (): Promise<FollowResult | null> => {
+  const poll = async (): Promise<StreamingResult | null> => {
     if (exited)
       throw new PostgresError('start-failed', 'the copy could not follow its server', { detail: await readLogTail() });
     const isCutoverRequested = getCommand() !== 'follow';

@@ -1,4 +1,5 @@
-// Collects the measurements used for warnings and metrics: server load, disk space, certificate expiry and the health of etcd.
+// Collects the measurements used for warnings and metrics: server load, disk space, certificate expiry and the health
+// of etcd.
 
 import { X509Certificate } from 'node:crypto';
 import { readFile, statfs } from 'node:fs/promises';
@@ -20,7 +21,7 @@ export interface InfrastructureProbes {
   readonly etcd: () => Promise<readonly EtcdNodeStatus[]>;
 }
 
-interface LoadCacheDeps extends InfrastructureProbes {
+interface ResourceUsageCacheDeps extends InfrastructureProbes {
   /** Returns the running members with their superuser endpoints. */
   readonly servers: () => readonly (readonly [MemberId, Endpoint])[];
   /** Major version of PostgreSQL. */
@@ -30,15 +31,18 @@ interface LoadCacheDeps extends InfrastructureProbes {
 }
 
 /** Measures the cluster's resource usage on demand, and caches the result briefly. */
-export class ClusterLoadCache {
-  readonly #deps: LoadCacheDeps;
+export class ResourceUsageCache {
+  readonly #deps: ResourceUsageCacheDeps;
   #cached: { readonly atMs: number; readonly load: Promise<ClusterResourceUsage> } | null = null;
 
-  constructor(deps: LoadCacheDeps) {
+  constructor(deps: ResourceUsageCacheDeps) {
     this.#deps = deps;
   }
 
-  /** Returns the cached measurement, or takes a new one if the cache has expired. Servers that do not respond are omitted. */
+  /**
+   * Returns the cached measurement, or takes a new one if the cache has expired. Servers that do not respond are
+   * omitted.
+   */
   read(nowMs: number): Promise<ClusterResourceUsage> {
     if (this.#cached === null || nowMs - this.#cached.atMs > CACHE_TTL_MS)
       this.#cached = { atMs: nowMs, load: this.#measure() };
@@ -58,9 +62,9 @@ export class ClusterLoadCache {
       Promise.all([...new Set(certificates())].map(readCertificateExpiry)),
     ]);
     return {
-      members: new Map(members.filter(each => each !== null)),
+      members: new Map(members.filter(result => result !== null)),
       disk: disk === null ? null : { freeBytes: disk.bavail * disk.bsize, sizeBytes: disk.blocks * disk.bsize },
-      certificates: expiries.filter(each => each !== null),
+      certificates: expiries.filter(result => result !== null),
       etcd,
     };
   }

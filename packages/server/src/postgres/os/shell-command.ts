@@ -7,11 +7,18 @@ import { postgresEnvironment, spawnOptionsForAccount } from './command.ts';
 
 const OUTPUT_TAIL_CHARS = 500;
 
-/** A shell script that runs the command in "$1", and kills the whole process group as soon as the script's standard input closes. Standard input also closes if this Node.js process is killed, so the command cannot outlive this process. */
+/**
+ * A shell script that runs the command in "$1", and kills the whole process group as soon as the script's standard
+ * input closes. Standard input also closes if this Node.js process is killed, so the command cannot outlive this
+ * process.
+ */
 const WRAPPER_SCRIPT = 'exec 3<&0; { cat <&3; kill -KILL 0; } >/dev/null 2>&1 & sh -c "$1" 2>&1 </dev/null 3<&-';
 
-/** Runs a configured shell command as PostgreSQL's account. No process started by the command outlives the call. If the command fails, throws an error that contains the end of the output. If `signal` is aborted, throws the abort reason. */
-export async function runOperatorCommand(
+/**
+ * Runs a configured shell command as PostgreSQL's account. No process started by the command outlives the call. If the
+ * command fails, throws an error that contains the end of the output. If `signal` is aborted, throws the abort reason.
+ */
+export async function runConfiguredShellCommand(
   account: Account | null,
   command: string,
   env: NodeJS.ProcessEnv,

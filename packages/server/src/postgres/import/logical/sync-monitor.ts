@@ -1,8 +1,9 @@
-// Monitors the subscriptions of a logical import, through the initial table sync and until the cutover. The "source" is the external server being imported, and the "target" is the local server that subscribes to it.
+// Monitors the subscriptions of a logical import, through the initial table sync and until the cutover. The "source" is
+// the external server being imported, and the "target" is the local server that subscribes to it.
 
 import { type Lsn, parseLsn } from '@understudy/core/cluster';
 import type { Endpoint } from '../../client/connection.ts';
-import type { FollowSourceOptions } from '../../datadir/follow-source.ts';
+import type { ImportStreamingOptions } from '../../datadir/import-streaming.ts';
 import { readLogSize, readLogTail } from '../../instance/log-file.ts';
 import { PostgresError } from '../../os/errors.ts';
 import { monotonicMs, pollUntil } from '../../os/wait.ts';
@@ -12,10 +13,16 @@ import type { DatabaseSubscription } from './subscription.ts';
 const POLL_MS = 200;
 const CHECK_INTERVAL_MS = 1000;
 const SCHEMA_CHECK_INTERVAL_MS = 10_000;
-/** PostgreSQL retries a failing subscription forever. The import gives up after the subscription has failed without progress for this long. */
+/**
+ * PostgreSQL retries a failing subscription forever. The import gives up after the subscription has failed without
+ * progress for this long.
+ */
 const STALL_TIMEOUT_MS = 60_000;
 
-/** Detects a stalled subscription. Errors in the target's log distinguish a failing subscription from one that is merely busy. */
+/**
+ * Detects a stalled subscription. Errors in the target's log distinguish a failing subscription from one that is merely
+ * busy.
+ */
 class StallDetector {
   readonly #logFile: string;
   #lastProgress: { readonly progress: unknown; readonly atMs: number; readonly logOffset: number } | null = null;
@@ -24,7 +31,10 @@ class StallDetector {
     this.#logFile = logFile;
   }
 
-  /** `progress` is any value that changes whenever the subscription advances. Throws `clone-failed` if the subscription has stalled. */
+  /**
+   * `progress` is any value that changes whenever the subscription advances. Throws `clone-failed` if the subscription
+   * has stalled.
+   */
   async recordProgress(progress: unknown): Promise<void> {
     if (this.#lastProgress !== null && progress === this.#lastProgress.progress) {
       if (monotonicMs() - this.#lastProgress.atMs < STALL_TIMEOUT_MS) return;
@@ -51,12 +61,16 @@ export async function waitForInitialSync(
   await pollUntil(checkProgress, { intervalMs: CHECK_INTERVAL_MS, timeoutMs: Number.POSITIVE_INFINITY, signal });
 }
 
-/** Waits until the cutover is requested and the target has received everything that the source had committed by then. Returns the number of client sessions still open on the source. Throws `clone-failed`, `clone-unverified`, or the signal's reason if aborted. */
-export async function followUntilCutover(
+/**
+ * Waits until the cutover is requested and the target has received everything that the source had committed by then.
+ * Returns the number of client sessions still open on the source. Throws `clone-failed`, `clone-unverified`, or the
+ * signal's reason if aborted.
+ */
+export async function replicateUntilCutover(
   source: Endpoint,
   subscriptions: readonly DatabaseSubscription[],
   logFile: string,
-  options: FollowSourceOptions,
+  options: ImportStreamingOptions,
 ): Promise<number> {
   const { onLag, onCutoverRefused, signal, getCommand } = options;
   const slots = subscriptions.flatMap(({ slot }) => slot ?? []);
@@ -92,7 +106,8 @@ export async function followUntilCutover(
     return await checkProgress(isCutoverRequested).catch(async (error: unknown) => {
       if (!(error instanceof PostgresError) || error.code.startsWith('clone-')) throw error;
       onLag(null);
-      // Pass a new value to reset the stall timer. Subscription errors while the source is unreachable do not count as a stall.
+      // Pass a new value to reset the stall timer. Subscription errors while the source is unreachable do not count as
+      // a stall.
       await stallDetector.recordProgress(checkedAtMs);
       return isCutoverRequested
         ? refuseCutover(
@@ -125,7 +140,8 @@ async function readSlotStatus(
   source: Endpoint,
   slots: readonly string[],
 ): Promise<{ lsn: Lsn; confirmedLsn: Lsn; sessions: number; prepared: number }> {
-  // For sessions of other roles, pg_stat_activity shows an unprivileged role little more than the database and the user. backend_type is null for such a session, so the session is counted as a client.
+  // For sessions of other roles, pg_stat_activity shows an unprivileged role little more than the database and the
+  // user. backend_type is null for such a session, so the session is counted as a client.
   const [row] = await runStatements(source, [
     `SELECT pg_current_wal_lsn() AS lsn, coalesce(min(confirmed_flush_lsn), pg_current_wal_lsn()) AS held, count(*) AS slots,
         (SELECT count(*) FROM pg_prepared_xacts) AS prepared,

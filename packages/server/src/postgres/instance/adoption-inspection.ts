@@ -1,4 +1,5 @@
-// Inspects an existing, running PostgreSQL server before Understudy adopts it (takes it over in place). The adoption checks in the core package use the collected facts to decide whether adoption is possible.
+// Inspects an existing, running PostgreSQL server before Understudy adopts it (takes it over in place). The adoption
+// checks in the core package use the collected facts to decide whether adoption is possible.
 
 import { readFile, stat } from 'node:fs/promises';
 import { connect } from 'node:net';
@@ -69,7 +70,10 @@ export interface AdoptionInspectionOptions {
   readonly port: number;
 }
 
-/** Reads all facts about a running server that the adoption checks need, without changing anything. `connection` must be a superuser's. Throws connection and query errors. */
+/**
+ * Reads all facts about a running server that the adoption checks need, without changing anything. `connection` must be
+ * a superuser's. Throws connection and query errors.
+ */
 export async function inspectServerForAdoption(
   connection: Connection,
   { dataDirectory, credentials, host, port }: AdoptionInspectionOptions,
@@ -148,7 +152,7 @@ async function findConnectError(host: string, port: number): Promise<string | nu
 
 async function accountName(uid: number): Promise<string> {
   const passwd = await readFile('/etc/passwd', 'utf8').catch(() => '');
-  const line = passwd.split('\n').find(each => each.split(':')[2] === String(uid));
+  const line = passwd.split('\n').find(entry => entry.split(':')[2] === String(uid));
   return line?.split(':')[0] ?? String(uid);
 }
 

@@ -1,4 +1,6 @@
-// Carries out or refuses an operator request: a switchover, a forced failover or a restart. The request is the `intent` in the cluster state, and stays there until it has succeeded or an agent rejects it. A request is valid only in the term (election epoch) in which it was made. The current term and its primary are in the state's `rule`.
+// Carries out or refuses an operator request: a switchover, a forced failover or a restart. The request is the `intent`
+// in the cluster state, and stays there until it has succeeded or an agent rejects it. A request is valid only in the
+// term (election epoch) in which it was made. The current term and its primary are in the state's `rule`.
 
 import type { MemberId, PendingOperatorRequest, PrimaryServerReport, QuorumRule } from '../../cluster/index.ts';
 import { lagBytes } from '../../cluster/index.ts';
@@ -19,9 +21,12 @@ import {
 } from '../model/view-queries.ts';
 import { getStreamingMembers } from '../replication/cohort.ts';
 import { filterSyncStandbysByZone } from '../replication/zones.ts';
-import { handleRestartOnPrimary } from './restart-intent.ts';
+import { handleRestartOnPrimary } from './restart-request.ts';
 
-/** The maximum lag of a switchover's target. With more lag the switchover is refused, because clients would have to wait for the target to catch up. */
+/**
+ * The maximum lag of a switchover's target. With more lag the switchover is refused, because clients would have to wait
+ * for the target to catch up.
+ */
 const MAX_SWITCHOVER_LAG_BYTES = 16 * 1024 * 1024;
 
 /** Returns the decision to remove the pending request from the cluster state without carrying it out. */
@@ -57,7 +62,8 @@ export function handleOperatorRequest(
     case 'restart':
       return handleRestartOnPrimary(view, intent, nowMs);
     default:
-      // An unknown kind of request, written by a newer Understudy version. Leave the request for a member that supports it.
+      // An unknown kind of request, written by a newer Understudy version. Leave the request for a member that supports
+      // it.
       intent satisfies never;
       return [];
   }
@@ -105,9 +111,13 @@ function findSwitchoverBlocker(
   if (sender === undefined) return `${target} does not stream from the primary`;
   const behindBytes = lagBytes(server.flushLsn, sender.flushLsn ?? 0n);
   if (behindBytes > MAX_SWITCHOVER_LAG_BYTES) return `${target} is ${behindBytes} bytes behind`;
-  // The target must normally be in the cohort (the synchronous standbys). A replica that is outside the cohort only because of its zone may still take over, because it receives the primary's last WAL record during the clean shutdown.
-  const isInAckZone = filterSyncStandbysByZone(view.state, rule.primary, [...rule.cohort, target]).includes(target);
-  if (rule.acks > 0 && isInAckZone && !rule.cohort.includes(target)) return `${target} is not in the cohort`;
+  // The target must normally be in the cohort (the synchronous standbys). A replica that is outside the cohort only
+  // because of its zone may still take over, because it receives the primary's last WAL record during the clean
+  // shutdown.
+  const isZoneAllowedToAck = filterSyncStandbysByZone(view.state, rule.primary, [...rule.cohort, target]).includes(
+    target,
+  );
+  if (rule.acks > 0 && isZoneAllowedToAck && !rule.cohort.includes(target)) return `${target} is not in the cohort`;
   return null;
 }
 
@@ -123,7 +133,11 @@ function chooseSwitchoverTarget(
   return eligible.toSorted((a, b) => b.priority - a.priority || (a.id < b.id ? -1 : 1))[0]?.id ?? null;
 }
 
-/** Starts the election after the primary has shut down for a switchover, or cancels the switchover if the target is no longer live. The election ensures that the winner has the primary's last WAL record. Returns null if no switchover is pending. */
+/**
+ * Starts the election after the primary has shut down for a switchover, or cancels the switchover if the target is no
+ * longer live. The election ensures that the winner has the primary's last WAL record. Returns null if no switchover is
+ * pending.
+ */
 export function startSwitchoverElection(view: AgentView, rule: QuorumRule, nowMs: number): AgentDecision | null {
   const { intent } = view.state;
   if (intent?.kind !== 'switchover' || intent.fromTerm !== rule.term) return null;

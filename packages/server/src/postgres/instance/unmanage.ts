@@ -1,4 +1,5 @@
-// Implements `understudy release`, the command that hands a server back to its operator, for one server. Converts the server's configuration into that of a plain PostgreSQL server without a restart, and then removes Understudy's files.
+// Implements `understudy release`, the command that hands a server back to its operator, for one server. Converts the
+// server's configuration into that of a plain PostgreSQL server without a restart, and then removes Understudy's files.
 
 import { readFile, rm } from 'node:fs/promises';
 import { join } from 'node:path';
@@ -7,7 +8,7 @@ import type { Connection } from '../client/connection.ts';
 import { formatConninfo, parseConninfo } from '../client/conninfo.ts';
 import { AGENT_ROLE, ROUTER_ROLE } from '../client/credentials.ts';
 import { type AdoptionRecord, readAdoptionRecord, removeAdoptionRecord } from '../config/adoption-record.ts';
-import { renderUnmanagedAutoConf } from '../config/auto-conf.ts';
+import { renderAutoConfForUnmanagedServer } from '../config/auto-conf.ts';
 import { withManagedBlock, withoutManagedBlock } from '../config/managed-block.ts';
 import { removePassfiles } from '../config/passfile.ts';
 import { rewriteFile } from '../config/rewrite-file.ts';
@@ -17,12 +18,12 @@ import type { ServerSpec } from '../config/spec.ts';
 import { PostgresError } from '../os/errors.ts';
 import { exists, writeFileAtomically } from '../os/files.ts';
 import { pollUntil } from '../os/wait.ts';
-import { findConfigErrors } from './inspect.ts';
+import { findConfigErrors } from './adoption-inspection.ts';
 import type { RunningServer } from './running-server.ts';
 import { dropSlot, listSlots } from './slots.ts';
 
 const DEFAULTS_FILE = 'understudy-defaults.conf';
-const RELEASED_BLOCK_COMMENT = 'left by `understudy release`: replicas stream under this role';
+const LEFTOVER_HBA_BLOCK_COMMENT = 'left by `understudy release`: replicas stream under this role';
 const POLL_MS = 50;
 
 /**
@@ -32,11 +33,19 @@ const POLL_MS = 50;
 const RESTART_ONLY_SETTINGS_SQL = `SELECT name, pg_catalog.current_setting(name) AS value FROM pg_catalog.pg_settings
   WHERE sourcefile LIKE '%/understudy.conf' AND context = 'postmaster'`;
 
-/** Reads the synchronous_standby_names set in the user's own files. That value must be overridden, because the replicas no longer use those names, and commits would wait forever. */
+/**
+ * Reads the synchronous_standby_names set in the user's own files. That value must be overridden, because the replicas
+ * no longer use those names, and commits would wait forever.
+ */
 const USER_SYNC_NAMES_SQL = `SELECT setting FROM pg_catalog.pg_file_settings WHERE name = 'synchronous_standby_names' AND sourcefile NOT LIKE '%/understudy.conf'
   ORDER BY seqno DESC LIMIT 1`;
 
-/** Converts a running server's configuration into that of a plain PostgreSQL server, and reloads the configuration. The server is not restarted. The settings that it was started with are written to postgresql.auto.conf, as ALTER SYSTEM would do. A replica keeps streaming, with the password in its primary_conninfo, and commits no longer wait for any standby. Idempotent. Throws `release-failed`. */
+/**
+ * Converts a running server's configuration into that of a plain PostgreSQL server, and reloads the configuration. The
+ * server is not restarted. The settings that it was started with are written to postgresql.auto.conf, as ALTER SYSTEM
+ * would do. A replica keeps streaming, with the password in its primary_conninfo, and commits no longer wait for any
+ * standby. Idempotent. Throws `release-failed`.
+ */
 export async function convertToUnmanagedServer(
   spec: ServerSpec,
   running: RunningServer,
@@ -49,8 +58,12 @@ export async function convertToUnmanagedServer(
   await running.withConnection(timeoutMs, async connection => {
     const settings = await computeStandaloneSettings(spec, record, upstream, connection);
     const auto = (await exists(autoFile)) ? await readFile(autoFile, 'utf8') : '';
-    await writeFileAtomically(account, autoFile, renderUnmanagedAutoConf(auto, record?.originals.auto ?? '', settings));
-    await rewriteConfigFilesForRelease(spec, record);
+    await writeFileAtomically(
+      account,
+      autoFile,
+      renderAutoConfForUnmanagedServer(auto, record?.originals.auto ?? '', settings),
+    );
+    await removeManagedConfig(spec, record);
     const configErrors = await findConfigErrors(connection);
     if (configErrors.length > 0)
       throw new PostgresError('release-failed', `PostgreSQL rejected its config files: ${configErrors.join('; ')}`);
@@ -74,7 +87,7 @@ export async function removeManagedFiles({ paths }: ServerSpec): Promise<void> {
       withManagedBlock(
         text,
         'front',
-        RELEASED_BLOCK_COMMENT,
+        LEFTOVER_HBA_BLOCK_COMMENT,
         managedHbaLines({ replicationAuth: 'password', roles: [REPLICATION_ROLE] }),
       ),
     );
@@ -106,7 +119,10 @@ async function computeStandaloneSettings(
   return standaloneSettings;
 }
 
-/** Builds primary_conninfo as pg_basebackup -R would. The application_name is the member's ID, which then identifies the replica in pg_stat_replication and synchronous_standby_names. */
+/**
+ * Builds primary_conninfo as pg_basebackup -R would. The application_name is the member's ID, which then identifies the
+ * replica in pg_stat_replication and synchronous_standby_names.
+ */
 function standaloneConninfo(
   { credentials }: Pick<ServerSpec, 'credentials'>,
   { host, port, applicationName }: Upstream,
@@ -122,7 +138,7 @@ function standaloneConninfo(
   });
 }
 
-async function rewriteConfigFilesForRelease(
+async function removeManagedConfig(
   { paths, account, settings, credentials }: ServerSpec,
   record: AdoptionRecord | null,
 ): Promise<void> {
@@ -131,19 +147,28 @@ async function rewriteConfigFilesForRelease(
     // The agent must still be able to log in until `understudy release` has finished.
     const roles = [REPLICATION_ROLE, AGENT_ROLE, credentials.superuserRole, ROUTER_ROLE];
     await editFile(record.hbaFile, text =>
-      withManagedBlock(text, 'front', RELEASED_BLOCK_COMMENT, managedHbaLines({ replicationAuth: 'password', roles })),
+      withManagedBlock(
+        text,
+        'front',
+        LEFTOVER_HBA_BLOCK_COMMENT,
+        managedHbaLines({ replicationAuth: 'password', roles }),
+      ),
     );
     return;
   }
   const defaults = join(paths.dataDirectory, DEFAULTS_FILE);
   const defaultsText = (await exists(defaults)) ? (await readFile(defaults, 'utf8')).replace(/^#.*\n/, '') : '';
   await editFile(join(paths.dataDirectory, 'postgresql.conf'), text => removeManagedIncludes(text, defaultsText));
-  // Certificate authentication depends on the cluster's certificates, which an unmanaged server's clients no longer have. Fall back to passwords.
+  // Certificate authentication depends on the cluster's certificates, which an unmanaged server's clients no longer
+  // have. Fall back to passwords.
   if (settings.tlsDirectory !== null)
     await writeFileAtomically(account, join(paths.dataDirectory, 'pg_hba.conf'), renderHba('password'));
 }
 
-/** Removes the include lines from the postgresql.conf of a server that Understudy created. The include of the defaults file is replaced by that file's text, `defaults`. */
+/**
+ * Removes the include lines from the postgresql.conf of a server that Understudy created. The include of the defaults
+ * file is replaced by that file's text, `defaults`.
+ */
 export function removeManagedIncludes(config: string, defaults: string): string {
   return config
     .replace(/^# Added by Understudy.*\n/m, '')

@@ -1,7 +1,7 @@
 // Counts events and failovers, and measures the phases of each failover, for the Prometheus metrics.
 
 import { EVENT_KINDS, type EventKind, type TermRecord } from '@understudy/core/cluster';
-import { type Histogram, newHistogram, recordDuration } from '@understudy/core/routing';
+import { createHistogram, type Histogram, recordDuration } from '@understudy/core/routing';
 import type { ClusterFacade } from '../facade.ts';
 import { PrimaryChangeTracker } from './completed-terms.ts';
 
@@ -25,17 +25,20 @@ const TRIGGERS: Readonly<Record<FailoverTrigger, true>> = {
 export const FAILOVER_PHASES = ['detect', 'elect', 'promote', 'establish'] as const;
 export type FailoverPhase = (typeof FAILOVER_PHASES)[number];
 
-/** Counts the events and changes of primary since this process started. The counts cannot be taken from the stored history, because old entries are dropped from it. */
+/**
+ * Counts the events and changes of primary since this process started. The counts cannot be taken from the stored
+ * history, because old entries are dropped from it.
+ */
 export class FailoverMetrics {
   readonly eventCounts: Map<EventKind, number> = new Map(Object.keys(EVENT_KINDS).map(kind => [kind as EventKind, 0]));
   readonly failoverCounts: Map<FailoverTrigger, number> = new Map(
     Object.keys(TRIGGERS).map(trigger => [trigger as FailoverTrigger, 0]),
   );
   readonly phaseHistograms: Readonly<Record<FailoverPhase, Histogram>> = {
-    detect: newHistogram(),
-    elect: newHistogram(),
-    promote: newHistogram(),
-    establish: newHistogram(),
+    detect: createHistogram(),
+    elect: createHistogram(),
+    promote: createHistogram(),
+    establish: createHistogram(),
   };
   readonly #primaryChanges: PrimaryChangeTracker;
 

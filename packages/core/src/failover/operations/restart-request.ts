@@ -1,6 +1,8 @@
-// Carries out an operator's request to restart the PostgreSQL server of one member. A rolling restart issues these requests one at a time.
+// Carries out an operator's request to restart the PostgreSQL server of one member. A rolling restart issues these
+// requests one at a time.
 //
-// In the cluster state, `intent` holds the request, and `rule` holds the current term (election epoch) and its cohort (the synchronous standbys).
+// In the cluster state, `intent` holds the request, and `rule` holds the current term (election epoch) and its cohort
+// (the synchronous standbys).
 
 import type { PendingOperatorRequest, QuorumRule } from '../../cluster/index.ts';
 import { parseAnyApplicationName } from '../../cluster/index.ts';
@@ -20,7 +22,11 @@ type PendingRestart = Extract<PendingOperatorRequest, { kind: 'restart' }>;
 /** Routers get this many heartbeat intervals to stop sending reads to a replica before it is restarted. */
 const REPLICA_DRAIN_HEARTBEATS = 2;
 
-/** Handles a restart request on the primary's agent. The primary shuts down once its open transactions have ended or timed out, as in a switchover. A request for another member is left to that member's agent, or refused if that member is leaving or gone. */
+/**
+ * Handles a restart request on the primary's agent. The primary shuts down once its open transactions have ended or
+ * timed out, as in a switchover. A request for another member is left to that member's agent, or refused if that member
+ * is leaving or gone.
+ */
 export function handleRestartOnPrimary(
   view: AgentView,
   intent: PendingRestart,
@@ -39,7 +45,10 @@ export function handleRestartOnPrimary(
   return [createDecision({ kind: 'shutdown', timeoutMs: drainTimeoutMs }, reason, { waitedMs: Math.round(waitedMs) })];
 }
 
-/** Handles a restart request for this replica. The request is refused if commits could not be acknowledged without the replica. */
+/**
+ * Handles a restart request for this replica. The request is refused if commits could not be acknowledged without the
+ * replica.
+ */
 export function handleRestartOnReplica(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
   const { intent } = view.state;
   const server = getLocalMemberReport(view)?.server;
@@ -68,7 +77,10 @@ export function handleRestartOnReplica(view: AgentView, rule: QuorumRule, nowMs:
   ];
 }
 
-/** Returns null while the old postmaster is still running. Otherwise returns the decision that clears the request, or an empty list if the new postmaster's start time is not known yet. */
+/**
+ * Returns null while the old postmaster is still running. Otherwise returns the decision that clears the request, or an
+ * empty list if the new postmaster's start time is not known yet.
+ */
 function completeIfRestarted(view: AgentView, intent: PendingRestart): readonly AgentDecision[] | null {
   const startedAtMs = getLocalMemberReport(view)?.startedAtMs ?? null;
   if (startedAtMs === intent.startedAtMs) return null;
@@ -92,7 +104,10 @@ function refuseRestart(view: AgentView, { member }: PendingRestart, reason: stri
   );
 }
 
-/** Returns true if commits do not depend on this member, or if at least `rule.acks` other cohort members are streaming and can acknowledge them. */
+/**
+ * Returns true if commits do not depend on this member, or if at least `rule.acks` other cohort members are streaming
+ * and can acknowledge them.
+ */
 function canCommitWithoutSelf(view: AgentView, rule: QuorumRule, nowMs: number): boolean {
   if (rule.acks === 0 || !rule.cohort.includes(view.self)) return true;
   const streamingOthers = rule.cohort.filter(id => {

@@ -9,7 +9,10 @@ import { type ApiTransport, getJson } from './http.ts';
 const LONG_POLL_MS = 10_000;
 const RESPONSE_TIMEOUT_MS = 15_000;
 const RETRY_MS = 200;
-/** How long `start` waits for the first response. After that time, `start` resolves anyway, and statements wait until the topology is known. */
+/**
+ * How long `start` waits for the first response. After that time, `start` resolves anyway, and statements wait until
+ * the topology is known.
+ */
 const FIRST_RESPONSE_TIMEOUT_MS = 2_000;
 
 /** A topology source that long-polls `GET /topology`, and moves on to the next API address after a failure. */
