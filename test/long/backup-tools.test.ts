@@ -3,7 +3,7 @@ import { join } from 'node:path';
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest';
 import { TestCluster } from '../support/cluster.ts';
 import { expectSuccess, run } from '../support/program.ts';
-import { findPrograms, has } from '../support/requirements.ts';
+import { findPrograms, hasSystemWith } from '../support/requirements.ts';
 
 const PAGE = readFileSync(new URL('../../docs/operating/backup-tools.md', import.meta.url), 'utf8');
 const settingsOf = (tool: string): string =>
@@ -27,8 +27,7 @@ async function sql(text: string): Promise<void> {
 }
 
 describe.runIf(
-  has(
-    'root',
+  hasSystemWith(
     'postgresql-15',
     'psql',
     'setpriv',

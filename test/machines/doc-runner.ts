@@ -8,7 +8,7 @@ import type { StatusDocument } from '../../packages/server/src/api/types.ts';
 import { createFetch } from '../../packages/server/src/cli/client/https-fetch.ts';
 import { type ClusterSecrets, readSecrets } from '../../packages/server/src/cluster-dir/secrets.ts';
 import { expectSuccess, type ProcessResult, run } from '../support/program.ts';
-import { has } from '../support/requirements.ts';
+import { hasSystemWith } from '../support/requirements.ts';
 import { until, untilStatus } from '../support/wait.ts';
 import { DebianMachine } from './debian.ts';
 import { type CommandBlock, readCommandBlocks } from './doc-commands.ts';
@@ -31,7 +31,16 @@ mkdir -p "$root\${host#*:}" && cp -r "\${@:1:$#-1}" "$root\${host#*:}"
 `;
 
 /** True if this host can simulate machines. */
-export const canSimulateMachines: boolean = has('root', 'etcd', 'nft', 'ip', 'nsenter', 'unshare', 'openssl');
+export const canSimulateMachines: boolean = hasSystemWith(
+  'etcd',
+  'nft',
+  'ip',
+  'nsenter',
+  'unshare',
+  'openssl',
+  'systemctl',
+  'postgresql-15',
+);
 
 /**
  * Returns helpers that run the commands of the guides. Machine n has the address that the guides call 10.0.0.n or

@@ -66,6 +66,17 @@ export function has(...requirements: readonly string[]): boolean {
   return reportMissing(requirements.filter(name => mode === 'none' || !isMet(name)));
 }
 
+/**
+ * Like `has`, for tests that run an operating guide's shell commands as root. Those may call any program of the system,
+ * so the test file gets the machine's whole PATH back if the requirements are met.
+ */
+export function hasSystemWith(...requirements: readonly string[]): boolean {
+  if (!has('root', ...requirements)) return false;
+  process.env['PATH'] = systemPath();
+  delete process.env['TEST_SYSTEM_PATH'];
+  return true;
+}
+
 /** Returns the first python3 on PATH that can import all of `modules`, or null. Reports a miss as `has` does. */
 export function findPython(...modules: readonly string[]): string | null {
   const canImport = (python: string): boolean => spawnSync(python, ['-c', `import ${modules.join(', ')}`]).status === 0;
@@ -82,7 +93,7 @@ export function reportMissing(missing: readonly string[]): boolean {
   return false;
 }
 
-/** Returns false if there is no program to add. Outside Vitest, PATH is not restricted and stays as it is. */
+/** Returns false if there is no program to add. A PATH that is not restricted stays as it is. */
 function addToPath(name: string, program: string | undefined): boolean {
   if (program === undefined) return false;
   const link = join(process.env['PATH']!, name);

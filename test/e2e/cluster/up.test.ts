@@ -37,6 +37,15 @@ describe('one command starts a cluster', () => {
     expect(status.endpoints.router).toContain(`:${cluster.port}/`);
   });
 
+  it('accepts flags that match the running cluster, and refuses those that need a restart', async () => {
+    expect(await cluster.up('--durability', 'quorum', '--host', '127.0.0.1')).toMatchObject({ code: 0 });
+    for (const flag of [
+      ['--durability', 'async'],
+      ['--host', '127.0.0.2'],
+    ])
+      expect((await cluster.up(...flag)).stderr).toContain('needs-restart');
+  });
+
   it('a read sees a preceding write, on the same connection and on another', async () => {
     const writer = cluster.client();
     const reader = cluster.client();

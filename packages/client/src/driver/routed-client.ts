@@ -61,7 +61,7 @@ export class RoutedClient extends pg.Client implements CancellableClient {
     const options: ClientConfig = typeof config === 'string' ? { connectionString: config } : (config ?? {});
     const router = getSharedRouter(options);
     const socket = new VirtualSocket();
-    const { pgOptions: pgOptions, source } = router.config;
+    const { pgOptions, source } = router.config;
     const connectionTimeoutMillis = options.connectionTimeoutMillis ?? 0;
     // TLS applies only to the backend connections, not to the virtual socket.
     super({
@@ -172,7 +172,7 @@ export class RoutedClient extends pg.Client implements CancellableClient {
     const { text = '' } = queryConfig;
     const translated = translateVirtualPids(text, queryConfig.values);
     if (translated !== null) {
-      const { pgOptions: pgOptions, source } = this.#router.config;
+      const { pgOptions, source } = this.#router.config;
       const target = pgConfigForServer(pgOptions, translated.address ?? firstConfiguredAddress(source));
       queryOnNewConnection(target, { ...queryConfig, text: translated.text, values: translated.values }).then(
         result => onResult(null, result),

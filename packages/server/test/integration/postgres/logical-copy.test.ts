@@ -43,7 +43,7 @@ const CONTENT = `SELECT ${['orders', 'audit', '"a*"', 'parts', 'cache', 'sums'].
 const LEFTOVER_OBJECTS =
   'SELECT slot_name FROM pg_replication_slots UNION SELECT pubname FROM pg_publication UNION SELECT subname FROM pg_subscription';
 
-describe.runIf(has('postgresql-15'))('a logical copy into a newer major version', () => {
+describe.runIf(has('postgresql-15', 'micromamba'))('a logical copy into a newer major version', () => {
   let older: Sandbox;
   let newer: Sandbox;
   let old: TestMember;
