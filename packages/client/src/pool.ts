@@ -37,9 +37,9 @@ export class Pool extends pg.Pool {
   }
 
   /**
-   * Creates a session whose reads see its own writes, in this process and, through its token, in others.
+   * Creates a session whose reads see the session's own writes. Another process can continue the session by passing the session's token.
    *
-   * @param token The `token` of an earlier session. An invalid token is ignored (see `Session.rejected`).
+   * @param token The `token` of an earlier session. An invalid token is ignored, and `Session.rejected` gives the reason.
    * @example
    * const session = pool.session(tokenFromRequest);
    * await session.query('SELECT * FROM orders');

@@ -22,10 +22,11 @@ export interface RouteInfo {
 export interface RouteCounts {
   /** Reads outside transactions, by the server that served them. */
   readonly reads: Readonly<Record<string, number>>;
-  /** Number of the reads counted in `reads` that were multiplexed on a shared connection. */
+  /** How many of `reads` ran on a connection that several sessions use at the same time. */
   readonly shared: number;
   /** Statements that may have written. */
   readonly writes: number;
+  /** Routed statements, counted by their reason code (`RouteInfo.reason`). */
   readonly reasons: Readonly<Record<string, number>>;
   /** Retried statements, counted by cause: a SQLSTATE, or the reason why the connection closed. */
   readonly retries: Readonly<Record<string, number>>;

@@ -97,7 +97,7 @@ export const standbyClusterReadLevelError = (primaryClusterAddress: string): Rou
     undefined,
     "SET understudy.consistency = 'eventual' or 'bounded', or read from the primary cluster.",
   );
-/** Too many statements are waiting for a primary (`maxHeld`). */
+/** Rejects a statement because the maximum number of statements (the `maxHeld` option) is already waiting for a primary. */
 export const tooManyWaitingForPrimaryError = (): RouterFailure =>
   error('53400', 'too many statements are already waiting for a primary');
 export const noServerAvailableError = (reason: string): RouterFailure =>
@@ -124,7 +124,7 @@ export const primaryLostRollbackError = (reason: string): RouterFailure =>
     `It was not replayed: ${reason}.`,
     'Roll back, then run the transaction again.',
   );
-/** A commit is in doubt. `reason` explains why its status cannot be determined. */
+/** The primary was lost before it confirmed a commit. `reason` explains why the router cannot find out whether the transaction committed. */
 export const commitOutcomeUnknownError = (reason: string): RouterFailure =>
   error(
     '08007',

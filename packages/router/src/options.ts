@@ -25,6 +25,7 @@ export interface RouterOptions {
    * login.
    */
   readonly connect: BackendConnector | null;
+  /** The default consistency level of reads. */
   readonly consistency: ConsistencyLevelName;
   /**
    * Controls how the router recovers a transaction whose server is lost. This is the default for sessions that do not
@@ -37,15 +38,13 @@ export interface RouterOptions {
   readonly freshWaitMs: number;
   /** Behaviour of a read when no replica is fresh enough; see `ReadPolicy`. */
   readonly onStale: ReadPolicy['onStale'];
-  /**
-   * Which commits a read at the `strong` consistency level must see: all commits (`everybody`), or only those made
-   * through this router (`this-router`). The latter saves queries to the primary, but is correct only if all writes go
-   * through this router.
-   */
+  /** Which commits a read at the `strong` consistency level must see: all commits (`everybody`), or only those made through this router (`this-router`). `this-router` saves queries to the primary, but is correct only if all writes go through this router. */
   readonly strongSees: 'everybody' | 'this-router';
+  /** When the primary serves reads: `never`, as a `fallback` when no replica can, or as one of the load-balanced servers (`share`). */
   readonly readsOnPrimary: ReadPolicy['readsOnPrimary'];
   /** A replica that lags by more than this serves no reads at any consistency level. Null means no limit. */
   readonly replicaMaxLagMs: number | null;
+  /** Like `replicaMaxLagMs`, for the lag in bytes of WAL. */
   readonly replicaMaxLagBytes: number | null;
   /** The router's availability zone. Replicas in the same zone are preferred. Null ignores zones. */
   readonly zone: string | null;
@@ -76,7 +75,7 @@ export interface RouterOptions {
   readonly serverIdleMs: number;
   /** A backend connection older than this is closed as soon as it is free. */
   readonly serverLifetimeMs: number;
-  /** Whether to use lanes: backend connections on which quick reads of several clients are multiplexed. */
+  /** Whether to use lanes. A lane is a backend connection that carries the quick reads of several clients at once. */
   readonly lanes: 'on' | 'off';
   /** Maximum number of prepared statements kept on one backend connection. */
   readonly maxServerStatements: number;

@@ -40,6 +40,7 @@ export interface RouterDependencies {
   /** Called after the router has applied a new topology. */
   readonly onTopology: () => void;
   readonly stats: RouterCounters;
+  /** The statement sampler that all sessions share. */
   readonly statements: StatementSampler;
   readonly commitCounter: SharedCommitCounter;
   /** Sends messages to the other worker threads of the proxy. */

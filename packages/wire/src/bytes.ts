@@ -90,6 +90,7 @@ export class MessageReader {
     return this.#chunk[this.#advance(1)] as number;
   }
 
+  /** Reads an unsigned 16-bit integer. Unlike this method, `int32` reads a signed value. */
   int16(): number {
     return this.#chunk.readUInt16BE(this.#advance(2));
   }

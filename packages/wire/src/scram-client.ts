@@ -34,10 +34,10 @@ export class ScramClient {
   #clientFirstBare = '';
   #expectedSignature: Buffer | null = null;
   #awaiting: 'challenge' | 'signature' | 'nothing' = 'nothing';
-  /** The salt from the server's challenge, or null before it has arrived. */
+  /** The salt and iteration count from the server's challenge, or null before the challenge has arrived. */
   salt: ScramSaltAndIterations | null = null;
 
-  /** @param nonce printable ASCII without comma, at least 18 random bytes in base64. */
+  /** @param nonce at least 18 random bytes in base64. SCRAM allows only printable ASCII without commas here. */
   constructor(credential: ScramCredential, nonce: string) {
     this.#credential = credential;
     this.#nonce = nonce;
@@ -73,7 +73,7 @@ export class ScramClient {
     return Buffer.from(`${withoutProof},p=${proof.toString('base64')}`, 'utf8');
   }
 
-  /** Verifies the server's signature. Throws ProtocolError if the signature is wrong. */
+  /** Verifies the server's signature, and throws ProtocolError if it is malformed or wrong. If the credential has no server key, only the format is checked. */
   finish(serverFinal: Buffer): void {
     if (this.#awaiting !== 'signature') throw new ProtocolError('SCRAM signature out of order');
     this.#awaiting = 'nothing';

@@ -51,10 +51,7 @@ export class RoutedClient extends pg.Client implements CancellableClient {
   #consistencyState: SessionConsistencyState = createSessionConsistencyState();
   /** Text of the statement most recently submitted to the router. */
   #lastStatementText = '';
-  /**
-   * Non-null while an application session is waiting for the WAL position of a commit, in order to add that position to
-   * its token. Callbacks of later queries also wait for this promise, so that callbacks run in order.
-   */
+  /** Non-null while an application `Session` waits for the WAL position of a commit. The session adds that position to its consistency token. Callbacks of later queries also wait for this promise, so that all callbacks run in order. */
   #tokenUpdate: Promise<void> | null = null;
 
   constructor(config?: string | ClientConfig) {
@@ -127,10 +124,7 @@ export class RoutedClient extends pg.Client implements CancellableClient {
     await this.#routerSession?.cancel();
   }
 
-  /**
-   * Called when the client is returned to the pool. If the client has session state, it is marked unusable. The pool
-   * then discards the client, so the state cannot leak to the next user.
-   */
+  /** Called when the client is returned to the pool. Forgets the WAL positions of the previous user's reads and writes. A client that has session state is marked unusable, so that the pool discards the client and the state cannot leak to the next user. */
   onRelease(): void {
     const session = this.#routerSession;
     // An active session means that the application returned the client to the pool by mistake while a statement was

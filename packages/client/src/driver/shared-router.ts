@@ -141,10 +141,7 @@ export class SharedRouter {
     }
   }
 
-  /**
-   * If no server has ever been reached, attempts a connection, and rejects if the attempt fails. A misconfigured client
-   * thus fails fast instead of waiting for a failover.
-   */
+  /** Checks the configuration if no server of the cluster is known yet, so that a misconfigured client fails fast instead of waiting for a failover. With a list of addresses, rejects if a connection to the first address fails. With any other topology source, rejects without trying to connect. */
   async checkReachable(): Promise<void> {
     if (this.#router?.context.topologyTracker.topology.term !== 0) return;
     const address: Address = firstConfiguredAddress(this.config.source);

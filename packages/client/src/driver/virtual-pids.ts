@@ -43,10 +43,7 @@ export function findClientByVirtualPid(value: unknown): CancellableClient | unde
   return typeof id === 'number' ? clientsByPid.get(id)?.deref() : undefined;
 }
 
-/**
- * A query in which virtual process IDs were replaced by real ones. `address` is the server that must run the query. It
- * is null if the client to be cancelled or terminated has no backend; any server can then run the query.
- */
+/** A query in which virtual process IDs were replaced by real ones. `address` is the server that must run the query. If the client to be cancelled or terminated has no backend, `address` is null and any server can run the query. */
 export interface QueryWithRealPids {
   readonly text: string;
   readonly values: unknown;

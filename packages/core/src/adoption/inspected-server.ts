@@ -1,5 +1,4 @@
-// The inputs of the adoption checks, which the server package collects. They describe the running server, the cluster's
-// primary (if the server is a replica), and the member that the server would become.
+// The inputs of the checks that decide whether Understudy can adopt (take over) a running PostgreSQL server. The server package collects these inputs. They describe the running server, the cluster's primary (if the server is a replica), and the member that the server would become.
 
 import type { TimelineHistory, WalPosition } from '../cluster/index.ts';
 
@@ -36,13 +35,14 @@ export interface InspectedServer {
   readonly configErrors: readonly string[];
   /** Why the server cannot be reached at the member's host and port, or null if it can. */
   readonly unreachableReason: string | null;
-  /** Path of Debian's start.conf if that file starts the server at boot, otherwise null. */
+  /** The path of Debian's start.conf, if that file makes the server start at boot. Otherwise null. */
   readonly autoStartFile: string | null;
 }
 
 interface InspectedPrimary {
   readonly kind: 'primary';
   readonly timeline: number;
+  /** The primary's WAL senders, one for each connected replication client. */
   readonly senders: readonly { readonly name: string; readonly address: string; readonly state: string }[];
 }
 

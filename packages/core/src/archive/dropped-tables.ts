@@ -19,7 +19,7 @@ const PAGE_FLAGS = { isContinued: 1, isLong: 2, isOverwritten: 8 } as const;
 /** Size of XLogRecord in xlogrecord.h: length, transaction, previous record, info, resource manager, checksum. */
 const RECORD_HEADER_BYTES = 24;
 const RM_XACT_ID = 1;
-/** The xl_info bits of a commit record, followed by the xinfo flags that mark its optional sections (xact.h). */
+/** Constants from xact.h. The first group decodes a commit record's xl_info field. The second group holds the xinfo flags, which tell which optional sections the record has. */
 const [XLOG_XACT_OPMASK, XLOG_XACT_COMMIT, XLOG_XACT_HAS_INFO] = [0x70, 0x00, 0x80];
 const [HAS_DATABASE, HAS_SUBTRANSACTIONS, HAS_FILES] = [1, 2, 4];
 /** IDs of the headers that precede a record's main data. */
@@ -62,6 +62,7 @@ export class RelationDropScanner {
     return drops;
   }
 
+  /** Appends the bytes between `from` and `to` to the partial record, if there is one, and parses the record once it is complete. Returns the offset at which the next record may start. */
   #readContinuation(segment: Uint8Array, from: number, to: number, drops: RelationDrop[]): number {
     const record = this.#partialRecord;
     if (record) {
@@ -87,7 +88,7 @@ export class RelationDropScanner {
       if (length < RECORD_HEADER_BYTES) return;
       const lsn = startLsn + BigInt(recordOffset);
       const fitsOnPage = recordOffset + length <= pageEnd;
-      // Most records are not commits, so inspect them in place without copying.
+      // Most records are not commits, so a record that fits on the page is inspected in place, without being copied.
       if (fitsOnPage && segment[recordOffset + 17] === RM_XACT_ID)
         drops.push(...parseRelationDrop(segment.subarray(recordOffset, recordOffset + length), lsn));
       if (!fitsOnPage) {

@@ -48,7 +48,7 @@ export interface ArchiveListing {
   readonly wal: readonly WalObject[];
   readonly histories: ReadonlyMap<number, TimelineHistory>;
   readonly inPlaceRestores: readonly InPlaceRestore[];
-  /** Null if no WAL has been archived yet. */
+  /** The position up to which the archive is complete. Null if no WAL has been archived yet. */
   readonly position: ArchivedPosition | null;
 }
 

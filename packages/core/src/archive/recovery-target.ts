@@ -9,7 +9,7 @@ export type RecoveryTarget =
   /** Replay every transaction that had committed by this time. */
   | {
       readonly kind: 'time';
-      readonly atMs: number /** Microseconds in addition to `atMs`. */;
+      readonly atMs: number /** The sub-millisecond part of the time: 0 to 999 microseconds, added to `atMs`. */;
       readonly microseconds: number;
     }
   /** Replay all WAL before this LSN. */

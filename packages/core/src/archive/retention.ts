@@ -11,10 +11,9 @@ export interface ExpiredArchiveObjects {
 /**
  * Returns the objects that are not needed to restore any point in the last `retentionMs` (the retention window).
  *
- * Recovery to the start of the window needs the newest backup from before the window, so that backup is retained
- * however old it is. The full backup on which a retained incremental backup depends is retained too. Only backups that
- * are older than all of these expire. Objects that hold only part of a segment expire once the complete segment is
- * archived.
+ * Recovery to the start of the window needs the newest backup from before the window, so that backup is retained however old it is. The full backup on which a retained incremental backup depends is retained too. Only backups that are older than all of these expire.
+ *
+ * A WAL object expires if no retained backup needs it. An object that holds only part of a segment also expires once the complete segment is archived.
  */
 export function findExpiredObjects(
   listing: {

@@ -11,11 +11,13 @@ export interface ArchiveStatus {
   readonly oldestAtMs: number | null;
   /** The latest time that can be restored. */
   readonly newestAtMs: number | null;
+  /** The latest WAL position that can be restored. */
   readonly newestLsn: string | null;
   /** Bytes of WAL that were not archived yet when the primary was last queried. */
   readonly behindBytes: number | null;
+  /** The number of base backups in the archive. */
   readonly backups: number;
   readonly lastBackupAtMs: number | null;
-  /** When a test restore to the end of the archive last succeeded, or null if none has. */
+  /** When a test restore of the archive, up to its newest WAL, last succeeded. Null if none has succeeded. */
   readonly provenAtMs: number | null;
 }

@@ -19,7 +19,7 @@ export type GlossaryKey = keyof typeof GLOSSARY;
 
 export interface GlossaryTextSpan {
   readonly text: string;
-  /** The glossary term that this span of text consists of, or null for plain text. */
+  /** The glossary entry for this span if the span is a term, or null if the span is plain text. */
   readonly glossaryKey: GlossaryKey | null;
 }
 

@@ -33,6 +33,7 @@ export interface MemberSpec {
    * never a synchronous standby.
    */
   readonly follows: MemberId | null;
+  /** The member's availability zone, or null if none is configured. */
   readonly zone: string | null;
   /** Relative share of reads, 0 to 1000. */
   readonly readWeight: number;

@@ -59,17 +59,11 @@ export interface ReplicaServerReport {
   readonly walEnd: WalPosition | null;
   readonly receiver: WalReceiver | null;
   readonly replayPaused: boolean;
-  /**
-   * Set if PostgreSQL has paused replay because settings such as max_connections are lower here than on the primary.
-   * Each entry describes one such setting.
-   */
+  /** The settings, such as max_connections, that are lower here than on the primary, with one description each. Present only if PostgreSQL has paused replay because of them. */
   readonly lacks?: readonly string[];
   /** The application_name in primary_conninfo, or null if the replica has no upstream configured. */
   readonly followsAs: string | null;
-  /**
-   * For a member of a standby cluster, the host and port in primary_conninfo. Null or absent if there is none, or if it
-   * was not reported.
-   */
+  /** The host and port in primary_conninfo, reported by members of a standby cluster. Null or absent if the replica has no upstream configured, or if the address was not reported. */
   readonly followsAt?: { readonly host: string; readonly port: number } | null;
   /**
    * Commit time of the last replayed transaction, by the wall clock of the server that wrote it. Null if none has been
@@ -82,10 +76,7 @@ export interface ReplicaServerReport {
 export type ServerReport =
   /** There is no data directory, or only the remains of an unfinished clone. The member cannot be elected. */
   | { readonly kind: 'absent' }
-  /**
-   * There is a data directory but no postmaster. `cleanShutdown` means that pg_control records a clean shutdown as a
-   * primary; `checkpointLsn` is then the start of the shutdown checkpoint.
-   */
+  /** There is a data directory but no postmaster. `cleanShutdown` means that pg_control records a clean shutdown as a primary; `checkpointLsn` is then the start of the shutdown checkpoint. `crashed` means that pg_control records no clean shutdown, either as a primary or as a replica. */
   | {
       readonly kind: 'stopped';
       readonly cleanShutdown: boolean;
@@ -94,11 +85,9 @@ export type ServerReport =
       readonly crashed: boolean;
     }
   /**
-   * The postmaster is running but has not accepted a query yet.
+   * The postmaster is running but has not accepted a query yet. `sinceMs` is a duration: how long the agent has been waiting for the server.
    *
-   * `closed` is set if a replica has reached a consistent recovery state but still refuses connections. This happens
-   * while the replica waits for a transaction with many subtransactions to end on the primary. `closed.followsAs` is
-   * the application_name in the replica's primary_conninfo.
+   * `closed` is set if a replica has reached a consistent recovery state but still refuses connections. This happens while the replica waits for a transaction with many subtransactions to end on the primary. `closed.followsAs` is the application_name in the replica's primary_conninfo.
    *
    * `replaying` is the WAL file that recovery has reached, if that can be read from the operating system.
    */

@@ -16,6 +16,7 @@ export type ConsistencyLevel = (typeof CONSISTENCY_LEVELS)[number];
 export interface RoutingSettings {
   /** How long a read waits for a replica to catch up. */
   readonly freshWaitMs: number;
+  /** What a read does if no replica is fresh enough: wait up to `freshWaitMs` and then use the primary, use the primary at once, or fail. */
   readonly onStale: 'wait' | 'primary' | 'error';
   /**
    * Whether open transactions continue on the new primary after a failover. With `commits`, they do not continue, but
@@ -24,12 +25,16 @@ export interface RoutingSettings {
   readonly continuity: 'on' | 'commits' | 'off';
   /** Whether a `strong` read sees all commits, or only those made through the same router. */
   readonly strongSees: 'everybody' | 'this-router';
+  /** How old the data that a `bounded` read sees may be. */
   readonly maxLagMs: number;
   readonly readsOnPrimary: 'never' | 'fallback' | 'share';
+  /** A replica that lags by more than this gets no reads until its lag has fallen to half of this limit. */
   readonly replicaMaxLagMs: number | null;
   readonly replicaMaxLagBytes: number | null;
   readonly zone: string | null;
+  /** Functions that may run on a replica although they are volatile or unknown. */
   readonly allowFunctions: readonly string[];
+  /** Functions that must run on the primary. */
   readonly denyFunctions: readonly string[];
   readonly roleConsistency: Readonly<Record<string, ConsistencyLevel>>;
   readonly databaseConsistency: Readonly<Record<string, ConsistencyLevel>>;
@@ -61,7 +66,7 @@ export interface StandbyClusterSettings {
 export interface BackupSettings {
   /** A directory or `s3://bucket/prefix`, or null for no archive. */
   readonly to: string | null;
-  /** How often a base backup is taken. Like `keep` and `prove`, this is a duration in the format of `parseDuration`. */
+  /** How often a base backup is taken. `every`, `keep` and `prove` are durations in the format of `parseDuration`. */
   readonly every: string;
   /** How far back the archive allows a restore. */
   readonly keep: string;
@@ -91,7 +96,9 @@ export interface ProxySettings {
   readonly maxHeld: number;
   readonly holdTimeoutMs: number;
   readonly poolMode: 'auto' | 'transaction' | 'session';
+  /** Maximum number of connections to one server for one user and database. */
   readonly poolSize: number;
+  /** Maximum number of connections to one server, across all users and databases. */
   readonly maxServerConnections: number;
   readonly queueTimeoutMs: number;
   readonly serverIdleMs: number;

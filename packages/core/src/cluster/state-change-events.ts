@@ -12,11 +12,12 @@ import type { MemberId } from './member.ts';
 import type { QuorumRule } from './rule.ts';
 import type { ClusterState } from './state.ts';
 
-/** The member that changed the state, the wall-clock time, and the reason. */
+/** Who changed the cluster state, when (wall-clock time) and why. */
 export interface StateChangeCause {
   readonly by: MemberId | null;
   readonly atMs: number;
   readonly reason: string;
+  /** Details that are added to the `inputs` of every event derived from this change. */
   readonly inputs: UnsavedEvent['inputs'];
 }
 

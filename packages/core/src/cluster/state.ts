@@ -24,8 +24,7 @@ export const ELECTION_TRIGGERS = [
   'switchover',
   'operator',
   'election-stalled',
-  // For standby clusters: the standby leader was replaced, the cluster was promoted, or an ordinary cluster was
-  // demoted.
+  // The remaining triggers concern standby clusters. In order: the standby leader was replaced, the standby cluster was promoted, and an ordinary cluster was demoted to a standby cluster.
   'standby-leader-lost',
   'promotion',
   'demotion',
@@ -84,14 +83,14 @@ export interface TermRecord {
   readonly timeline: number;
   readonly trigger: ElectionTrigger;
   readonly reason: string;
-  /**
-   * How long failure detection took. The timestamps below mark the later phases; each is null until its phase is
-   * reached.
-   */
+  /** How long it took to detect the failure, or null if no time was recorded. */
   readonly detectMs: number | null;
+  /** When the term was proposed. */
   readonly raisedAtMs: number;
   readonly electedAtMs: number;
+  /** When the new primary was promoted. Null until the promotion has been recorded. */
   readonly promotedAtMs: number | null;
+  /** When enough synchronous standbys had flushed the WAL up to the promotion point. Null until then. */
   readonly establishedAtMs: number | null;
   /**
    * With `async` durability, the bytes of WAL that the old primary is known to have had and the new primary lacks. 0
@@ -198,15 +197,13 @@ export interface MemberReport {
   readonly operation: MemberOperation | null;
   readonly postmasterPid: number | null;
   readonly serverVersion: number | null;
-  /**
-   * Start time of the postmaster by the server's wall clock, which identifies one run of the server. This and the other
-   * optional fields are absent in reports from older Understudy versions.
-   */
+  /** The start time of the postmaster by the server's wall clock. It identifies one run of the server. Reports from older Understudy versions lack this field and the other optional fields. */
   readonly startedAtMs?: number | null;
   /** server_version_num of the binaries that the next start will use. */
   readonly installedVersion?: number | null;
   /** Settings whose new values take effect only after a restart. */
   readonly pendingRestart?: readonly string[];
+  /** The server's values of the settings that must be at least as high on a replica as on its primary. */
   readonly limits?: HotStandbySettingValues | null;
   /** Set on a primary that accepts writes: an LSN that lies after all WAL records that the primary wrote at startup. */
   readonly openLsn?: Lsn | null;
@@ -259,10 +256,7 @@ export interface MemberReport {
   readonly sight?: PeerReachability | null;
   /** Time since the member last received a response from the store, measured when this report was sent. */
   readonly unansweredMs?: number;
-  /**
-   * Set while the member is idle and reports less often: the extra delay, on top of the heartbeat interval, until the
-   * next report. The member reports earlier if something happens.
-   */
+  /** Set while the member is idle and reports less often. The next report is then due after the heartbeat interval plus this delay, or earlier if something happens. */
   readonly restMs?: number;
 }
 
@@ -300,9 +294,7 @@ export interface PeerReachability {
   readonly lost: readonly MemberId[];
 }
 
-/**
- * A server's values of `HOT_STANDBY_SETTINGS`, by name. They must be at least as high on a replica as on its primary.
- */
+/** A server's values of `HOT_STANDBY_SETTINGS`, by setting name. Each value must be at least as high on a replica as on its primary. */
 export interface HotStandbySettingValues {
   readonly running: Readonly<Record<string, number>>;
   /** The values in the configuration files, which the next start will use. */

@@ -5,7 +5,7 @@ import type { ClusterState, MemberReport } from './state.ts';
 
 /** The cluster state, with the revision that compare-and-swap checks. */
 export interface VersionedState {
-  /** Increases with every change. It is 0 before the first one. */
+  /** Increases with every change of the state. It is 0 before the first change. */
   readonly revision: number;
   readonly state: ClusterState;
 }

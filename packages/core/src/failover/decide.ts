@@ -65,13 +65,9 @@ export function decideNextActions(view: AgentView, nowMs: number): readonly Agen
 }
 
 /**
- * While the cluster is paused, almost nothing happens automatically, and even a running election stops. An election can
- * safely stop at any step: members that have voted accept no WAL from the old primary, so every commit that is still
- * acknowledged will be found by a later election. Operator requests are refused, so that they do not take effect
- * unexpectedly on resume.
+ * While the cluster is paused, almost nothing happens automatically, and even a running election stops. An election can safely stop at any step: members that have voted accept no WAL from the old primary, so a later election will find every commit that the old primary can still acknowledge. Operator requests are refused, so that they do not take effect unexpectedly on resume.
  *
- * The only automatic action is to fence (kill) a former primary that still runs without synchronous standbys. Such a
- * server could acknowledge commits on its own, which would be split brain.
+ * The only automatic action is to fence (kill) a former primary that still runs without synchronous standbys. Such a server could acknowledge commits on its own, which would be split brain.
  */
 function decideWhilePaused(view: AgentView): readonly AgentDecision[] {
   const { rule, intent } = view.state;

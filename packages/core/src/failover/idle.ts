@@ -1,7 +1,6 @@
 // Detects that the whole cluster is idle, so that agents can poll and report less often.
 //
-// In the cluster state, `rule` names the primary and the number of acknowledgements that a commit needs (`acks`), and
-// is `established` once the last failover has completed. `intent` is a pending operator request.
+// In the cluster state, `rule` names the primary and the number of acknowledgements that a commit needs (`acks`). `rule.established` is true once the last failover has completed. `intent` is a pending operator request.
 
 import type { Lsn, MemberReport, QuorumRule } from '../cluster/index.ts';
 import { getPrimaryReportDeadlineMs } from './election/reachability.ts';
@@ -33,6 +32,7 @@ export function getLsnIfClusterIdle(view: AgentView, nowMs: number): Lsn | null 
     : null;
 }
 
+/** Returns true if the member has no running operation, server problem (`findings`) or full disk, and is not probing other members (`sight`). In addition, the primary must accept writes in the current term, and a replica must be streaming and have replayed up to `lsn`. */
 function isIdleAt(report: MemberReport | null, rule: QuorumRule, lsn: Lsn): boolean {
   if (
     report === null ||

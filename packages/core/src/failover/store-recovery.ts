@@ -69,11 +69,7 @@ export function createRecoveredState(
   };
 }
 
-/**
- * Merges this member's records into a recovered state. The member may know of members, terms and timelines that were
- * missing from the copy used for the recovery. Each member merges before it votes. Returns `state` itself if there is
- * nothing to add, or if `state` did not come from a recovery.
- */
+/** Merges what this member has stored on disk into a recovered state. The member may know of members, terms and timelines that were missing from the copy used for the recovery. Each member merges before it votes. Returns `state` itself if there is nothing to add, or if `state` did not come from a recovery. */
 export function mergeIntoRecoveredState(state: ClusterState, persisted: PersistedMemberState): ClusterState {
   const { rule, proposal } = state;
   const { savedState, promisedTerm } = persisted;

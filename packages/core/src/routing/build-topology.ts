@@ -99,10 +99,7 @@ function toStandbyClusterReplica(
   return toRoutableServer(state, id, server.timeline);
 }
 
-/**
- * Returns the operation that the operator has requested if that operation requires draining the primary (a switchover,
- * or a restart of the primary). Otherwise returns null.
- */
+/** Returns the operator's pending request if it is a switchover or a restart of the primary, and null otherwise. Both require draining the primary. */
 export function findOperationRequiringDrain({ intent, rule }: ClusterState): PendingOperatorRequest | null {
   if (intent?.kind === 'switchover') return intent;
   return intent?.kind === 'restart' && intent.member === rule?.primary ? intent : null;

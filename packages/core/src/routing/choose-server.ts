@@ -29,7 +29,7 @@ export interface RouteRequest {
    */
   readonly preference: 'auto' | 'primary' | 'replica';
   readonly level: ConsistencyLevel;
-  /** How long the statement has already waited for a fresh replica; 0 on the first call. */
+  /** How long the statement has already waited for a fresh replica, which is one that has replayed up to the read's floor. 0 on the first call. */
   readonly waitedMs: number;
   /**
    * The replica to which a batch of other reads is about to be sent. If this replica is fresh enough, the read joins
@@ -127,7 +127,7 @@ function routeWithoutFreshReplica(
 ): RouteDecision {
   const timeoutMs = remainingWaitMs(view, request);
   if (findUsableReplica(view, nowMs)) {
-    // A bounded read limits lag in milliseconds, so there is no WAL position to wait for.
+    // A read at the `bounded` level limits the replica's lag in milliseconds, so the read has no WAL position to wait for.
     if (timeoutMs > 0 && request.level.kind !== 'bounded')
       return { kind: 'wait-replay', floor, timeoutMs, reason: 'replicas-stale' };
     return routeStaleRead(view, request, 'replicas-stale');

@@ -19,7 +19,7 @@ import type { Topology } from './topology.ts';
 export interface RouterConsistencyState {
   /** Counts the probes for the primary's WAL insert position. */
   readonly probes: ProbeCounters;
-  /** The position that the latest probe returned. */
+  /** The primary's WAL position that the latest answered probe returned. */
   floor: LsnFloor;
   /**
    * ID of the probe that will return a position at or past every commit acknowledged so far, or 0 if no probe is
@@ -44,10 +44,7 @@ export interface SessionConsistencyState {
   replicaProbeId: number;
 }
 
-/**
- * Creates the router's state. Reads must also see the commits that the router acknowledged before it restarted.
- * `probeId` therefore starts at 1, which makes `strong` reads wait for the first probe.
- */
+/** Creates the router's state. `probeId` starts at 1, which makes `strong` reads wait for the first probe. They must wait because they also have to see the commits that the router acknowledged before it restarted. */
 export function createRouterConsistencyState(): RouterConsistencyState {
   return { probes: createProbeCounters(), floor: NO_LSN_FLOOR, probeId: 1 };
 }

@@ -39,10 +39,7 @@ function applyReplicaProbeResult(
   session.replicaId = null;
 }
 
-/**
- * How fresh a server must be to serve a read. `pending` means that the floor is unknown until the primary answers probe
- * `probeId`.
- */
+/** How fresh a server must be to serve a read. `floor` gives the minimum LSN that the server must have reached. `pending` means that this LSN is unknown until the primary answers probe `probeId`. */
 export type FreshnessRequirement =
   | { readonly kind: 'floor'; readonly floor: LsnFloor; readonly requiredReplicaId: MemberId | null }
   | { readonly kind: 'pending'; readonly probeId: number }
@@ -75,9 +72,7 @@ export function computeFreshnessRequirement(
   // The topology is out of date, so another primary may have accepted writes by now. The last known position of the
   // primary is therefore not a valid floor.
   if (level.kind === 'strong' && view.topology.isStale) return { kind: 'pending', probeId: nextProbeId(router.probes) };
-  // Commits of other sessions count only up to the read's barrier, which was fixed when the read began. Later commits
-  // therefore do not prolong the wait. The session's own writes and reads always count, so the read waits for the later
-  // of the two probes.
+  // A `strong` read must see the commits that other sessions made before the read began. The read's barrier identifies the probe that covers those commits, so later commits do not prolong the wait. The read must also see the session's own writes and reads, so it waits for the later of the barrier's probe and the session's probe.
   const barrier = view.barrier ?? router;
   const probeId = level.kind === 'strong' ? Math.max(barrier.probeId, session.primaryProbeId) : session.primaryProbeId;
   if (!isProbeAnswered(router.probes, probeId)) return { kind: 'pending', probeId };

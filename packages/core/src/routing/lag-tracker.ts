@@ -3,10 +3,7 @@
 
 import type { Lsn } from '../cluster/lsn.ts';
 
-/**
- * When there are more samples than this, every other sample in the older half is dropped. Older history gets coarser,
- * and the error never exceeds the gap between two samples.
- */
+/** When there are more samples than this, every other sample in the older half is dropped. Large lags are then measured less precisely, but the error never exceeds the gap between two remaining samples. */
 const MAX_SAMPLES = 1024;
 
 interface PositionSample {
@@ -24,10 +21,7 @@ interface PositionSample {
 export class LagTracker {
   #samples: PositionSample[] = [];
 
-  /**
-   * Records the primary's position. A new timeline may start below the end of the old one, in which case all earlier
-   * samples are discarded.
-   */
+  /** Records the primary's position. If the position is below the previous one, which can happen on a new timeline, all earlier samples are discarded. */
   recordPrimaryLsn(lsn: Lsn, atMs: number): void {
     const last = this.#samples.at(-1);
     if (last && lsn < last.lsn) this.#samples = [];

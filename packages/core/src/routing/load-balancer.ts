@@ -189,9 +189,7 @@ function drawWeighted(
   return null;
 }
 
-/**
- * Returns whichever of the two candidates has been idle long enough to be due for a trial read, or null if neither has.
- */
+/** Returns whichever of the two candidates has been idle long enough to be due for a trial read, and records the time of that trial. Returns null if neither is due, or if there is only one candidate. */
 function pickTrialCandidate(
   { nowMs }: PickContext,
   first: ReplicaState | null,

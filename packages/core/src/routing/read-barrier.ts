@@ -22,10 +22,8 @@ export interface ReadBarrier {
 export interface ReadRoutingOptions {
   readonly preference: 'auto' | 'primary' | 'replica';
   readonly level: ConsistencyLevel;
+  /** How long the read has already waited for a replica to become fresh enough. */
   readonly waitedMs: number;
-  /**
-   * The replica to which a batch of other multiplexed reads is about to be sent, if the batch's packet has room for
-   * this read too. Null otherwise.
-   */
+  /** The replica that is about to receive a batch of other clients' reads on a shared connection. Null if there is no such batch, or if the batch has no room for this read. */
   readonly batchReplicaId: MemberId | null;
 }

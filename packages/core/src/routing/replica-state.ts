@@ -8,10 +8,7 @@ import type { RoutableServer } from './topology.ts';
 
 /** Load-balancing limits and tuning. Times are in milliseconds. */
 export interface LoadBalancingPolicy {
-  /**
-   * A replica that lags more than this takes no reads; null means no limit. To avoid flapping, the replica is
-   * readmitted only when its lag has dropped to half the limit.
-   */
+  /** A replica whose lag exceeds `maxLagMs` or `maxLagBytes` takes no reads; null means no limit. To avoid flapping, the replica is readmitted only when its lag has dropped to half the limit. */
   readonly maxLagMs: number | null;
   readonly maxLagBytes: number | null;
   /** A replica that has not reported its position for this long takes no reads. */
@@ -75,7 +72,7 @@ export interface ReplicaState {
   /** Number of responses from which `latencyMs` was computed, capped at {@link WARMUP_RESPONSES}. */
   responseCount: number;
   lastFinishAtMs: number;
-  /** When the replica last got a trial read to refresh its latency estimate. */
+  /** When the replica was last chosen for a trial read: a read that is sent to an idle replica to measure its latency again. */
   lastTrialAtMs: number;
   consecutiveFailures: number;
   /** The replica takes no reads before this time. */
@@ -96,10 +93,7 @@ export interface ReplayObservation {
   readonly probeId: number;
 }
 
-/**
- * Creates the state for a replica. Pass `warm` for a replica that was already in the cluster when the router started.
- * Such a replica skips slow start.
- */
+/** Creates the state for a replica. Pass `warm` for a replica that was already in the cluster when the router started; it gets its full share of reads at once. With `slow`, the share ramps up over `slowStartMs`. */
 export function createReplicaState(server: RoutableServer, nowMs: number, startMode: 'warm' | 'slow'): ReplicaState {
   return {
     server,
@@ -155,11 +149,7 @@ export function recordRequestStart(replica: ReplicaState): void {
   replica.inFlight++;
 }
 
-/**
- * Weights of the newest response in the moving average when responses arrive close together. A faster-than-average
- * response weighs more than a slower one, because a fast response is better evidence: a slow server never responds
- * quickly, but a fast server is sometimes slow (a long statement, a cold cache).
- */
+/** The minimum weights of the newest response in the moving average. They apply when responses arrive close together. A faster-than-average response weighs more than a slower one, because a fast response is better evidence: a slow server never responds quickly, but a fast server is sometimes slow (a long statement, a cold cache). */
 const SLOW_RESPONSE_WEIGHT = 0.1;
 const FAST_RESPONSE_WEIGHT = 0.5;
 /**

@@ -22,8 +22,11 @@ export interface ReadPolicy {
    */
   readonly readsOnPrimary: 'never' | 'fallback' | 'share';
   /**
-   * The action when no replica is fresh enough: `wait` up to `freshWaitMs` and then use the primary, use the `primary`
-   * at once, or return an `error`.
+   * What a read does when no replica is fresh enough:
+   *
+   * - `wait`: waits up to `freshWaitMs` for a replica, and then uses the primary.
+   * - `primary`: uses the primary at once.
+   * - `error`: fails with an error.
    */
   readonly onStale: 'wait' | 'primary' | 'error';
   readonly freshWaitMs: number;
@@ -54,7 +57,7 @@ export interface RouterView {
    * The candidates by member ID, so that finding a session's last replica does not scan a large fleet on every read.
    */
   readonly candidatesById: ReadonlyMap<MemberId, ReplicaState>;
-  /** Number of leading candidates that are in the router's zone. Without zones, all of them. */
+  /** The number of candidates in the router's zone, which come first in `candidates`. If the router has no zone, every candidate counts. */
   readonly localCandidateCount: number;
   /** The largest weight of any candidate. */
   readonly maxWeight: number;

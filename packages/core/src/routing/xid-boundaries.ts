@@ -29,10 +29,7 @@ const UNKNOWN_START_TIME = Number.POSITIVE_INFINITY;
  */
 export type XidClassification = 'rolled-back' | 'query-status' | 'unknown';
 
-/**
- * The XID boundary at which each timeline began, and the boundaries of the primaries' restarts. If several failovers
- * happen between a commit and its status check, the boundary of the first failover applies.
- */
+/** Stores the XID boundary at which each timeline began, and the boundary of each restart of a primary. If several failovers happen between a commit and its status check, the boundary of the first failover applies. */
 export class XidBoundaryHistory {
   readonly #boundaryByTimeline = new Map<number, string>();
   /** The latest postmaster start time seen for each timeline's primary. */

@@ -29,10 +29,7 @@ const KNOWN_INTENTS: ReadonlySet<string> = new Set([
 
 const commitQuorumShape = { term, primary: memberId, cohort: z.array(memberId), acks: z.number().int().nonnegative() };
 
-/**
- * `acks` is the number of synchronous standbys (`cohort`) that must acknowledge a commit. If `acks` exceeded the number
- * of synchronous standbys, no commit could be acknowledged and any set of voters could elect a primary.
- */
+/** Checks that the synchronous standbys (`cohort`) exclude the primary, and that there are at least `acks` of them. With fewer standbys, no commit could be acknowledged and any set of voters could elect a primary. */
 const isValidCommitQuorum = ({ primary, cohort, acks }: CommitQuorum): boolean =>
   !cohort.includes(primary) && acks <= cohort.length;
 const INVALID_RULE_MESSAGE = 'the cohort holds the primary, or fewer members than must acknowledge';

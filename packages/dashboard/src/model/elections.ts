@@ -28,10 +28,7 @@ export interface Election {
   readonly outcome: 'complete' | 'under-way' | 'superseded';
   readonly from: string | null;
   readonly to: string | null;
-  /**
-   * `startedAtMs` is the wall clock time of the first sign of a failure. `endedAtMs` is the end of the last completed
-   * phase.
-   */
+  /** `startedAtMs` is the wall clock time of the operator's request or of the first sign of a failure. `endedAtMs` is the end of the last completed phase. */
   readonly startedAtMs: number;
   readonly endedAtMs: number;
   readonly phases: readonly ElectionPhase[];
@@ -49,7 +46,7 @@ export interface Election {
 /** The end time of each completed phase. */
 type Milestones = Readonly<Partial<Record<ElectionPhaseName, number>>>;
 
-/** The longest time between a failure and an election for which the failure still counts as the election's cause. */
+/** A failure or an operator's request counts as the cause of an election only if the election starts within this time. */
 const MAX_DETECTION_MS = 120_000;
 /** Maximum number of elections to show. */
 const MAX_ELECTIONS = 50;
@@ -83,7 +80,7 @@ export function buildElections(
     .filter(election => election !== undefined);
 }
 
-/** Returns the time from the first sign of a failure to the end of the last completed phase. */
+/** Returns the time from `startedAtMs` to the end of the last completed phase. */
 export function electionDurationMs(election: Election): number {
   return election.phases.reduce((sum, phase) => sum + phase.ms, 0);
 }
@@ -178,9 +175,7 @@ function eventTerm(event: ClusterEvent): number | null {
   return event.kind === 'promised' && typeof askedTerm === 'number' ? askedTerm : event.term;
 }
 
-/**
- * Finds what started the election: an operator's request, or the primary's first failure since the previous election.
- */
+/** Returns the election's cause and the time at which the change of primary began. That is the time of the operator's request if there was one, and otherwise of the primary's first failure since the previous election. A cluster's first election begins with its term. */
 function findCause(
   events: readonly ClusterEvent[],
   termStartEvent: ClusterEvent,

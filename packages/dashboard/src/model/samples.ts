@@ -11,6 +11,7 @@ export interface ChartSample extends StatusSample {
 /** Statements per second. */
 export interface StatementRates {
   readonly writes: number;
+  /** The reads per second of each member, by member ID. */
   readonly reads: Readonly<Record<string, number>>;
   readonly readsTotal: number;
   /**

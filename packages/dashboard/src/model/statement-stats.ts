@@ -12,19 +12,16 @@ export interface StatementStats {
   readonly maxMs: number;
   /** The members that ran the statement. */
   readonly members: readonly string[];
-  /** The latest routing reason for each member in `members`. */
+  /** For each member in `members`, the reason why the statement was last routed to that member. */
   readonly reasons: Readonly<Record<string, string>>;
 }
 
 export type StatementStatsOrder = 'slowest' | 'busiest';
 
-/** The least frequent entries are dropped beyond this limit. */
+/** The maximum number of statement texts to keep. Beyond this limit, the least frequent ones are dropped. */
 const MAX_ENTRIES = 500;
 
-/**
- * Adds a sample to the statistics. A busy router samples only some of the statements it routes, so each sampled
- * statement is weighted by the ratio of routed to sampled statements.
- */
+/** Returns the statistics with a sample (a batch of routed statements) added. A busy router samples only some of the statements it routes, so each sampled statement is weighted by the ratio of routed to sampled statements. */
 export function aggregateStatements(
   previous: ReadonlyMap<string, StatementStats>,
   { statements, seen }: StatementSample,

@@ -37,8 +37,9 @@ const CARD_WIDTH = { min: 168, compact: 252, max: 380 } as const;
 const CARD_HEIGHT = 208;
 const COLUMN_GAP = 14;
 const ROUTER = { maxWidth: 620, height: 94, stackHeight: 152 } as const;
-/** Vertical space for the arrows from the router to the cards, and for the WAL arrows below the cards. */
+/** Vertical space for the arrows from the router to the cards. */
 const ROUTER_ARROWS_HEIGHT = 72;
+/** Vertical space for the WAL arrows below the cards. */
 const WAL_ARROWS_HEIGHT = 56;
 const WAL_ARROW_DEPTH = 32;
 /**

@@ -12,6 +12,7 @@ export const statementFilter: Signal<StatementFilter> = signal<StatementFilter>(
 export const statementStats: Signal<ReadonlyMap<string, StatementStats>> = signal<ReadonlyMap<string, StatementStats>>(
   new Map(),
 );
+/** `each` lists the statements one by one. Any other value shows the statistics, in that sort order. */
 export const statementViewMode: Signal<'each' | StatementStatsOrder> = signal<'each' | StatementStatsOrder>('each');
 /**
  * Null while the user is not watching. `totalCount` counts all statements since watching began, sampled or not.

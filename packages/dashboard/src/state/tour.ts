@@ -4,7 +4,7 @@ import { computed, type ReadonlySignal, type Signal, signal } from '@preact/sign
 import type { TourChapter, TourStatus } from '../../../server/src/api/types.ts';
 import { ApiError, fetchTour, sendTourRequest } from '../api/client.ts';
 
-/** Null while the tour is closed. */
+/** The tour's status, as last fetched from the server. Null while the tour is closed. */
 export const tourState: Signal<TourStatus | null> = signal(null);
 /** The ID of the chapter that the user has selected. */
 export const selectedChapterId: Signal<string | null> = signal(null);

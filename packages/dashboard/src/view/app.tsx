@@ -37,7 +37,7 @@ export function ActiveDialog(): JSX.Element | null {
   }
 }
 
-/** With up to this many members, the diagram fits beside the event column. */
+/** With up to this many members, the topology diagram fits beside the column that holds the events panel. */
 const MAX_MEMBERS_SIDE_BY_SIDE = 4;
 
 export function App(): JSX.Element {

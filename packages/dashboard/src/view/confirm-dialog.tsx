@@ -159,7 +159,7 @@ function OperationResultMessage({
   );
 }
 
-/** Accepting data loss always takes a separate, explicit decision by the operator. */
+/** Opens a new confirmation dialog for a failover that accepts data loss, so that the operator must make that decision separately and explicitly. */
 function AcceptDataLossButton(): JSX.Element {
   return (
     <button

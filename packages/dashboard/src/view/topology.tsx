@@ -24,7 +24,7 @@ interface Flow {
   readonly key: string;
   readonly kind: 'writes' | 'reads' | 'wal' | 'copy';
   readonly arrow: Arrow;
-  /** A `still` arrow has no traffic at the moment and is drawn faint. A `broken` arrow is a connection that is down. */
+  /** A `flowing` arrow has traffic. A `still` arrow has none at the moment and is drawn faint. A `lagging` arrow carries WAL to a replica that is behind. A `broken` arrow is a connection that is down. */
   readonly state: 'flowing' | 'still' | 'lagging' | 'broken';
   readonly label: string | null;
 }

@@ -64,10 +64,7 @@ export class CloseReason {
     if (error.syscall === 'read' && isReadBufferDrained(socket)) this.#endOfInput ??= 'reset';
   }
 
-  /**
-   * Treats the output received so far as complete, as after a connection reset. Call this only if the server can no
-   * longer commit anything that the cluster would keep.
-   */
+  /** Records the connection as reset. On the same machine, the output received so far then counts as complete. Call this only if the server can no longer commit anything that the cluster would keep. */
   ignoreFurtherOutput(): void {
     this.#endOfInput = 'reset';
   }
@@ -78,7 +75,7 @@ export const isReadBufferDrained = (socket: Socket): boolean => !socket.isPaused
 
 /** SQLSTATEs of idle_session_timeout, idle_in_transaction_session_timeout and transaction_timeout. */
 const SESSION_TIMEOUT_CODES: ReadonlySet<string> = new Set(['57P05', '25P03', '25P04']);
-/** Sent both for pg_terminate_backend and for a shutdown of the whole server. */
+/** The SQLSTATE that the server sends both for pg_terminate_backend and for a shutdown of the whole server. */
 const ADMIN_SHUTDOWN = '57P01';
 /**
  * Matches the routine field of the error that a backend raises when it finds that the postmaster has died

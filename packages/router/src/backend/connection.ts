@@ -75,6 +75,7 @@ export interface BackendConnectionOwner {
 
 /** The pool that a connection belongs to. The pool is also the connection's owner while the connection is idle. */
 export interface BackendConnectionPool extends BackendConnectionOwner {
+  /** Number of clients that are waiting for a connection of this pool. */
   readonly waitingCount: number;
   /** Number of checked-out connections. */
   readonly busyCount: number;
@@ -82,7 +83,7 @@ export interface BackendConnectionPool extends BackendConnectionOwner {
   readonly lanesMustReleaseConnection: boolean;
   /** Records that a lane has started (1) or ended (-1) on a connection of this pool. */
   adjustLaneCount(change: 1 | -1): void;
-  /** True if clients are waiting for a connection to this server. */
+  /** True if clients are waiting for a connection of this pool, or of any pool once `maxServerConnections` is reached. */
   readonly isExhausted: boolean;
   release(connection: BackendConnection): void;
   /**
@@ -93,7 +94,7 @@ export interface BackendConnectionPool extends BackendConnectionOwner {
   readonly hasSequenceAffinity: boolean;
 }
 
-/** The session whose values currval() and lastval() return on a connection. It may call them until it has ended. */
+/** The session whose sequence values currval() and lastval() return on a connection. Until that session has ended, it may still need those values. */
 export interface SequenceStateOwner {
   readonly hasEnded: boolean;
 }
@@ -109,7 +110,7 @@ const MAX_MESSAGE_BYTES = 64 * 1024 * 1024;
 /** Maximum number of rows kept from an internal query. */
 const MAX_INTERNAL_ROWS = 1000;
 
-/** When this is the first statement of a multi-statement query, it applies to the query's implicit transaction. */
+/** Switches an internal query to READ COMMITTED. As the first statement of a multi-statement query, it applies to the query's implicit transaction. */
 const READ_COMMITTED_SQL = 'SET TRANSACTION ISOLATION LEVEL READ COMMITTED';
 const SNAPSHOT_FREE_SQL_PATTERN = /^(?:$|ROLLBACK|DISCARD ALL)/;
 
@@ -176,23 +177,18 @@ export class BackendConnection implements FrameHandler {
   /** True if functions on this backend may hold cached plans that were made under different settings. */
   hasStalePlans = false;
   /**
-   * The search path in effect when server-side functions may first have run on this connection, or null if the
-   * connection is unused. A function keeps the table types that it resolved on its first run, so the connection may not
-   * suit a session with another search path.
+   * The search path of the first session that sent a request on this connection, or null if the connection is unused. A server-side function keeps the table types that it resolved on its first run, so the connection may not suit a session with another search path.
    *
-   * The special value `several` matches no session. It is set once the connection has been used with different search
-   * paths, in a database whose functions can be affected by the difference.
+   * The special value `several` matches no session. It is set once the connection has been used with different search paths, in a database whose functions can be affected by the difference.
    */
   functionSearchPath: string | null = null;
   /**
    * The only session that has used this connection. Null if the connection is unused or has served several sessions.
    */
   onlySession: object | null = null;
-  /**
-   * Number of cancel requests that the server may not have processed yet. `onCancelsDone` is called when the number
-   * drops to zero.
-   */
+  /** Number of cancel requests that the server may not have processed yet. */
   pendingCancels = 0;
+  /** Called once when `pendingCancels` drops to zero. */
   onCancelsDone: (() => void) | null = null;
   /** True if the server or the network closed the connection for a reason that is not specific to this session. */
   closedUnexpectedly = false;
@@ -220,7 +216,7 @@ export class BackendConnection implements FrameHandler {
    */
   readonly #startupParametersKey: string;
   #cachedNameResolutionKey: { readonly applied: SettingsSet; readonly name: string } | null = null;
-  /** True while the socket is closed and a ping is determining whether the whole server is down. */
+  /** True while the router pings the server after the socket has closed, to find out whether the whole server is down. */
   #isPingingAfterClose = false;
   #isMidRow = false;
   #lastResponse: PendingResponse | undefined;
@@ -429,12 +425,9 @@ export class BackendConnection implements FrameHandler {
   }
 
   /**
-   * Abandons the connection as soon as the server closes it or sends more data, or after `withinMs`. Waiting gives the
-   * server a chance to close the connection first, in which case {@link CloseReason.receivedAllOutput} can show that
-   * unanswered statements did not commit.
+   * Destroys the connection when the server sends more data, or at the latest after `withinMs`. The delay gives the server a chance to close the connection first. In that case, {@link CloseReason.receivedAllOutput} can prove that unanswered statements did not commit.
    *
-   * @param isServerObsolete Returns true if the server can no longer commit anything that the cluster would keep. The
-   *   output received so far then counts as complete.
+   * @param isServerObsolete Returns true if the server can no longer commit anything that the cluster would keep. The output received so far then counts as complete.
    */
   abandonWithin(reason: Error, withinMs: number, isServerObsolete: () => boolean): void {
     if (this.closeReason.error !== null || this.#abandonNow !== null) return;

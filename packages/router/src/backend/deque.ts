@@ -42,6 +42,7 @@ export class Deque<T> {
     this.#head = 0;
   }
 
+  /** Empties the queue and returns the removed items in order. */
   clear(): T[] {
     const rest = this.#items.slice(this.#head) as T[];
     this.#items = [];

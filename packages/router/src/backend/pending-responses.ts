@@ -29,10 +29,7 @@ export interface PendingResponse {
   readonly kind: ResponseKind;
   /** True for an internal message, whose response is not forwarded to the client. */
   readonly isInternal: boolean;
-  /**
-   * True if the message directly follows a client message. Notices that arrive before its response then still belong to
-   * the client's message.
-   */
+  /** True if this internal message was sent directly after a client message. Notices that arrive before the internal message's response then still belong to the client's message. */
   readonly followsClientMessage?: true;
   /**
    * Called with true when the response is complete, or with false if the message failed, was skipped after an error, or
@@ -46,7 +43,7 @@ export interface PendingResponse {
   readonly onSkipped?: () => void;
   /** Collects the rows of an internal query. */
   readonly rows: (string | null)[][] | null;
-  /** Receives the response messages of an internal message. */
+  /** Called with each backend message that is part of the response to an internal message. */
   readonly onMessage?: (type: number, chunk: Buffer, start: number, end: number) => void;
   /**
    * Set if the router modified the client's message. Returns the message that the client receives in place of `frame`,
@@ -99,7 +96,7 @@ export type ResponseProgress =
    * Sync.
    */
   | 'failed'
-  /** ReadyForQuery. */
+  /** The message is a ReadyForQuery. It completes a Sync, a simple Query or a function call. */
   | 'ready';
 
 /**

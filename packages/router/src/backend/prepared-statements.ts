@@ -22,10 +22,7 @@ export interface ClientPreparedStatement {
   /** The name that the client gave the statement. Empty for the unnamed statement. */
   readonly clientName: string;
   readonly text: CachedQueryText;
-  /**
-   * The backend-side statement whose parameter types and result columns match those that the client was given. Null
-   * until a backend has parsed the text.
-   */
+  /** The statement as prepared on backends. Its parameter types and result columns match those that the client was given. Null until a backend has parsed the text. */
   backendStatement: BackendPreparedStatement | null;
   readonly classification: CachedStatement;
   /**
@@ -94,7 +91,7 @@ export class BackendStatementCache {
    * search path or the role.
    */
   mayResolveNamesDifferently = false;
-  /** True if the next Parse must be sent to the backend even if its result is cached. */
+  /** True if the next Parse must be sent to the backend, even if the router could answer it from its cache. */
   mustSendNextParse = false;
   /** True if the session has temporary objects, which can shadow other objects. */
   hasTempObjects = false;
@@ -140,9 +137,9 @@ export class BackendStatementCache {
   }
 
   /**
-   * True if the next message can use the statement. While the backend has not confirmed the statement's Parse, only
-   * messages in the same sync group can use it. If the Parse fails or is skipped, the server skips those messages too,
-   * whereas a later group would run without the statement.
+   * True if the statement is prepared on this backend and the next message can use it. Also marks the statement as recently used.
+   *
+   * Until the backend has confirmed the statement's Parse, only messages in the same sync group can use the statement. If the Parse fails or is skipped, the server skips those messages too, whereas a later group would run without the statement.
    */
   has(statement: BackendPreparedStatement): boolean {
     const entry = this.#entries.get(statement.id);

@@ -6,10 +6,7 @@ import type { CachedStatement, SqlClassifier } from '@understudy/core/sql';
 import { frontend } from '@understudy/wire';
 import { isSameDescription, type StatementDescription } from './statement-description.ts';
 
-/**
- * Prefix of the statement names that the router uses on backends. A client that uses such a name cannot reach the
- * router's statement, and gets the usual error for an unknown statement.
- */
+/** Prefix of the statement names that the router uses on backends. If a client refers to such a name, it gets the usual error for an unknown statement instead of access to the router's statement. */
 export const STATEMENT_NAME_PREFIX = 'understudy_';
 /**
  * Limits of the cache: the number of texts, and the size of a single text. Texts over that size are rarely sent twice.
@@ -152,11 +149,7 @@ export class QueryTextCache {
   #catalogVersion = 0;
   #epoch = 0;
 
-  /**
-   * @param isSharingDisabled Returns true if prepared statements must not be reused in this database. That is the case
-   *   if a plan may embed session-specific values (see `CatalogSnapshot`), or if two statements with the same text and
-   *   description can still have different result types.
-   */
+  /** @param isSharingDisabled Returns true if prepared statements must not be reused in this database. That is the case if a plan may embed session-specific values (see `CatalogSnapshot.hasSessionDependentPlans`), or if two statements with the same text and description can still have different result types. */
   constructor(
     classifier: SqlClassifier,
     nextId: () => number,
@@ -229,10 +222,7 @@ export class QueryTextCache {
     text.parseResults.clear();
   }
 
-  /**
-   * Incremented by each {@link invalidateParseResults}. The result of a Parse that was sent under an older version is
-   * outdated.
-   */
+  /** A counter that each call of {@link invalidateParseResults} increments. If the counter has changed since a Parse was sent, the result of that Parse is outdated. */
   get catalogVersion(): number {
     return this.#catalogVersion;
   }
@@ -273,7 +263,7 @@ export class QueryTextCache {
   /**
    * Records that a backend parsed the text with this description, and returns the matching statement.
    *
-   * @param stateWhenSent The state at the moment when the Parse was sent, or null if the result must not be shared.
+   * @param stateWhenSent The connection's name resolution key, the cache's `catalogVersion` and the time, all as of when the Parse was sent. Null if the result must not be shared with other clients.
    */
   recordParse(
     text: CachedQueryText,
@@ -395,10 +385,7 @@ const DML_REASON_CODES: ReadonlySet<string> = new Set([
   'row-lock',
 ]);
 
-/**
- * Matches now, today, tomorrow and yesterday anywhere except as a function call. They can appear inside a range, array
- * or row literal, with any kind of quoting.
- */
+/** Matches the words now, today, tomorrow and yesterday, except in a function call such as `now()`. The pattern does not look for quotes, because the words can appear inside a range, array or row literal, with any kind of quoting. */
 const TIME_LITERAL_PATTERN = /(?<![a-z_])(?:now|today|tomorrow|yesterday)(?![a-z_]|\s*\()/i;
 
 function fnv1a(bytes: Buffer, start: number, end: number): number {

@@ -82,7 +82,7 @@ export function requestTransactionId(
   else connection.expectResponse(CLOSE_RESPONSE);
 }
 
-/** Stores the result of {@link CONNECTION_INFO_COLUMNS} on the connection. */
+/** Parses a row of {@link CONNECTION_INFO_COLUMNS}. Stores on the connection whether a proxy sits between the router and the server, and the timestamps that identify the server's current run. */
 export function recordConnectionInfo(connection: BackendConnection, row: readonly (string | null)[] | undefined): void {
   connection.closeReason.networkPath ??= classifyNetworkPath(row, connection);
   connection.serverRunId = { startedAtMs: Number(row?.[2]), statsResetAtMs: Number(row?.[3]) };

@@ -1,8 +1,6 @@
-// Keeps a snapshot of one database's catalog up to date. The SQL classifier uses the snapshot to find out whether a
-// statement can write through a function, view or other object.
+// Keeps an in-memory copy of one database's catalog (the "snapshot") up to date. The SQL classifier uses the snapshot to find out whether a statement can write through a function, view or other object.
 //
-// A loop polls a cheap fingerprint of the catalog, and reloads the snapshot when the fingerprint changes or the router
-// has seen DDL. The loop stops when the database is no longer used.
+// A loop polls a cheap fingerprint of the catalog, and reloads the snapshot when the fingerprint changes or the router has seen DDL. The loop stops when the database is no longer used.
 
 import { performance } from 'node:perf_hooks';
 import {
@@ -78,7 +76,7 @@ export interface CatalogCacheOptions {
   /** Returns the servers that can be queried, the primary first. */
   readonly servers: () => readonly ServerAddress[];
   readonly open: (address: ServerAddress) => Promise<BackendConnection>;
-  /** Called when the snapshot or its validity has changed. */
+  /** Called after each reload of the snapshot, whether the reload succeeded or failed. */
   readonly onUpdate: () => void;
 }
 
@@ -87,7 +85,7 @@ export interface CatalogCacheOptions {
  * internal connection, preferably to the primary.
  */
 export class CatalogCache {
-  /** Gives the SQL classifier access to the current snapshot. */
+  /** Answers the SQL classifier's questions about functions, relations and other objects from the current snapshot. */
   readonly facts: LatestCatalogFacts = new LatestCatalogFacts();
   readonly #options: CatalogCacheOptions;
   readonly #functionSources: FunctionSourceFactsCache = new Map();
@@ -159,9 +157,9 @@ export class CatalogCache {
   }
 
   /**
-   * Records that a statement is about to run in the database, and starts polling if necessary. `unknownNames` are the
-   * names in the statement that the snapshot lacks. Returns true if the snapshot is stale or these names are about to
-   * be looked up, so that waiting for the next load may help.
+   * Records that a statement is about to run in the database, and starts polling if necessary. `unknownNames` are the names in the statement that the snapshot lacks.
+   *
+   * Returns true if waiting for the next load may help, because the snapshot is stale or these names are about to be looked up. Always returns false if the last poll failed.
    */
   recordUse(unknownNames: readonly string[]): boolean {
     this.#wasUsedSinceLastPoll = true;
@@ -177,12 +175,12 @@ export class CatalogCache {
     return (this.isStale || requested.length > 0) && !this.#lastPollFailed;
   }
 
-  /** True if all these names were looked up and are not in the catalog. Such names are temporary tables or typos. */
+  /** Takes names that the snapshot lacks, and returns true if all of them have been looked up recently and no reload is unfinished. Such names are temporary tables or typos. */
   areKnownMissing(names: readonly string[]): boolean {
     return names.every(name => this.#loadingSinceMs === null && this.#lookedUpNames.has(name));
   }
 
-  /** Closes the connection to the database. It is reopened when the next statement runs in the database. */
+  /** Closes the cache's connection and suspends polling, so that the connection does not block dropping, renaming or copying the database. The next statement in the database resumes polling. */
   disconnect(): void {
     this.#isDisconnected = true;
     this.#connection?.destroy(new Error('nobody may be connected to the database'));
@@ -319,15 +317,12 @@ export class CatalogCache {
     }
   }
 
-  /** True if statements may be waiting for the catalog to be reloaded. */
+  /** True if the snapshot is stale or names are waiting to be looked up. Statements may then be waiting for the next poll. */
   get #isReloadNeeded(): boolean {
     return this.isStale || this.#requestedNames.size > 0;
   }
 
-  /**
-   * Reloads the snapshot, and marks it stale if the reload fails. After a failed poll the old snapshot normally stays
-   * in use, but here the snapshot is already known to be outdated.
-   */
+  /** Reloads the snapshot. If the reload fails, marks the old snapshot as stale and rethrows. Other failures of a poll do not mark the snapshot, but here a catalog change has already been detected. */
   async #loadOrMarkStale(connection: BackendConnection): Promise<void> {
     try {
       await this.#load(connection);

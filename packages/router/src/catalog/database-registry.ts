@@ -36,7 +36,7 @@ export class DatabaseRegistry {
   readonly #options: RouterOptions;
   readonly #parser: SqlParser;
   readonly #getServers: () => readonly ServerAddress[];
-  /** Shared with the classifiers, and therefore updated in place. */
+  /** The functions that the options allow or deny. The classifiers hold this same object, so it is updated in place. */
   readonly #overrides: FunctionOverrides;
   readonly #databases = new Map<string, DatabaseCaches>();
   /**
@@ -45,7 +45,7 @@ export class DatabaseRegistry {
    */
   readonly #preparedTransactionsWithDdl = new Set<string>();
   #lastStatementId = 0;
-  /** Parse cache counts for all databases since the router started. */
+  /** How many Parse messages were sent to a backend or answered from the cache, over all databases since the router started. */
   readonly parseCounts: ParseCacheCounts = { sent: 0, reused: 0 };
 
   constructor(options: RouterOptions, parser: SqlParser, servers: () => readonly ServerAddress[]) {
@@ -55,7 +55,7 @@ export class DatabaseRegistry {
     this.#overrides = toFunctionOverrides(options);
   }
 
-  /** Applies changed options. */
+  /** Called when the options have changed. Updates the allowed and denied functions, and discards cached classifications. */
   onOptions(): void {
     Object.assign(this.#overrides, toFunctionOverrides(this.#options));
     for (const { classifier } of this.#databases.values()) classifier.invalidate();
@@ -108,7 +108,7 @@ export class DatabaseRegistry {
     database?.catalog.invalidate();
   }
 
-  /** Records a PREPARE TRANSACTION. Returns true if the other worker threads must record it too. */
+  /** Records whether the transaction that was just prepared (PREPARE TRANSACTION) changed the schema. Returns true if the other worker threads must record it too: it changed the schema, or it reuses the GID of a transaction that did. */
   recordPreparedTransaction(name: string, hasDdl: boolean): boolean {
     if (!hasDdl) return this.#preparedTransactionsWithDdl.delete(name);
     if (this.#preparedTransactionsWithDdl.size >= MAX_PREPARED_DDL_NAMES)
@@ -117,7 +117,7 @@ export class DatabaseRegistry {
     return true;
   }
 
-  /** True if the transaction last prepared under this name changed the schema. */
+  /** True if the transaction last prepared under this GID changed the schema. */
   preparedTransactionHasDdl(name: string): boolean {
     return this.#preparedTransactionsWithDdl.has(name);
   }
@@ -132,10 +132,7 @@ export class DatabaseRegistry {
     this.#databases.clear();
   }
 
-  /**
-   * Drops a database's caches. Sessions that still use the dropped caches have no catalog snapshot, so their statements
-   * run on the primary.
-   */
+  /** Drops a database's caches. Sessions that still use the dropped caches no longer have a cached catalog, so their statements run on the primary. */
   #evict(name: string): void {
     const database = this.#databases.get(name);
     this.#databases.delete(name);

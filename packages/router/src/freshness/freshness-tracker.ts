@@ -128,6 +128,7 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
   readonly #waiters: ReadWaiters;
   readonly lag: LagTracker = new LagTracker();
   readonly probeCountsByMethod: PrimaryProberOwner['probeCountsByMethod'] = { asked: 0, proven: 0 };
+  /** Returns the pooled connections to a server. `IdlePrimaryDetector` uses them. */
   readonly connectionsTo: PrimaryProberOwner['connectionsTo'];
   #view: RouterView;
   #primaryProber: PrimaryProber | null = null;
@@ -140,7 +141,7 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
   /** Number of slow polls since the last read. */
   #pollsSinceLastRead = 0;
   #stopped = false;
-  /** Speculative reads are suspended until this time, because writes are in progress. */
+  /** Speculative reads are suspended until this time, because a recent one was stale. */
   #noSpeculationUntilMs = 0;
   /** Histograms of wait times, by reason. One read may wait first for a probe of the primary and then for a replica. */
   readonly waitHistograms: Map<RouteReason, Histogram> = new Map();
@@ -293,10 +294,7 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
 
   // ---- Queries from sessions
 
-  /**
-   * Creates the barrier for a read that starts now. Other clients may have just committed, and only the next probe is
-   * guaranteed to return a position past those commits.
-   */
+  /** Creates the barrier for a read that starts now. Other clients may have just committed, and only the next probe is guaranteed to return a position past those commits. If `strongSees` is `this-router`, only this router's commits count, so the barrier may use an earlier probe. */
   createBarrier(): ReadBarrier {
     this.#pollsSinceLastRead = 0;
     if (this.#commitCounter.checkForOtherWorkerCommits()) recordCommitByOtherWorker(this.#consistencyState);
@@ -454,10 +452,7 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
     return withReadBarrier(this.#view, barrier);
   }
 
-  /**
-   * Returns the floor to put in the session's token: a position at or past everything that the session has read or
-   * written. Returns null while a probe is outstanding; call again after {@link waitForNextProbe}.
-   */
+  /** Returns the floor to put in the session's token: a position at or past everything that the session has read or written. Returns null if that position is not known until a probe completes. The caller should then try again after {@link waitForNextProbe}. */
   sessionFloor(session: SessionConsistencyState): LsnFloor | null {
     const required = computeFreshnessRequirement({ kind: 'session' }, session, this.#view, performance.now());
     if (required.kind === 'floor' && required.requiredReplicaId === null && required.floor.lsn > 0n)

@@ -29,10 +29,10 @@ const NON_WRITING_PIDS_SQL = `SET LOCAL lock_timeout = 1;
 
 /** An inventory costs more than a probe, so a new one is taken only after this many probes. */
 const PROBES_PER_INVENTORY = 100;
-/** Delay before another inventory is attempted. An inventory fails if, for example, it finds an unknown process. */
+/** Minimum delay before the next inventory after a failed one. An inventory fails if, for example, it finds an unknown process. */
 const INVENTORY_RETRY_MS = 1000;
 
-/** A snapshot in which every process of the primary is either non-writing or the backend of one of `connections`. */
+/** A list of the postmaster's child processes. Each process either never commits user data or is the backend of one of `connections`. */
 interface ProcessInventory {
   readonly processes: ChildProcessSnapshot;
   readonly connections: readonly BackendConnection[];

@@ -55,16 +55,13 @@ export class WalPositionMonitor {
   #connection: BackendConnection | null = null;
   /** The primary's timeline, cached per connection. The timeline cannot change while the connection stays open. */
   #cachedTimeline: { readonly connection: BackendConnection; readonly timeline: number } | null = null;
-  /**
-   * Whether fast-path function calls work on this server. A pooler between the router and the server may not support
-   * them.
-   */
+  /** Whether the protocol's fast-path function call, which fetches the insert LSN without SQL, works on this server. A pooler between the router and the server may not support such calls. */
   #fastPathSupport: 'untried' | 'works' | 'refused' = 'untried';
   #opening: Promise<BackendConnection> | null = null;
   #closedAtMs = Number.NEGATIVE_INFINITY;
   #ended = false;
   #lastClockSampleAtMs = Number.NEGATIVE_INFINITY;
-  /** Number of unanswered queries, and the time at which the last one was sent. */
+  /** Number of queries that the server has not answered yet. */
   #pendingQueries = 0;
   #lastQueryAtMs = 0;
   #watchdog: NodeJS.Timeout | null = null;

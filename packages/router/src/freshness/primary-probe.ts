@@ -30,6 +30,7 @@ export type PrimaryProbePurpose = 'floor' | 'sample';
  * `FreshnessTracker`.
  */
 export interface PrimaryProberOwner {
+  /** The IDs of the last probe sent and the last probe answered. */
   readonly probes: ProbeCounters;
   readonly lag: LagTracker;
   /** The lowest position that a read is waiting for, or null. */
@@ -119,7 +120,7 @@ export class PrimaryProber {
     if (!this.tryCompleteWithoutQuery()) void this.probe('floor');
   };
 
-  /** True if the last floor was obtained without a query. The next floor then probably needs no query either. */
+  /** True if the last call of `tryCompleteWithoutQuery` found the primary idle. The next probe then probably needs no query either. */
   get isPrimaryIdle(): boolean {
     return this.#isPrimaryIdle;
   }

@@ -46,6 +46,7 @@ export class ReplicaPoller {
     return this.#monitor.server;
   }
 
+  /** Estimates the offset between the replica's clock and the router's clock. */
   get clock(): ClockOffsetEstimator {
     return this.#monitor.clock;
   }

@@ -55,7 +55,7 @@ const MAX_WITHHELD_BYTES = 64 * 1024;
 
 /** Receives the events of a session's in-flight requests. */
 export interface InFlightObserver {
-  /** The primary has reported a commit, and the report is about to be forwarded to the client. */
+  /** The primary has sent a CommandComplete that may reveal a commit. Called before that message is forwarded to the client. */
   onCommitSeen(): void;
   /**
    * A NOTIFY message has arrived, which implies that the notifying transaction has committed. Returns the name of the
@@ -90,11 +90,7 @@ export interface InFlightObserver {
   hasStateOn(connection: BackendConnection): boolean;
   /** Returns true if the session has set this extension or application setting. */
   hasCustomSetting(name: string): boolean;
-  /**
-   * Returns the settings that the request resets and that the client set in its startup message. The backend logged in
-   * without the client's startup values, so after the reset it reports its own defaults in ParameterStatus, whereas the
-   * client expects its startup values.
-   */
+  /** Returns the settings from the client's startup message that the request resets. The client expects a reset to restore its startup values. The backend logged in without those values, so it reports its own defaults in ParameterStatus. */
   getSettingsResetByRequest(entry: InFlightRequest): StartupSettingResets;
   /** Flushes output to the client, and pauses the backends on backpressure. */
   flushClient(): void;
@@ -126,7 +122,7 @@ const EXTENDED_ONLY_MESSAGES: ReadonlySet<number> = new Set([
   BackendMessageType.noData,
 ]);
 
-/** Returns true if part of the request may have started to execute. */
+/** Returns true if part of the request may have started to execute: a BindComplete is among the withheld messages, or the response is not being withheld. */
 function hasStartedExecuting({ withheldMessages }: InFlightRequest): boolean {
   return withheldMessages?.some(message => message[0] === BackendMessageType.bindComplete) ?? true;
 }
@@ -320,10 +316,7 @@ export class InFlightQueue implements BackendConnectionOwner {
     else this.#client.add(withClientNames);
   }
 
-  /**
-   * Returns true if the request is a single autocommit statement on the primary, and the client has received none of
-   * its response.
-   */
+  /** Returns true if the request is a single autocommit statement on the primary, no other request is in flight, and the client has received none of the response. */
   #canRetryOnAnotherPrimaryConnection({
     connection,
     statusBefore,
@@ -376,8 +369,7 @@ export class InFlightQueue implements BackendConnectionOwner {
       if (connection.status === 'I') this.#client.flushNotifications();
       this.#client.addRange(chunk, start, end);
     }
-    // The read left a transaction open although its SQL contains no BEGIN. The session does not track that transaction,
-    // so close the connection.
+    // If a read left a transaction open on a replica although its SQL contains no BEGIN, close the connection, because the session does not track that transaction.
     if (
       connection.role === 'replica' &&
       connection.status !== 'I' &&
@@ -398,7 +390,7 @@ export class InFlightQueue implements BackendConnectionOwner {
   onAsyncMessage(from: BackendConnection, type: number, chunk: Buffer, start: number, end: number): void {
     const entry = this.#entries.peek();
     const activeEntry = entry?.connection === from ? entry : undefined;
-    // The client has received part of a row from another backend, so no message can be inserted now.
+    // If the client has received part of a row from another backend, no message can be inserted now. Defer a notification, and drop any other message.
     if (entry?.connection.isMidRow && activeEntry === undefined) {
       if (type !== BackendMessageType.notificationResponse) return;
       this.#observer.onNotification();
@@ -406,9 +398,7 @@ export class InFlightQueue implements BackendConnectionOwner {
     }
     switch (type) {
       case BackendMessageType.noticeResponse:
-        // The backend warns that it stopped waiting for synchronous replication, so the commit may not be on any
-        // standby. Report the warning to the client as an error. Match on the routine name, which unlike the message
-        // text is never translated.
+        // A warning from SyncRepWaitForLSN means that the backend stopped waiting for synchronous replication, so the commit may not be on any standby. Report that warning to the client as an error. Match on the routine name, which unlike the message text is never translated.
         if (activeEntry !== undefined && chunk.subarray(start, end).includes('SyncRepWaitForLSN'))
           activeEntry.replacementError = commitNotReplicatedError();
         else if (activeEntry === undefined ? from.role === 'primary' : !activeEntry.willRetry)

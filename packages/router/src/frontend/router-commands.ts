@@ -81,10 +81,7 @@ function runRouterCommand(
   }
 }
 
-/**
- * Executes `SET understudy.token`. Raises this session's floor, so that its reads see everything that the session that
- * issued the token had seen.
- */
+/** Executes `SET understudy.token`. Raises this session's floor to the token's LSN, so that later reads see everything that the issuing session had seen. */
 export function setConsistencyToken(
   text: string,
   state: SessionState,

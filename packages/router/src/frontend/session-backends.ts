@@ -62,11 +62,7 @@ export class SessionBackends {
     user.clientCount += 1;
   }
 
-  /**
-   * Returns true if the session's connections log in with exactly these settings. The result can change during a
-   * session, because the client's startup settings can grow: when a role or database default changes on the server, the
-   * old default is added to them.
-   */
+  /** Returns true if the session's connections log in with exactly these settings. A session's startup settings can stop matching its login settings: when a role or database default changes on the server, the router adds the old default to the startup settings. */
   usesLoginSettings(settings: SettingsSet): boolean {
     return this.#loginSettings?.equals(settings) === true;
   }
@@ -202,16 +198,13 @@ export class SessionBackends {
     this.#roleNeedingNewConnection = connection.role;
   }
 
+  /** Removes the connection from the session without returning it to its pool. */
   detach(connection: BackendConnection): void {
     if (this.#primary === connection) this.#primary = null;
     if (this.#replica === connection) this.#replica = null;
   }
 
-  /**
-   * Disposes of the connections after the client has disconnected. A clean connection goes back to its pool. A busy
-   * connection is closed, which PostgreSQL handles like any lost client. An idle connection that holds session state is
-   * reset and then pooled, or closed if a reset cannot remove the state.
-   */
+  /** Disposes of the connections after the client has disconnected. The replica connection is released to its pool, and so is a clean primary connection. A busy primary connection is closed, which PostgreSQL handles like any lost client. An idle one that holds session state is reset and then pooled, or closed if a reset may not remove the state. */
   end(state: SessionState): void {
     if (!this.#ended) this.#user.clientCount -= 1;
     this.#ended = true;

@@ -13,7 +13,7 @@ import type { SessionContext } from './session-context.ts';
 
 /** Delay before reconnecting to a server that refused a connection, unless the topology changes sooner. */
 export const RECONNECT_DELAY_MS = 100;
-/** Errors of a server that is starting or stopping. A retry may succeed. */
+/** SQLSTATEs of a server that is starting or stopping. A retry may succeed. */
 const TRANSIENT_LOGIN_ERRORS: ReadonlySet<string> = new Set(['57P01', '57P02', '57P03']);
 
 /**

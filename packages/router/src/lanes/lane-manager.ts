@@ -104,10 +104,7 @@ interface PendingLane {
  */
 export type MultiplexedLaneOpenResult = 'open' | 'cancelled' | 'failed';
 
-/**
- * Exchanges the connection for a new one if earlier clients defined custom settings on it. The lane's clients must not
- * see those settings.
- */
+/** Exchanges the connection for a new one if earlier clients defined custom settings on it that the lane does not set. The lane's clients must not see those settings. */
 async function replaceIfOtherClientsDefinedSettings(
   connection: BackendConnection,
   { values }: SettingsSet,
@@ -276,10 +273,7 @@ export class MultiplexedLaneManager {
     return read;
   }
 
-  /**
-   * Returns the server that the current batch goes to, if the batch has this user and these settings and can take
-   * another read. Otherwise returns null.
-   */
+  /** Returns the server that the current batch of reads goes to, if the batch is for this user and these settings and can take another read. Otherwise returns null. */
   getBatchServer(user: PoolUser, settings: SettingsSet): MemberId | null {
     const batch = this.#batch;
     if (batch === null || batch.user !== user || !batch.settings.equals(settings)) return null;
@@ -330,7 +324,7 @@ export class MultiplexedLaneManager {
     });
   }
 
-  /** Checks out a connection from the pool and turns it into a lane. */
+  /** Starts opening a lane on a connection from the pool. Does nothing if the group is already opening a lane, or if the pool cannot spare a connection. */
   #open(group: LaneGroup, { server, role, term, user, settings, sendContext }: MultiplexedReadSubmission): void {
     if (group.opening !== null) return;
     const pool = this.#pools.getPool(server, role, term, user);
@@ -378,7 +372,7 @@ export class MultiplexedLaneManager {
     lane.connection.pool?.adjustLaneCount(-1);
   }
 
-  /** Evicts reads queued behind a slow one, and returns unneeded lanes to their pools. */
+  /** Evicts reads that are queued behind a slow one, and marks lanes older than `serverLifetimeMs` as closing. Releases the connection of an empty lane if the lane has been idle too long or the pool needs the connection. */
   #sweep(): void {
     const now = performance.now();
     for (const [key, group] of this.#groups) {

@@ -28,7 +28,7 @@ import { type SendContext, sendRequest } from '../requests/send-request.ts';
 export interface MultiplexedReadListener {
   /** The response is complete, including ReadyForQuery. `serviceMs` is the time the backend spent on the read. */
   onLaneResponse(read: MultiplexedLaneRead, from: BackendConnection, serviceMs: number): void;
-  /** The server rejected the read with an error that another server may not return. */
+  /** The server rejected the read with an error that is specific to that server, so the read might succeed on another one. */
   onLaneRefusal(read: MultiplexedLaneRead, from: BackendConnection, cause: ErrorFields): void;
   /** The read was removed from the lane and must be retried on a dedicated connection. */
   onLaneEviction(read: MultiplexedLaneRead, from: BackendConnection, reason: ReadEvictionReason): void;
@@ -50,10 +50,7 @@ export type ReadEvictionReason = 'lost' | 'shed' | 'too-large' | 'anew';
  */
 export interface MultiplexedLaneRead {
   readonly request: ClientRequest;
-  /**
-   * Null once the read has been completed or evicted, or no longer has a client waiting for it. Any further response
-   * data is discarded.
-   */
+  /** Receives the outcome of the read. Null once the read has been completed or evicted, or no longer has a client waiting for it. Any further response data is then discarded. */
   listener: MultiplexedReadListener | null;
   readonly sentAtMs: number;
   /**
@@ -64,14 +61,13 @@ export interface MultiplexedLaneRead {
   chunk: Buffer | null;
   start: number;
   end: number;
+  /** The total size of the response received so far. */
   bytes: number;
+  /** An error that is specific to the replica. It is reported through `onLaneRefusal` instead of being buffered. */
   replicaError: ErrorFields | null;
 }
 
-/**
- * A larger response is not buffered. The read is retried on a dedicated connection, where the client's backpressure
- * applies.
- */
+/** Maximum size of a buffered response. A read with a larger response is retried on a dedicated connection, where the client's backpressure applies. */
 const MAX_RESPONSE_BYTES = 256 * 1024;
 /** Bounds of the in-flight limit, which is the number of reads that a lane may have in flight. */
 const MIN_IN_FLIGHT_LIMIT = 4;
@@ -107,7 +103,7 @@ export class MultiplexedLane implements BackendConnectionOwner {
   /** The time at which the read now at the head of the queue reached that position. */
   #headSinceMs = 0;
   #meanServiceMs = INITIAL_SERVICE_MS;
-  /** The lane accepts no new reads, and closes when those in flight have completed. */
+  /** True if the lane accepts no new reads. The lane then closes when the reads in flight have completed. */
   isClosing = false;
   emptySinceMs: number = performance.now();
 

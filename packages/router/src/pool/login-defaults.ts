@@ -50,6 +50,7 @@ export class DatabaseReplacedError extends LoginRefused {
   }
 }
 
+/** Default values by setting name. `isGiven` is true if the value comes from ALTER ROLE or ALTER DATABASE. */
 type DefaultValues = Readonly<Record<string, readonly [value: string | null, isGiven: boolean, isCustom?: boolean]>>;
 
 interface DefaultsSnapshot {
@@ -72,11 +73,7 @@ export class LoginDefaults {
   /** True if a connection of a derived pool (see the constructor) had defaults that differ from the original ones. */
   #changedInDerivedPool = false;
 
-  /**
-   * @param parent Passed only for a derived pool, which is a pool whose connections log in with one client's own
-   *   settings. `parent` holds the defaults of that client's original login, and is notified when the derived pool
-   *   finds that the defaults have changed.
-   */
+  /** @param parent Passed only for a derived pool, which is a pool whose connections log in with one client's own settings. `parent` holds the defaults of that client's original login. When the derived pool finds changed defaults, it updates the overrides of `parent`. */
   constructor(parent: LoginDefaults | null = null) {
     this.#parent = parent;
   }
@@ -95,7 +92,7 @@ export class LoginDefaults {
   }
 
   /**
-   * Reads the defaults of a newly opened connection, and records on it which settings come from its login.
+   * Reads the defaults of a newly opened connection, and updates `overrides` if the defaults have changed. Adds the settings that come from ALTER ROLE or ALTER DATABASE to the connection's `loginSettingNames`.
    *
    * @param expectedDatabaseOid OID of the database that the pool's clients logged in to, or '' if unknown.
    * @throws DatabaseReplacedError, the server's error, or the error that closed the connection.

@@ -26,10 +26,7 @@ export interface PoolStatsRow {
 const PREWARM_CONNECTIONS_PER_POOL = 2;
 const MAX_PREWARMED_POOLS = 16;
 
-/**
- * The pools of all servers. They are keyed by server, role, pool user (a group of clients with equivalent logins) and,
- * for a primary, the term (a number that increases with each change of primary).
- */
+/** Owns the pools of all servers. A pool is identified by its server, the server's role, and the pool user (a group of clients with equivalent logins). A primary's pool is also identified by the term, a number that increases with each change of primary. */
 export class PoolManager {
   readonly #options: RouterOptions;
   readonly #pools = new Map<string, BackendPool>();
@@ -63,8 +60,7 @@ export class PoolManager {
     const key = `${server.id} ${server.host} ${server.port} ${role} ${role === 'primary' ? term : 0} ${user.signature}`;
     let pool = this.#pools.get(key);
     if (pool === undefined) {
-      // A new pool often means that a role's settings have changed, and that new clients no longer use the role's old
-      // pool. Close the idle connections that the old pool no longer needs.
+      // A new pool often means that the settings of a database role have changed, so that new clients no longer use that role's old pool. Close the idle connections that the existing pools no longer need.
       for (const other of this.#pools.values()) other.closeSurplusIdle();
       pool = new BackendPool({ server, role, term, user }, this.#options, this.#getBudget(server), this.#waitForReplay);
       this.#pools.set(key, pool);
@@ -82,7 +78,7 @@ export class PoolManager {
     return budget;
   }
 
-  /** Closes the pools of servers whose role, address or term has changed. */
+  /** Closes the pools of servers whose role, address or term has changed. After a change of primary, also opens connections to the new primary in advance. */
   onTopology(topology: Topology): void {
     for (const [key, pool] of this.#pools) {
       const { server, role, term, user } = pool.key;

@@ -45,13 +45,10 @@ const MAX_CONCURRENT_OPENS = 4;
  * clients can use currval() and lastval() as on a direct connection.
  */
 const DEFAULT_AFFINITY_LIMIT = 8;
-/**
- * When a session has waited this long, lanes give up a connection if they hold more than 1/`POOL_CONNECTIONS_PER_LANE`
- * of the pool.
- */
+/** Once a session has waited this long for a connection, a lane must give its connection back if lanes hold more than 1/`POOL_CONNECTIONS_PER_LANE` of the pool. */
 const LANE_YIELD_AFTER_MS = 250;
 const POOL_CONNECTIONS_PER_LANE = 8;
-/** After a server reports too many connections, no new one is opened for this long. */
+/** After the server refuses a connection (too many connections, or a revoked login), the pool opens no new connection for this long. */
 const REFUSAL_BACKOFF_MS = 500;
 /**
  * After closing a connection to make room, the pool waits this long before it opens another, because the closed
@@ -88,7 +85,7 @@ export class BackendPool implements BackendConnectionPool {
   readonly #idle: BackendConnection[] = [];
   readonly #waiters = new Deque<PoolWaiter>();
   readonly #pendingOpens = new Set<AbortController>();
-  /** Connections opened since the last {@link invalidateConnections}. */
+  /** The connections opened since the last {@link invalidateConnections}. Any other connection is closed when it is released. */
   #reusableConnections = new WeakSet<BackendConnection>();
   #size = 0;
   #closed = false;
@@ -266,7 +263,7 @@ export class BackendPool implements BackendConnectionPool {
     return { connection: waiter.connection, cancel: () => waiter.fail(new CheckoutSuperseded()) };
   }
 
-  /** Opens connections in advance. */
+  /** Checks out `count` connections and releases each at once, so that they are open before clients need them. */
   openInAdvance(count: number): void {
     for (let i = 0; i < count; i++) {
       this.acquire().connection.then(
@@ -372,10 +369,7 @@ export class BackendPool implements BackendConnectionPool {
     this.serveWaiters();
   }
 
-  /**
-   * True if the pool may keep `count` idle connections. If the role has changed and new clients use another pool, this
-   * pool keeps at most one idle connection per remaining client.
-   */
+  /** True if the pool may keep `count` idle connections. Once new clients get another pool (`isCurrent` is false, for example after ALTER ROLE … SET), this pool keeps at most one idle connection per remaining client. */
   #mayKeepIdle(count: number): boolean {
     const { isCurrent, clientCount } = this.key.user;
     return isCurrent || count <= clientCount;
@@ -386,15 +380,12 @@ export class BackendPool implements BackendConnectionPool {
     while (this.#idle.length > 0 && !this.#mayKeepIdle(this.#idle.length)) this.#idle.shift()?.end();
   }
 
-  /**
-   * True if the connection has exceeded its lifetime. If the role has changed since the pool's clients logged in,
-   * connections never expire, because a replacement would give those clients a different session.
-   */
+  /** True if the connection has exceeded its lifetime. Once new clients get another pool (`isCurrent` is false), connections never expire, because a replacement would give the remaining clients a different session. */
   #isExpired({ openedAtMs }: BackendConnection): boolean {
     return this.key.user.isCurrent && performance.now() - openedAtMs > this.#options.serverLifetimeMs;
   }
 
-  /** Closes connections that have been idle since before `idleCutoffMs`, and those that exceed their lifetime. */
+  /** Closes the idle connections that have been idle since before `idleCutoffMs`, have exceeded their lifetime, or are more than the remaining clients can use. */
   closeIdle(idleCutoffMs: number): void {
     for (const connection of this.#idle.filter(idle => this.#isExpired(idle))) connection.end();
     this.closeSurplusIdle();
@@ -409,7 +400,7 @@ export class BackendPool implements BackendConnectionPool {
     return oldest !== undefined;
   }
 
-  /** Closes the pool and fails all waiters, typically because the server's role has changed. */
+  /** Closes the pool and fails all waiters, typically because the server was promoted or demoted. */
   close(): void {
     this.#closed = true;
     for (const abort of this.#pendingOpens) abort.abort();
@@ -418,6 +409,7 @@ export class BackendPool implements BackendConnectionPool {
     this.#budget.pools.delete(this);
   }
 
+  /** Returns true if the limits and the backoff allow opening another connection. If the server's limit is reached, first closes idle connections of other pools that have no waiters. */
   #hasRoom(): boolean {
     const { poolSize, maxServerConnections } = this.#options;
     if (this.#closed || performance.now() < this.#openBackoffUntilMs) return false;
@@ -494,8 +486,7 @@ export class BackendPool implements BackendConnectionPool {
     else if (mustWaitForRoom && (hasMadeRoom || this.#size > 0)) {
       const pauseMs = hasMadeRoom ? BACKEND_EXIT_WAIT_MS : REFUSAL_BACKOFF_MS;
       this.#openBackoffUntilMs = performance.now() + pauseMs;
-      // Add a millisecond, because a timer can fire that much early. If it did, the backoff would still apply, and no
-      // later event would serve the waiters.
+      // Add a millisecond, because a timer can fire that much early. The backoff would then still apply when the timer fires, and no later event would serve the waiters.
       setTimeout(() => this.serveWaiters(), pauseMs + 1).unref();
       this.#waiters.unshiftAll([waiter]);
     } else waiter.fail(error);

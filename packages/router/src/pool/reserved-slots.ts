@@ -4,6 +4,7 @@ import { performance } from 'node:perf_hooks';
 
 /** Reserved slots become available once a privileged client has waited this long. */
 const UNLOCK_AFTER_MS = 2_000;
+/** Once the reserved slots have become available, they stay available for this long. */
 const UNLOCKED_FOR_MS = 10_000;
 
 /**
@@ -14,7 +15,7 @@ export class ReservedConnectionSlots {
   /** Called when the reserved slots may have become available, so that the pool tries to serve its waiters again. */
   readonly #onUnlock: () => void;
   #timer: NodeJS.Timeout | null = null;
-  /** The slots were needed recently, so they are available without a wait until this time. */
+  /** Until this monotonic time, the reserved slots are available without a wait, because they were needed recently. */
   #unlockedUntilMs = 0;
 
   constructor(onUnlock: () => void) {

@@ -115,7 +115,7 @@ async function queryOnSamePrimary(
   return status;
 }
 
-/** Returns null while the transaction is still in progress. */
+/** Returns the status that pg_xact_status() reports for the transaction, or null while the transaction is in progress. */
 async function queryXactStatus(xid: string, connection: BackendConnection): Promise<CommitStatus | null> {
   const [row] = await connection.query(`SELECT pg_catalog.pg_xact_status('${xid}')`);
   switch (row?.[0]) {

@@ -23,7 +23,7 @@ export interface LostRequest {
   readonly request: ClientRequest;
   /** Part of the response has reached the client, so a transparent retry is impossible. */
   readonly responseStarted: boolean;
-  /** The backend reported that it aborted the statement. */
+  /** True if the backend sent a FATAL error for the request before any part of the request could have committed. */
   readonly abortedByFatal: boolean;
 }
 
@@ -102,10 +102,7 @@ export function areAllInOneNewTransaction(lost: readonly LostRequest[]): boolean
   );
 }
 
-/**
- * Returns true for a request outside a transaction that only reads, prepares statements or changes settings. Such a
- * request has the same result on any server.
- */
+/** Returns true if a request that was sent outside a transaction can be repeated on another server. This holds for a read that was sent to a replica, and for a complete request that only reads, prepares statements or changes settings. */
 function isSafeToRetry(request: ClientRequest, role: 'primary' | 'replica'): boolean {
   if (role === 'replica' && isRead(request)) return true;
   return (

@@ -49,7 +49,7 @@ export function areAllRequestsReplayable(
 export type ReplayOutcome =
   /** Every response matched, so the transaction can continue. */
   | { readonly kind: 'same' }
-  /** A response differed. `index` is the request's position in {@link OpenTransaction.recorded}. */
+  /** A response differed. `index` is the request's position in {@link OpenTransaction.recordedRequests}. */
   | { readonly kind: 'differs'; readonly index: number }
   | { readonly kind: 'lost'; readonly cause: Error };
 
@@ -77,9 +77,7 @@ export async function replayTransaction(
     if (transaction.modes !== null) {
       prependBeginToNextRequest(transaction, connection);
       const mayChangeModes = recordedRequests.some(({ request }) => request.statements.some(setsTransactionModes));
-      // After a transaction's first query, PostgreSQL rejects changes to the transaction modes (such as the isolation
-      // level). If the original transaction had run a query, read the isolation level with SELECT, which counts as a
-      // query, rather than with SHOW. Mode changes are then rejected even if the original query is not replayed.
+      // After a transaction's first query, PostgreSQL rejects changes to the transaction modes (such as the isolation level). The replay may skip that query, but later mode changes must still be rejected. So if the original transaction had run a query, read the isolation level with SELECT, which counts as a query, rather than with SHOW.
       const hasRunQuery = !mayChangeModes && recordedRequests.some(({ request }) => request.destination === 'replica');
       const [isolation] = await connection.query(
         hasRunQuery ? `SELECT pg_catalog.current_setting('transaction_isolation')` : 'SHOW transaction_isolation',
@@ -128,10 +126,7 @@ function setsTransactionModes(statement: Statement): boolean {
   );
 }
 
-/**
- * Drops the plain reads before the first write. At READ COMMITTED, their results were correct when they were returned,
- * and no later statement shares their snapshot.
- */
+/** Drops the plain reads before the first write, except reads whose portal the client may still fetch from. At READ COMMITTED, the dropped results were correct when they were returned, and no later statement shares their snapshot. */
 function dropLeadingReads(recorded: readonly RecordedRequest[]): readonly RecordedRequest[] {
   const firstWriteIndex = recorded.findIndex(({ request }) => mayWrite(request));
   return recorded.filter(

@@ -45,10 +45,7 @@ export class SessionRecovery {
     this.#waiter = waiter;
   }
 
-  /**
-   * Fails the request if its backend crashed while running it. Without this check, a query that exhausts memory, for
-   * example, would be retried and would crash one server after another.
-   */
+  /** Fails the request if its backend crashed while running it, unless the request may have committed. Without this check, a query that exhausts memory, for example, would be retried and would crash one server after another. */
   async failIfCausedCrash(
     request: ClientRequest,
     { server, atMs, primaryTerm }: NonNullable<ClientRequest['crashSuspicion']>,
@@ -111,11 +108,7 @@ export class SessionRecovery {
     primary.destroy(new Error('it listens on other channels than its session'));
   }
 
-  /**
-   * Resolves the commit status, allowing for writes outside the database. A write to a foreign table, for example, gets
-   * no local transaction ID, and the remote server commits it before the local transaction commits. If such a write is
-   * possible, the status is unknown when the transaction has no ID or was rolled back locally.
-   */
+  /** Finds out whether the transaction committed, allowing for writes outside the database. A write to a foreign table, for example, gets no local transaction ID, and the remote server commits it before the local transaction commits. If such a write is possible, a transaction that has no ID or was rolled back locally gets the status `unknown`. */
   async #resolveStatus(request: ClientRequest, commit: LostCommit): Promise<CommitStatus> {
     const { state, catalog } = this.#components;
     const { transaction } = state;
@@ -141,10 +134,7 @@ export class SessionRecovery {
       state.recordSettingsLost();
   }
 
-  /**
-   * Checks that a lost request that looked like a read did not write, using the next primary's catalog. If the request
-   * may have written, it fails with an unknown outcome.
-   */
+  /** Uses the next primary's catalog to check whether a lost request that looked like a read may have written. If so, the request fails with the error that its outcome is unknown. */
   async verifyLostRead(request: ClientRequest): Promise<void> {
     const mayHaveWritten = await lostRequestMayHaveWritten(request, this.#components);
     request.isUnverifiedRead = false;
@@ -192,10 +182,7 @@ export class SessionRecovery {
     );
   }
 
-  /**
-   * Returns why these requests may have had effects that a rollback does not undo, or null if all can be replayed.
-   * Waits for the catalog, which may not have been loaded before the primary was lost.
-   */
+  /** Returns why these requests may have had effects that a rollback does not undo, or null if all can be replayed. If the router's cached catalog is not loaded or is outdated, waits for a new load until the deadline. */
   async #findExternalEffectReason(
     requests: readonly Pick<RecordedRequest, 'request'>[],
     deadlineAtMs: number,
@@ -215,7 +202,7 @@ export class SessionRecovery {
     return null;
   }
 
-  /** Waits until a catalog snapshot is loaded or the deadline passes. */
+  /** Waits until the router has a cached copy of the database's catalog, or until the deadline passes. */
   async #awaitCatalog(deadlineAtMs: number): Promise<void> {
     const { catalog } = this.#components;
     while (catalog.facts.snapshot === null && performance.now() < deadlineAtMs) {

@@ -32,7 +32,7 @@ export interface ClientMessage {
    * statement.
    */
   readonly statement: ClientPreparedStatement | null;
-  /** The Describe or Close names a portal, not a statement. */
+  /** True for a Describe or Close that names a portal, not a prepared statement. */
   readonly targetsPortal: boolean;
   /** The change that the message makes to the client's prepared statement names. Null if it changes none. */
   readonly nameChange: StatementNameChange | null;
@@ -49,6 +49,7 @@ export interface ClientMessage {
 export interface ClientRequest {
   readonly kind: 'query' | 'extended' | 'function';
   readonly messages: ClientMessage[];
+  /** The size of the request's messages in bytes, including COPY data. */
   bytes: number;
   /** The Sync has arrived, or this kind of request needs none. */
   complete: boolean;
@@ -57,10 +58,7 @@ export interface ClientRequest {
    * ReadyForQuery, because the client's own Sync is still to come.
    */
   endsInFlush: boolean;
-  /**
-   * If the preceding messages were split off at a Flush, the request that holds them. Null once that request's outcome
-   * is known.
-   */
+  /** The request that holds the preceding messages, if they were split off at a Flush. Reset to null once the outcome of that request is known. */
   previousPart: ClientRequest | null;
   /** Number of messages already sent to a backend. */
   sentMessageCount: number;
@@ -71,10 +69,7 @@ export interface ClientRequest {
   readonly texts: CachedStatement[];
   /** The subset of `texts` that the request executes. */
   readonly executedTexts: CachedStatement[];
-  /**
-   * The classifier's generation when the first text was classified. If the generation has changed since, the request
-   * must be classified again.
-   */
+  /** The classifier's `generation` (a counter of catalog changes) when the first text was classified. If the generation has changed since, the request must be classified again. */
   classifierGeneration: number;
   /** The individual SQL statements in `executedTexts`. */
   readonly statements: Statement[];
@@ -94,7 +89,7 @@ export interface ClientRequest {
    * The read barrier, which defines the commits that a read must see. Null until the request is first routed as a read.
    */
   barrier: ReadBarrier | null;
-  /** For a request that is sent in parts: the length of `messages` when `barrier` was last set. */
+  /** The length of `messages` when `barrier` was last reset. A request that is sent in parts uses it to detect new messages, which need a new barrier. */
   barrierMessageCount: number;
   /** When the request began to wait for a fresh replica, on the monotonic clock. 0 before that. */
   replicaWaitStartMs: number;
@@ -114,7 +109,7 @@ export interface ClientRequest {
    * (monotonic clock).
    */
   lastConnectionLoss: { readonly member: string; readonly atMs: number } | null;
-  /** The request must not be multiplexed again. */
+  /** The request must not be sent again on a lane (a connection that multiplexes the reads of many sessions). */
   needsDedicatedConnection: boolean;
   /**
    * Set if the connection closed without an error message while the request was running, which suggests that the
@@ -137,10 +132,7 @@ export interface ClientRequest {
    * check that the transaction had no effects outside the database.
    */
   isUnverifiedBegin: boolean;
-  /**
-   * A function that returns the router's own commands to run right after a given statement of the request. Null if the
-   * request needs no such commands.
-   */
+  /** Given one of the request's statements, returns the SQL commands that the router itself runs right after that statement. Null if the request needs no such commands. */
   internalCommands: ((statement: Statement) => readonly string[]) | null;
   /** The request was sent inside a transaction, where a failed statement cannot be retried. */
   inTransaction: boolean;
@@ -172,10 +164,7 @@ export interface ClientRequest {
   hasWaitedForCatalog: boolean;
   /** The request cannot be replayed, because COPY data or part of a long batch was discarded after it was sent. */
   isTruncated: boolean;
-  /**
-   * The request is DDL and has already waited once for the router to protect the reads running on replicas, which the
-   * router does by taking their locks on the primary.
-   */
+  /** The request is DDL, and has already waited once while the router protected the reads running on replicas. The router protects those reads by taking their locks on the primary. */
   hasWaitedForReplicaReads: boolean;
 }
 
@@ -269,7 +258,7 @@ export function stricterDestination(a: QueryDestination, b: QueryDestination): Q
   return DESTINATION_RANK[a] >= DESTINATION_RANK[b] ? a : b;
 }
 
-/** Adds a text to the request. `isExecuted` is false if the text is only prepared. */
+/** Adds a classified SQL text to the request, and updates the request's destination. `isExecuted` is false if the text is only prepared. In a large batch, a text that was executed recently is not added again. */
 export function addSqlTextToRequest(request: ClientRequest, text: CachedStatement, isExecuted: boolean): void {
   const parsed = text.parsed;
   if (request.executedTexts.length >= BATCH_THRESHOLD && wasRecentlyExecuted(request, text)) return;
@@ -284,7 +273,7 @@ export function addSqlTextToRequest(request: ClientRequest, text: CachedStatemen
   for (const effect of parsed.effects) request.effects.push(effect);
 }
 
-/** A request with this many executions counts as a batch, which may have millions of rows. */
+/** A request with this many executions counts as a batch. A batch may insert millions of rows, so its repeated SQL texts are not all recorded. */
 const BATCH_THRESHOLD = 64;
 
 /**
@@ -327,7 +316,7 @@ export function reclassifyRequest(request: ClientRequest, classifier: SqlClassif
 
 function mergeDestinations(a: QueryDestination, b: QueryDestination): QueryDestination {
   if (a === b) return a;
-  // If the request both reads and changes session state, it must run on the primary.
+  // A request that combines a read with a session statement, such as SET, must run on the primary.
   if (a === 'session' || b === 'session')
     return a === 'replica' || b === 'replica' ? 'primary' : stricterDestination(a, b);
   return stricterDestination(a, b);
@@ -483,10 +472,7 @@ export function referencedStatements({ texts }: ClientRequest): readonly Stateme
   return texts.flatMap(text => text.parsed.statements);
 }
 
-/**
- * Returns true if the client may fetch from one of the request's portals later, because the portal is named or was not
- * read to the end.
- */
+/** Returns true if the client may fetch from one of the request's portals later, because the portal is named or was not read to the end. A request that closes a portal also counts. */
 export function mayFetchFromPortalLater({ messages }: ClientRequest): boolean {
   let hasUnexecutedBind = false;
   return messages.some(({ type, chunk, start, end, targetsPortal }) => {
@@ -516,10 +502,7 @@ export function mayHaveExternalEffects(request: ClientRequest): boolean {
   return mayWrite(request) && !isReplayable(request);
 }
 
-/**
- * Returns true if the request sets transaction modes or imports a snapshot. PostgreSQL rejects both once the
- * transaction has taken a snapshot, which even a DISCARD or a Parse does.
- */
+/** Returns true if the request starts with BEGIN, sets transaction modes or imports a snapshot. PostgreSQL rejects new modes and snapshot imports once the transaction has taken a snapshot, and even a DISCARD or a Parse takes one. */
 export const mustRunBeforeFirstSnapshot = ({ effects, statements: [first] }: ClientRequest): boolean =>
   (first?.kind === 'transaction' && first.control.kind === 'begin') ||
   effects.some(({ kind }) => kind === 'import-snapshot' || kind === 'set-transaction');
@@ -537,7 +520,7 @@ export function isCommit(statement: Statement): boolean {
   return statement.kind === 'transaction' && statement.control.kind === 'commit';
 }
 
-/** Retains the data of a running COPY for replay, up to the size limit of a recorded transaction. */
+/** Retains a message of a running COPY for replay. Marks the request as truncated instead if it exceeds `MAX_RETAINED_BYTES`, or is not a simple Query with a single statement. */
 export function recordCopyData(request: ClientRequest, message: ClientMessage): void {
   request.bytes += message.end - message.start;
   request.isTruncated ||=
@@ -549,10 +532,7 @@ export function recordCopyData(request: ClientRequest, message: ClientMessage): 
 
 const MAX_RETAINED_BYTES = 1024 * 1024;
 
-/**
- * Returns `commit` or `rollback` if the request consists of just that command, and null otherwise. Only such a request
- * can end a transaction that was lost.
- */
+/** Returns `commit` or `rollback` if the request consists of just that command, and null otherwise. Only such a request can end a transaction whose backend connection was lost. */
 export function getCommitOrRollback(request: ClientRequest): 'commit' | 'rollback' | null {
   return getTransactionEndCommand(request.statements);
 }

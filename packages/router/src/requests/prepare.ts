@@ -164,10 +164,7 @@ function isRetryable(request: ClientRequest): boolean {
   return request.complete && !request.inTransaction;
 }
 
-/**
- * Call this after a request has failed. If one of its Parse messages was answered from the cache, marks the request so
- * that a retry sends the Parse to the backend, and returns true. Returns false if the request was already marked.
- */
+/** Marks a failed request so that a retry sends its Parse messages to the backend instead of answering them from the cache. Returns true if this call marked the request. Returns false if the request was already marked, or if none of its Parse messages was answered from the cache. */
 export function markForReparse(request: ClientRequest): boolean {
   if (
     request.mustReparse ||
@@ -245,7 +242,7 @@ function ensurePreparedWithName(
   return backendStatement;
 }
 
-/** Returns the backend statement for a client's statement, and creates one if no backend has described it yet. */
+/** Returns the backend statement for a client's statement. If the client's statement has none yet, creates one that is not shared with other clients. */
 export function getOrCreateBackendStatement(
   statement: ClientPreparedStatement,
   connection: BackendConnection,
@@ -258,11 +255,7 @@ export function getOrCreateBackendStatement(
   return statement.backendStatement;
 }
 
-/**
- * Returns the backend statement to use on this connection. If the connection's parser settings differ from those of the
- * original Parse, constants in the text (such as dates) may be read differently. In that case, creates a backend
- * statement that is not shared with other clients.
- */
+/** Returns the backend statement to use on this connection. Creates one that is not shared with other clients if the client's statement has none yet, or if the connection's parser settings are unknown or differ from those of the original Parse. With other parser settings, PostgreSQL may read constants in the text (such as dates) differently. */
 function resolveBackendStatement(
   statement: ClientPreparedStatement,
   connection: BackendConnection,
@@ -286,7 +279,7 @@ function resolveBackendStatement(
   return backendStatement;
 }
 
-/** Prepares a statement that another backend has parsed, and reports whether the result columns match. */
+/** Prepares a named statement on this backend. `onOutcome` receives `absent` if the Parse failed, `mismatched` if the result columns differ from those recorded earlier, and `prepared` otherwise. */
 function prepareOnBackend(
   statement: BackendPreparedStatement,
   parseResponse: PendingResponse,

@@ -22,7 +22,7 @@ const MAX_STATEMENTS = 10_000;
 const MAX_PORTALS = 1_000;
 /** Maximum number of statement names with changes that the backend has not confirmed yet. */
 const MAX_PENDING_NAMES = 1_000;
-/** The longest sequence for one execution: Close, Parse, Describe, Bind, Describe, Execute. */
+/** The most messages that one execution of a statement takes: Close, Parse, Describe, Bind, Describe, Execute. */
 const MESSAGES_PER_EXECUTION = 6;
 
 /** The consumer of a client's requests, implemented by the session. */
@@ -32,7 +32,7 @@ export interface RequestReceiver {
    * early, either after a Flush or because the request is large.
    */
   onRequest(request: ClientRequest): void;
-  /** CopyData, CopyDone or CopyFail for the running statement. */
+  /** Called for a CopyData, CopyDone or CopyFail message that belongs to the running statement. */
   onCopy(message: ClientMessage): void;
   /**
    * Called for a Sync without preceding messages. Returns true if the Sync belongs to a running COPY and was forwarded
@@ -83,7 +83,7 @@ export class RequestReader implements FrameHandler {
   readonly #statementNames = new PreparedStatementNames();
   readonly #portals = new Map<string, ClientPreparedStatement | null>();
   #openRequest: ClientRequest | null = null;
-  /** The request that continues a replica transaction after a Flush. */
+  /** The request that was opened when a Flush split a request in a replica transaction. Null if the last split did not leave such a transaction open. */
   #replicaContinuation: ClientRequest | null = null;
   /** Number of messages received since the current part reached `#maxPartBytes`. Zero while it is below that size. */
   #messagesPastPartLimit = 0;
@@ -118,7 +118,7 @@ export class RequestReader implements FrameHandler {
       this.#deferredMessages.push({ type, chunk, start, end });
   }
 
-  /** Returns false if the message cannot be interpreted yet. */
+  /** Handles one message. Returns false if the message must be deferred until earlier requests have completed. */
   #tryHandle(type: number, chunk: Buffer, start: number, end: number): boolean {
     switch (type) {
       case FrontendMessageType.query:
@@ -170,7 +170,7 @@ export class RequestReader implements FrameHandler {
     else this.#receiver.onCopy(clientMessage);
   }
 
-  /** Returns true if the name's meaning depends on the outcome of an earlier request. */
+  /** Returns true if an unfinished earlier request defines or removes the prepared statement with this name. If all earlier requests have completed, confirms their pending name changes and returns false. */
   #mustWaitForName(name: string): boolean {
     if (!this.#statementNames.isPending(name, this.#openRequest)) return false;
     if (!this.#receiver.areEarlierRequestsDone(this.#openRequest)) return true;
@@ -199,10 +199,7 @@ export class RequestReader implements FrameHandler {
     return true;
   }
 
-  /**
-   * Completes a request with a message that needs no Sync. Earlier extended-protocol messages without a Sync belong to
-   * the same transaction.
-   */
+  /** Appends a Query or FunctionCall message, which ends a request without a Sync, and dispatches the request. Any extended-protocol messages since the last Sync belong to the same transaction. */
   #completeWithoutSync(request: ClientRequest, clientMessage: ClientMessage, sql: CachedStatement | null): void {
     this.#openRequest = null;
     request.complete = true;
@@ -352,8 +349,7 @@ export class RequestReader implements FrameHandler {
       request.sentMessageCount === 0 &&
       (request === this.#replicaContinuation || this.#receiver.isInReplicaTransaction(request)) &&
       canInsertSync(request);
-    // Also split a request that only prepares statements. The exception is when more messages follow in the same chunk,
-    // because the client is then not waiting for the responses.
+    // Also split a request that only prepares statements, but only if the Flush is the last message in the received chunk. If more messages follow, the client is not waiting for the responses.
     if (canSplitOnReplica || (onlyPreparesStatements(request) && end === chunk.length)) {
       request.endsInFlush = true;
       request.complete = true;

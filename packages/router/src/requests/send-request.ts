@@ -99,10 +99,7 @@ export function mayCacheClientSpecificPlans({ texts }: ClientRequest, { snapshot
  */
 const isDoBlock = ({ reason }: Statement): boolean => reason.code === 'do-block';
 
-/**
- * Records on the connection those effects of the request's SQL that change how the backend parses and plans later
- * statements.
- */
+/** Updates the connection's flags for any SQL in the request that may change how the backend parses and plans later statements. */
 function applyEffectsToConnection({ effects, statements }: ClientRequest, connection: BackendConnection): void {
   const { statementCache } = connection;
   for (const effect of effects) {
@@ -207,9 +204,7 @@ function sendExecute(message: ClientMessage, target: SendTarget): void {
   const { statement } = message;
   const { request, connection } = target;
   if (statement !== null && statement.deallocates !== null) prepareForDeallocate(statement.deallocates, target);
-  // If a row limit suspends the portal, the rows that the portal has changed become visible only when the backend
-  // handles the next Parse (exec_parse_message in postgres.c). The next Parse must therefore not be answered from the
-  // cache.
+  // A row limit may suspend the portal. The portal's changes to rows then become visible only when the backend handles the next Parse (exec_parse_message in postgres.c). The router must therefore send the next Parse, even if the backend has already prepared that statement.
   connection.statementCache.mustSendNextParse = hasRowLimit(message);
   forwardUnchanged(message, connection, withNameChange(PENDING_RESPONSE_BY_KIND.execute, message));
   // DEALLOCATE ALL drops the backend's statements, so later messages of the same request must prepare their statements
@@ -223,10 +218,7 @@ function sendExecute(message: ClientMessage, target: SendTarget): void {
 /** The row limit is the last field of an Execute. Zero means all rows. */
 const hasRowLimit = ({ chunk, end }: ClientMessage): boolean => chunk.readInt32BE(end - 4) > 0;
 
-/**
- * Returns `expected` with a callback that confirms or reverts the message's change to statement names. A DEALLOCATE or
- * Close that fails or is skipped removes no name.
- */
+/** Returns `expected` with a callback that confirms or reverts the message's change to the client's prepared statement names. For example, a DEALLOCATE or Close that fails or is skipped must not remove the name. */
 function withNameChange(expected: PendingResponse, { nameChange }: ClientMessage): PendingResponse {
   return nameChange === null
     ? expected
@@ -280,7 +272,7 @@ function sendAsExtended(
   connection.expectResponse(PENDING_RESPONSE_BY_KIND.sync);
 }
 
-/** The bytes that follow the text: an empty list of parameter types, then Bind, Describe and Execute. */
+/** The bytes that `sendAsExtended` writes after the query text: the Parse message's empty list of parameter types, then Bind, Describe and Execute. */
 const RUN_UNNAMED_STATEMENT: Buffer = Buffer.concat([
   Buffer.alloc(2),
   frontend.encodeBind('', ''),
@@ -375,10 +367,7 @@ function sendDescribe(message: ClientMessage, target: SendTarget): void {
   connection.expectResponse(PENDING_RESPONSE_BY_KIND.describe);
 }
 
-/**
- * Closes the backend's unnamed statement. Used when a client that has no unnamed statement refers to one. The client
- * must get an error, and not run another client's statement.
- */
+/** Closes the backend's unnamed statement. Used when a client refers to the unnamed statement without having prepared it. The client must then get an error instead of running a statement that another client left on the backend. */
 function closeUnnamed(connection: BackendConnection): void {
   connection.statementCache.dropUnnamed();
   connection.writeBuffer.add(CLOSE_UNNAMED);

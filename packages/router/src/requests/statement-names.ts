@@ -4,10 +4,10 @@
 
 import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
 
-/** A request. Only its identity matters here. */
+/** A client request, used only for comparison by reference. */
 type RequestIdentity = object;
 
-/** A message's change to statement names. */
+/** A change that one client message makes to the prepared statement names. The change is reverted if the message is reported as failed. */
 export interface StatementNameChange {
   /** Reports whether the message succeeded, and how many statements of its text completed. */
   reportOutcome(ok: boolean, completedCount: number): void;
@@ -21,6 +21,7 @@ class NameBinding implements StatementNameChange {
   previous: NameBinding | null;
   /** Number of earlier bindings in the chain. */
   depth: number;
+  /** True until the message is reported as failed or skipped. If false, `previous` applies instead. */
   isApplied = true;
 
   constructor(statement: ClientPreparedStatement | null, previous: NameBinding | null) {

@@ -56,8 +56,7 @@ export function trackCommit(
     connection.status === 'I' || (inFlight.last !== undefined && inFlight.last.commit !== null);
   const isWrite =
     statusBefore === 'I' && isOutsideTransaction && request.statements.every(isQueryOrDml) && mayWrite(request);
-  // A simple Query is converted only if the client cannot notice. For example, a rewrite rule (CREATE RULE) can expand
-  // one statement into several, and the extended protocol returns only one result for them.
+  // A simple Query is converted to the extended protocol only if the client cannot notice the difference. For example, a rewrite rule (CREATE RULE) can expand one statement into several, and the extended protocol returns only one result for them.
   const canConvertToExtended =
     isSingleWriteWithoutParameters(request) &&
     !connection.appliedSettings.receivesLogMessages &&
@@ -69,9 +68,10 @@ export function trackCommit(
 }
 
 /**
- * Queries the ID of the open transaction as soon as the transaction has written, so that the ID is known long before
- * the commit. The ID query accompanies the next request and costs no round trip. If that request is the COMMIT, the
- * backend sends the ID before committing.
+ * Sends the query for the transaction ID if that ID is needed and not yet known. There are two cases:
+ *
+ * - The request commits (`commit` is set). The backend is told to send the ID at once, before it commits.
+ * - The open transaction has written. The ID query accompanies this request and costs no round trip, so the ID is known long before the commit.
  */
 export function trackTransactionId(
   { state, inFlight }: SessionComponents,
@@ -92,8 +92,7 @@ export function trackTransactionId(
   )
     return;
   if (connection.status !== 'T' || inFlight.size > 0) return;
-  // The ID query takes a snapshot. A transaction that has only run LOCK has no snapshot yet, and must not get one
-  // early. Therefore send the ID query only before a statement that takes a snapshot anyway.
+  // The ID query takes an MVCC snapshot. A transaction that has only run LOCK has no snapshot yet, and must not get one early. Therefore send the ID query only before a statement that takes a snapshot anyway.
   const [first] = request.statements;
   if (first === undefined || !isQueryOrDml(first)) return;
   transaction.isIdRequested = true;

@@ -62,10 +62,7 @@ import { getPreSnapshotSetTransactionSql } from './transaction-modes.ts';
 const changesTables = ({ reason }: Statement): boolean =>
   reason.code === 'ddl' || reason.code === 'maintenance' || reason.code === 'lock-table';
 
-/**
- * Takes the head of a session's queue to the server that should run it: checks out a connection, applies the session's
- * state, and sends the request.
- */
+/** Dispatches the request at the head of a session's queue: checks out a connection to the server that should run the request, applies the session's state to that connection, and sends the request. */
 export class RequestDispatcher {
   readonly #components: SessionComponents;
   readonly #waiter: RequestWaiter;
@@ -177,10 +174,7 @@ export class RequestDispatcher {
     }
   }
 
-  /**
-   * Returns true if the request could observe state that other clients left on this connection. That state can be
-   * cleaned up only while nothing is in flight.
-   */
+  /** Returns true if the request could observe state that other clients left on this connection: currval() and lastval() values, or a different set of custom setting names. That state can be cleaned up only while nothing is in flight. */
   #maySeeOtherClientsState(request: ClientRequest, connection: BackendConnection): boolean {
     const { backends, state } = this.#components;
     if (
@@ -201,11 +195,7 @@ export class RequestDispatcher {
     );
   }
 
-  /**
-   * Switches the session to connections that pass the client's startup settings at login. This is needed if the request
-   * may run a RESET after which the router could not restore those settings. On a shared connection, such a RESET would
-   * leave the server's defaults in place (see resets.ts).
-   */
+  /** If the request may run a RESET after which the router could not restore the client's startup settings, switches the session to connections that log in with those settings. RESET then restores the settings by itself, whereas on a shared connection it would leave the server's defaults in place (see resets.ts). */
   #switchLoginSettingsIfRequestMayReset(request: ClientRequest): void {
     const { catalog, backends, state } = this.#components;
     const { startupSettings } = state.settings;
@@ -228,11 +218,7 @@ export class RequestDispatcher {
       backends.switchLoginSettings(startupSettings);
   }
 
-  /**
-   * Starts a catalog lookup for the function and relation names in the request that are not cached. A read waits up to
-   * `freshWaitMs` for that lookup, or for a catalog refresh after DDL, and otherwise goes to the primary. Returns null
-   * if there is nothing to wait for.
-   */
+  /** Starts a catalog lookup for the function and relation names in the request that are not cached. A read waits up to `freshWaitMs` for that lookup, or for a catalog refresh after DDL. If the catalog is still not ready by then, the read goes to the primary. Returns null if there is nothing to wait for. */
   #awaitCatalog(request: ClientRequest, connection: BackendConnection | null): Promise<void> | null {
     const { context, catalog, inFlight } = this.#components;
     const names = getUnresolvedCatalogNames(request);
@@ -327,7 +313,7 @@ export class RequestDispatcher {
   #preparePrimary(request: ClientRequest, connection: BackendConnection): Promise<void> | null {
     const { state, backends } = this.#components;
     const { settings } = state;
-    // currval() and lastval() must not return values that another client generated.
+    // Run DISCARD SEQUENCES if needed, so that currval() and lastval() cannot return values that another client generated.
     const setTransactionSql =
       state.status !== 'E' && connection.sequenceOwner !== backends
         ? getPreSnapshotSetTransactionSql(request, state)
@@ -405,8 +391,7 @@ export class RequestDispatcher {
   #readsSequenceState({ effects, statements }: ClientRequest): boolean {
     if (effects.some(({ kind }) => kind === 'read-sequence-state')) return true;
     const codeReadsSequences = this.#components.catalog.facts.snapshot?.readsSequenceState ?? false;
-    // If functions in the database read sequence state, also return true for any request that starts a transaction on
-    // the backend. Once the transaction is open, it may be too late to run DISCARD SEQUENCES.
+    // If functions in the database read sequence state, assume that any statement other than a session or transaction command calls them. Assume the same of any request that starts a transaction on the backend, because once the transaction is open it may be too late to run DISCARD SEQUENCES.
     const { status, hasBackendTransaction } = this.#components.state;
     return (
       codeReadsSequences &&
@@ -420,11 +405,7 @@ export class RequestDispatcher {
     return mayReadCustomSettings(request, state.status !== 'I', catalog.facts.snapshot?.readsSettings ?? false);
   }
 
-  /**
-   * Applies the session's settings to the connection. On a connection that still has another client's settings, this
-   * can fail, for example because the session's role may not reset those settings. The connection is then discarded and
-   * another one is used.
-   */
+  /** Applies the session's settings to the connection. On a connection that still has another client's settings, this can fail, for example because the session's role may not reset those settings. The connection is then discarded and another one is used. The connection is also replaced if a library loaded on it has reserved the prefix of one of the session's custom settings (SQLSTATE 42602). */
   async #applySessionSettings(connection: BackendConnection): Promise<void> {
     const { backends, state } = this.#components;
     const isPinnedToConnection = connection.lastSession === backends && state.pins.requiresReadsOnPrimary;

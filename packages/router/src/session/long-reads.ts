@@ -40,7 +40,7 @@ interface ShadowedRead {
   started: Promise<void>;
 }
 
-/** Periodically starts and ends a {@link ShadowQuery} for each long read on a replica. Quick reads are unaffected. */
+/** Periodically starts a {@link ShadowQuery} for each long read on a replica, and ends the shadow queries of reads that have finished. Quick reads are unaffected. */
 export class LongReadMonitor {
   readonly #context: SessionContext;
   readonly #sessions: () => Iterable<MonitoredSession>;
@@ -62,10 +62,7 @@ export class LongReadMonitor {
     this.#shadowedReads.clear();
   }
 
-  /**
-   * Starts shadow queries for the running replica reads, so that their tables are locked on the primary too. Call this
-   * before DDL. Returns null if there are no such reads.
-   */
+  /** Starts shadow queries for the running replica reads, so that their tables are locked on the primary too. Call this before DDL. The promise resolves when the shadow queries have started, or after `DDL_WAIT_TIMEOUT_MS`. Returns null if no replica read has run for `MIN_READ_AGE_FOR_DDL_MS`. */
   protectReadsFromDdl(): Promise<void> | null {
     const started = this.#shadowLongReads(MIN_READ_AGE_FOR_DDL_MS).map(
       entry => this.#shadowedReads.get(entry)?.started,

@@ -35,7 +35,7 @@ export class MultiplexedReader implements MultiplexedReadListener {
   readonly #loop: SessionLoop;
   #read: MultiplexedLaneRead | null = null;
   #speculativeRead: SpeculativeReplicaRead | null = null;
-  /** Above zero while the client pipelines. A dedicated connection serves a pipeline better than a lane. */
+  /** The number of further requests for which the client counts as pipelining. No lane is used while this is above zero, because a dedicated connection serves a pipeline better. */
   #pipeliningCountdown = 0;
 
   constructor(components: SessionComponents, waiter: RequestWaiter, loop: SessionLoop) {
@@ -76,11 +76,7 @@ export class MultiplexedReader implements MultiplexedReadListener {
     );
   }
 
-  /**
-   * Sends the read on a lane. Returns a promise if a lane is still being opened; the caller must dispatch the request
-   * again when the promise resolves. With `speculativeRead`, the response is withheld until the replica is known to
-   * have been fresh enough.
-   */
+  /** Sends the read on a lane, or returns `no-capacity` if no lane can take it. Returns a promise if a lane is still being opened; the caller must dispatch the request again when the promise resolves. With `speculativeRead`, the response is withheld until the replica is known to have been fresh enough. */
   send(
     request: ClientRequest,
     server: RoutableServer,

@@ -56,10 +56,7 @@ import { recordReplicaRefusal } from './replica-refusal.ts';
  */
 const MAX_UNAUDITED_REQUESTS = 100;
 
-/**
- * Applies the results of in-flight requests to the session, to the freshness tracker and to the other state that all
- * sessions share.
- */
+/** Applies the results of in-flight requests to the session and to the state that all sessions share, such as the statistics and the tracker of replica freshness. */
 export class RequestOutcomeHandler implements InFlightObserver {
   readonly #components: SessionComponents;
   readonly #waiter: RequestWaiter;
@@ -221,7 +218,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     this.#finishedUnauditedCount = 0;
   }
 
-  /** Blocks the queue until the finished transaction's effect on the session state is known. */
+  /** Audits the primary if the finished transaction may have changed session state. The session's request queue is blocked until the audit has ended. */
   #afterPrimaryTransaction(primary: BackendConnection): void {
     const { state } = this.#components;
     primary.statementCache.onTransactionEnd();
@@ -242,10 +239,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     }
   }
 
-  /**
-   * Runs a query for the session state that a transaction left. If the connection is lost meanwhile, the settings count
-   * as lost, unless the transaction certainly changed nothing.
-   */
+  /** Runs a query for the session state that a transaction left. If the server refuses the query, the session is pinned, because its settings are unknown. If the connection is lost, the settings count as lost, unless the transaction certainly changed nothing. */
   async #runAudit(query: () => Promise<unknown>): Promise<void> {
     const { state } = this.#components;
     const unaudited = this.#unauditedRequests;
@@ -274,10 +268,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     this.#waiter.blockOn(work.catch((error: unknown) => connection.destroy(error as Error)));
   }
 
-  /**
-   * After a read-only transaction on a replica, queries the replica for any session settings that the transaction
-   * changed.
-   */
+  /** After a read-only transaction on a replica, reads back any session settings that the transaction may have changed. Then closes the connection if it may hold settings that the router does not track. */
   #afterReplicaTransaction(replica: BackendConnection): void {
     const { state, backends, catalog } = this.#components;
     const { settings } = state;
@@ -301,10 +292,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     recordReplicaRefusal(this.#components, request, connection, cause);
   }
 
-  /**
-   * Called when a library that another client loaded on this connection has reserved the prefix of one of the session's
-   * settings. The request is retried on a new connection, and the session is pinned to the new connection.
-   */
+  /** Called when a request failed because another client had loaded a library on this connection, and the library reserved the prefix of one of this session's custom settings. The request is retried on a new connection, and the session is pinned to that connection. */
   onDirtyConnection(): void {
     this.#components.state.pins.add('loaded libraries');
     this.#needsNewConnection = true;
@@ -314,8 +302,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     const { context, state, queue, backends } = this.#components;
     for (let i = 0; i < requests.length; i++) context.freshness.onReadAbandoned(from.member);
     if (state.transaction?.connection === from) state.transaction.connection = null;
-    // Only the first request failed, so this attempt does not count against the later requests. They are classified
-    // again, because the failure may have revealed that a statement which they also use is a write.
+    // Only the first request failed, so this attempt does not count against the later requests. The later requests are classified again, because they may use a statement that the failure has revealed to be a write.
     for (const laterRequest of requests.slice(1)) {
       laterRequest.attempts -= 1;
       laterRequest.classifierGeneration = -1;
@@ -525,10 +512,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
   }
 }
 
-/**
- * Returns a human-readable reason why lost requests cannot be replayed, for requests outside a transaction that was
- * recorded for replay. The caller has already determined that replay is impossible.
- */
+/** Returns a human-readable reason why lost requests cannot be replayed. It applies to requests that do not belong to a transaction recorded for replay. The caller has already determined that replay is impossible. */
 function explainNoRetry(lost: readonly InFlightRequest[], continuity: string): string {
   if (continuity !== 'on') return `understudy.continuity is ${continuity}`;
   if (lost.length > 1) return 'several statements had been sent at once';
@@ -587,10 +571,7 @@ function planCommitResolution(lost: readonly InFlightRequest[]): readonly Reques
   return toResolve.some(({ request, lostCommit }) => lostCommit !== null || mayAutocommit(request)) ? toResolve : null;
 }
 
-/**
- * Returns true if the request may commit a write when it runs outside a transaction block. That includes a read that
- * ran with a stale catalog, because recent DDL may have turned it into a write.
- */
+/** Returns true if the request may commit a write when it runs outside a transaction block. That includes a read that was classified with an outdated catalog cache, because recent DDL may have turned the read into a write. */
 const mayAutocommit = (request: ClientRequest): boolean =>
   mayCommit(request, 'I', false) || (request.usedStaleCatalog && isSyntacticallyRead(request));
 
@@ -646,6 +627,7 @@ function wasAbortedByServer(entry: InFlightRequest, cause: Error): boolean {
   );
 }
 
+/** Returns true if the request was classified with an up-to-date catalog cache that had every name in the request. */
 const hasReliableClassification = (request: ClientRequest): boolean =>
   !request.usedStaleCatalog && getUnresolvedCatalogNames(request).length === 0;
 

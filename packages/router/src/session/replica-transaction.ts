@@ -49,8 +49,7 @@ export class ReplicaTransactionDispatcher {
     if (!this.#takesNewSnapshot(request) || this.#isReplicaFreshEnough(request, connection))
       return this.#sender.send(request, connection, 'in a read-only transaction');
     if (inFlight.size > 0) return 'blocked';
-    // Wait briefly for the replica to catch up, and then move to the primary. If the transaction cannot be replayed on
-    // the primary, moving would fail it, so wait longer in that case.
+    // Wait briefly for the replica to catch up, and then move the transaction to the primary. Wait longer if the transaction's statements cannot be run again on the primary, because the move would then fail the transaction.
     const { freshWaitMs, holdTimeoutMs } = context.options;
     const waitResult = this.#waitForWalReplay(
       request,
@@ -108,10 +107,7 @@ export class ReplicaTransactionDispatcher {
     return 'blocked';
   }
 
-  /**
-   * Rolls the transaction back on the replica, so that the next dispatch replays the transaction on the primary. Fails
-   * the request if the transaction cannot be replayed.
-   */
+  /** Rolls the transaction back on the replica, so that the next dispatch runs its statements again on the primary. Fails the request if they cannot be run again. */
   moveToPrimary(request: ClientRequest, from: BackendConnection, reason: string): DispatchResult {
     const { context, state, responder } = this.#components;
     const { transaction } = state;
@@ -154,7 +150,7 @@ export class ReplicaTransactionDispatcher {
     );
   }
 
-  /** Waits for the replica to replay more WAL. Returns null when the request has waited for `timeoutMs`. */
+  /** Blocks the request until the replica has replayed more WAL. Returns null instead if the request has already waited for `timeoutMs`, or has no WAL position (`barrier`) to wait for. */
   #waitForWalReplay(request: ClientRequest, timeoutMs: number): DispatchResult | null {
     const now = performance.now();
     if (request.replicaWaitStartMs === 0) request.replicaWaitStartMs = now;

@@ -58,10 +58,7 @@ export class RequestSender {
     return this.#components.inFlight.last?.statusAfter ?? this.#components.state.status;
   }
 
-  /**
-   * Returns true if the open transaction has lost or left the backend on which it ran, so that it must be replayed
-   * before this request is sent.
-   */
+  /** Returns true if the open transaction ran on a backend that it no longer has. The transaction must then be replayed before this request is sent. */
   needsReplay(request: ClientRequest): boolean {
     const { transaction } = this.#components.state;
     return transaction?.connection === null && (transaction.recordedRequests.length > 0 || request.attempts > 0);
@@ -205,11 +202,7 @@ export class RequestSender {
     return this.send(request, entry.connection, '');
   }
 
-  /**
-   * Splits a request that began with reads on a replica and continues with work for the primary. The replica's part is
-   * ended with a hidden Sync. The two parts run in separate transactions, and the client receives their responses in
-   * order.
-   */
+  /** Splits a request that began with reads on a replica and continues with work for the primary. The router ends the replica's part with a Sync of its own, which the client does not see. The two parts run in separate transactions, and the client receives their responses in order. */
   splitRequest(request: ClientRequest, entry: InFlightRequest, reason: string): DispatchResult {
     entry.isSplit = true;
     for (const message of request.messages.splice(0, request.sentMessageCount))

@@ -21,7 +21,7 @@ import type { SessionState } from '../state/session-state.ts';
 export type Route =
   /** Wait until the in-flight requests have completed. */
   | { readonly kind: 'await' }
-  /** Send more of a request whose first messages are already on a backend. */
+  /** Send the request's next messages to the backend that received its first ones. */
   | { readonly kind: 'continue' }
   /** The router answers the request without a backend. */
   | { readonly kind: 'router' }
@@ -85,7 +85,7 @@ function routeInTransaction(
   { status, transactionServerRole, clusterMode }: RouteContext,
 ): Route {
   const { transaction } = state;
-  // In a failed transaction, every server returns the same error.
+  // In a failed transaction, every server rejects the request with the same error, so the primary is not needed.
   const willBeRejected = status === 'E' && !continuesAfterFailedTransaction(referencedStatements(request));
   // A transaction cannot leave its replica in the middle of a request, and the rest of an incomplete request may need
   // the primary. Therefore move the transaction now, unless moving would lose its REPEATABLE READ snapshot.
@@ -96,8 +96,7 @@ function routeInTransaction(
     willBeRejected ||
     (request.primaryReason === null && !mayGetStuckOnReplica && canRunInReplicaTransaction(request));
   if (transactionServerRole === 'replica') {
-    // This transaction was started by AND CHAIN from a read-only transaction on this replica, but is not read-only
-    // itself.
+    // Move a transaction that is open on a replica but may not run there. This happens when AND CHAIN starts it from a read-only transaction, and the new transaction is not read-only.
     if (
       status === 'T' &&
       transaction !== null &&

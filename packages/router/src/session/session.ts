@@ -183,7 +183,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     this.#updateBackpressure();
   }
 
-  /** An error in the router must end only this session, never all of them. */
+  /** Ends this session with a protocol violation or an internal error. The error is not rethrown, so that a bug in the router cannot end the other sessions. */
   #failOnUnexpectedError(error: unknown): void {
     if (error instanceof ProtocolError) return this.fail(protocolViolationError(error.message));
     this.#components.context.onEvent({
@@ -283,7 +283,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     this.flushClient();
   }
 
-  /** Dispatches the first queued request. Returns true if the loop should continue. */
+  /** Dispatches the first queued request. Returns true if the loop in {@link processQueue} should continue. */
   #dispatchHead(): boolean {
     const { queue } = this.#components;
     const request = queue.head;
@@ -302,10 +302,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     return request.complete;
   }
 
-  /**
-   * Returns true if the pipeline must pause, so that the in-flight requests can complete and the connection can go to a
-   * waiting client.
-   */
+  /** Returns true if the pipeline must pause, so that the in-flight requests can complete and the connection can go to a waiting client. If nothing is in flight, releases the idle connections when one of them is needed, and returns false. */
   #mustYieldConnection(): boolean {
     const { inFlight, backends } = this.#components;
     const last = inFlight.last;
@@ -317,7 +314,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     return false;
   }
 
-  /** Releases the connections that have nothing in flight and hold no session state. */
+  /** Releases the connections that have nothing in flight and hold no session state. If a connection is in a transaction that the session no longer uses, starts a rollback on that connection instead. */
   #releaseIdleConnections(): void {
     const { inFlight, backends, state } = this.#components;
     if (inFlight.size > 0 || this.#waiter.isWaiting || this.#ended) return;
@@ -360,10 +357,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
 
   // ---- External events
 
-  /**
-   * Drops connections to a former primary (one from an earlier election term), and to members that are no longer
-   * replicas.
-   */
+  /** Handles a topology change. Drops connections to a former primary (one from an earlier election term) and to members that are no longer replicas. Reconnects the session if it is idle and has lost its connection for LISTEN. */
   onTopology(): void {
     const { context, backends } = this.#components;
     const { topology } = context.topologyTracker;

@@ -25,12 +25,7 @@ export interface ShadowQueryObserver {
   onTerminate(cause: ErrorFields): void;
 }
 
-/**
- * The sleeping copy of a replica read. It runs on the primary, as the same user as the read. An operator who connects
- * through the router finds the shadow query in pg_stat_activity, and can cancel or terminate it by process ID. The
- * shadow query holds the locks and snapshot that the read would hold on the primary, so neither DDL nor vacuum forces
- * the replica to cancel the read.
- */
+/** The sleeping copy of a replica read. It runs on the primary, as the same user as the read. An operator who connects through the router finds the shadow query in pg_stat_activity, and can cancel or terminate it by process ID. The shadow query holds the locks and MVCC snapshot that the read would hold on the primary, so neither DDL nor vacuum forces the replica to cancel the read. */
 export class ShadowQuery implements BackendConnectionOwner {
   readonly isSession = true;
   readonly #connection: BackendConnection;
@@ -125,7 +120,7 @@ export function shadowQuerySettings({ parameters }: BackendConnection, clientSet
   return clientSettings.with([
     ['statement_timeout', '0'],
     ['transaction_timeout', version >= TRANSACTION_TIMEOUT_VERSION ? '0' : null],
-    // Without this, a sleeping backend would not notice that the router is gone, and would keep its locks.
+    // Without this check, a sleeping backend would not notice that the router is gone, and would keep its locks.
     ['client_connection_check_interval', '500'],
   ]);
 }

@@ -7,9 +7,11 @@ import { type ClientRequest, mustRunBeforeFirstSnapshot } from '../requests/clie
 import type { SessionState } from '../state/session-state.ts';
 
 /**
- * Call this before an internal query that takes a snapshot. If the request sets transaction modes, returns a SET
- * TRANSACTION to run before the internal query. The client's own statement then changes nothing, so PostgreSQL still
- * accepts it. Returns '' if no such SQL is needed, and null if setting the modes in advance would not help.
+ * Returns the SQL to run before an internal query that takes a snapshot. The result is one of:
+ *
+ * - A SET TRANSACTION with the modes that the request sets. The client's own SET TRANSACTION then changes nothing, so PostgreSQL accepts it even after the snapshot.
+ * - '' if no such SQL is needed.
+ * - null if setting the modes in advance would not help.
  */
 export function getPreSnapshotSetTransactionSql(
   request: ClientRequest,

@@ -1,6 +1,4 @@
-// The session audit: one query that asks a backend which session state it holds. SQL text can only suggest that a
-// session has created temporary tables, locks or settings. The audit, run after the transaction, gives the definite
-// answer. State that ties the session to its backend is returned as pins.
+// The session audit: one query that asks a backend which session state it holds. SQL text can only suggest that a session has created temporary tables, locks or settings. The audit, run after the transaction, gives the definite answer. The result includes the `pins`: the kinds of state that force the session to stay on this backend.
 
 import { decodeHexText, hexEncodeSqlExpression, quoteAsciiLiteral } from '../backend/settings-set.ts';
 import type { BackendPinReason, SessionAuditResult } from './pins.ts';
@@ -30,7 +28,7 @@ export const buildSessionAuditQuery = (user: string, customNames: readonly strin
   pg_catalog.bool_or(NOT from_sql)
   FROM pg_catalog.pg_prepared_statement()`;
 
-/** Settings that belong to the transaction. transaction_timeout is a session setting despite its name. */
+/** Settings that apply only to the current transaction. transaction_timeout is not listed, because it is a session setting despite its name. */
 const TRANSACTION_SETTINGS: ReadonlySet<string> = new Set([
   'transaction_isolation',
   'transaction_read_only',

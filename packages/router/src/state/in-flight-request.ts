@@ -28,10 +28,11 @@ export interface InFlightRequest {
   withheldMessages: Buffer[] | null;
   /** An error that the client receives instead of the rest of the response. */
   replacementError: RouterFailure | null;
-  /** The response is discarded, because the request will be retried. */
+  /** True if the request will be retried. The response to this attempt is then discarded. */
   willRetry: boolean;
   /** Part of the response has been sent to the client. */
   responseStarted: boolean;
+  /** True if the response contains an error. A PANIC does not count, because it leaves the outcome unknown. */
   failed: boolean;
   /** Size of the response so far. */
   bytes: number;
@@ -45,7 +46,7 @@ export interface InFlightRequest {
    * needed or too large.
    */
   returnedRows: Buffer[] | null;
-  /** At least one statement has completed, and may have committed by itself. */
+  /** True once at least one statement of the request has completed. That statement may already have committed. */
   hasCompletedStatement: boolean;
   /** Number of BindComplete messages received. */
   bindCompleteCount: number;
@@ -56,9 +57,9 @@ export interface InFlightRequest {
    * message until the commit, because the sender of a simple Query treats CommandComplete as proof of the commit.
    */
   withheldCommandComplete: Buffer | null;
-  /** The backend sent a FATAL error instead of a result, so the statement certainly did not take effect. */
+  /** True if the backend sent a FATAL error before any statement of the request could have committed. */
   abortedByFatal: boolean;
-  /** The rest of the client's request goes to another server. The router ends this part with a Sync of its own. */
+  /** True if the request began with reads on a replica and its remaining messages go to the primary. The router ends the replica's part with a Sync of its own. */
   isSplit: boolean;
   /**
    * Set if the request ends in a commit whose outcome the router can look up if the connection is lost. In that case

@@ -17,10 +17,7 @@ import type { ClientRequest } from '../requests/client-request.ts';
 /** Limits on the record of a transaction. A larger transaction cannot be replayed. */
 const MAX_RECORDED_REQUESTS = 1_000;
 const MAX_RECORDED_BYTES = 1024 * 1024;
-/**
- * A longer response gets no digest, so its transaction cannot be replayed. Fetching that response again would take
- * longer than a client is willing to wait.
- */
+/** Size limit for a response that gets a digest. A transaction with a longer response cannot be replayed, because fetching that response again would take longer than a client is willing to wait. */
 export const MAX_DIGESTED_RESPONSE_BYTES: number = 4 * 1024 * 1024;
 /** Maximum size of the rows kept from an INSERT … RETURNING. */
 export const MAX_RETURNED_ROWS_BYTES: number = 16 * 1024;
@@ -46,17 +43,11 @@ export interface RecordedRequest {
  * recorded.
  */
 export class OpenTransaction {
-  /**
-   * The modes that the client declared. Null if BEGIN arrived in one request with other statements; that request is
-   * then the first recorded request.
-   */
+  /** The modes that the client declared. Null if BEGIN arrived in the same request as other statements; that request is then the first recorded request. */
   #modes: TransactionModes | null;
   /** Routing hints from the SQL text that began the transaction. */
   readonly hints: RoutingHints;
-  /**
-   * Modes inherited through AND CHAIN from the previous transaction. Unlike other modes, they stay in effect if this
-   * transaction fails. Null if they are unknown.
-   */
+  /** Modes inherited through AND CHAIN from the previous transaction, or null if they are unknown. PostgreSQL reverts the modes set by BEGIN or SET TRANSACTION when the transaction fails, but keeps the inherited modes. */
   readonly inheritedModes: TransactionModes | null;
   #connection: BackendConnection | null = null;
   #hasBeenOnPrimary = false;
@@ -129,7 +120,7 @@ export class OpenTransaction {
     return this.#recordedRequests;
   }
 
-  /** True if the transaction has run a query. SET, SHOW and similar commands do not count. */
+  /** True if the transaction has run a query, and so has taken a snapshot. SET, SHOW and similar commands do not count. */
   get hasRunQuery(): boolean {
     return this.#hasRunQuery;
   }
@@ -176,7 +167,7 @@ export class OpenTransaction {
     }
   }
 
-  /** Drops the record. The transaction can no longer move to another server. */
+  /** Discards the recorded requests and stops recording. The transaction can no longer move to another server. */
   disableReplay(reason: string): void {
     this.#replayDisabledReason ??= reason;
     this.#recordedRequests.length = 0;

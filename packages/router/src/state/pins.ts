@@ -4,10 +4,7 @@
 
 import type { SessionEffect } from '@understudy/core/sql';
 
-/**
- * A kind of session state that lives on the session's backend and cannot be recreated elsewhere. Such state is lost
- * when the primary fails. These strings are shown to the client in error messages.
- */
+/** A kind of session state that lives on the session's backend and cannot be recreated elsewhere. Such state is lost when the primary fails. These strings are shown to the client in error messages. The last one, `what ends with its connection`, covers a replication origin, a running backup and a temporary replication slot. */
 export type BackendPinReason =
   | 'temporary objects'
   | 'advisory locks'
@@ -27,7 +24,7 @@ export interface SessionAuditResult {
   readonly settings: ReadonlyMap<string, string>;
   /** The values of the custom settings that the audit queried by name. Settings without a value are absent. */
   readonly customSettings: ReadonlyMap<string, string>;
-  /** The backend has protocol-level prepared statements. */
+  /** True if the backend has protocol-level prepared statements. */
   readonly hasPreparedStatements: boolean;
 }
 
@@ -61,7 +58,7 @@ export class BackendPins {
   #channels: ReadonlySet<string> = NO_CHANNELS;
   /** Channels that the session may have been listening on when the open transaction began. */
   #channelsAtTransactionStart: ReadonlySet<string> = NO_CHANNELS;
-  /** The backend must be audited before it can be shared again. */
+  /** True if the backend must be audited before another session may use it. */
   needsAudit = false;
 
   add(pin: BackendPinReason): void {

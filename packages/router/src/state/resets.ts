@@ -52,10 +52,7 @@ export function findStartupSettingResets(
   return resets;
 }
 
-/**
- * Returns the resets of a successful request, except those undone by a later rollback or end of transaction in the same
- * request.
- */
+/** Returns the startup settings that a successful request has reset. Leaves out a reset if a later statement of the request undid it: a rollback or, for a transaction-scoped reset, a commit. */
 export function findResetsStillInEffect(
   { effects, statements }: ClientRequest,
   startupSettings: SettingsSet,
@@ -88,8 +85,7 @@ function continuesAfterReset(
     statement => statement.kind === 'session' && namesResetBy(statement.effect, startupSettings).length > 0,
   );
   if (resetIndex === -1) return false;
-  // A statement may be parsed after the RESET without being executed. A write counts even if it precedes the RESET,
-  // because its deferred triggers run at the commit.
+  // If the last text differs from the last executed text, a statement may be parsed after the RESET without being executed. A write counts as further work even if it precedes the RESET, because its deferred triggers run at the commit.
   return (
     !complete ||
     texts.at(-1) !== executedTexts.at(-1) ||
@@ -104,10 +100,7 @@ function usesSettings(statement: Statement): boolean {
   );
 }
 
-/**
- * Returns true if a function or DO block may reset one of the startup settings during the request or its transaction.
- * `namesResetByFunctions` lists the settings that are reset by any function in the database.
- */
+/** Returns true if a function or DO block may reset one of the startup settings during the request or its transaction. Ignores `PER_PROCESS_SETTINGS`. `namesResetByFunctions` lists the settings that are reset by any function in the database; the entry `all` stands for every setting. */
 export function mayResetStartupSettingsIndirectly(
   request: ClientRequest,
   status: TransactionStatus,

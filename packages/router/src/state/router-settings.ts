@@ -17,6 +17,7 @@ import type { LocalStatementResult } from '../requests/local-response.ts';
 export interface RouterSettings {
   readonly route: RoutePreference;
   readonly consistency: ConsistencyLevelName;
+  /** How much the router does to recover a transaction whose server was lost. */
   readonly continuity: TransactionRecoveryMode;
   readonly maxLagMs: number;
 }
@@ -100,6 +101,7 @@ export interface RouterSettingDefaults {
   readonly continuity: TransactionRecoveryMode;
   readonly consistency: ConsistencyLevelName;
   readonly maxLagMs: number;
+  /** The default consistency levels of particular roles and databases, by name. They override `consistency`. */
   readonly levels: {
     readonly roles: Readonly<Record<string, ConsistencyLevelName>>;
     readonly databases: Readonly<Record<string, ConsistencyLevelName>>;

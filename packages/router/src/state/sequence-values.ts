@@ -103,12 +103,9 @@ async function rewriteInsert(
 }
 
 /**
- * Returns true if the sequence will not hand out `values` to another session. Usually the sequence has already advanced
- * past them. If the new primary never received the sequence's latest position, this function calls nextval() until it
- * reaches the highest of `values`.
+ * Advances the sequence so that it cannot hand out `values` to another session, and returns true if that succeeded. Usually the sequence is already past these values. If the new primary never received the sequence's latest position, this function calls nextval() until the sequence reaches the highest of `values`.
  *
- * An advisory lock serializes the sessions that call this function. An earlier session may advance the sequence past a
- * later session's values. That is safe, because the earlier session discards the values that it did not need.
+ * An advisory lock serializes the sessions that call this function. An earlier session may advance the sequence past a later session's values. That is safe, because the earlier session discards the values that it did not need.
  */
 async function reserveSequenceValues(
   values: readonly string[],

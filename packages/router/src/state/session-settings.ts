@@ -198,10 +198,9 @@ export class SessionSettings {
   }
 
   /**
-   * Replaces all settings with the result of an audit (the query for all session state on a backend). `sessionValues`
-   * holds the settings that pg_settings shows as set in the session, and `customValues` the values of {@link
-   * customNames}. Returns the settings now in effect on the backend. A custom setting is empty after a reset, so only
-   * the session's history shows whether an empty value was set on purpose.
+   * Replaces all settings with the result of an audit (the query for all session state on a backend), and returns the settings now in effect on that backend. `sessionValues` holds the settings that pg_settings shows as set in the session. `customValues` holds the values of the custom settings.
+   *
+   * A custom setting is also empty after a reset. An empty value is therefore kept only if the settings recorded so far show that the session set it on purpose.
    */
   applyAudit(
     sessionValues: ReadonlyMap<string, string>,
@@ -231,7 +230,7 @@ const DATESTYLE_PARTS = [
   /\b(?:ymd|dmy|mdy|euro|noneuro|us|german|default)/i,
 ] as const;
 
-/** Merges two sets of settings. Values in `overrides` take precedence over `defaults`. */
+/** Merges two sets of settings. Values in `overrides` take precedence over `defaults`. If an overriding DateStyle gives only the output format or only the field order, the other part comes from the default. */
 function mergeWithDefaults(defaults: SettingsSet, overrides: SettingsSet): SettingsSet {
   const values = new Map([...defaults.values, ...overrides.values]);
   const style = overrides.values.get('datestyle');

@@ -85,20 +85,14 @@ export class SessionState {
    * stay defined for the rest of the session.
    */
   readonly customSettingNames: Set<string> = new Set();
-  /**
-   * Completed requests that may have changed session state. Their server was lost before the router could read the
-   * changes back.
-   */
+  /** Completed requests that may have changed session state, and whose server was lost before the router could query that state (the session audit). */
   readonly unauditedRequests: ClientRequest[] = [];
   consistencyState: SessionConsistencyState = createSessionConsistencyState();
   readonly routerSettingScopes: RouterSettingScopes;
   lastRoute: LastRoute | null = null;
   /** Settings that a replica rejected. Reads stay on the primary as long as the session has exactly these settings. */
   settingsRejectedByReplicas: SettingsSet | null = null;
-  /**
-   * A read-only transaction needed the primary but could not leave its replica. Later transactions start on the
-   * primary, so that the client's retry succeeds.
-   */
+  /** Set when a read-only transaction needed the primary but could not leave its replica. Later transactions then start on the primary, so that the client's retry succeeds. */
   wasStuckOnReplica = false;
   /** The transaction status last reported to the client. */
   status: TransactionStatus = 'I';
@@ -108,9 +102,9 @@ export class SessionState {
   #isReplicaConnectionDirty = false;
   /** When the session last ran user code, which may have included DDL (monotonic clock). */
   #lastPossibleDdlAtMs = Number.NEGATIVE_INFINITY;
-  /** The open transaction may have written. */
+  /** True if the open transaction has run a request that is classified as possibly writing. */
   transactionHasWritten = false;
-  /** The open transaction may have written although no statement is classified as a write. */
+  /** True if the open transaction has run a request that may have written although it is not classified as a write. */
   #mayHaveWrittenUndetected = false;
   /**
    * Null unless the client's open transaction was lost with its connection. Otherwise the value shows whether the
@@ -161,11 +155,7 @@ export class SessionState {
     return null;
   }
 
-  /**
-   * Returns true if the open transaction may run on a replica. The transaction must be read-only, and the session must
-   * have no state on the primary. In a standby cluster, sessions have no state on a primary, and every transaction is
-   * read-only unless it is declared READ WRITE.
-   */
+  /** Returns true if the open transaction may run on a replica. The transaction must be read-only, not SERIALIZABLE, and not sent to the primary by a hint. In a standby cluster, a transaction is read-only by default. In a read-write cluster, the session must also have no state on the primary, and `wasStuckOnReplica` must be false. */
   mayRunOnReplica({ modes, hints }: OpenTransaction, clusterMode: 'read-write' | 'standby'): boolean {
     if (modes === null || hints.route === 'primary') return false;
     const { readOnly, ...defaults } = getDefaultTransactionModes(this.settings.current.values);
@@ -273,7 +263,7 @@ export class SessionState {
     const mayHaveRolledBack = failed || this.status === 'E' || request.statements.some(isRollback);
     this.#updateTransaction(inFlight, status);
     this.status = status;
-    // The statements before the failing one did run.
+    // If the request failed, first apply the statements that completed before the error.
     if (failed)
       this.routerSettingScopes.applyStatements(request.statements.slice(0, inFlight.commandCompleteCount), false, true);
     this.routerSettingScopes.applyStatements(request.statements, failed, status !== 'I');
@@ -402,10 +392,7 @@ export class SessionState {
     return control?.kind === 'begin' ? control.tag : control?.kind === 'rollback' ? 'ROLLBACK' : 'COMMIT';
   }
 
-  /**
-   * Records the loss of a connection and of the transaction open on it. `hadInFlight` means that requests were in
-   * flight, which get their own errors. `reason` explains why the transaction is not replayed.
-   */
+  /** Records the loss of a connection and of the transaction open on it. Pass `hadInFlight` if requests were in flight; the loss of the transaction is then reported through the errors of those requests. `reason` explains why the transaction is not replayed. */
   recordConnectionLost(lostConnection: BackendConnection, hadInFlight: boolean, reason: string = ''): void {
     this.#noReplayReason = reason;
     if (lostConnection.role === 'primary')
@@ -468,7 +455,7 @@ export class SessionState {
   markLossReported(status: TransactionStatus): void {
     this.status = status;
     this.#lostTransaction = status === 'I' ? null : 'reported';
-    // As after any failure, the modes set by BEGIN are reverted.
+    // A lost transaction is treated like a failed one: the modes set by BEGIN are reverted, and only the modes inherited through AND CHAIN remain.
     if (this.transaction !== null)
       this.#modesAfterLostTransaction = this.transaction.inheritedModes ?? UNSPECIFIED_TRANSACTION_MODES;
     this.transaction = null;
@@ -501,7 +488,7 @@ export class SessionState {
     }
     const wasReported = this.#lostTransaction === 'reported';
     const endKind = getCommitOrRollback(request);
-    // A client that has seen no error expects the modes that it set.
+    // Choose the modes that AND CHAIN passes on. A client that has not yet received the error expects the lost transaction's modes to be still in effect.
     const modes = wasReported
       ? this.#modesAfterLostTransaction
       : (this.transaction?.modes ?? UNSPECIFIED_TRANSACTION_MODES);
@@ -530,10 +517,7 @@ const isChained = (statement: Statement): boolean =>
 
 const getHints = (request: ClientRequest): RoutingHints => request.texts[0]?.parsed.hints ?? NO_HINTS;
 
-/**
- * Returns true if the message cannot fail because of a missing or duplicate statement name, and is not a DEALLOCATE.
- * Other messages must go to a backend, which produces the right response.
- */
+/** Returns true if the message cannot fail because of a missing or duplicate statement name, and is not a DEALLOCATE. If it returns false, the message must go to a backend, which produces the right response. */
 function hasValidStatementName({ type, statement, targetsPortal }: ClientMessage): boolean {
   if (statement === null)
     return type !== FrontendMessageType.bind && (type !== FrontendMessageType.describe || targetsPortal);

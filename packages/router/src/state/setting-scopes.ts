@@ -61,10 +61,7 @@ export class RouterSettingScopes {
     };
   }
 
-  /**
-   * Applies executed statements that may end a transaction, use savepoints or reset settings. `failed` means that one
-   * of the statements failed. `isInTransaction` means that a transaction block is open afterwards.
-   */
+  /** Updates the router settings after statements have run. The statements may end a transaction, use savepoints or reset settings. `failed` is true if one of the statements failed. `isInTransaction` is true if a transaction block is open afterwards. */
   applyStatements(statements: readonly Statement[], failed: boolean, isInTransaction: boolean): void {
     if (failed) this.#failed = true;
     else {
@@ -73,8 +70,7 @@ export class RouterSettingScopes {
         else if (statement.kind === 'session') this.#applyReset(statement.effect);
       }
     }
-    // If no transaction block is open now, end the scope here. This covers implicit transactions and failures, which
-    // have no COMMIT or ROLLBACK statement.
+    // If no transaction block is open now, the transaction has ended. An implicit transaction or a failure can end it without a COMMIT or ROLLBACK statement.
     if (!isInTransaction) this.#endTransaction(this.#failed ? 'rollback' : 'commit');
   }
 

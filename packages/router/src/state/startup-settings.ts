@@ -49,10 +49,7 @@ export function parseStartupSettings(parameters: ReadonlyMap<string, string>): S
   return { settings: SettingsSet.of(settings), startupOnly };
 }
 
-/**
- * Moves a setting into `startupOnly` if applying it with SET after login would have a different effect from passing it
- * at login.
- */
+/** Moves each setting into `startupOnly` that would have a different effect if it were applied with SET after login instead of being passed at login. */
 export function markLoginSensitiveSettingsStartupOnly(
   { settings, startupOnly }: StartupSettings,
   { hasLoginTrigger, hasDateStyle }: LoginProfile,

@@ -10,7 +10,9 @@ export type PrimaryWaitFailureReason = 'timed-out' | 'full';
 
 /** Counters of one router since it started. */
 export class RouterCounters {
+  /** Number of reads by the member that served them. */
   readonly reads: Map<string, number> = new Map();
+  /** Number of retries and other recovery outcomes by cause, such as `lost`, `given-up` or a replica's SQLSTATE. */
   readonly retries: Map<string, number> = new Map();
   writes = 0;
   /** Reads served on lanes, which are connections that multiplex the reads of many sessions. */

@@ -4,7 +4,7 @@ import type { RoutedStatement, StatementSample } from '@understudy/core/routing'
 
 /** Maximum number of statements in one sample. */
 export const MAX_SAMPLED_STATEMENTS = 40;
-/** Longer texts are truncated, since they are only displayed. */
+/** Statement texts are truncated to this length, because they are only displayed. */
 const MAX_TEXT_BYTES = 400;
 
 /** A completed statement, as reported by its session. Its text is decoded only if it ends up in a sample. */

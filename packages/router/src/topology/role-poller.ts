@@ -13,10 +13,7 @@ import type { BackendConnection, BackendConnectionOwner } from '../backend/conne
 import type { RouterOptions } from '../options.ts';
 import { connectAsRouterRole } from '../pool/internal-connection.ts';
 
-/**
- * Polling intervals with and without a known primary. While there is no primary, polling is faster so that a promotion
- * is noticed quickly.
- */
+/** The polling interval while a primary is known. While there is no primary, the shorter interval below applies, so that a promotion is noticed quickly. */
 const POLL_INTERVAL_MS = 250;
 const NO_PRIMARY_POLL_INTERVAL_MS = 50;
 

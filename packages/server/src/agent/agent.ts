@@ -43,10 +43,7 @@ import type { PromotionMarker } from './state/promotion-marker.ts';
 import { AgentStoreClient } from './store-client.ts';
 import { TransitionEventEmitter } from './transition-events.ts';
 
-/**
- * Observation interval while the agent waits for its server to change, as in an election or a promotion, or until the
- * standbys have flushed a certain LSN.
- */
+/** Observation interval while the agent waits for its server to change (as in an election or a promotion), or for the standbys to flush a certain LSN. */
 const URGENT_INTERVAL_MS = 20;
 /**
  * Observation interval right after a promotion. The replicas connect within a few milliseconds, and all writes wait
@@ -242,7 +239,7 @@ export class Agent {
     await this.#deps.server.stop(timeoutMs);
   }
 
-  /** Must be called as soon as the postmaster has exited. */
+  /** Handles the postmaster's exit: discards what was known about the running server, records a failed start if there was one, and wakes the loop. Must be called as soon as the postmaster has exited. */
   onPostmasterExit(cause: string): void {
     if (!this.#stopping && !this.#executor.busy)
       this.#emit('server-exited', `PostgreSQL of ${this.#options.member} ended: ${cause}.`);
@@ -264,19 +261,19 @@ export class Agent {
     this.#emit('decision', `${this.#options.member} did not start: ${failure.message}.`, { failed: failure.code });
   }
 
+  /** Records that the routers have no open transaction left on the primary, which the switchover with this intent ID waits for. */
   onRoutersDrained(intentId: string): void {
     this.#localState.recordRoutersDrained(intentId);
     this.#wakeup.notify();
   }
 
   /**
-   * Starts an observation if the interval has passed, or if the postmaster has started or exited. This method waits for
-   * the result only for a limited time. If the server hangs, the observation continues in the background.
+   * Starts an observation if the interval has passed, if the last observation is out of date, or if the server's state is unknown. Waits for the result only for a limited time. If the server hangs, the observation continues in the background.
    *
-   * No observation is started in two cases:
+   * As long as the server's state is known:
    *
-   * - After a change in the store. The loop handles the change at once, using the last completed observation.
-   * - While an action runs. The executor observes the server when the action ends.
+   * - A change in the store starts no observation. The loop handles the change at once, using the last completed observation.
+   * - No observation starts while an action runs. The executor observes the server when the action ends.
    */
   async #observeIfDue(): Promise<void> {
     const intervalMs = this.#observeIntervalMs();
@@ -461,16 +458,14 @@ export class Agent {
   /**
    * Returns the time between observations.
    *
-   * Observations add load to a busy machine, so a member uses a short interval only while it waits for its own server
-   * to change. That is the case for:
+   * Observations add load to a busy machine, so a member uses a short interval only while it waits for its own server to change. That is the case for:
    *
-   * - a starting server;
+   * - a starting or suspended server;
    * - a new primary that routers may not use yet;
-   * - a primary whose synchronous standbys are being changed;
+   * - a primary whose agent has just started an action or submitted a state change;
    * - a replica that has not yet found the end of its WAL.
    *
-   * The short interval is at least the duration of the last observation, so that the agent itself does not overload the
-   * machine.
+   * Unless the server is suspended, the short interval grows with the duration of the last observation, up to `heartbeatMs`, so that the agent itself does not overload the machine.
    */
   #observeIntervalMs(): number {
     const { failover } = this.#options;
@@ -493,7 +488,7 @@ export class Agent {
     );
   }
 
-  /** Extra delay before the next iteration in idle mode, otherwise 0. */
+  /** Returns the extra delay before the next iteration in idle mode, or 0 outside idle mode. */
   #extraIdleWaitMs(): number {
     const { member, extraIdleIntervalMs } = this.#options;
     if (!this.#idleMode.isIdle) return 0;

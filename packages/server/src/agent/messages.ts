@@ -15,16 +15,12 @@ export interface AgentOptions {
   readonly binaryCopyDirectory: string;
   readonly credentials: Credentials;
   readonly failover: FailoverConfig;
-  /**
-   * Milliseconds added to the interval between the agent's iterations while the cluster is idle, by role. The extra
-   * time also delays the member's reports. Both values are therefore 0 if the other members can detect a failure of
-   * this machine only from its missing reports.
-   */
+  /** Milliseconds added to the interval between the agent's iterations while the cluster is idle, for a primary and for a replica. The extra time also delays the member's reports. Both values must therefore be 0 if missing reports are the only way for other members to detect that this machine has failed. */
   readonly extraIdleIntervalMs: { readonly primary: number; readonly replica: number };
   /** The PostgreSQL settings that the operator has configured. */
   readonly postgres: PostgresSettings;
   readonly repository: Settings['repository'];
-  /** Greater than 0 on a delayed replica. */
+  /** The replay delay (`recovery_min_apply_delay`). Greater than 0 only on a delayed replica. */
   readonly applyDelayMs: number;
   /** PEM files of this machine's certificate, used for streaming between members. Null disables TLS. */
   readonly tls: TlsFilePaths | null;
@@ -43,7 +39,7 @@ export type MessageToAgent =
   | { readonly kind: 'credentials'; readonly credentials: Credentials }
   /** Stop making decisions and leave PostgreSQL running, because the whole cluster is about to stop. */
   | { readonly kind: 'retire' }
-  /** Stop making decisions, shut PostgreSQL down cleanly within the timeout (otherwise fence it), and exit. */
+  /** Stop making decisions, shut PostgreSQL down cleanly, and exit. PostgreSQL is killed if it has not shut down within `timeoutMs`. */
   | { readonly kind: 'stop'; readonly timeoutMs: number };
 
 export type MessageFromAgent =

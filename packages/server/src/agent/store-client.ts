@@ -159,9 +159,7 @@ export class AgentStoreClient {
         // store was reachable at the send time. Using the later time would overstate how long other members have been
         // silent.
         this.#confirmedAtMs = Math.max(this.#confirmedAtMs, now);
-        // `sight` (the results of probing the other members) is set only while contact with the primary is lost. In
-        // that state, each confirmation proves that the primary has been silent for longer, which may change the
-        // agent's decision.
+        // A report has `sight` (the results of probing the other members) only while some replica has lost contact with the primary. Each confirmed report then proves that the primary has been silent for longer, which may change the agent's decision.
         if (report.sight) this.#deps.onChange();
       },
       () => undefined,
@@ -209,7 +207,7 @@ export class AgentStoreClient {
     });
   }
 
-  /** Runs one change at a time, and pauses briefly after a failure. */
+  /** Runs `attempt`, unless no cluster state has arrived yet, another change is in flight, or an attempt failed within the last `STORE_RETRY_MS`. A skipped attempt is not queued. */
   async #runChange(attempt: (current: VersionedState) => Promise<void>): Promise<void> {
     if (!this.#versionedState || this.#isSubmittingChange || monotonicMs() < this.#retryAtMs) return;
     this.#isSubmittingChange = true;

@@ -123,8 +123,7 @@ function addReadRoutes(app: Hono, facade: ClusterFacade, options: ApiOptions): v
   app.get('/events', c => respondWithEvents(c, facade, options.keepAliveMs ?? KEEP_ALIVE_MS));
   app.get('/plan', async c => {
     const query = validateRequest(planQuerySchema, c.req.query());
-    // For a move, the member's name is not checked against the cluster, because a repeated request may name a member
-    // that has already been moved and removed.
+    // When planning to move a member, do not require that member to exist. A repeated request may name a member that has already been moved and removed.
     const member = query.kind === 'move' ? (query.member ?? null) : resolveMemberId(facade, query.member);
     const request = toOperationRequest(member, query);
     const plan = planOperation(facade, request);

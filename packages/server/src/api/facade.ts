@@ -48,6 +48,7 @@ export interface OperationResult {
   /** Describes the result in one sentence. */
   readonly message: string;
   readonly member: MemberId | null;
+  /** The term (election epoch) when the operation finished, or null if the cluster has none yet. */
   readonly term: number | null;
 }
 
@@ -59,7 +60,7 @@ export interface ClusterResourceUsage {
   readonly disk: { readonly freeBytes: number; readonly sizeBytes: number } | null;
   /** The expiry times of this machine's TLS certificates. */
   readonly certificates: readonly CertificateExpiry[];
-  /** Empty if the cluster runs without etcd. */
+  /** The status of each etcd node. Empty if the cluster runs without etcd. */
   readonly etcd: readonly EtcdNodeStatus[];
 }
 
@@ -113,15 +114,9 @@ export interface ClusterFacade {
   readonly tour: TourController;
   /** The bearer token that operations require. */
   readonly token: string;
-  /**
-   * Returns a connection URL. The URL for `router` points to the proxy. The URLs for `primary` and `replica` point
-   * directly to a server.
-   */
+  /** Returns a connection URL with the superuser's stored password. The URL for `router` points to the proxy. The URLs for `primary` and `replica` point directly to a server. */
   url(role: 'router' | 'primary' | 'replica'): string;
-  /**
-   * Like `url`, but omits the stored password if the superuser's password has been changed on the server. The role
-   * `agent` connects to the primary with Understudy's own login.
-   */
+  /** Like `url`, but omits the stored password if the superuser's password has been changed on the server. If `role` is `agent`, returns instead the URL with which the agent logs in to the primary. */
   verifiedUrl(role: ConnectionUrlRole): Promise<string>;
   /** Returns the current resource usage, possibly from a short-lived cache. */
   resourceUsage(): Promise<ClusterResourceUsage>;
@@ -132,6 +127,7 @@ export interface ClusterFacade {
   describeUnreplicatedData(): Promise<readonly string[]>;
 }
 
+/** The target of a connection URL. `agent` means the primary, with the login that the agent uses. */
 export type ConnectionUrlRole = 'router' | 'primary' | 'replica' | 'agent';
 
 /** Controls the guided tour on the running cluster. Refusals and failures are thrown as `UnderstudyError`. */

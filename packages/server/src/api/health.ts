@@ -84,10 +84,7 @@ function passesCheck(
   }
 }
 
-/**
- * True if the member is the primary and accepts writes. A newly promoted primary does not accept them until enough
- * standbys have caught up. Until then, the cluster's overall health (`verdict`) is `no-primary`.
- */
+/** True if the member is the primary and accepts writes. A newly promoted primary accepts no writes until enough standbys have caught up. During that time, the cluster's overall health (`verdict`) is `no-primary`. */
 function isWritablePrimary(status: StatusDocument, member: MemberStatus): boolean {
   return status.verdict !== 'no-primary' && member.role === 'primary' && member.id === status.primary;
 }

@@ -184,7 +184,7 @@ function throwBodyTooLarge(): never {
   throw new UnderstudyError('bad-request', { why: `the body is larger than ${BODY_LIMIT_BYTES} bytes` });
 }
 
-/** An empty body counts as an empty object. Throws `bad-request`. */
+/** Parses the request's body as JSON. An empty body counts as an empty object. Throws `bad-request`. */
 async function readJsonBody(c: Context): Promise<unknown> {
   const text = await c.req.text();
   try {

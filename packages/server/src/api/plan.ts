@@ -39,10 +39,7 @@ export function planOperation(facade: PlanFacade, request: OperationRequest): Pl
   }
 }
 
-/**
- * True if the operation makes another member the primary. Data that exists only on the current primary is then lost, so
- * the caller adds warnings to the plan.
- */
+/** True if the operation makes another member the primary. The caller then adds warnings to the plan, because data that exists only on the current primary would be lost. */
 export function operationChangesPrimary(
   facade: Pick<ClusterFacade, 'planRestart' | 'status'>,
   request: OperationRequest,
@@ -278,7 +275,7 @@ function planRelease(facade: PlanFacade): Plan {
   };
 }
 
-/** Throws `promotion-refused`. */
+/** Plans the promotion of a standby cluster. Throws `promotion-refused` if the promotion is not allowed. */
 function planPromotion(facade: PlanFacade, options: ClusterPromotionOptions): Plan {
   const { lag, loss } = facade.checkPromotion(options);
   const { standby, term } = facade.status();
@@ -293,7 +290,7 @@ function planPromotion(facade: PlanFacade, options: ClusterPromotionOptions): Pl
   };
 }
 
-/** Throws `demotion-refused`. */
+/** Plans the demotion of this cluster to a standby of `standbyOf`. Throws `demotion-refused` if the demotion is not allowed. */
 function planDemotion(facade: PlanFacade, standbyOf: string): Plan {
   facade.checkDemotion(standbyOf);
   const { primary } = facade.status();
@@ -307,7 +304,7 @@ function planDemotion(facade: PlanFacade, standbyOf: string): Plan {
   };
 }
 
-/** Throws `restart-refused`. */
+/** Describes one step of a restart or upgrade. Throws `restart-refused` for a `refused` step. */
 function describeRestartStep(step: RestartStep): string {
   switch (step.kind) {
     case 'restart':
@@ -346,11 +343,7 @@ function eligibleReplicas(status: StatusDocument): readonly MemberStatus[] {
   );
 }
 
-/**
- * Predicts the target of a switchover if the operator named none. Lag does not matter, because the old primary shuts
- * down cleanly and sends all its WAL first. The highest priority wins, then the alphabetically first name. With
- * synchronous replication, only synchronous standbys qualify. Mirrors `predictSwitchoverTarget` in core.
- */
+/** Predicts the target of a switchover if the operator named none. Lag does not matter, because the old primary shuts down cleanly and sends all its WAL first. The highest priority wins, then the alphabetically first name. With synchronous replication, only synchronous standbys qualify. Mirrors `chooseSwitchoverTarget` in core. */
 function predictSwitchoverTarget(status: StatusDocument, memberSpecs: ClusterState['members']): MemberStatus | null {
   const eligible = eligibleReplicas(status).filter(
     ({ id, inCohort }) => memberSpecs[id]?.nofailover !== true && (inCohort || status.durability.acks === 0),

@@ -99,8 +99,9 @@ export interface StandbyStatus {
   readonly streamsFrom: string | null;
   /** The role of the `streamsFrom` server in the source cluster. */
   readonly streamsFromRole: 'primary' | 'replica' | null;
-  /** How far the leader's replay is behind the last observed position of the source. Null if unknown. */
+  /** How many bytes the leader's replay is behind the last observed position of the source. Null if unknown. */
   readonly lagBytes: number | null;
+  /** The leader's replay lag behind the source, in milliseconds. Null if unknown. */
   readonly lagMs: number | null;
   /** Time since any member last reached a server of the source. Null if no member reports having reached one. */
   readonly sourceSeenMs: number | null;
@@ -301,9 +302,11 @@ export interface TourChapter {
   readonly findings: readonly TourMeasurement[];
   /** The error that ended the chapter early, if any. */
   readonly failure: ErrorBody | null;
+  /** The multiple-choice question that the chapter asks the user. */
   readonly question: string;
-  /** The possible answers to the question. `right` is the zero-based index of the correct one. */
+  /** The possible answers to the question. */
   readonly choices: readonly string[];
+  /** The zero-based index of the correct entry in `choices`. */
   readonly right: number;
   /** Explains the correct answer. */
   readonly answer: string;

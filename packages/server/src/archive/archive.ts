@@ -33,10 +33,7 @@ import { ArchiveError, type ArchiveStorage } from './storage/storage.ts';
  */
 export interface ArchiveOwner {
   readonly schema: 1;
-  /**
-   * Distinguishes a cluster from its copies, which have the same system identifier but write different WAL on the same
-   * timelines.
-   */
+  /** The cluster's ID. It distinguishes a cluster from its copies, which have the same system identifier but write different WAL on the same timelines. */
   readonly id: string;
   readonly cluster: string;
   /** PostgreSQL's system identifier, in decimal. */
@@ -177,7 +174,7 @@ export class Archive {
     }
   }
 
-  /** Returns null if a part no longer exists. */
+  /** Reads the parts into a zero-padded segment. Returns null if a part no longer exists. */
   async #assembleSegment(startLsn: Lsn, parts: readonly WalObject[]): Promise<Buffer | null> {
     const compressed = await Promise.all(parts.map(({ name }) => this.storage.read(name)));
     const segment = Buffer.alloc(this.owner.segmentBytes);

@@ -171,11 +171,7 @@ export class Archiver {
     await archive.setPosition(this.#position);
   }
 
-  /**
-   * Saves the position of newly archived WAL, starts a backup if one is due, and reports the status. The status shows
-   * only a position that has been saved in the archive, so users are never offered a recovery target beyond the saved
-   * position.
-   */
+  /** Saves the position of newly archived WAL and any new cluster state in the archive, starts a backup if one is due, and reports the status. The status shows only a position that has been saved, so users are never offered a recovery target beyond it. */
   async #recordProgress(archive: Archive, position: ArchivedPosition, serverLsn: Lsn): Promise<void> {
     const hasAdvanced = position.lsn !== this.#position?.lsn || position.timeline !== this.#position.timeline;
     const now = performance.now();
@@ -206,7 +202,7 @@ export class Archiver {
     }
   }
 
-  /** Reads the progress that other machines have made. */
+  /** Reads the archived position and the list of backups from the archive, and reports the status. Used while the primary is not on this machine. */
   async #refreshFromArchive(): Promise<void> {
     try {
       const archive = await Archive.openIfExists(this.#storage);

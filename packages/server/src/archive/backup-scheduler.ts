@@ -21,7 +21,7 @@ const CHECK_INTERVAL_MS = 60_000;
 const CLEANUP_INTERVAL_MS = 3_600_000;
 /** The cleanup interval while the archive is full. */
 const CLEANUP_INTERVAL_WHEN_FULL_MS = 10_000;
-/** An identical failure is reported again after this time. */
+/** Minimum interval between two `backup-failed` events with the same message. */
 const REPEAT_FAILURE_EVENT_MS = 3_600_000;
 /** Delay before a failed test restore is retried. */
 const VERIFY_RETRY_MS = 3_600_000;

@@ -120,6 +120,7 @@ export function parseManifestWalRange(manifest: Buffer): { timeline: number; sta
  * the files' checksums.
  */
 class ChunkSink implements BackupSink {
+  /** The uncompressed size of the tar stream received so far. */
   bytes = 0;
   /**
    * The offset in the stream at which each tablespace's tar archive ends. The tablespaces come first, and the data

@@ -24,7 +24,7 @@ const unzstd = zstdDecompress ? (promisify(zstdDecompress) as Codec) : null;
 /** The fastest level. WAL is mostly zeros and repetitions, so higher levels gain little. */
 const GZIP_LEVEL = 1;
 
-/** zlib assembles its output from buffers of this size. With zlib's default of 16 KB, it takes three times as long. */
+/** zlib assembles its output from buffers of at least this size. With zlib's default of 16 KB, the work takes three times as long. */
 const MIN_OUTPUT_BUFFER_BYTES = 1024 * 1024;
 /** Large enough for one chunk of a base backup. */
 const MAX_OUTPUT_BUFFER_BYTES = 16 * 1024 * 1024 + 1;

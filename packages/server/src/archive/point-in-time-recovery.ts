@@ -47,7 +47,7 @@ export interface RecoveryOutcome {
    * backup.
    */
   readonly lastCommit: string | null;
-  /** The first transaction that was not replayed, with its commit time. Null if there was none. */
+  /** The first transaction that was not replayed: `transaction` is its ID, and `committed` is the time of its commit or abort. Null if PostgreSQL's log names no such transaction. */
   readonly stoppedBefore: { readonly transaction: string; readonly committed: string } | null;
 }
 

@@ -64,7 +64,7 @@ function requireRecord(records: readonly BackupRecord[], id: string): BackupReco
   return record;
 }
 
-/** Returns the paths of the unpacked files. */
+/** Unpacks one full or incremental backup and checks it against its manifest. Returns the paths of the unpacked files. */
 async function unpackSingleBackup(
   archive: Archive,
   record: BackupRecord,

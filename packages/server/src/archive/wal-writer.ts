@@ -10,7 +10,7 @@ const MAX_PENDING_SEGMENTS = 4;
 
 export interface WalWriterStartPosition {
   readonly timeline: number;
-  /** The start of a segment. */
+  /** The LSN at which writing starts. It must be the start of a segment. */
   readonly lsn: Lsn;
   /** The already archived parts of the segment that starts at `lsn`, in order and contiguous. */
   readonly parts: readonly WalObject[];

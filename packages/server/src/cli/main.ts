@@ -93,7 +93,7 @@ async function ask(question: string): Promise<string | null> {
   const { createInterface } = await import('node:readline/promises');
   const readline = createInterface({ input: process.stdin, output: process.stderr });
   const inputClosed = new AbortController();
-  // Without this, the prompt would keep waiting after the end of the input.
+  // Abort the prompt when stdin ends. Otherwise `question` would wait forever.
   readline.once('close', () => inputClosed.abort());
   try {
     return (await readline.question(question, { signal: inputClosed.signal })).trim();

@@ -13,11 +13,7 @@ const MANAGED_ENTRY_PATTERN = /^([enp]\d+|bin|lost\+found)$/;
 /** Execute permission for all: the directory can be traversed but not listed. */
 const TRAVERSE_BITS = 0o111;
 
-/**
- * Gives PostgreSQL's account execute permission on the path to the cluster directory `root`. This is needed when etcd
- * has created the parent directory with private permissions. Returns the directories whose mode was changed. Throws
- * `data-unreachable` if the path is blocked by a directory that is not Understudy's.
- */
+/** Lets PostgreSQL's account traverse the path to the cluster directory `root`, by adding execute permission for all users. Only `root` and its parent are ever changed; etcd may have created the parent with private permissions. Returns the directories whose mode was changed. Throws `data-unreachable` if a directory that is not Understudy's blocks the path. */
 export async function ensureDirectoryTraversable(account: Account | null, root: string): Promise<readonly string[]> {
   if (account === null) return [];
   const changedDirectories: string[] = [];

@@ -119,7 +119,7 @@ export function hasMemberDataDirectory(paths: ClusterPaths): boolean {
   );
 }
 
-/** Returns true if the directory holds a cluster with data. The leftovers of an interrupted copy do not count. */
+/** Returns true if the directory holds a cluster with data, or a cluster built around an adopted server. The leftovers of an interrupted copy or restore do not count. */
 export function hasClusterData(paths: ClusterPaths): boolean {
   if (existsSync(paths.adoptedServerFile)) return true;
   return hasMemberDataDirectory(paths) && (existsSync(paths.state) || !existsSync(paths.copyMarker));

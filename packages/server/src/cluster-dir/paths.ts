@@ -19,9 +19,11 @@ export interface ClusterPaths {
   /** Exists if the cluster was built around a server that the user already ran (`understudy adopt`). */
   readonly adoptedServerFile: string;
   readonly events: string;
+  /** The directory for the runtime file, the locks and the markers of unfinished operations. */
   readonly run: string;
   /** The file with the running supervisor's address and API token, which CLI commands read. Has mode 0600. */
   readonly runtimeFile: string;
+  /** The lock held by the running supervisor, or by the member or proxy service that uses the directory. */
   readonly lock: string;
   /** Exists while a new cluster's data is being copied or restored. Contains the name of the data's source. */
   readonly copyMarker: string;

@@ -6,10 +6,7 @@ import { UnderstudyError } from '@understudy/core/cluster';
 /** How many ports above the requested one are tried. */
 const MAX_PORT_SEARCH = 200;
 
-/**
- * A requested port. If the port is in use, that is an error when the user chose it (`explicit`). Otherwise the next
- * free port is used.
- */
+/** A requested port. If the user chose the port (`explicit`), it must be free. Otherwise the next free port may be used instead. */
 export interface PortRequest {
   readonly port: number;
   readonly explicit: boolean;

@@ -4,7 +4,7 @@
 import { existsSync, readFileSync, rmSync } from 'node:fs';
 import { writeFileDurably } from '../store/durable-file.ts';
 
-/** What a command needs to reach the running supervisor. */
+/** What a CLI command needs to reach the running supervisor or member service. */
 export interface RuntimeInfo {
   readonly pid: number;
   readonly http: {

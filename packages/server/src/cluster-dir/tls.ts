@@ -60,7 +60,7 @@ export async function loadRouterTls(
   return tlsOptions;
 }
 
-/** Returns the certificate files that `loadRouterTls` uses. They may not exist if TLS is off. */
+/** Returns the paths of the certificates that `loadRouterTls` uses. The files might not exist if TLS is off. */
 export function listRouterCertificatePaths({ tls }: Settings, directory: string): readonly string[] {
   return [tls.cert ?? join(directory, 'server.crt'), ...(tls.clientCa === null ? [] : [tls.clientCa])];
 }

@@ -31,10 +31,7 @@ export interface MachineJoinPlan {
 
 const TRAVERSABLE_MODE = 0o711;
 
-/**
- * Returns the steps that remain for this machine to join its cluster. Joining is idempotent: a completed step is not
- * planned again. `mayReplace` allows replacing a permanently lost machine. Throws `node-taken`.
- */
+/** Returns the steps that remain for this machine to join its cluster. Joining is idempotent: a completed step is not planned again. `mayReplace` allows replacing a permanently lost machine. Throws `node-taken` if this machine's name conflicts with an existing etcd node. */
 export async function planMachineJoin(machine: MachineConfig, mayReplace: boolean): Promise<MachineJoinPlan> {
   const { components, etcdNode } = machine;
   const etcdPlan = await planEtcdJoinFromLiveMembership(machine, mayReplace);

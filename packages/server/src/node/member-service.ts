@@ -56,10 +56,7 @@ const SHUTDOWN_TIMEOUT_MS = 20_000;
 /** How long the switchover at shutdown may take before the primary is stopped anyway. */
 const SWITCHOVER_TIMEOUT_MS = 15_000;
 
-/**
- * During `understudy release`, how long this service keeps its API up while it waits for the other members to stop
- * managing their servers. `RELEASE_GRACE_MS` is added to the wait.
- */
+/** During `understudy release`, the longest time that this service waits for the other members to stop managing their servers. The API stays up during the wait, and for `RELEASE_GRACE_MS` afterwards. */
 const RELEASE_WAIT_MS = 60_000;
 const RELEASE_POLL_MS = 50;
 const RELEASE_GRACE_MS = 200;

@@ -62,10 +62,7 @@ function currentStep({ operation, server }: MemberReport): ProgressStep | null {
   return null;
 }
 
-/**
- * Returns true if no operation is running any more and the step did not achieve its result. Any step has failed if the
- * member has no data directory. The `start` step has also failed if the server is stopped.
- */
+/** Returns true if no operation is running any more and the step did not achieve its result. That is the case if the member has no data directory, or if the step is `start` and the server is stopped. */
 function hasStepFailed(step: ProgressStep, { operation, server }: MemberReport): boolean {
   return operation === null && (server.kind === 'absent' || (server.kind === 'stopped' && step === 'start'));
 }

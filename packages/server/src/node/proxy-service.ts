@@ -139,8 +139,7 @@ async function superviseProxy(
     info('Stopping…');
   } finally {
     stopWatching();
-    // Publishing continues while clients drain. Otherwise the router's copy of the cluster state would expire, and the
-    // clients could not finish their work.
+    // Keep publishing the report while clients drain, because each report also confirms the router's copy of the cluster state. If that copy expired, the clients could not finish their work.
     const reportTimer = setInterval(() => void publishReport(), REPORT_INTERVAL_MS);
     await proxy.stop(settings.proxy.drainTimeoutMs).finally(() => clearInterval(reportTimer));
   }

@@ -10,7 +10,7 @@ import type { MachineSecrets } from './machine-secrets.ts';
 import { createUnsavedEvent } from './processes/member-process.ts';
 import type { RouterRegistry } from './router-registry.ts';
 
-/** The notice topic under which a member announces its newest generation of secrets. */
+/** The topic of the store messages in which a member announces its newest generation of secrets. */
 const SECRETS_TOPIC = 'secrets';
 const POLL_INTERVAL_MS = 1000;
 
@@ -88,7 +88,7 @@ export async function runSecretRotation(
       );
   };
   while (!signal.aborted) {
-    // An unreachable store is reported elsewhere.
+    // Errors are ignored here, because an unreachable store is reported elsewhere.
     await pollOnce().catch(() => undefined);
     await sleep(POLL_INTERVAL_MS, signal);
   }

@@ -29,9 +29,9 @@ export type ExternalServerCheckResult =
       readonly server: string;
       readonly kind: 'connected';
       readonly version: string;
-      /** Null if the server refused the query. */
+      /** The server's system identifier, or null if the server refused the query for it. */
       readonly systemIdentifier: string | null;
-      /** How the role can look up password verifiers; null if it cannot. */
+      /** How the role can look up password verifiers: by calling understudy.user_secret (`function`) or by reading pg_authid (`catalog`). Null if it can do neither. */
       readonly verifierSource: 'function' | 'catalog' | null;
     };
 
@@ -77,15 +77,12 @@ async function querySystemIdentifier(connection: BackendConnection): Promise<str
   }
 }
 
-/** Either the proxy can start, with this source of password verifiers, or it must wait. */
+/** Whether the proxy can start or must wait. `secrets` is the source of password verifiers, and `unreachable` has one message for each server that did not respond. */
 export type ProxyReadiness =
   | { readonly kind: 'ready'; readonly secrets: VerifierSource; readonly unreachable: readonly string[] }
   | { readonly kind: 'wait'; readonly reason: string };
 
-/**
- * Decides from the checks whether the proxy can start. One responding server is enough. `passwords` is the content of
- * the --users file, or null. Throws `router-refused`, `no-user-secrets`, `different-clusters` or `server-too-old`.
- */
+/** Decides from the checks whether the proxy can start. One responding server is enough, provided that no server rejected the login. `passwords` is the content of the --users file, or null. Throws `router-refused`, `no-user-secrets`, `different-clusters` or `server-too-old`. */
 export function evaluateServerChecks(
   checks: readonly ExternalServerCheckResult[],
   role: string,

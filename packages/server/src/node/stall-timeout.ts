@@ -1,4 +1,4 @@
-// A timeout for the wait until a cluster is healthy. The timeout expires only when the cluster stops making progress.
+// A timeout for waiting until a cluster is healthy. The timeout expires only when the cluster stops making progress.
 
 import { formatDuration, type MemberId, UnderstudyError } from '@understudy/core/cluster';
 import type { MemberStatus, StatusDocument } from '../api/types.ts';

@@ -49,18 +49,10 @@ const FIRST_MEMBER_HEAD_START_MS = 2000;
 
 /** How often `whenHealthy` emits a progress event with the current status while it waits. */
 const WAIT_REPORT_INTERVAL_MS = 5000;
-/**
- * The agents' polling intervals while the cluster is idle. They can be long, because the supervisor notices an agent's
- * exit directly, without waiting for missed heartbeats. With these values a primary that hangs while idle is still
- * replaced within three seconds (guarantee G5). A replica's interval does not delay a failover, because its agent wakes
- * early when an election begins or the primary's report is overdue.
- */
+/** Time added to the agents' polling interval while the cluster is idle, by role. The interval can be long, because the supervisor notices an agent's exit directly, without waiting for missed heartbeats. With these values a primary that hangs while idle is still replaced within three seconds (guarantee G5). A replica's interval does not delay a failover, because its agent wakes early when an election begins or the primary's report is overdue. */
 const IDLE_INTERVAL_MS = { primary: 1000, replica: 2000 };
 
-/**
- * `understudy release` hands an adopted server back to the user and ends the supervisor. The supervisor waits this long
- * before stopping, so that the API can still respond to that request.
- */
+/** How long the supervisor keeps running after `understudy release` has handed an adopted server back to the user. The delay lets the API respond to the release request. */
 const STOP_DELAY_AFTER_RELEASE_MS = 1000;
 
 const monotonicMs = (): number => performance.now();

@@ -15,7 +15,7 @@ const QUERY_TIMEOUT_MS = 2000;
 
 interface ConnectionUrlsDeps {
   readonly secrets: () => ClusterSecrets;
-  /** This machine's certificate, for servers on other machines. Null if those connections are not encrypted. */
+  /** This machine's TLS files, for connecting to servers on other machines. Null if those connections are not encrypted. */
   readonly machineTls: TlsFilePaths | null;
   /** Returns the address that clients connect to. */
   readonly routerAddress: () => { readonly host: string; readonly port: number };

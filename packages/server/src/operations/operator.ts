@@ -56,9 +56,9 @@ export interface ClusterOperatorDeps extends OperationContextDeps {
   readonly major: number;
   /** The cluster directory on this machine. */
   readonly directory: string;
-  /** This machine's certificate, for servers on other machines. Null if those connections are not encrypted. */
+  /** This machine's certificate, used to connect to servers on other machines. Null if those connections are not encrypted. */
   readonly machineTls: TlsFilePaths | null;
-  /** Access to the certificate files and to etcd's status, which are reported together with the servers' load. */
+  /** Reads the state of the certificate files and of etcd. Both are reported together with the servers' resource usage. */
   readonly infrastructureProbes: InfrastructureProbes;
   /** Returns the address that clients connect to. */
   readonly routerAddress: () => { readonly host: string; readonly port: number };

@@ -1,5 +1,4 @@
-// Implements `understudy release`: stops managing the servers and leaves them running as plain PostgreSQL.
-// `state.released` is set when the command is requested, and lists the members that are no longer managed.
+// Implements `understudy release`: stops managing the servers and leaves them running as plain PostgreSQL. The command sets `state.released`, whose `done` field lists the members that are no longer managed.
 
 import { type ClusterState, type MemberId, UnderstudyError } from '@understudy/core/cluster';
 import { findReleaseCommandBlocker } from '@understudy/core/failover';
@@ -9,10 +8,7 @@ import type { ClusterPaths } from '../cluster-dir/paths.ts';
 import type { OperationContext } from './context.ts';
 import { removeReplica } from './replica-operations.ts';
 
-/**
- * Returns the error that prevents `understudy release` in this state, or null. If only an adopted server is to be kept,
- * `remainingMember` is its ID. If all servers are to be kept, `remainingMember` is null.
- */
+/** Returns the error that prevents `understudy release` in this state, or null. `remainingMember` is the ID of the adopted server if the release keeps only that server, and null if the release keeps all servers. */
 export function findStopManagingError(
   context: OperationContext,
   state: ClusterState,

@@ -154,11 +154,7 @@ export class RollingRestart {
     );
   }
 
-  /**
-   * Asks the member's agent to restart its server, by writing an intent to the cluster state, and waits for the
-   * outcome. If the agent refuses and a new primary was elected in the meantime, no error is thrown, because the caller
-   * computes the next step from the new state.
-   */
+  /** Asks the member's agent to restart its server, by writing an intent to the cluster state, and waits for the outcome. Throws `restart-refused` if the agent refuses, unless a new primary was elected in the meantime. In that case the caller computes the next step from the new state. */
   async #restartMember(member: MemberId, timeoutMs: number): Promise<void> {
     const context = this.#context;
     const startedAtMs = context.reports.get(member)?.startedAtMs ?? null;

@@ -34,10 +34,7 @@ export class UnloggedTablePreserver {
     this.#primaryEndpoint = primaryEndpoint;
   }
 
-  /**
-   * Runs `change` with the unlogged tables temporarily logged. If some tables cannot be made logged, an event names
-   * them and `change` runs anyway. Those tables lose their rows.
-   */
+  /** Runs `change` with the unlogged tables temporarily logged. If some tables cannot be made logged, an event names them and `change` runs anyway. Those tables lose their rows. `targetMember` is the replica that must catch up before `change` runs, or null for any replica. */
   async preserveDuring<T>(targetMember: MemberId | null, change: () => Promise<T>): Promise<T> {
     const logged = await this.#makeLogged(targetMember);
     try {

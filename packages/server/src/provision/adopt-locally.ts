@@ -63,7 +63,7 @@ interface LocalAdoption extends PostgresInstallation {
   readonly paths: ClusterPaths;
   readonly request: AdoptRequest;
   readonly dataDirectory: string;
-  /** The record left by an interrupted adoption, if any. */
+  /** The adoption record that an earlier, interrupted attempt left in the member's directory, or null. */
   readonly existingRecord: AdoptionRecord | null;
   readonly connection: Connection;
 }

@@ -43,9 +43,9 @@ import { requireValidPostgresSettings } from './prepare-cluster.ts';
 export const ADOPTION_TIMEOUT_MS = 300_000;
 
 export interface AdoptRequest {
-  /** The data directory of the running server. Null resumes an interrupted adoption with its recorded directory. */
+  /** The data directory of the running server. If null, an interrupted adoption is resumed with the directory that it recorded. */
   readonly dataDirectory: string | null;
-  /** The superuser role to log in as. Null uses the name of PostgreSQL's operating system account. */
+  /** The superuser role to log in as. If null, the name of PostgreSQL's operating system account is used. */
   readonly role: string | null;
   /**
    * The role's password. If it is given, the connection uses TCP to the member's address. If it is null, the connection

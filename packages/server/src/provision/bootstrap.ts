@@ -29,7 +29,7 @@ interface MemberResources extends PostgresInstallation {
   readonly agent: AgentOptions;
 }
 
-/** Returns what this member does if etcd has no cluster. `onProgress` receives descriptions of slow steps. */
+/** Decides whether this member creates the cluster or waits, for the case that etcd has no cluster state. `onProgress` receives descriptions of slow steps. */
 export function planBootstrap(
   config: ServiceSettings,
   resources: MemberResources,

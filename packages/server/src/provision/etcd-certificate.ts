@@ -7,10 +7,7 @@ import type { EtcdStore, EtcdStoreOptions } from '../store/etcd/store.ts';
 
 type EtcdSettings = Pick<ServiceSettings, 'etcd' | 'etcdTls'>;
 
-/**
- * Returns the etcd options with the current content of the certificate files. If the files cannot be read, returns the
- * options as they were when the settings were loaded.
- */
+/** Returns the etcd options with the current contents of the certificate files. If the files cannot be read, the options keep the certificates that were read when the settings were loaded. */
 export function currentEtcdOptions({ etcd, etcdTls }: EtcdSettings): EtcdStoreOptions {
   if (etcdTls === null) return etcd;
   try {

@@ -78,9 +78,9 @@ export function withArchiveLocation(state: ClusterState, settings: Settings): Cl
 }
 
 /**
- * Adds or updates this member in the store, retrying while the store is unreachable. Returns the states before and
- * after, or null if nothing changed or the service was stopped. Throws `store-behind` if the store contradicts the
- * state that the member has saved on its own disk.
+ * Adds or updates this member in the store, retrying while the store is unreachable. Also stores the archive location and, for a standby cluster, the source's connection settings. If the cluster state came from a recovery, merges `persistedState` (the state saved on this member's disk) into it.
+ *
+ * Returns the states before and after, or null if nothing changed or the service was stopped. Throws `store-behind` if the store contradicts `persistedState`.
  */
 export async function joinCluster(
   store: EtcdStore,

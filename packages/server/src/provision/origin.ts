@@ -124,7 +124,7 @@ export function formatDataOrigin(origin: ResolvedDataOrigin): string {
 
 export interface RestoreContext {
   readonly progress: ProgressListener;
-  /** The lowest timeline on which data restored from an archive may continue; null for any. */
+  /** The lowest timeline ID that the server may be promoted to after a restore from an archive. Null means no limit. */
   readonly minTimeline: number | null;
   readonly paths: ImportCutoverPaths;
   /**
@@ -225,7 +225,7 @@ function describePlanError(error: RecoveryPlanError): string {
   }
 }
 
-/** Describes where recovery ended, as a sentence without the final period. */
+/** Describes the last transaction that recovery replayed and, if known, the first that it left out. The result is a sentence without the final period. */
 export function describeRecoveredData({ lastCommit, stoppedBefore }: RecoveryOutcome): string {
   const lastCommitText =
     lastCommit === null

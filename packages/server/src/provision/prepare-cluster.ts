@@ -169,8 +169,7 @@ async function createOrResume(
     ? null
     : { store: EmbeddedStore.open(paths.state), secrets: readSecrets(paths.secrets) };
   const ports = await chooseClusterPorts(loadedSettings, marker);
-  // If the copy is interrupted, a later start without an origin would silently create an empty cluster. The copy marker
-  // makes such a start fail instead.
+  // Copying the initial data from the origin may be interrupted. A later start without an origin would then silently create an empty cluster. The marker file, which is removed once the copy is complete, makes such a start fail instead.
   if (isNewCluster && origin !== null) writeFileDurably(paths.copyMarker, `${formatDataOrigin(origin)}\n`);
   writeDirectoryMarker(paths, {
     schema: 1,

@@ -22,7 +22,7 @@ import {
   stageRestore,
 } from './restore.ts';
 
-/** The number of candidates is limited, because each one needs a full restore. */
+/** Maximum number of candidate transactions to examine. Each candidate needs a full restore. */
 const MAX_CANDIDATES = 5;
 const QUERY_TIMEOUT_MS = 5000;
 

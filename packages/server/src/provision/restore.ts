@@ -35,10 +35,7 @@ import { EmbeddedStore } from '../store/embedded.ts';
 import { findPostgresInstallation, recordedBinarySettings } from './binaries.ts';
 import { type ResolvedDataOrigin, resolveDataOrigin, restoreFromOrigin } from './origin.ts';
 
-/**
- * The restored data continues on a timeline that is this much higher than the newest existing timeline. The numbers in
- * between are left for failovers of the running cluster while the restore is staged.
- */
+/** The restored data's timeline ID is this much higher than the newest existing one. The IDs in between stay free, because the running cluster may fail over while the restore is being staged. */
 const TIMELINE_GAP = 10;
 
 /** A plan for restoring a cluster to a recovery target in its archive. */

@@ -78,10 +78,7 @@ export function readStandbySourcePassword({ standby }: Settings): Pick<Credentia
   }
 }
 
-/**
- * Checks, before anything is created, that the source responds and that this machine's binaries can replicate from it.
- * Throws `source-unusable`, and the errors of `readStandbySettings`.
- */
+/** Checks, before anything is created, that the source responds and that this machine's binaries can replicate from it. Throws `source-unusable`, `bad-option` if the data is also to come from --from or --from-backup, and the errors of `readStandbySettings`. */
 export async function requireUsableStandbySource(
   settings: Settings,
   provider: PostgresProvider,

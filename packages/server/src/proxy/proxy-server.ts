@@ -35,7 +35,7 @@ const DRAIN_POLL_MS = 20;
 
 /** Accepts clients on one port and serves them from the primary and the replicas. */
 export class ProxyServer {
-  /** All components read this object on demand. {@link reload} updates it in place. */
+  /** The proxy's components all hold this same object and read an option each time they need it. {@link reload} updates the object in place. */
   readonly #options: ProxyOptions;
   readonly #topologySource: TopologySource;
   readonly #onEvent: (event: RouterEvent) => void;

@@ -21,10 +21,7 @@ export interface SettingsInput {
 
 export interface LoadedSettings {
   readonly settings: Settings;
-  /**
-   * Where each explicitly set key was set. Keys left at their default are absent. The distinction matters when a port
-   * is in use: an explicitly set port causes an error, while a default port is replaced by the next free one.
-   */
+  /** The source of each setting that was given explicitly. Settings left at their default are absent. The distinction matters when a port is in use: an explicitly set port causes an error, while a default port is replaced by the next free one. */
   readonly sources: ReadonlyMap<string, SettingSource>;
   readonly configPath: string | null;
 }

@@ -61,7 +61,7 @@ const schema = z.strictObject({
     .default(null),
 });
 
-/** This machine's certificate files, in PEM format. */
+/** This machine's certificate files, in PEM format. The fields hold paths, except in the result of `readTlsFiles`, where they hold the contents of the files. */
 export interface TlsFiles {
   readonly ca: string;
   readonly cert: string;
@@ -96,7 +96,9 @@ export interface ServiceSettings {
    */
   readonly viewTtlMs: number;
   readonly priority: number;
+  /** If true, the member is never promoted. */
   readonly nofailover: boolean;
+  /** If true, the member is never a synchronous standby. */
   readonly nosync: boolean;
   readonly applyDelayMs: number;
   /** The member that this cascading replica streams from. Null to stream from the primary. */

@@ -48,7 +48,7 @@ export class ClusterView {
     return new Map([...this.#latestReports].map(([id, { report }]) => [id, report]));
   }
 
-  /** Returns the recent reports, omitting members whose agent has exited since its last report. */
+  /** Returns the latest report of each member, unless the report is so old that the member counts as unreachable, or the agent has exited since sending it. */
   recentReports(): ReadonlyMap<MemberId, MemberReport> {
     const cutoffMs = monotonicMs() - this.#unreachableAfterMs;
     const recent = [...this.#latestReports].filter(

@@ -38,10 +38,7 @@ export interface StatusInputs {
   readonly dataDirectory: string;
   /** Null if there is no archive, or the archiver has not reported yet. */
   readonly archive: ArchiveStatus | null;
-  /**
-   * The member that builds the status, and the time since its last contact with etcd. Null if the store is in this
-   * process.
-   */
+  /** The member that builds the status, and the time since its last contact with etcd. Null if the cluster state is stored in the supervisor process instead of etcd. */
   readonly storeContact: { readonly member: MemberId; readonly sinceContactMs: number } | null;
 }
 

@@ -77,7 +77,7 @@ export class EmbeddedStore implements Store {
     return this.#cache.watch(listener);
   }
 
-  /** After this call, another process may take over the file. */
+  /** Rejects further writes and removes all listeners. Another process may then take over the file. */
   close(): Promise<void> {
     this.#closed = true;
     this.#cache.close();

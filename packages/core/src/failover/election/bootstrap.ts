@@ -61,9 +61,12 @@ export function bootstrapCluster(view: AgentView, nowMs: number): readonly Agent
 
 /**
  * Returns the member that should bootstrap the cluster, or null if there is none. In order of preference:
+ *
  * 1. A live member that has data.
- * 2. The member that claimed the task.
- * 3. The first electable member by name. After `electionTimeoutMs`, members that are not live are skipped.
+ * 2. The member that claimed the task by proposing a term.
+ * 3. The first member, by name, that may become primary.
+ *
+ * Once `electionTimeoutMs` has passed, cases 2 and 3 apply only to live members.
  */
 export function chooseBootstrapMember(
   view: AgentView,

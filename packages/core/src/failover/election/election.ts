@@ -134,8 +134,7 @@ function concludeElection(view: AgentView, rule: QuorumRule, nowMs: number): rea
 
 /**
  * Returns true if the election should wait for more votes although it already has a winner. It waits for:
- * - The old primary, if that member stepped down only to get a different cohort. If another member won, the old
- *   primary's most recent WAL would be discarded.
+ * - The old primary, if the election retries a term that was not established in time. That primary stepped down only to get a different cohort, and its most recent WAL would be discarded if another member won.
  * - The target of a switchover.
  * - Briefly, any live replica that has not voted, because only voters are put in the new term's initial cohort.
  */
@@ -180,6 +179,7 @@ function isStalledTermRetry(view: AgentView): boolean {
   return view.state.proposal?.trigger === 'election-stalled';
 }
 
+/** Returns true if the member is live and reports a server that is not absent, unresponsive or failing. */
 function canVote(view: AgentView, id: MemberId, nowMs: number): boolean {
   const kind = getMemberReport(view, id)?.server.kind;
   return (
@@ -254,11 +254,7 @@ function breakTie(view: AgentView, mostAdvancedVotes: readonly ElectionVote[]): 
   return mostAdvancedVotes.toSorted((a, b) => rank(b.id) - rank(a.id) || (a.id < b.id ? -1 : 1))[0] ?? null;
 }
 
-/**
- * Chooses a winner without a quorum, if the data loss is within the limit of `async` durability or an operator has
- * accepted the loss. If the old primary has not voted, its lease must expire first, because only then is that server
- * certain to have been fenced. Returns null if there is no such winner yet.
- */
+/** Chooses a winner without a quorum, if the data loss is within the limit of `async` durability or an operator has accepted the loss. If the old primary has not voted, its lease must expire first, because only then is the old primary certain to have been fenced. Returns null if there is no such winner yet. */
 function chooseWinnerWithDataLoss(
   view: AgentView,
   rule: QuorumRule,
@@ -305,6 +301,7 @@ function chooseWinnerWithDataLoss(
   };
 }
 
+/** Returns true if durability is `async` and neither this rule nor those in `rule.before` need acknowledgements. */
 function isFullyAsync(view: AgentView, rule: QuorumRule): boolean {
   return (
     view.state.durability.mode === 'async' && rule.acks === 0 && rule.before.every(olderRule => olderRule.acks === 0)
@@ -369,11 +366,7 @@ function buildNextRule(
   };
 }
 
-/**
- * Returns the new term's cohort: the running voters that can stream from the winner without a rewind. A member that
- * needs a rewind would delay establishing the term. If no voter qualifies and the `whenAlone` setting is `block`, all
- * eligible members form the cohort, so that commits wait until a replica returns.
- */
+/** Returns the new term's cohort and `acks`. The cohort consists of the running voters that may be synchronous standbys and can stream from the winner without a rewind, which would delay establishing the term. If no voter qualifies and the `whenAlone` setting is `block`, all eligible members form the cohort, so that commits wait until a replica returns. With `async` durability the cohort is empty. */
 function chooseInitialCohort(
   view: AgentView,
   winner: ElectionVote,

@@ -12,9 +12,7 @@ import type { AgentDecision } from '../model/action.ts';
 import type { AgentView } from '../model/view.ts';
 import { createDecision, getHighestTerm, getLocalMemberReport } from '../model/view-queries.ts';
 
-/**
- * Returns the promise and fence actions that are due. They apply even while the agent is busy with another operation.
- */
+/** Returns the `promise` and `fence` actions that are needed now. The agent performs them even while it is busy with another operation. */
 export function decideSplitBrainSafeguards(view: AgentView, nowMs: number): readonly AgentDecision[] {
   const highestTerm = getHighestTerm(view.state);
   const decisions: AgentDecision[] = [];

@@ -32,10 +32,9 @@ export interface PartitionedPrimary {
 /**
  * Returns a description of the partition if both of these hold, and otherwise null:
  * 1. Too few cohort members can reach the primary to acknowledge a commit.
- * 2. Enough replicas can reach every possible successor.
+ * 2. Each possible successor can be reached by enough replicas to acknowledge its commits.
  *
- * Receiving no messages from the primary does not prove a partition, because a replica with a stalled disk receives
- * none either. The replica must also have tried to connect, and got no response from the primary's machine.
+ * Silence from the primary does not prove a partition, because a replica with a stalled disk receives no messages either. A replica counts as cut off only if its connection attempts also got no response from the primary's machine.
  */
 export function detectPartitionedPrimary(view: AgentView, rule: QuorumRule, nowMs: number): PartitionedPrimary | null {
   if (!rule.established || rule.acks === 0) return null;

@@ -55,7 +55,7 @@ export function summarizeReachability(
 interface PeerProbeTimings {
   /** A replica probes all peers once it has received no replication message from the primary for this long. */
   readonly silenceThresholdMs: number;
-  /** A replica also probes once the primary's agent has written no report to the store for this long. */
+  /** A replica also probes all peers once the primary's agent has written no report to the store for this long. */
   readonly reportOverdueMs: number;
   /** Interval between probes. */
   readonly intervalMs: number;
@@ -116,8 +116,7 @@ export function selectPeersToProbe(view: AgentView, silentMs: number, nowMs: num
     peers.some(reportsSilentPrimary)
   )
     return peers;
-  // An overdue report causes probes for at most `leaseMs`. Reports also stop when the store is down, and the primary
-  // should not be probed for the whole of such an outage.
+  // When the primary's report is overdue, probe for at most `leaseMs`. Reports also stop when the store is down, and probing should not continue for the whole of such an outage.
   const overdueByMs = nowMs - getPrimaryReportDeadlineMs(view);
   return overdueByMs >= 0 && overdueByMs < view.config.leaseMs ? peers : [];
 }

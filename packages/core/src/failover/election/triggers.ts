@@ -55,10 +55,7 @@ export function startElection(
 interface PrimaryFailure {
   readonly trigger: ElectionTrigger;
   readonly noticedMs: number;
-  /**
-   * Monotonic time from which an election may be started. Members take turns, so all but the first wait longer (see
-   * `hasStaggerDelayElapsed`).
-   */
+  /** Monotonic time from which an election may be started. The members take turns, so each member after the first waits an additional delay (see `hasStaggerDelayElapsed`). */
   readonly actionableAtMs: number;
   readonly reason: string;
 }
@@ -165,12 +162,9 @@ function findVetoingReplica(view: AgentView, rule: QuorumRule, nowMs: number): s
 const MAX_STALL_BACKOFF_FACTOR = 16;
 
 /**
- * Starts a new election if the cohort has not caught up with the new primary in time, so that the next term can have a
- * different cohort. Returns null to keep waiting.
+ * Starts a new election if the cohort has not caught up with the new primary in time, so that the next term can have a different cohort. Returns null to keep waiting.
  *
- * If no other replica could join the cohort, the `whenAlone` setting decides. With `block`, no election is started.
- * Otherwise the timeout doubles with each consecutive term, because every new term restarts any clone that is in
- * progress.
+ * If no other replica could join the cohort and the `whenAlone` setting is `block`, no election is started. If no other replica could join and the setting has another value, the timeout doubles with each consecutive term, because every new term restarts any clone that is in progress.
  */
 export function retryElectionIfPromotionStalled(
   view: AgentView,

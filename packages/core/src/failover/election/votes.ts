@@ -31,11 +31,9 @@ export interface ElectionVote {
 /**
  * Returns the vote that a report represents, or null if the report is not a vote in `term`.
  *
- * The member must have promised exactly this term, and must run no operation that could still promote its server or
- * make it stream. The server must be one of these:
+ * The member must have promised exactly this term. It must have no operation in progress, because an operation could still promote its server or make it stream. The server must be one of these:
  * - A replica that has no upstream and knows where its WAL ends.
- * - A primary that was shut down cleanly. Its WAL is known to end with the shutdown checkpoint, so it need not be
- *   started.
+ * - A primary that was shut down cleanly. Its WAL is known to end with the shutdown checkpoint, so the server can vote without being started.
  */
 export function getVoteFromReport(
   report: MemberReport,

@@ -12,7 +12,7 @@ import {
   type WalPosition,
 } from '../../cluster/index.ts';
 
-/** A server of the source. In addition to the published status, it has details that only the observing member needs. */
+/** A server of the source cluster, as this member observed it. Extends the status that the member publishes with fields that only the member itself needs. */
 export interface ObservedSourceServer extends SourceServerStatus {
   readonly history: TimelineHistory;
   /**
@@ -28,6 +28,7 @@ export interface ObservedSourceCluster {
   readonly systemId: string | null;
   /** The servers that responded and are suitable to stream from. */
   readonly servers: readonly ObservedSourceServer[];
+  /** The source servers that cannot be streamed from at present, each with the reason. */
   readonly faults: readonly SourceServerFault[];
 }
 

@@ -107,10 +107,7 @@ export function isElectionInProgress(state: ClusterState): boolean {
   return getHighestTerm(state) > (state.rule?.term ?? 0);
 }
 
-/**
- * Returns the reported server if it is working as the current term's primary, and otherwise null. The member must be
- * `rule.primary`, and its server must be writing the term's timeline.
- */
+/** Returns the `server` part of the report if that server is working as the current term's primary, and otherwise null. The member must be `rule.primary`, and its server must be writing the term's timeline. */
 export function getActivePrimary(report: MemberReport | null, rule: QuorumRule): PrimaryServerReport | null {
   if (report === null || report.id !== rule.primary || report.server.kind !== 'primary') return null;
   return report.server.timeline === rule.timeline ? report.server : null;
@@ -227,7 +224,7 @@ export function isInFailoverCooldown(view: AgentView, nowMs: number): boolean {
   return didTermBeginRecently(view, nowMs, trigger => trigger.startsWith('primary-'));
 }
 
-/** Returns true if the current term began less than `flapBlockMs` ago with a matching trigger. */
+/** Returns true if the current term began less than `flapBlockMs` ago, and `matchesTrigger` accepts the cause of its election. */
 export function didTermBeginRecently(
   view: AgentView,
   nowMs: number,

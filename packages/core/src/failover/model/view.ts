@@ -10,10 +10,7 @@ import type { ObservedSourceCluster } from './standby-source.ts';
 /** A member's newest report, and when this agent received it. */
 export interface ObservedMember {
   readonly report: MemberReport;
-  /**
-   * Arrival time of the newest report on this agent's monotonic clock. If the member is idle and has announced a pause
-   * before its next report, that pause is added. For the local member, this is the current time.
-   */
+  /** Arrival time of the newest report on this agent's monotonic clock. If the member is idle and has announced that its next report will come later than usual (`restMs`), that delay is added. For the local member, this is the current time. */
   readonly lastSeenAtMs: number;
   /**
    * Like `lastSeenAtMs`, but ignores reports that the member sent while it was receiving no responses from the store.
@@ -95,8 +92,9 @@ export interface LocalAgentState {
    */
   readonly lastStreamedAtMs: Readonly<Record<MemberId, number>>;
   /**
-   * On a cascading replica: when its configured upstream was last seen streaming in the current term, and when this
-   * replica last switched to a different upstream. Both are monotonic times.
+   * Monotonic times that a cascading replica uses to choose where to stream from.
+   * - `upstreamStreamedAtMs`: when its configured upstream was last seen streaming in the current term.
+   * - `followingSinceMs`: when this replica last switched to a different upstream.
    */
   readonly cascade: { readonly upstreamStreamedAtMs: number; readonly followingSinceMs: number };
   /**

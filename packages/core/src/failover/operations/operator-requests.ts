@@ -111,9 +111,7 @@ function findSwitchoverBlocker(
   if (sender === undefined) return `${target} does not stream from the primary`;
   const behindBytes = lagBytes(server.flushLsn, sender.flushLsn ?? 0n);
   if (behindBytes > MAX_SWITCHOVER_LAG_BYTES) return `${target} is ${behindBytes} bytes behind`;
-  // The target must normally be in the cohort (the synchronous standbys). A replica that is outside the cohort only
-  // because of its zone may still take over, because it receives the primary's last WAL record during the clean
-  // shutdown.
+  // The target must be in the cohort (the synchronous standbys), unless commits wait for no standby or the target's zone excludes it from the cohort. A target from such a zone can safely take over, because it receives the primary's last WAL record during the clean shutdown.
   const isZoneAllowedToAck = filterSyncStandbysByZone(view.state, rule.primary, [...rule.cohort, target]).includes(
     target,
   );

@@ -120,11 +120,7 @@ function runsOutdatedVersion({ serverVersion, installedVersion = null }: MemberR
   return serverVersion !== null && installedVersion !== null && serverVersion !== installedVersion;
 }
 
-/**
- * Returns false if the replica has not yet replayed up to `openLsn`, and true otherwise. The primary logs its values of
- * settings such as max_connections at startup, before its `openLsn`. Until the replica has replayed that record, its
- * own settings must be at least the primary's previous values.
- */
+/** Returns false if the replica has not yet replayed the WAL that the primary wrote at startup, which ends before the primary's `openLsn`. That WAL records the primary's values of settings such as max_connections. Until the replica has replayed it, the replica's settings must be at least as high as the primary's previous values. */
 function hasReplayedPrimaryStartup(replica: MemberReport | undefined, primary: MemberReport | undefined): boolean {
   if (replica?.server.kind !== 'replica') return true;
   const openLsn = primary?.openLsn ?? null;

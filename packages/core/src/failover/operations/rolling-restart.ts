@@ -22,6 +22,7 @@ export interface RollingRestartMember {
   readonly healthProblem: string | null;
   readonly isSyncStandby: boolean;
   readonly isElectable: boolean;
+  /** The running and configured values of `HOT_STANDBY_SETTINGS`, or null if they are unknown. */
   readonly limits: HotStandbySettingValues | null;
   /** False for a replica that has not yet replayed the WAL record in which the primary logged its limits at startup. */
   readonly hasReplayedPrimaryLimits: boolean;
@@ -114,10 +115,7 @@ function canStartWithConfiguredLimits(member: RollingRestartMember): boolean {
   );
 }
 
-/**
- * Prefers a switchover, which interrupts clients least. If no replica can take over while keeping the commit quorum,
- * the primary restarts in place.
- */
+/** Returns the step that restarts the primary. A switchover is preferred, because it interrupts clients least. The primary restarts in place if no replica can take over with compatible limits while keeping the commit quorum. */
 function restartPrimary(view: RollingRestartView, primaryMember: RollingRestartMember): RestartStep {
   const others = view.members.filter(member => member !== primaryMember);
   const successor = others.find(
@@ -132,7 +130,7 @@ function restartPrimary(view: RollingRestartView, primaryMember: RollingRestartM
   return restartInPlace(view, primaryMember);
 }
 
-/** Refuses if the primary would come back with a limit above a replica's, because that replica would stop replaying. */
+/** Returns a step that restarts the primary without a switchover. Refuses if the primary would come back with a limit above a replica's, because that replica would stop replaying. */
 function restartInPlace(view: RollingRestartView, primaryMember: RollingRestartMember): RestartStep {
   const blockingReplica = view.members.find(
     member =>
@@ -144,10 +142,7 @@ function restartInPlace(view: RollingRestartView, primaryMember: RollingRestartM
   return { kind: 'refused', reason };
 }
 
-/**
- * Returns true if at least `acks` synchronous standbys remain without `excludedMember`, which is about to be restarted
- * or promoted.
- */
+/** Returns true if commits stay synchronously replicated without `excludedMember`, which is about to be restarted or promoted. That takes at least `acks` other synchronous standbys. Always true if durability is not `quorum`, or if the member is not a synchronous standby. */
 function keepsCommitQuorum(
   { usesQuorum, acks, members }: RollingRestartView,
   excludedMember: RollingRestartMember,

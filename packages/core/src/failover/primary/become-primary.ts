@@ -189,11 +189,7 @@ function handleFailingDisk(
   return replacePrimaryOrAlarm(view, rule, nowMs, server.forMs, reason, 'primary-failing');
 }
 
-/**
- * Handles a full disk on the primary by starting an election if a replica has free space. Otherwise the primary keeps
- * its role and an alarm is raised: reads still work, and writers get PostgreSQL's own error. Returns null if the disk
- * is not full, or has been full only briefly.
- */
+/** Handles a full disk on the primary by starting an election if a replica can take over. Raises an alarm instead if no replica can, or if the last failover was too recent. The primary then keeps its role: reads still work, and writers get PostgreSQL's own error. Returns null if the disk is not full, or if the election must wait until the disk has been full for `hangTimeoutMs`. */
 export function handlePrimaryDiskFull(view: AgentView, rule: QuorumRule, nowMs: number): AgentDecision | null {
   const diskFullForMs = getLocalMemberReport(view)?.diskFullForMs;
   if (diskFullForMs === undefined) return null;

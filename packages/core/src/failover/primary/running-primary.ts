@@ -40,9 +40,9 @@ export function runAsPrimary(
 }
 
 /**
- * Waits until `acks` cohort members have flushed all WAL that the primary had when it started or was promoted. Until
- * then, a commit that is visible on the primary could still be lost in the next failover (figure 8 of the Raft paper).
- * Returns null once the wait is over and the `confirm` action has reported this to the routers.
+ * Returns the next steps toward confirming the primary's earlier commits: record the primary's current LSN, wait until `acks` cohort members have flushed up to that LSN, establish the term, and report this to the routers with the `confirm` action. Returns null once all steps are done.
+ *
+ * Until the wait is over, a commit that is visible on the primary could still be lost in the next failover (figure 8 of the Raft paper).
  */
 function confirmEarlierCommits(
   view: AgentView,
@@ -100,10 +100,7 @@ function buildEstablishedState(
   return { ...state, rule: { ...rule, established: true, before: [] }, history };
 }
 
-/**
- * Removes a leaving member from the cluster state once that member is out of the cohort and has stopped. Its
- * replication slots are dropped afterwards.
- */
+/** Removes a leaving member from the cluster state once that member is out of the cohort and has either stopped its server or stopped reporting. Its replication slots are dropped afterwards. */
 export function removeDepartedMember(view: AgentView, rule: QuorumRule): readonly AgentDecision[] {
   const departed = Object.values(view.state.members).find(
     spec => spec.lifecycle === 'leaving' && spec.id !== rule.primary && hasLeft(view, rule, spec.id),

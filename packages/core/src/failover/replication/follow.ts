@@ -151,10 +151,7 @@ function startReplica(
   ];
 }
 
-/**
- * Kills a replica that accepts no connections and is not configured to stream in the current term. Without a
- * connection, the agent could not verify that a change of upstream took effect, so the server is restarted instead.
- */
+/** Kills a replica that accepts no connections and is not configured to stream in the current term. The agent cannot change the upstream of such a replica, because it needs a connection to verify the change. A later iteration starts the server again. */
 function restartIfStuckOnOldTerm(
   rule: QuorumRule,
   { closed }: Extract<ServerReport, { kind: 'starting' }>,
@@ -334,11 +331,7 @@ function rewindOrReclone(
   ];
 }
 
-/**
- * Corrects the data loss in the history record of an asynchronous failover, which could only estimate the loss. This
- * replica's diverged WAL is known to be lost, so the record is raised to that amount if the estimate was lower. Returns
- * null if no update is needed.
- */
+/** Corrects the `lostBytes` of an asynchronous failover in the cluster's history, which starts as an estimate. This replica's diverged WAL is known to be lost, so a lower estimate is raised to the size of that WAL. Returns null if no update is needed. */
 function recordActualDataLoss(view: AgentView, walEnd: WalPosition, fromLsn: bigint): AgentDecision | null {
   if (view.state.durability.mode !== 'async') return null;
   const failoverRecord = view.state.history.find(record => record.timeline > walEnd.timeline);

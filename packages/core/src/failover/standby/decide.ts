@@ -127,10 +127,7 @@ function decideAsFollower(view: AgentView, rule: QuorumRule, nowMs: number): rea
   ];
 }
 
-/**
- * Makes the most advanced replica the standby leader if the current leader is lost, or has failed without stepping
- * down.
- */
+/** Makes the most advanced replica the standby leader if the current leader is lost, or has failed without stepping down. Raises an alarm if the leader is lost and no replica can replace it. */
 function replaceLeader(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
   const failure = detectLeaderFailure(view, rule, nowMs);
   if (failure === null) return [];

@@ -110,10 +110,7 @@ function streamFromLeader(
     : streamFromMember(view, rule, leader, walEnd, reason);
 }
 
-/**
- * Rewinds or clones a diverged replica. Discarding the replica's WAL after the fork point is safe: the caller has just
- * seen that the leader has the source's history, and the discarded WAL is not part of that history.
- */
+/** Rewinds or clones a diverged replica. Discarding the replica's WAL after the fork point is safe: that WAL is not in the leader's timeline history, which comes from the source cluster. */
 function rewindOrReclone(
   view: AgentView,
   rule: QuorumRule,

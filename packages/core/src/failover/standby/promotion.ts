@@ -20,20 +20,13 @@ import { getHighestTerm } from '../model/view-queries.ts';
 import type { LiveMemberReports } from '../operations/restart-view.ts';
 import { getReplicaWalPosition, withStandbyLeader } from './succession.ts';
 
-/**
- * How far the promoted cluster's timeline is above the newest known timeline of the source. A source that is still
- * running may keep failing over, and so use the next timeline numbers. If both clusters used the same number, their
- * histories could not be told apart when the source returns.
- */
+/** The number of timelines by which a promotion jumps past the highest known timeline. A source that is still running may keep failing over, and so use the next timeline numbers. If both clusters used the same number, their histories could not be told apart when the source returns. */
 const TIMELINE_GAP = 10;
 
 /** The maximum age of an observation of the source on which a promotion may be based. */
 const MAX_OBSERVATION_AGE_MS = 10_000;
 
-/**
- * For this long after the source was last seen with a primary, it may be in the middle of a failover, so a promotion
- * waits.
- */
+/** A promotion waits this long after the source was last seen with a primary, because the source may be in the middle of a failover. */
 const SOURCE_FAILOVER_GRACE_MS = 5_000;
 
 /** The advice shown to the operator when the source cluster cannot be reached. */
@@ -63,9 +56,7 @@ export interface LagBehindSource {
 }
 
 export type ClusterPromotionCheck =
-  /**
-   * The promotion may proceed. `nothing-lost` means that the source was shut down cleanly and all its WAL has arrived.
-   */
+  /** The promotion may proceed. `loss` is `nothing-lost` if the source was shut down cleanly and all its WAL has arrived, `unknown` if the operator accepts data loss, and `split` if the source still accepts writes. */
   | { readonly kind: 'ready'; readonly lag: LagBehindSource; readonly loss: 'nothing-lost' | 'unknown' | 'split' }
   /** The promotion cannot proceed yet, but may become possible without any action by the operator. */
   | { readonly kind: 'wait'; readonly reason: string }

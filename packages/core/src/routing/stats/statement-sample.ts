@@ -4,12 +4,13 @@
 export interface RoutedStatement {
   readonly text: string;
   readonly kind: 'read' | 'write' | 'other';
+  /** The ID of the member that the statement was sent to. */
   readonly member: string;
   /** Why the statement was sent to that member. */
   readonly reason: string;
   /** Milliseconds spent waiting for a fresh replica, a primary or a connection before the statement was sent. */
   readonly waitMs: number;
-  /** Milliseconds until the response was complete. */
+  /** Milliseconds from sending the statement until the response was complete. */
   readonly runMs: number;
   /** When the response was complete (wall clock). */
   readonly endedAtMs: number;

@@ -32,6 +32,7 @@ export interface RouterTraffic {
    */
   readonly retries: CountsByName;
   readonly refusedLogins: number;
+  /** Number of requests from clients to cancel a statement. */
   readonly cancels: number;
   /** Number of clients in each state. `pinned` counts the clients that hold a dedicated connection. */
   readonly sessions: {
@@ -46,7 +47,7 @@ export interface RouterTraffic {
    * itself, because the backend had already prepared the statement.
    */
   readonly prepared: { readonly sent: number; readonly reused: number };
-  /** Response times by member. */
+  /** How long responses took, keyed by the ID of the member that answered. */
   readonly answers: Readonly<Record<string, Histogram>>;
   /**
    * How long reads waited, by kind of wait: for the primary to report its WAL position, or for a replica to replay up
@@ -55,7 +56,7 @@ export interface RouterTraffic {
   readonly waits: Readonly<Record<string, Histogram>>;
   /** How long statements were held (queued in the router) while no primary was available. */
   readonly holds: Histogram;
-  /** Number of held statements that failed, by cause. */
+  /** Number of statements that failed for lack of a primary, by cause: `timed-out` if the wait took too long, `full` if too many statements were already waiting. */
   readonly holdFailures: CountsByName;
 }
 

@@ -1,10 +1,6 @@
-// Builds an immutable snapshot of what a database's functions, relations, operators and types mean for routing.
+// Summarizes a database's catalog for routing: which functions, relations, operators and types need the primary, and which have session side effects.
 //
-// The catalog rows become a dependency graph. A node ID is a letter followed by an OID or a name: `r` for reading a
-// relation, `w` for writing to a relation, `f` for a function, `t` for a type and `b` for a built-in function. `*`
-// stands for any statement and `d` for any DDL. PostgreSQL records no dependencies for most function bodies, so those
-// edges come from matching the words in a function's source against the names in the catalog. The statement
-// classifier's lookups are answered from the transitive closure of the graph.
+// The catalog rows become a dependency graph. A node ID is a letter followed by an OID or a name: `r` for reading a relation, `w` for writing to a relation, `f` for a function, `t` for a type and `b` for a built-in function. `*` stands for any statement and `d` for any DDL. PostgreSQL records no dependencies for most function bodies, so those edges come from matching the words in a function's source against the names in the catalog. The statement classifier's lookups are answered from the transitive closure of the graph.
 
 import { getLocalRelationScope } from '../builtins/functions.ts';
 import type { FunctionCall } from '../statement/parsed-query.ts';
@@ -58,7 +54,7 @@ const mergeEffects = (a: TransitiveEffects, b: TransitiveEffects): TransitiveEff
   dependsOnTime: a.dependsOnTime === true || b.dependsOnTime === true,
 });
 
-/** An immutable snapshot of one database's catalog, reduced to the facts that routing and pooling need. */
+/** An immutable summary of one database's catalog at one point in time. It keeps only what routing and pooling need. */
 export class CatalogSnapshot implements CatalogFacts {
   readonly implicitCastEffects: TransitiveEffects;
   readonly worstSideEffect: SideEffectLevel;
@@ -86,11 +82,7 @@ export class CatalogSnapshot implements CatalogFacts {
    * could come from another client.
    */
   readonly hasSessionDependentPlans: boolean;
-  /**
-   * True if some function may leave cached plans that other clients must not use, for example after a SET LOCAL ROLE.
-   * Unlike `hasSessionDependentPlans`, this affects only statements with session side effects, because every such
-   * function has a session side effect.
-   */
+  /** True if some function can cache plans that other clients must not reuse, for example because it runs SET LOCAL ROLE. Every such function has a session side effect, so this flag matters only for statements with session side effects. In contrast, `hasSessionDependentPlans` matters for all statements. */
   readonly mayCacheUnshareablePlans: boolean;
   /**
    * True if code declares variables using a table or type name that exists in several schemas. PL/pgSQL resolves such a
@@ -107,10 +99,7 @@ export class CatalogSnapshot implements CatalogFacts {
   readonly hasForeignTables: boolean;
   readonly #nameIndex: NameIndex;
   readonly #closure: DependencyClosure;
-  /**
-   * The node IDs of the relations that need the primary because of an object they depend on, whether or not their own
-   * kind also needs the primary. An example is a table whose policy calls a function that writes.
-   */
+  /** The node IDs of the relations that depend on an object that needs the primary. An example is a table whose policy calls a function that writes. The relation's own kind, such as unlogged or foreign, plays no part here. */
   readonly #idsWithPrimaryOnlyDependency: ReadonlySet<string>;
 
   constructor(catalog: CatalogRows) {
@@ -283,10 +272,11 @@ class NameIndex {
   readonly schemasByRelation: Map<string, readonly string[]> = new Map();
   /** Function node IDs, keyed by both `name` and `schema.name`. */
   readonly functionIdsByName: Map<string, string[]> = new Map();
+  /** The node IDs of the functions that can be called with field syntax, as in `row.name`. */
   readonly fieldFunctionIdsByName: Map<string, string[]> = new Map();
   readonly operatorFunctionIdsByName: Map<string, string[]> = new Map();
   readonly typeIdsByName: Map<string, string[]> = new Map();
-  /** The kinds of the relations whose contents differ between servers, keyed by `schema.name`. */
+  /** The kind of each relation that cannot be read on a replica, such as a sequence or an unlogged table. Keyed by `schema.name`. */
   readonly #relationKinds: Map<string, NonReplicatedRelationKind> = new Map();
   readonly #functionNamesById: Map<string, string> = new Map();
   readonly #relationNamesByOid: Map<string, string> = new Map();

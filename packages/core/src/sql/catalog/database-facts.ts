@@ -8,19 +8,16 @@ import type { SideEffectLevel } from '../statement/side-effects.ts';
 import { NO_EFFECTS, type TransitiveEffects } from './dependency-closure.ts';
 import { REPLICA_SAFE_EXTENSION_FUNCTIONS } from './extensions.ts';
 
-/**
- * Facts from a database's catalog. An unqualified name is looked up in every schema, and the most restrictive match
- * wins. Lookups run for every new statement, so they must be fast and must not throw.
- */
+/** Looks up how using an object of a database affects a statement: whether the statement then needs the primary, and whether it may change session state. An unqualified name is looked up in every schema, and the most restrictive match wins. Lookups run for every new statement, so they must be fast and must not throw. */
 export interface CatalogFacts {
   /** Returns the effects of a user-defined function, or null if no function of that name is known. */
   getFunctionEffects(call: FunctionCall): TransitiveEffects | null;
-  /** Returns the facts of a relation, or null if it is unknown. */
+  /** Returns the effects of reading and writing a relation, or null if the relation is unknown. */
   getRelationFacts(schema: string | null, name: string): RelationFacts | null;
   getOperatorEffects(name: string): TransitiveEffects;
   /** Returns the effects of casting a value to the type. */
   getTypeEffects(name: string): TransitiveEffects;
-  /** Returns the effects of `row.name`, which may call a function. */
+  /** Returns the effects of `row.name`, which PostgreSQL may resolve as the function call `name(row)`. */
   getFieldEffects(name: string): TransitiveEffects;
   /** Returns the effects of a PL/pgSQL block. */
   getCodeBlockEffects(source: string): TransitiveEffects;
@@ -56,13 +53,13 @@ export interface FunctionOverrides {
   readonly deny: ReadonlySet<string>;
 }
 
-/** The facts of an ordinary table. */
+/** The effects of an ordinary table: it can be read on a replica, and using it changes no session state. */
 export const ORDINARY_TABLE_FACTS: RelationFacts = {
   ...NO_EFFECTS,
   isPrimaryOnlyByKind: false,
   writeSideEffects: 'nothing',
 };
-/** Facts for classifying statements by their text alone, without a catalog. */
+/** A lookup for classifying statements by their text alone. It knows no user-defined functions, and treats every relation as an ordinary table. */
 export const EMPTY_CATALOG_FACTS: CatalogFacts = {
   getFunctionEffects: () => null,
   getRelationFacts: () => ORDINARY_TABLE_FACTS,
@@ -91,7 +88,7 @@ const REPLICA_SAFE_FUNCTION: FunctionClassification = { kind: 'replicaSafe' };
 const UNKNOWN_FUNCTION: FunctionClassification = { kind: 'unknown' };
 const primaryOnly = (code: ClassificationReasonCode): FunctionClassification => ({ kind: 'primary', code });
 
-/** Classifies a function by the configured overrides first, then the table of built-ins, then the catalog facts. */
+/** Classifies a function call. Consults the configured overrides first, then the table of built-ins, then the database's user-defined functions. */
 export function classifyFunction(
   call: FunctionCall,
   facts: CatalogFacts,
@@ -100,8 +97,7 @@ export function classifyFunction(
   const qualifiedName = call.schema === null ? call.name : `${call.schema}.${call.name}`;
   if (overrides.deny.has(qualifiedName) || overrides.deny.has(call.name)) return primaryOnly('function-denied');
   if (overrides.allow.has(qualifiedName) || overrides.allow.has(call.name)) return REPLICA_SAFE_FUNCTION;
-  // The schema-qualified call goes to the primary, because tools use that form and act on the result. For example,
-  // pg_dump omits the rows of unlogged tables if the function returns true.
+  // A schema-qualified call of pg_is_in_recovery() goes to the primary, because tools use that form and act on the result. For example, pg_dump omits the rows of unlogged tables if the function returns true.
   if (qualifiedName === 'pg_catalog.pg_is_in_recovery') return primaryOnly('function-of-server');
   const userFunction = facts.getFunctionEffects(call);
   if (call.schema === null || call.schema === 'pg_catalog') {

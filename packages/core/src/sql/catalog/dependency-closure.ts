@@ -29,7 +29,7 @@ export interface TransitiveEffects {
 /** The effects of an object that can be used on a replica and has no session side effects. */
 export const NO_EFFECTS: TransitiveEffects = { primaryReason: null, sideEffects: 'nothing' };
 
-/** Maximum number of objects shown in a dependency path. The final reason is always shown. */
+/** Maximum number of objects shown in a dependency path. The `primaryReason` that ends the path does not count, and is always shown. */
 const MAX_PATH_STEPS = 4;
 
 /** The transitive effects of every object in a database. */

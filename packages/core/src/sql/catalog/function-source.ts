@@ -1,10 +1,6 @@
-// Analyzes the source of a SQL or PL/pgSQL function to find out whether the function needs the primary and which
-// session side effects it may have.
+// Analyzes the source of a SQL or PL/pgSQL function to find out whether the function needs the primary and which session side effects it may have.
 //
-// The analysis works on tokens rather than a parse tree, and errs on the safe side: any word that looks like a command
-// counts as a command. The analysis also collects the names in the source, which the catalog snapshot later resolves to
-// other objects. If the function uses EXECUTE, the function's string literals are analyzed as possible fragments of
-// SQL.
+// The analysis works on tokens rather than a parse tree, and errs on the safe side: any word that looks like a command counts as a command. The analysis also collects the names in the source, which `catalog-snapshot.ts` later matches against the objects in the database's catalog. If the function uses EXECUTE, the function's string literals are analyzed as possible fragments of SQL.
 
 import { getBuiltinCategory, getLocalRelationScope, isCommandIdColumn } from '../builtins/functions.ts';
 import { isParserSetting, isRoleSetting } from '../builtins/parser-settings.ts';
@@ -54,16 +50,9 @@ export interface FunctionSourceFacts {
    * the cached plan.
    */
   readonly hasTimeLiteral: boolean;
-  /**
-   * True if the function runs with different parser settings or as another role. Plans cached during the call keep the
-   * effect of those settings after the call returns.
-   */
+  /** True if the function changes a setting that affects parsing, or has a SET clause that switches the role. Plans cached during the call keep the effect of that change after the call returns. */
   readonly changesParseContext: boolean;
-  /**
-   * True if the call may leave cached plans that other clients must not use, for example because the function switches
-   * role for the rest of the transaction. Unlike with `changesParseContext`, the function always has a session side
-   * effect too. The router therefore needs to take precautions only for statements with a session side effect.
-   */
+  /** True if a call may leave cached plans that other clients must not use, for example because the function switches role for the rest of the transaction. The router checks this flag only for statements that have side effects. `changesParseContext`, in contrast, applies to every statement in the database. */
   readonly mayCacheUnshareablePlans: boolean;
   /**
    * The table, column and type names that variable declarations may use. PL/pgSQL resolves them on the function's first
@@ -219,9 +208,7 @@ class SourceAnalyzer implements FunctionSourceFacts {
     for (const setting of settings) {
       const [name = '', value = ''] = setting.split(/=(.*)/s);
       this.#recordLocalSet(name.toLowerCase());
-      // A role in a SET clause is reverted when the function returns. The calling statement therefore has no side
-      // effect that would warn the router of plans cached under that role. To be safe, the role is treated like a
-      // parser setting, which marks the plans of the whole database as session-dependent.
+      // A role in a SET clause is reverted when the function returns. The calling statement therefore has no side effect that would warn the router of plans cached under that role. To be safe, set `changesParseContext`, so that the router treats all cached plans in the database as specific to one session.
       this.changesParseContext ||= isRoleSetting(name.toLowerCase());
       // With pg_temp first in the search path, every object created without a schema is temporary.
       if (name === 'search_path' && /^\s*"?pg_temp"?\s*(?:,|$)/.test(value)) this.#recordSideEffect('state', 'pg_temp');
@@ -458,7 +445,7 @@ class SourceAnalyzer implements FunctionSourceFacts {
     if (word === 'show' && isServerSpecificSetting(next)) return this.#requirePrimary('SHOW');
     if (word === 'do') return this.#recordSideEffect('unknown', 'DO');
     if (word === 'declare' && this.#declaresCursor(at + 2)) {
-      // In PL/pgSQL this declares a cursor variable rather than opening a cursor.
+      // In PL/pgSQL, DECLARE only creates a cursor variable and does not open a cursor.
       return this.#language === 'sql'
         ? this.#recordSideEffect('state', 'DECLARE')
         : this.#recordTransactionSideEffect();
@@ -537,22 +524,17 @@ class SourceAnalyzer implements FunctionSourceFacts {
 }
 
 const CURSOR_OPTIONS: ReadonlySet<string> = new Set(['binary', 'asensitive', 'insensitive', 'no', 'scroll']);
-/**
- * Functions and keywords whose value depends on the time or the session in ways that the parser settings do not
- * capture.
- */
+/** Functions and keywords whose value depends on the current time, the user, the schema or a setting. */
 const CONTEXT_DEPENDENT_NAMES: ReadonlySet<string> = new Set([
   ...'current_setting current_user session_user current_role user system_user current_schema current_schemas'.split(
     ' ',
   ),
   ...CURRENT_TIME_FUNCTIONS,
 ]);
-/**
- * More context-dependent functions, matched by pattern. Most of them read the catalog. A cast to one of the `reg*`
- * types below also looks up a name in the catalog.
- */
+/** Matches further functions whose result depends on the context. Most of them read the catalog. */
 const CATALOG_LOOKUP_FUNCTIONS =
   /^(?:age|current_database|getpgusername|row_security_active|has_\w+_privilege|pg_\w+|to_reg\w+|\w+_description|inet_client_\w+)$/;
+/** Matches the `reg*` types. A cast to one of these types looks up a name in the catalog. */
 const OID_ALIAS_TYPES = /^reg(?:class|proc|procedure|oper|operator|type|role|namespace|collation|config|dictionary)$/;
 
 /**

@@ -1,5 +1,4 @@
-// A mutable holder for a database's latest catalog snapshot, so that the classifier can keep one reference while
-// snapshots are replaced.
+// Holds the most recently loaded `CatalogSnapshot` of a database. The classifier keeps a reference to this holder, so the snapshot can be replaced whenever the catalog is reloaded.
 
 import type { FunctionCall } from '../statement/parsed-query.ts';
 import type { SideEffectLevel } from '../statement/side-effects.ts';

@@ -5,10 +5,11 @@ import { EFFECTIVELY_IMMUTABLE_FUNCTIONS } from './extensions.ts';
 import type { FunctionSourceFacts } from './function-source.ts';
 import type { CatalogRows, FunctionRow } from './queries.ts';
 
-/** The part of the snapshot's name index that this check needs. */
+/** The indexes of catalog objects by name that this check needs. */
 interface NameLookup {
-  /** Function node IDs (`f` and an OID) by name. */
+  /** For each function name, the IDs of the functions with that name. An ID is `f` followed by the function's OID. */
   readonly functionIdsByName: ReadonlyMap<string, readonly string[]>;
+  /** For each operator name, the IDs of the functions that implement such an operator. */
   readonly operatorFunctionIdsByName: ReadonlyMap<string, readonly string[]>;
   /** For each relation name, the schemas that contain such a relation. */
   readonly schemasByRelation: ReadonlyMap<string, readonly string[]>;
@@ -39,10 +40,7 @@ export function hasMislabeledImmutableFunction(catalog: CatalogRows, names: Name
   return catalog.functions.some(row => row[7] && row[3] === 'source' && isMutable(`f${row[0]}`));
 }
 
-/**
- * For a function whose source is not analyzed (from an extension, or in another language), the declared volatility is
- * trusted.
- */
+/** Decides for a function whose source is not analyzed, because it belongs to an extension or is in another language. Such a function counts as immutable if it is declared so, or is listed in `EFFECTIVELY_IMMUTABLE_FUNCTIONS`. */
 const isAssumedImmutable = ([, , name, , , , , isImmutable]: FunctionRow): boolean =>
   isImmutable || EFFECTIVELY_IMMUTABLE_FUNCTIONS.has(name);
 

@@ -1,8 +1,6 @@
-// The queries that read one database's catalog for a snapshot. Each query returns a single text value, usually JSON,
-// and requires `search_path = pg_catalog`.
+// The queries that read one database's catalog, from which a `CatalogSnapshot` (a cached summary of the catalog) is built. Each query returns a single text value, usually JSON, and requires `search_path = pg_catalog`.
 //
-// User-defined objects have OIDs from 16384 (FirstNormalObjectId in access/transam.h). pg_depend records dependencies
-// on system views (OIDs from 12000), but not on built-in functions.
+// User-defined objects have OIDs from 16384 (FirstNormalObjectId in access/transam.h). pg_depend records dependencies on system views (OIDs from 12000), but not on built-in functions.
 
 import { PARSER_SETTINGS } from '../builtins/parser-settings.ts';
 import { SERVER_SPECIFIC_SETTINGS } from '../builtins/server-settings.ts';
@@ -15,13 +13,9 @@ import type { FunctionSourceFacts } from './function-source.ts';
 export const CATALOG_SETUP_STATEMENT = 'SET enable_nestloop = off';
 
 /**
- * Returns a fingerprint of the user-defined catalog rows. The fingerprint changes whenever user-defined code changes,
- * or a dependency that leads to such code.
+ * Returns a fingerprint of the user-defined catalog rows. The fingerprint changes whenever there is a change to user-defined code, or to a dependency that leads to such code.
  *
- * For relations, the relevant columns are hashed instead of the row version (xmin), because every TRUNCATE creates a
- * new version of the pg_class row. Temporary tables are excluded: they change constantly, and the snapshot never lists
- * them. The fingerprint also covers the settings that affect parsing, because a change to those settings leaves
- * prepared statements with constants that were parsed under the old values.
+ * For relations, the relevant columns are hashed instead of the row version (xmin), because every TRUNCATE creates a new version of the pg_class row. Temporary tables are excluded: they change constantly, and a `CatalogSnapshot` never lists them. The fingerprint also covers the settings that affect parsing, because after such a setting changes, prepared statements still hold constants that were parsed under the old value.
  */
 export const CATALOG_FINGERPRINT_QUERY: string = `SELECT concat_ws(' ',
   (SELECT sum(xmin::text::int8) FROM pg_proc WHERE oid >= 16384),
@@ -201,10 +195,7 @@ export const STATEMENT_TIMESTAMP_CALL_MARKER = 'the time of the statement';
  */
 export const CURRENT_TIME_CALL_MARKER = 'the time';
 
-/**
- * A call of a built-in function in the definition of a view, rewrite rule, policy, check constraint, default or
- * trigger. `name` is `FOR UPDATE` if the definition locks rows.
- */
+/** A call of a built-in function in the definition of a view, rewrite rule, policy, check constraint, default or trigger. `from` identifies the calling object, as in a {@link DependencyRow}. `name` is the function's name or a marker, such as `FOR UPDATE` if the definition locks rows. */
 export type BuiltinCallRow = readonly [from: string, name: string];
 
 /**

@@ -21,7 +21,7 @@ import { estimateUnparsedSideEffects } from './unparsed-text.ts';
 
 export interface SqlClassifierOptions {
   readonly parser: SqlParser;
-  /** Facts from the database's catalog. Each classifier serves one database. */
+  /** Looks up the effects of the functions, relations and other objects in the database's catalog. Each classifier serves one database. */
   readonly facts?: CatalogFacts;
   readonly overrides?: FunctionOverrides;
   /** Maximum number of cached fingerprints. Defaults to 10,000. */
@@ -30,7 +30,7 @@ export interface SqlClassifierOptions {
 
 const DEFAULT_MAX_ENTRIES = 10_000;
 
-/** Statements classified with these reasons have no fingerprint and cannot be reclassified. */
+/** The reasons given to statements that were never parsed: the text is too long, or the client's settings make its string literals ambiguous (`read-otherwise`). Such statements have no fingerprint and cannot be reclassified. */
 const UNPARSED_REASONS: ReadonlySet<ClassificationReasonCode> = new Set<ClassificationReasonCode>([
   'too-long',
   'read-otherwise',
@@ -153,7 +153,7 @@ export class SqlClassifier {
     try {
       return buildParsedQuery(this.#parser.parse(quotePrimaryKeywordInSetRoute(sql)), hints, this.#context);
     } catch {
-      // The statement goes to the primary, which reports the syntax error better than the router could.
+      // The statement goes to the primary, so that the client gets PostgreSQL's own syntax error.
       return buildFallbackClassification('unparsable', hints);
     }
   }

@@ -1,6 +1,4 @@
-// Classifies the parse tree of one statement: whether the statement reads or writes, whether and why it needs the
-// primary, and how it changes the session. Function calls and relations are resolved against the catalog facts (the
-// router's summary of the database's system catalog).
+// Classifies the parse tree of one statement: whether the statement reads or writes, whether and why it needs the primary, and how it changes the session. Function calls and relations are looked up in the router's cached summary of the database's system catalog.
 
 import { getBuiltinCategory } from '../builtins/functions.ts';
 import { isServerSpecificSetting } from '../builtins/server-settings.ts';
@@ -39,6 +37,7 @@ import { type ResolvedReferences, resolveReferences } from './resolve-references
 /** One statement with all the results of its classification. */
 export interface ClassifiedStatement {
   readonly statement: Statement;
+  /** The changes and uses of session state that are visible in the statement's text. */
   readonly effects: readonly SessionEffect[];
   readonly functions: readonly FunctionCall[];
   readonly unknownFunctions: readonly FunctionCall[];
@@ -57,7 +56,7 @@ export interface ClassifiedStatement {
   readonly isMultiplexable: boolean;
 }
 
-/** The catalog facts and configured overrides that give meaning to the names in a statement. */
+/** What the classifier knows about the functions and relations that a statement names: the cached summary of the system catalog (`facts`), and the configured routing of individual functions (`overrides`). */
 export interface ClassificationContext {
   readonly facts: CatalogFacts;
   readonly overrides: FunctionOverrides;
@@ -108,8 +107,7 @@ function classifyUtility(type: string, fields: ParseNode, context: Classificatio
   const classified = toClassifiedStatement(classifyUtilityByNodeType(type, fields));
   if (type === 'PrepareStmt')
     return { ...classified, effects: [...classified.effects, ...getPrepareStatementEffects(fields, context)] };
-  // Both statements evaluate expressions, which may call functions. ALTER TABLE evaluates a new default for the
-  // existing rows, and EXECUTE evaluates its arguments.
+  // ALTER TABLE and EXECUTE both evaluate expressions, which may call functions. ALTER TABLE evaluates a new default for the existing rows, and EXECUTE evaluates its arguments.
   if (type === 'AlterTableStmt' || type === 'ExecuteStmt') {
     const { effects, functions, sideEffects } = classifyCalls(collectReferences(fields).calls, context);
     return {
@@ -284,6 +282,7 @@ function classifyWrite(
 }
 
 interface ClassifiedCalls {
+  /** Why the calls need the primary, or null if they can run on a replica. */
   readonly reason: ClassificationReason | null;
   readonly effects: SessionEffect[];
   readonly functions: readonly FunctionCall[];
@@ -293,11 +292,7 @@ interface ClassifiedCalls {
   readonly isMultiplexable: boolean;
 }
 
-/**
- * Classifies a statement's function calls. If one call definitely needs the primary and another call is to an unknown
- * function, the reason of the former is reported. Unlike `function-unknown`, that reason would still apply after a
- * catalog reload.
- */
+/** Classifies a statement's function calls. A call that is known to need the primary takes precedence over a call to an unknown function as the reported reason, because a catalog reload can resolve only the unknown function. */
 function classifyCalls(calls: readonly FunctionCallSite[], context: ClassificationContext): ClassifiedCalls {
   const effects: SessionEffect[] = [];
   const functions = new Map<string, FunctionCall>();

@@ -27,10 +27,7 @@ export interface FunctionCallSite extends FunctionCall {
 
 /** Everything that a statement refers to, including in its subqueries and WITH queries. */
 export interface StatementReferences {
-  /**
-   * The reason for a construct that needs the primary whatever functions are called (SELECT INTO, a writing WITH query
-   * or a row lock), or null if there is none. `WRITE_REASON_PRIORITY` decides among several.
-   */
+  /** Why the statement needs the primary regardless of the functions it calls: SELECT INTO, a writing WITH query or a row lock. Null if none applies. If several apply, `WRITE_REASON_PRIORITY` picks one. */
   writeReason: ClassificationReason | null;
   /** Set if the statement reads a relation or system column that is specific to the server or the session. */
   nonReplicatedReason: ClassificationReason | null;
@@ -44,12 +41,9 @@ export interface StatementReferences {
   readonly cteNames: Set<string>;
   readonly operators: Set<string>;
   readonly types: Set<string>;
-  /** The names used as `row.name`: a column, or a function called with field notation. */
+  /** The `name` of each `row.name` reference. It is either a column or a function called with field notation. */
   readonly fieldNames: Set<string>;
-  /**
-   * The names used as `(value).name`: a field of a composite value, or a function called with field notation. Unlike in
-   * `row.name`, the value can have any type.
-   */
+  /** The `name` of each `(value).name` reference. It is either a field of a composite value or a function called with field notation. Unlike `row` in `row.name`, the value can have any type. */
   readonly indirectionNames: Set<string>;
   /**
    * The aliases of functions in FROM. Such an alias can stand for a value of any type, so `alias.name` is treated like
@@ -106,7 +100,7 @@ export function collectReferences(root: unknown): StatementReferences {
       for (let i = children.length - 1; i >= 0; i--) stack.push(children[i]);
     }
   }
-  // A function in FROM without an alias is referenced by its own name.
+  // The empty alias stands for a function in FROM that has no alias. Such a function is referenced by its own name, so treat the name of every called function as an alias.
   if (references.functionAliases.has('')) for (const { name } of references.calls) references.functionAliases.add(name);
   for (const [qualifier, name] of references.qualifiedColumns)
     if (references.functionAliases.has(qualifier)) recordIndirection(references, name);
@@ -208,6 +202,7 @@ function recordColumn(references: StatementReferences, column: ParseNode): void 
   references.qualifiedColumns.push([getStringNodeValue(qualifier), name]);
 }
 
+/** Records a `(value).name` reference. If `name` is a built-in function that cannot run on a connection shared between clients, also records a call to that function. */
 function recordIndirection(references: StatementReferences, name: string): void {
   references.indirectionNames.add(name);
   if ((getBuiltinCategory(name) ?? 'multiplexable') !== 'multiplexable')

@@ -22,7 +22,7 @@ export interface ResolvedReferences {
   readonly dependsOnTime: boolean;
 }
 
-/** Looks up everything that a statement refers to, except its explicit function calls, in the catalog facts. */
+/** Returns the combined effects of everything that a statement refers to, except its explicit function calls. A relation that is missing from the catalog summary (`facts`) makes the statement need the primary. */
 export function resolveReferences(references: StatementReferences, facts: CatalogFacts): ResolvedReferences {
   const unknownRelations: string[] = [];
   let mayWriteReason: ClassificationReason | null = null;
@@ -68,10 +68,7 @@ export function resolveReferences(references: StatementReferences, facts: Catalo
   return { reason: mayWriteReason ?? primaryOnlyReason, unknownRelations, sideEffects, dependsOnTime };
 }
 
-/**
- * Returns the session side effects that writing to these relations may have through triggers, defaults and check
- * constraints.
- */
+/** Returns the session side effects that writing to these relations may have through triggers, defaults and check constraints. An unknown relation is assumed to change session state. */
 export function getWriteSideEffects(relations: readonly RelationName[], facts: CatalogFacts): SideEffectLevel {
   let sideEffects: SideEffectLevel = 'nothing';
   for (const { schema, name } of relations) {

@@ -13,8 +13,9 @@ export interface StatementRunStats {
    * in a way that the parse tree does not show.
    */
   failedAsReadOnly: boolean;
-  /** This field and `meanResponseBytes` are moving averages over past runs. Both are 0 before the first run. */
+  /** Moving average of the duration of past runs, or 0 before the first run. */
   meanDurationMs: number;
+  /** Moving average of the response size of past runs, or 0 before the first run. */
   meanResponseBytes: number;
   runCount: number;
 }
@@ -25,7 +26,7 @@ export interface CachedStatement {
   readonly hash: number;
   /** The classification. Its destination is changed to the primary when `runStats.failedAsReadOnly` is set. */
   parsed: ParsedQuery;
-  /** The classifier's generation (a counter of catalog changes) when `parsed` was computed. */
+  /** The value that the classifier's counter of catalog changes had when `parsed` was computed. */
   catalogGeneration: number;
   readonly runStats: StatementRunStats;
 }

@@ -479,7 +479,7 @@ export class Fingerprinter extends ListFoldingBuffer {
     this.#expectsSettingCallParen = false;
   }
 
-  /** Writes a space between words, literals and operators, but not after punctuation. */
+  /** Writes a space before the next token, unless that token is the first or follows punctuation. */
   #writeSeparator(): void {
     if (this.#previousTokenKind === AFTER_NON_PUNCTUATION) this.push(SPACE);
   }

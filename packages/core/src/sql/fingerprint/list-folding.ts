@@ -32,10 +32,7 @@ export class ListFoldingBuffer extends FingerprintBuffer {
    */
   #lastConstantRowEnd = -1;
 
-  /**
-   * Writes `(`. `mayBeRow` is true if the list that starts here may be treated as a VALUES row, and removed if it
-   * repeats a row of constants.
-   */
+  /** Writes `(`. `mayBeRow` is true if the list that starts here may be treated as a VALUES row. Such a row is removed if both it and the previous row hold only constants. */
   protected openList(mayBeRow: boolean): void {
     const followsConstantRow =
       this.#lastConstantRowEnd >= 0 &&

@@ -76,7 +76,7 @@ export function parseBooleanSetting(value: string): boolean | null {
   return null;
 }
 
-/** Mirrors map_old_guc_names in guc.c. */
+/** Maps obsolete setting names to their current names. Mirrors map_old_guc_names in guc.c. */
 const RENAMED_SETTINGS: ReadonlyMap<string, string> = new Map([
   ['sort_mem', 'work_mem'],
   ['vacuum_mem', 'maintenance_work_mem'],
@@ -130,6 +130,7 @@ function getSetEffect(kind: string, name: string, scope: SettingScope, statement
   }
 }
 
+/** Returns the effect of SET TRANSACTION, SET TRANSACTION SNAPSHOT or SET SESSION CHARACTERISTICS, which the parser all reports as VAR_SET_MULTI. */
 function getMultiSetEffect(name: string, args: readonly unknown[]): SessionEffect {
   if (name === 'transaction snapshot') return { kind: 'import-snapshot' };
   const modes = parseTransactionModes(args);

@@ -12,6 +12,6 @@ export type SideEffectLevel = 'nothing' | 'transaction' | 'state' | 'unknown';
 
 const SEVERITY: Readonly<Record<SideEffectLevel, number>> = { nothing: 0, transaction: 1, state: 2, unknown: 3 };
 
-/** Returns the more severe of two side effects. */
+/** Returns the more severe of two side effect levels. */
 export const maxSideEffectLevel = (a: SideEffectLevel, b: SideEffectLevel): SideEffectLevel =>
   SEVERITY[a] >= SEVERITY[b] ? a : b;

@@ -1,5 +1,4 @@
-// Finds where SQL tokens end, following PostgreSQL's scanner (scan.l). The functions return the offset after the token,
-// or `end + 1` if the token is unterminated.
+// Finds where SQL tokens end, following PostgreSQL's scanner (scan.l). The functions return the offset after the token. For an unterminated string, quoted identifier or block comment, they return `end + 1`.
 
 import {
   BYTE_CLASS_DIGIT,

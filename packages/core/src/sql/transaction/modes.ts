@@ -107,7 +107,7 @@ export function canRunTransactionOnReplica(
   return (modes.readOnly ?? defaults.readOnly) === true && (modes.isolation ?? defaults.isolation) !== 'serializable';
 }
 
-/** Returns the default transaction modes from a session's settings. */
+/** Returns the default transaction modes from a session's settings, as far as they affect routing: `isolation` is null unless it is SERIALIZABLE, and `deferrable` is always null. */
 export function getDefaultTransactionModes(settings: ReadonlyMap<string, string>): TransactionModes {
   const readOnly = settings.get('default_transaction_read_only');
   return {

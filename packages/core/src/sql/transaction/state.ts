@@ -7,7 +7,7 @@ import type { QueryDestination, Statement } from '../statement/parsed-query.ts';
 /** The transaction status of a ReadyForQuery message: idle, in a transaction, or in a failed transaction. */
 export type ReadyForQueryStatus = 'I' | 'T' | 'E';
 
-/** Statements that run together, with their combined destination. */
+/** Statements that run together. `destination` is the kind of server that the group as a whole needs. */
 export interface StatementGroup {
   readonly statements: readonly Statement[];
   readonly destination: QueryDestination;

@@ -13,11 +13,9 @@ export interface ActionContext {
   readonly member: MemberId;
   readonly server: PostgresServer;
   readonly binaries: InstalledBinaries;
+  /** The commands that fetch backups and WAL from an external backup repository (pgBackRest, Barman or WAL-G). */
   readonly repository: Settings['repository'];
-  /**
-   * Stores the member's promise in an election: a term (election number) such that the member accepts no WAL from a
-   * primary of any lower term.
-   */
+  /** Stores the highest term (election number) in which the member has voted. The member accepts no WAL from the primary of a lower term. */
   readonly termPromiseFile: PromisedTermFile;
   readonly localState: LocalAgentStateTracker;
   readonly monitor: ServerMonitor;

@@ -25,7 +25,9 @@ import { assertServerOutlivesAgent } from './release-check.ts';
 import { replaceDataWithClone, resyncFromSourceCluster, rewindOrClone } from './repair.ts';
 import { parseSynchronousStandbyNames } from './synchronous-names.ts';
 
+/** Timeout for short calls to a server, such as changing a setting or creating a slot. */
 const SETTINGS_TIMEOUT_MS = 3000;
+/** Timeout for handing the server back to the operator (`understudy release`). */
 const RELEASE_TIMEOUT_MS = 30_000;
 const PROMOTE_TIMEOUT_MS = 10_000;
 const CHECKPOINT_TIMEOUT_MS = 300_000;
@@ -141,7 +143,7 @@ export class ActionExecutor {
     }
     this.#lastActionEndedAtMs = now();
     try {
-      // No other decision may be made until the result of the action has been observed.
+      // Observe the server before this action counts as finished, so that the next decision is based on the action's result.
       await this.#context.monitor.observeAfterChange();
     } catch (error) {
       this.#recordFailure(action, error);
@@ -350,11 +352,9 @@ export class ActionExecutor {
   /**
    * Promotes the server.
    *
-   * The server has run with an unsatisfiable `synchronous_standby_names` since it started. The real value is set during
-   * the promotion, and each PostgreSQL process reloads it at its own pace. Until a process has done so, it cannot
-   * acknowledge a commit.
+   * Before the promotion, `synchronous_standby_names` has a value that no standby can satisfy. The real value is set during the promotion, and each PostgreSQL process loads it at its own pace. A process cannot acknowledge a commit until it has loaded the real value.
    *
-   * If the promotion times out, it could still take effect at any later time, so the server is killed.
+   * If the promotion fails or times out, the server is killed, because the promotion could still take effect at any later time.
    */
   async #promote({ term, timeline, synchronousNames }: Extract<AgentAction, { kind: 'promote' }>): Promise<void> {
     const { server, promotionMarker, localState } = this.#context;
@@ -362,7 +362,7 @@ export class ActionExecutor {
     if (currentNames.kind !== 'blocked') await server.setSynchronousNames({ kind: 'blocked' }, SETTINGS_TIMEOUT_MS);
     promotionMarker.write(term);
     const promoted = server.promote(timeline, PROMOTE_TIMEOUT_MS);
-    // Advance the sequences in the background.
+    // In the background, advance the sequences past the values that the old primary may have handed out.
     server
       .advanceSequences(promoted, PROMOTE_TIMEOUT_MS)
       .catch((error: Error) =>

@@ -36,10 +36,7 @@ type CloneAction = Extract<AgentAction, { kind: 'clone' }>;
 type CloneUpstream = Pick<CloneAction, 'from' | 'host' | 'port'>;
 type RejoinAction = Extract<AgentAction, { kind: 'rejoin' }>;
 
-/**
- * Replaces the member's data with a clone of the primary. Diverged WAL is saved first (G7), and the old data is kept
- * until the clone is complete.
- */
+/** Replaces the member's data with a clone of the member `action.from`, or with a restored backup if the repository has a usable one. Diverged WAL is saved first (guarantee G7), and the old data is kept until the clone is complete. */
 export async function replaceDataWithClone(
   context: ActionContext,
   action: CloneAction,
@@ -58,11 +55,7 @@ export async function replaceDataWithClone(
   await runClone(context, action, signal, onProgress);
 }
 
-/**
- * Rewinds this member to the source cluster (the external cluster that a standby cluster replicates), or clones the
- * source cluster. Diverged WAL is saved first, and the old data is kept until the clone is complete. The agent has just
- * observed the source cluster, whose data is authoritative.
- */
+/** Rewinds or clones this member so that it can stream from the source cluster (the external cluster that a standby cluster replicates). Diverged WAL is saved first, and the old data is kept until the clone is complete. Replacing the data is safe, because the agent has just observed the source cluster, whose data is authoritative. */
 export async function resyncFromSourceCluster(
   context: ActionContext,
   { host, port, source, slot, forkLsn }: Extract<AgentAction, { kind: 'copy-source' }>,
@@ -179,7 +172,7 @@ export async function rewindOrClone(
   if (server.pid !== null) await server.stop(STOP_TIMEOUT_MS);
   await saveDivergedWal(context, action, action.walEndLsn);
   if (await tryRewind(context, upstream, memberSlotName(context.member), signal)) return;
-  // An interrupted rewind has already moved the data directory aside.
+  // The data directory may already have been moved aside by an interrupted rewind. This call then does nothing.
   await moveDataDirectoryAside(context);
   await runClone(context, upstream, signal, onProgress);
 }

@@ -34,7 +34,7 @@ export class CorruptionCheck {
     this.#passDueAtMs = now() + FIRST_PASS_DELAY_MS;
   }
 
-  /** Returns a description of the corruption, or null if none is known. Returns undefined if no step was due. */
+  /** Runs the next step of the check if it is due. Returns a description of the corruption, null if no corruption is known, or undefined if no step was due. */
   runIfDue(role: 'primary' | 'replica'): Promise<string | null | undefined> {
     return this.#scanTask.runIfDue(async () => {
       if (this.#scan.isPassComplete && this.#now() >= this.#passDueAtMs) {

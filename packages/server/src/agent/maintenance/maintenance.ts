@@ -33,7 +33,7 @@ const NEW_PRIMARY_GRACE_MS = 1000;
 interface MaintenanceDependencies {
   readonly server: PostgresServer;
   readonly now: () => number;
-  /** Clock for tasks that can be postponed while the cluster is idle. */
+  /** The clock that schedules those tasks that can be postponed while the cluster is idle. */
   readonly maintenanceClock: () => number;
   readonly emit: (kind: EventKind, message: string, inputs?: UnsavedEvent['inputs']) => void;
   readonly log: (line: string) => void;
@@ -108,15 +108,12 @@ export class ServerMaintenance {
     this.#reconciler.markDue();
   }
 
-  /** Must be called before a clean shutdown of the server. */
+  /** Restores the managed objects one last time, if this member accepts writes. Must be called before a clean shutdown of the server. */
   async runBeforeShutdown(): Promise<void> {
     if (this.#acceptsWrites) await this.#reconciler.runBeforeShutdown();
   }
 
-  /**
-   * Must be called in every iteration of the agent's loop. All work runs in the background. `acceptsWrites` is true if
-   * this member is the primary and can acknowledge writes.
-   */
+  /** Starts, in the background, the repairs and checks that are due. Must be called in every iteration of the agent's loop. `acceptsWrites` is true if this member is the primary and can acknowledge writes. */
   runIfDue(view: AgentView, report: MemberReport, acceptsWrites: boolean): void {
     this.#acceptsWrites = acceptsWrites;
     const isElectedPrimary =

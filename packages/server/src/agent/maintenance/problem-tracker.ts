@@ -3,7 +3,7 @@
 import type { EventKind, ServerProblem, UnsavedEvent } from '@understudy/core/cluster';
 import { ALARMS, type ServerProblemAlarmCode } from '@understudy/core/failover';
 
-/** Problems that may clear up by themselves, or are repaired quickly, are reported only after this time. */
+/** A problem in `TRANSIENT_CODES` is reported only after it has lasted this long, because it may clear up by itself or be repaired quickly. */
 const GRACE_PERIOD_MS = 5000;
 const TRANSIENT_CODES: ReadonlySet<ServerProblemAlarmCode> = new Set(['login-refused', 'own-objects-lost']);
 

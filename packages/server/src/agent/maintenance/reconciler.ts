@@ -62,8 +62,7 @@ export class ManagedObjectReconciler {
       }
       return null;
     } catch (error) {
-      // A lock on a catalog is temporary, and an unreachable server is reported elsewhere, so neither counts as a
-      // problem here.
+      // Report only failed queries and rejected logins. A lock timeout on a catalog is temporary, and an unreachable server is reported elsewhere, so those runs are inconclusive.
       if (error instanceof PostgresError && (error.code === 'query-failed' || error.code === 'authentication-failed')) {
         if (/lock timeout/.test(error.message)) return undefined;
         return error.message;

@@ -1,5 +1,4 @@
-// Measures how long a server has been hung. Time without a response is weighted by its likely cause: it counts less for
-// an overloaded server, and more for a server that was stopped by a signal.
+// Measures how long a server has been hung. Time without a response is weighted by its likely cause. The time counts less if the server is overloaded or waiting for a lock, and more if the server was stopped by a signal.
 
 import { cpuWaitBetweenMs, type ServerProcessStats } from '../../postgres/index.ts';
 

@@ -55,7 +55,7 @@ export class PeerReachabilityProbe {
     }
   }
 
-  /** Returns the probe results so far, or null while no member is being probed. */
+  /** Returns the probe results so far, or null while no member is being probed. `silentMs` is the time since the last message from the primary, and is included in the result. */
   reachability(silentMs: number): PeerReachability | null {
     return this.#timer ? summarizeReachability(Math.round(silentMs), this.#historyByMember) : null;
   }

@@ -4,9 +4,9 @@ import type { MemberReport } from '@understudy/core/cluster';
 import type { PendingRestartSettings, PostgresServer } from '../../postgres/index.ts';
 import type { InstalledBinaries } from '../state/installed-binaries.ts';
 
-/** Settings change rarely, and reading them costs more than a normal observation. */
+/** Interval between checks of the settings. It is long because settings change rarely, and reading them costs more than a normal observation. */
 const INTERVAL_MS = 5000;
-/** Checking the binaries only takes one `stat` call. */
+/** Interval between checks of the binaries. It can be short because a check takes only one `stat` call. */
 const BINARIES_INTERVAL_MS = 1000;
 const QUERY_TIMEOUT_MS = 2000;
 
@@ -30,7 +30,7 @@ export class PendingRestartMonitor {
   #binariesDueAtMs = Number.NEGATIVE_INFINITY;
   #isChecking = false;
 
-  /** @param maintenanceClock Clock that schedules the check of the settings. */
+  /** @param maintenanceClock The clock that schedules the check of the settings. Unlike `now`, it runs slowly while the cluster is idle. */
   constructor(server: PostgresServer, binaries: InstalledBinaries, now: () => number, maintenanceClock: () => number) {
     this.#maintenanceClock = maintenanceClock;
     this.#server = server;
@@ -43,7 +43,7 @@ export class PendingRestartMonitor {
     return { installedVersion: this.#binaries.version, ...this.#pendingSettings };
   }
 
-  /** Discards the result. Call this when the settings change or the postmaster starts or exits. */
+  /** Discards the last result of the settings check, and makes the next one due. Call this when the settings change or the postmaster starts or exits. */
   reset(): void {
     this.#pendingSettings = null;
     this.#settingsCheckedAtMs = Number.NEGATIVE_INFINITY;

@@ -24,10 +24,7 @@ export class WalReceiverMessageAgeTracker {
   #receivedAtMs = 0;
   #observedAtMs = Number.NEGATIVE_INFINITY;
 
-  /**
-   * Must be called for every observation, with null if there is no walreceiver. Returns the age in milliseconds, or
-   * infinity if there is no message.
-   */
+  /** Records an observation, and returns the age of the last message in milliseconds, or infinity if there is no message. Call this for every observation of the server, and pass null if there is no walreceiver. */
   update(message: WalReceiverLastMessage | null, nowMs: number): number {
     const sinceLastObservationMs = nowMs - this.#observedAtMs;
     this.#observedAtMs = nowMs;

@@ -18,7 +18,7 @@ import { WalReceiverMessageAgeTracker } from './receiver-message-clock.ts';
 
 /** How often the disk is probed. Each probe is a write and an fsync. */
 const DISK_INTERVAL_MS = 1000;
-/** The disk is still probed in idle mode, because other programs can fill it. */
+/** How often the disk is probed in idle mode. Probing continues in that mode because other programs can fill the disk. */
 const IDLE_DISK_INTERVAL_MS = 3000;
 /**
  * A server is reported as unresponsive after this long without a response. Shorter delays are normal on a busy machine,
@@ -45,7 +45,7 @@ const HEALTHY_PING_INTERVAL_MS = 10_000;
 /** Interval and timeout of pings while the server does not respond to observations. */
 const UNRESPONSIVE_PING_INTERVAL_MS = 500;
 const PING_TIMEOUT_MS = 1500;
-/** Error codes for errors that the server itself sent, which prove that the server is alive. */
+/** Codes of errors that the server itself sent. Such an error proves that the server is alive. */
 const SERVER_ALIVE_ERRORS: ReadonlySet<string> = new Set(['authentication-failed', 'query-failed']);
 
 /**
@@ -135,7 +135,7 @@ export class ServerMonitor {
     return this.#respondedAtMs === null;
   }
 
-  /** True if the last observation and the last disk probe both succeeded. */
+  /** True if the last observation and the last disk probe both succeeded, and the postmaster is not stopped by a signal. */
   get isHealthy(): boolean {
     return (
       this.#failedObservations === 0 && this.#loginError === null && this.#diskProblem === null && !this.#isSuspended
@@ -147,7 +147,7 @@ export class ServerMonitor {
     return this.#isSuspended;
   }
 
-  /** How long the disk has been full, whether or not the server runs. Null if the disk has free space. */
+  /** How long the disk has been full, whether or not the server runs. Null unless the last disk probe found the disk full. */
   get diskFullForMs(): number | null {
     return this.#diskProblem?.report.kind === 'full' ? Math.round(this.#now() - this.#diskProblem.sinceMs) : null;
   }

@@ -50,10 +50,7 @@ const SHUTDOWN_CHECK_INTERVAL_MS = 1000;
 /** After a promotion, the agent tries for this long to drop this cluster's slots on the former source. */
 const SLOT_CLEANUP_TIMEOUT_MS = 86_400_000;
 
-/**
- * The result of checking whether the local WAL ends with a shutdown checkpoint. `lsn` is where the WAL ended at the
- * time of the check.
- */
+/** The result of checking whether the local WAL ends with a shutdown checkpoint. `lsn` is where the WAL ended at the time of the check. `lsn` and `isShutdownRecord` are null while a check is running, and after an inconclusive one. */
 interface ShutdownCheck {
   readonly isShutdownRecord: boolean | null;
   readonly lsn: Lsn | null;
@@ -87,10 +84,7 @@ export class SourceClusterMonitor {
   readonly #timelineHistories = new Map<string, Map<number, TimelineHistory>>();
   #source: SourceConnectionSpec | null = null;
   #slotName = '';
-  /**
-   * The source from which this cluster streamed before its promotion. `hosts` lists the servers that may still have
-   * this cluster's slot.
-   */
+  /** The source from which this cluster streamed before its promotion. `hosts` lists the servers that may still have this cluster's slot. `atMs` is when this monitor noticed the promotion, and `triedAtMs` is when it last tried to drop the slots. */
   #formerSource: {
     readonly source: SourceConnectionSpec;
     readonly hosts: readonly SourceServerAddress[];
@@ -143,12 +137,12 @@ export class SourceClusterMonitor {
       ageMs: this.#observedAtMs === null ? null : Math.round(now - this.#observedAtMs),
       newest: newest && { timeline: newest.timeline, lsn: newest.lsn, ageMs: Math.round(now - newest.atMs) },
       primarySeenMs: this.#primarySeenAtMs === null ? null : Math.round(now - this.#primarySeenAtMs),
-      // The result of the check is valid only if the local WAL has not grown since.
+      // The result of the shutdown checkpoint check is valid only if the local WAL has not grown since that check.
       endsWithShutdown: lsn !== null && lsn === durableLsn(server) ? isShutdownRecord : null,
     };
   }
 
-  /** Must be called in every iteration of the agent's loop. Starts an observation if one is due. */
+  /** Must be called in every iteration of the agent's loop. In a standby cluster, starts an observation of the source if one is due. After a promotion, drops this cluster's slots on the former source instead. */
   runIfDue(state: ClusterState, report: ServerReport): void {
     if (!state.standby) {
       if (this.#source !== null) this.#stopMonitoringSource(this.#source);
@@ -194,9 +188,7 @@ export class SourceClusterMonitor {
     const systemId = successes[0]?.systemId ?? null;
     this.#observation = {
       systemId,
-      // Keep only the servers that have the same system identifier as the first server that responded. The filter
-      // matters only until this cluster has its own system identifier. After that, every source server is checked
-      // against it.
+      // Keep only the servers that have the same system identifier as the first listed server that responded. The filter matters only until this cluster has its own system identifier. After that, every source server is checked against this cluster's identifier.
       servers: successes.filter(success => success.systemId === systemId).map(({ server }) => server),
       faults: outcomes.flatMap(outcome => (outcome.kind === 'fault' ? [outcome.fault] : [])),
     };
@@ -287,7 +279,7 @@ export class SourceClusterMonitor {
       return;
     this.#shutdownCheck = { isShutdownRecord: null, lsn: null, checkedAtMs: this.#now(), isRunning: true };
     const recordResult = (isShutdownRecord: boolean | null): void => {
-      // An inconclusive check is repeated.
+      // After an inconclusive check, `lsn` stays null, so that the check is repeated.
       this.#shutdownCheck = {
         ...this.#shutdownCheck,
         isShutdownRecord,
@@ -319,7 +311,7 @@ export class SourceClusterMonitor {
     );
   }
 
-  /** Resets the state when the cluster is no longer a standby. */
+  /** Discards the observations when the cluster is no longer a standby, and remembers the source so that its slots can be dropped. */
   #stopMonitoringSource(source: SourceConnectionSpec): void {
     this.#formerSource = { source, hosts: source.hosts, atMs: this.#now(), triedAtMs: Number.NEGATIVE_INFINITY };
     this.#source = null;

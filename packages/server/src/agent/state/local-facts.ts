@@ -28,7 +28,7 @@ import type { ServerObservation } from '../../postgres/index.ts';
 /** The repair state with no recorded failures. A member returns to this state once it streams or is the primary. */
 const NO_REPAIR_FAILURES: LocalAgentState['repair'] = { attempts: 0, lastAttemptAtMs: 0, failureCause: 'unknown' };
 
-/** If the primary has not reported itself as the active primary for this long, it is considered to have been down. */
+/** The primary is assumed to have been down if this much time passes without a report that shows it as the active primary. */
 const PRIMARY_DOWN_AFTER_MS = 2000;
 
 type Slot = ServerObservation['slots'][number];
@@ -173,7 +173,7 @@ export class LocalAgentStateTracker {
     }
   }
 
-  /** Discards the facts about the previous postmaster. Call this whenever the local postmaster starts or exits. */
+  /** Discards what was recorded about the previous postmaster: its confirmation as primary, `xidBoundary`, its `synchronous_standby_names` and its slots. Call this whenever the local postmaster starts or exits. */
   resetPostmasterState(): void {
     this.#primaryConfirmation = null;
     this.xidBoundary = null;
@@ -200,10 +200,7 @@ export class LocalAgentStateTracker {
    */
   restart: PrimaryRestart | null = null;
 
-  /**
-   * The lowest transaction ID for which this server had received no commit when it was promoted. Routers use it to
-   * determine whether transactions of the previous primary committed. See `MemberReport.xidBoundary`.
-   */
+  /** A transaction ID above that of every commit that this server had received when it was promoted. Routers use this ID to determine whether transactions of the previous primary committed. See `MemberReport.xidBoundary`. */
   xidBoundary: string | null = null;
 
   /** Returns the time since the last message from the current term's primary. */
@@ -211,11 +208,12 @@ export class LocalAgentStateTracker {
     return nowMs - Math.max(this.#primaryMessageAtMs, this.#ruleSeenAtMs);
   }
 
-  /** Records that the store has confirmed a report that was sent at `sentAtMs`. */
+  /** Renews the lease. Call this when the store has confirmed one of this member's reports. The lease counts from `sentAtMs`, when that report was sent. */
   recordLeaseRenewal(sentAtMs: number): void {
     this.#leaseSentAtMs = Math.max(this.#leaseSentAtMs, sentAtMs);
   }
 
+  /** Records the LSN that the synchronous standbys must flush before routers may use this primary in `term`. */
   recordConfirmationBarrier(term: number, barrierLsn: bigint, recordedAtWallMs: number): void {
     this.#primaryConfirmation = { term, barrierLsn, confirmed: false, recordedAtWallMs };
   }

@@ -61,10 +61,7 @@ export class FailoverMetrics {
   }
 }
 
-/**
- * Returns the duration of each phase of a change of primary, in milliseconds, or null for a phase that has not
- * completed or was not measured. `establish` is the time from the promotion until the new primary accepts writes.
- */
+/** Returns the duration of each phase of a change of primary, in milliseconds, or null for a phase that has not completed or was not measured. `detect` ends when the new term is proposed, `elect` when the winner is chosen, `promote` when the winner has been promoted, and `establish` when it accepts writes. */
 export function computePhaseDurations(record: TermRecord): Readonly<Record<FailoverPhase, number | null>> {
   const { detectMs, raisedAtMs, electedAtMs, promotedAtMs, establishedAtMs } = record;
   return {

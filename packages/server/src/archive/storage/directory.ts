@@ -111,7 +111,7 @@ function nullIfMissing(error: unknown): null {
   throw error;
 }
 
-/** Fallback for file systems without hard links, such as exFAT and some network shares. */
+/** Handles a failed `link`. If the file system has no hard links (exFAT and some network shares), reserves `path` with an exclusive `open` and renames the temporary file to `path`. Rethrows any other error. */
 async function renameExclusively(error: unknown, tempPath: string, path: string): Promise<void> {
   if (!['EPERM', 'ENOTSUP', 'EOPNOTSUPP', 'ENOSYS'].includes(errnoOf(error) ?? '')) throw error;
   await (await open(path, 'wx', 0o600)).close();

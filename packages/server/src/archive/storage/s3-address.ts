@@ -8,7 +8,7 @@ import { ArchiveError } from './storage.ts';
  */
 export interface S3Address {
   readonly bucket: string;
-  /** Empty, or ending with a slash. */
+  /** The prefix of all object keys. It is either empty or ends with a slash. */
   readonly prefix: string;
   /** Endpoint of an S3-compatible service. If null, the AWS environment variables and configuration files apply. */
   readonly endpoint: string | null;

@@ -2,7 +2,7 @@
 
 import { ArchiveError, type ArchiveStorage } from './storage.ts';
 
-/** Long enough for 16 MB over a slow link. */
+/** The timeout is long enough to transfer 16 MB over a slow link. */
 const DEFAULT_TIMEOUT_MS = 120_000;
 
 /**

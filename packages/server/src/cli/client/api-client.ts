@@ -142,7 +142,7 @@ function isCertificateError(error: unknown): boolean {
   return CERTIFICATE_ERROR.test((cause as NodeJS.ErrnoException).code ?? '');
 }
 
-/** fetch only reports "fetch failed"; the real reason is in the error's `cause`. */
+/** Returns the reason why a fetch failed. The error's own message is only "fetch failed", so the reason is taken from its `cause`. */
 function describeFetchError(error: unknown): string {
   if (error instanceof Error && error.name === 'TimeoutError') return 'no answer in time';
   const cause = error instanceof Error && error.cause instanceof Error ? error.cause : error;

@@ -16,7 +16,7 @@ export interface ConnectionInfo {
   readonly mode: 'foreground' | 'detached';
 }
 
-/** Prints usage hints to stdout, or the status document if `json` is set. */
+/** Prints the connection instructions to stdout. If `json` is set, prints the status document instead. */
 export function printConnectionInfo(info: ConnectionInfo, context: CommandContext, json: boolean): void {
   const { terminal } = context;
   terminal.out(json ? `${JSON.stringify(info.status, null, 2)}\n` : formatWelcome(info, context));

@@ -132,10 +132,7 @@ export function buildResumeOperation(): CliOperation {
   };
 }
 
-/**
- * `understudy replica add`. For a cascading replica, `follows` is the member from which the new replica streams WAL.
- * Throws `bad-option` for an invalid --delay.
- */
+/** `understudy replica add`: adds a replica. For a cascading replica, `follows` is the member from which the new replica streams WAL. Throws `bad-option` for an invalid --delay. */
 export function buildAddReplicaOperation({
   delay,
   follows,

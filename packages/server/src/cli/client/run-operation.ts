@@ -20,7 +20,7 @@ export interface CliOperation {
   readonly timeoutMs?: number;
   /** The question that an interactive user must confirm first; null for a harmless operation. */
   readonly confirmationPrompt: string | null;
-  /** The query parameters of GET /plan, for --dry-run. */
+  /** The query parameters of GET /plan. The plan is fetched for --dry-run, and for the warnings before a change of primary. */
   readonly planQuery: Readonly<Record<string, string | undefined>>;
 }
 

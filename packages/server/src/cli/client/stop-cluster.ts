@@ -7,12 +7,13 @@ import { clearRestartRequest, requestRestart } from '../../cluster-dir/restart-r
 import { poll } from '../../waiting.ts';
 import { createLocalClient, type LocalCluster } from './target.ts';
 
-/** Generous, because PostgreSQL's shutdown checkpoint writes out all dirty buffers. */
+/** The timeout is long, because PostgreSQL's shutdown checkpoint writes out all dirty buffers. */
 const STOP_TIMEOUT_MS = 60_000;
 const POLL_INTERVAL_MS = 50;
 
 export interface StopOutcome {
   readonly message: string;
+  /** False if nothing was running. */
   readonly stopped: boolean;
 }
 

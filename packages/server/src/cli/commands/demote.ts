@@ -11,10 +11,7 @@ export interface DemoteOptions extends OperationOptions {
   readonly standbyOf?: string;
 }
 
-/**
- * Demotes a running cluster through its API. If the cluster is local and stopped, edits its state file instead, so that
- * the cluster starts as a standby without first accepting any writes.
- */
+/** Demotes a running cluster through its API. If the cluster is local and stopped, the command edits the cluster's state file instead, so that the cluster starts as a standby without first accepting any writes. */
 export async function run(context: CommandContext, options: DemoteOptions): Promise<ExitCode> {
   const { standbyOf } = options;
   if (standbyOf === undefined)

@@ -58,10 +58,7 @@ export async function run(context: CommandContext, options: InitOptions): Promis
   return EXIT_CODES.ok;
 }
 
-/**
- * Parses --from and --at. The archive need not be reachable from this machine. A relative or local time is resolved
- * now, in this machine's time zone.
- */
+/** Parses --from (the archive) and --at (the recovery target). The archive need not be reachable from this machine. A relative or local time is converted to an absolute time now, using this machine's time zone. */
 function parseRestoreOptions({ from, at }: InitOptions, cwd: string): Pick<ClusterLayout, 'restore'> {
   if (from === undefined && at !== undefined)
     throw new UnderstudyError('bad-option', { option: '--at', why: 'needs --from', command: 'init' });

@@ -16,7 +16,7 @@ export interface ImportCutoverOptions extends CommonCliOptions {
   readonly acceptDataLoss?: boolean;
 }
 
-/** Long enough for the source's last writes to arrive and for the replicas to clone all the data. */
+/** How long to wait for a healthy cluster. The time must suffice for the source's last writes to arrive and for the replicas to clone all the data. */
 const HEALTHY_TIMEOUT_MS = 3_600_000;
 const POLL_MS = 100;
 

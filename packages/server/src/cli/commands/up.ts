@@ -84,10 +84,7 @@ function buildSupervisorArgs(options: UpOptions, origin: DataOrigin | null): rea
   return args.map(arg => (arg === at ? absoluteTarget : arg === `--at=${at}` ? `--at=${absoluteTarget}` : arg));
 }
 
-/**
- * Moves the password from the --from URL to PGPASSWORD, because every account on the machine can read the arguments of
- * the long-running supervisor.
- */
+/** Returns the arguments without the password in the --from URL, and puts that password in this process's PGPASSWORD. Every account on the machine can read the arguments of the long-running supervisor. */
 function movePasswordToEnvironment(args: readonly string[], { from }: UpOptions): readonly string[] {
   if (from === undefined || !isServerUrl(from)) return args;
   const { password } = parseServerUrl(from, process.env['PGPASSWORD']);

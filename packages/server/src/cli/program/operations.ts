@@ -105,7 +105,7 @@ export function addOperationCommands(program: Command, define: DefineCommand): v
   );
 }
 
-/** Returns the loader of a command that only sends one request to the cluster's API. */
+/** Returns a function that lazily imports a command which asks the cluster's API to perform one operation. `name` is the function in client/operations.ts that builds the operation. */
 function createOperationLoader(name: keyof typeof import('../client/operations.ts')): CommandLoader<OperationOptions> {
   return async () => {
     const [{ runOperation }, operations] = await Promise.all([

@@ -141,10 +141,7 @@ function createExitError(code: number | null, signal: string | null, logFile: st
   });
 }
 
-/**
- * Cleans up after a failed start: if no cluster was created, removes the log directory. The log is not needed, because
- * the supervisor has reported its error over IPC.
- */
+/** Cleans up after a failed start. If no cluster was created, removes the log directory, and also the cluster's directory if it is then empty. The log is not needed, because the supervisor has reported its error over IPC. */
 function removeUnusedLog(paths: ClusterPaths): void {
   if (existsSync(paths.marker)) return;
   rmSync(paths.log, { recursive: true, force: true });

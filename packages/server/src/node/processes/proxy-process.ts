@@ -34,6 +34,7 @@ export interface ProxyProcessOptions {
   readonly store: Store;
   readonly logDirectory: string;
   readonly onEvent: (event: UnsavedEvent) => void;
+  /** Called when the router has no open transaction left on the primary, with the ID of the operator request that waits for this. */
   readonly onDrained: (intentId: string) => void;
 }
 

@@ -13,10 +13,7 @@ import { type Connection, type Endpoint, type OpenedConnection, openConnection }
  */
 export type ConnectionCacheMode = 'fresh' | 'cached';
 
-/**
- * Occasionally two periodic queries run at the same time. Three or more at once are so rare that the extra ones can
- * open a new connection.
- */
+/** Two idle connections are kept because two periodic queries occasionally run at the same time. A third concurrent query is rare, and can open a new connection. */
 const MAX_IDLE_CONNECTIONS = 2;
 /**
  * If no connection is idle, a caller waits this long for a busy connection to become free. Waiting is usually faster

@@ -36,7 +36,7 @@ export interface Endpoint {
    * directory.
    */
   readonly peerAccount?: Account | null;
-  /** The TLS files for connecting to a server on another machine. Null means no encryption. */
+  /** The TLS settings for a server on another machine: `TlsFilePaths` for a member of this cluster, or `SourceTlsSettings` for a connection that follows a libpq sslmode. Null means no encryption. */
   readonly tls?: TlsFilePaths | SourceTlsSettings | null;
 }
 
@@ -144,7 +144,7 @@ function isMissingSocket({ host }: Endpoint, error: unknown): boolean {
   return host.startsWith('/') && (errno === 'ENOENT' || errno === 'EACCES' || errno === 'ECONNREFUSED');
 }
 
-/** A connection to a server that can be used once or repeatedly. Call `client.connect()` to connect it. */
+/** A connection that can serve several operations, each with its own timeout. It is not connected until `client.connect()` is called. */
 class OpenedConnection implements Connection {
   readonly login: ConnectionLogin;
   readonly client: pg.Client;

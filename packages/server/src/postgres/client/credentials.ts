@@ -21,10 +21,7 @@ export interface Credentials {
    * `understudy_replication`.
    */
   readonly source?: string;
-  /**
-   * The agent role's passwords from the other generations of secrets. Logins try these too, because a replica may not
-   * have replayed a password rotation yet.
-   */
+  /** The agent role's passwords from before or after a rotation of the secrets. Logins try these too, because a replica may not have replayed the rotation yet. */
   readonly otherAgentPasswords?: readonly string[];
   /**
    * The passwords that the agent role had before the superuser's password was last rotated. They are used to detect an
@@ -48,10 +45,7 @@ export const AGENT_DATABASE = 'understudy_agent';
 export interface Login {
   readonly user: string;
   readonly password: string;
-  /**
-   * True if the role is a superuser. Its session can then also disable the libraries that role or database settings
-   * preload.
-   */
+  /** True if the role is a superuser. The session then also overrides superuser-only settings, such as the libraries that are preloaded for a role or database. */
   readonly isSuperuser?: boolean;
 }
 

@@ -16,11 +16,7 @@ import type { ServerSpec } from './spec.ts';
 const BLOCK_COMMENT = 'its own roles; `understudy release` takes these lines out';
 const IDENT_MAP = 'understudy';
 
-/**
- * Returns pg_hba.conf with the rules for Understudy's roles at the top, so that the remaining rules affect only other
- * roles. On an adopted server the rules also cover the superuser role for administrators, because the existing file may
- * not let that role log in through a router. Pure.
- */
+/** Returns the text of pg_hba.conf with the rules for Understudy's roles at the top, so that the remaining rules affect only other roles. On an adopted server (one that Understudy did not create), the rules also cover the administrators' superuser role, because the existing file may not let that role log in through a router. */
 export function withManagedHbaRules(
   hba: string,
   { settings, credentials }: Pick<ServerSpec, 'settings' | 'credentials'>,

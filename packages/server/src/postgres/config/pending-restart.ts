@@ -5,7 +5,9 @@ import type { Connection } from '../client/connection.ts';
 
 /** The settings that a restart of a running server would change. */
 export interface PendingRestartSettings {
+  /** The names of the settings that await a restart. */
   readonly pendingRestart: readonly string[];
+  /** The running and configured values of the hot standby limits, such as max_connections. */
   readonly limits: HotStandbySettingValues;
 }
 

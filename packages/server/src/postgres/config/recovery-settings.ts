@@ -55,10 +55,7 @@ export async function computeRequiredStartupArgs(spec: ServerSpec): Promise<read
   ];
 }
 
-/**
- * The value of max_prepared_transactions during a recovery, when the number of prepared transactions in the WAL is
- * unknown.
- */
+/** A recovery runs with max_prepared_transactions at least this high, because the number of prepared transactions in the WAL is unknown. */
 const RECOVERY_PREPARED_TRANSACTIONS = 1000;
 
 /**
@@ -74,8 +71,7 @@ export async function computeRecoverySettings(
     ...(toServerVersionNum(provider.version) >= MIN_IN_PLACE_TABLESPACES_VERSION
       ? ['allow_in_place_tablespaces=on']
       : []),
-    // By default, recovery starts by calling fsync on every file in the data directory, and even an empty cluster has
-    // about a thousand.
+    // Use syncfs, because by default recovery first calls fsync on every file in the data directory. Even an empty cluster has about a thousand files.
     ...(process.platform === 'linux' ? ['recovery_init_sync_method=syncfs'] : []),
     `max_prepared_transactions=${Math.max(RECOVERY_PREPARED_TRANSACTIONS, requiredStandbySettings?.['max_prepared_transactions'] ?? 0)}`,
   ];
@@ -110,10 +106,7 @@ async function readConfiguredValue({ account, paths, provider }: ServerSpec, nam
 
 const RUNNING_SETTINGS_SQL = `SELECT name, setting FROM pg_catalog.pg_settings WHERE name IN (${HOT_STANDBY_SETTINGS.map(name => `'${name}'`).join(', ')}) ORDER BY name`;
 
-/**
- * Describes each hot standby limit that is lower on this replica than on its primary. PostgreSQL pauses replay when
- * there is such a limit. If replay is paused although the list is empty, a user has paused it.
- */
+/** Describes each hot standby limit that is lower on this replica than on its primary. PostgreSQL pauses replay if any limit is too low. So if replay is paused and the returned list is empty, a user has paused the replay. */
 export async function findSettingsLowerThanOnPrimary(
   connection: Connection,
   dataDirectory: string,

@@ -62,11 +62,7 @@ export async function copySettingsFiles(account: Account | null, from: string, t
 
 const USER_CONF = '# Your own PostgreSQL settings. Understudy never touches this file.\n';
 
-/**
- * Adapts the configuration files in a data directory that was copied from another cluster. Adds the include lines if
- * they are missing. Also replaces pg_hba.conf, because the copied rules may require certificates that this cluster does
- * not have.
- */
+/** Adapts the configuration files in a data directory that was copied from another cluster. If the include lines are missing, adds them and writes a fresh user.conf. Always replaces pg_hba.conf, because the copied rules may require certificates that this cluster does not have. */
 export async function adaptCopiedSettingsFiles(
   account: Account | null,
   dataDirectory: string,
@@ -82,10 +78,7 @@ export async function adaptCopiedSettingsFiles(
   await writeFileAtomically(account, join(dataDirectory, 'pg_hba.conf'), renderHba(replicationAuth));
 }
 
-/**
- * Creates any missing configuration files. They are missing in a clone of an adopted server that keeps its
- * configuration outside its data directory.
- */
+/** Creates postgresql.conf, pg_hba.conf and pg_ident.conf if they are missing, and ensures that postgresql.conf has the include lines. The files are missing in a clone of an adopted server that keeps its configuration outside its data directory. */
 export async function createMissingSettingsFiles(
   account: Account | null,
   dataDirectory: string,
@@ -152,7 +145,7 @@ export function managedHbaLines(options: {
   ];
 }
 
-/** Durably writes all of Understudy's configuration files. They take effect at the next start or reload. */
+/** Durably writes understudy-defaults.conf and understudy.conf, and removes the settings that failover depends on from postgresql.auto.conf. The changes take effect at the next start or reload. */
 export async function writeManagedSettingsFiles(inputs: ManagedConfigInputs): Promise<void> {
   const { account, dataDirectory, major, settings } = inputs;
   await Promise.all([
@@ -162,9 +155,7 @@ export async function writeManagedSettingsFiles(inputs: ManagedConfigInputs): Pr
   ]);
 }
 
-/**
- * Writes the defaults and the operator's settings, if they have changed. They take effect at the next start or reload.
- */
+/** Writes Understudy's defaults and the operator's settings to understudy-defaults.conf, unless the file is up to date. The changes take effect at the next start or reload. */
 export async function writeDefaultsFile(
   account: Account | null,
   dataDirectory: string,

@@ -75,7 +75,7 @@ export interface ServerSettings {
    * members do not use TLS.
    */
   readonly tlsDirectory: string | null;
-  /** The settings that an adopted server retains. Null if Understudy created the server. */
+  /** The settings that an adopted server (an existing server that Understudy took over) retains. Null if Understudy created the server. */
   readonly adopted: PreAdoptionSettings | null;
 }
 
@@ -223,10 +223,7 @@ export function renderDefaultsConf(settings: ServerSettings): string {
   );
 }
 
-/**
- * Renders understudy.conf: the settings that failover depends on. That file is included last, so no other included file
- * overrides it. `passfile` is the path of the password file for connecting to the upstream. Pure.
- */
+/** Renders understudy.conf: the settings that failover depends on. That file is included last, so no other included file overrides it. `passfile` is the path of the password file for connecting to the upstream. */
 export function renderUnderstudyConf(
   major: number,
   settings: ServerSettings,
@@ -315,10 +312,7 @@ function synchronousStandbySlotNames(names: SynchronousStandbyNames): readonly s
   return names.names.flatMap(name => parseReplicaApplicationName(name)?.id ?? []).map(memberSlotName);
 }
 
-/**
- * Backup tools leave these settings in postgresql.auto.conf. A primary ignores them. A replica, however, would stop
- * replay at the recovery target while still acknowledging commits, and could later be promoted without those commits.
- */
+/** Settings that backup tools leave in postgresql.auto.conf. A primary ignores them. A replica, however, would stop replay at the recovery target while still acknowledging commits, and could later be promoted without those commits. */
 const RECOVERY_SETTINGS = [
   'recovery_target',
   'recovery_target_action',
@@ -331,10 +325,7 @@ const RECOVERY_SETTINGS = [
   'archive_cleanup_command',
 ];
 
-/**
- * Returns the names of the settings that ALTER SYSTEM must not override: those in understudy.conf, and those that end
- * recovery.
- */
+/** Returns the names of the settings that ALTER SYSTEM must not override: those in understudy.conf, except the TLS settings, and those in `RECOVERY_SETTINGS`. */
 export function managedSettingNames(major: number): ReadonlySet<string> {
   const text = renderUnderstudyConf(major, { ...DEFAULT_SETTINGS, port: 1 }, ISOLATED_REPLICATION_SETTINGS, '');
   return new Set([...[...text.matchAll(/^(\w+) = /gm)].map(match => match[1] as string), ...RECOVERY_SETTINGS]);

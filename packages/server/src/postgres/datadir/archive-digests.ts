@@ -17,7 +17,7 @@ export class TarArchiveHasher {
   #reader: Extract | null = null;
   #isFull = false;
 
-  /** `onDrain` is called when the buffer can take more data again. */
+  /** `onDrain` is called when the hasher can accept more data after `isFull` was true. */
   constructor(onDrain: () => void) {
     this.#onDrain = onDrain;
   }
@@ -26,7 +26,7 @@ export class TarArchiveHasher {
     return this.#isFull;
   }
 
-  /** Starts the archive of a tablespace, or of the data directory (null). */
+  /** Ends the previous archive and starts the next one. `tablespace` is null for the archive of the data directory. */
   begin(tablespace: Tablespace | null): void {
     this.#reader?.end(null);
     this.#isFull = false;

@@ -67,10 +67,7 @@ export class BackupStreamReader {
   }
 }
 
-/**
- * The message is `n`, the file name (for a tablespace, its OID), a zero byte, the tablespace location (empty for the
- * data directory), and a zero byte.
- */
+/** Decodes the message that starts a new archive. It consists of `n`, the file name (for a tablespace, its OID plus `.tar`), a zero byte, the tablespace location (empty for the data directory), and a zero byte. */
 function readArchiveName(message: Buffer): BackupStreamEvent {
   const nameEnd = message.indexOf(0, 1);
   const location = message.toString('utf8', nameEnd + 1, message.indexOf(0, nameEnd + 1));

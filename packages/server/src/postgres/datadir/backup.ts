@@ -19,10 +19,7 @@ import { exists, makePrivateDirectory, syncDirectory, syncTree, writeFileAtomica
 import { hashTarEntries, TarArchiveHasher, tablespacePath } from './archive-digests.ts';
 import { type BackupSink, streamBaseBackup } from './base-backup.ts';
 
-/**
- * File names in a backup directory. The archive and manifest are as pg_basebackup --format=tar writes them, with an
- * additional `OID.tar` per tablespace. backup.json holds the {@link BackupInfo}.
- */
+/** File names in a backup directory. base.tar and backup_manifest have the format that pg_basebackup --format=tar writes. The directory also holds one `OID.tar` per tablespace. backup.json holds the {@link BackupInfo}. */
 export const BACKUP_FILES = { archive: 'base.tar', manifest: 'backup_manifest', info: 'backup.json' } as const;
 
 /** Metadata of a backup, stored in backup.json. */
@@ -33,7 +30,7 @@ export interface BackupInfo {
   readonly systemId: string;
   readonly serverVersion: string;
   readonly timeline: number;
-  /** Where replay starts. The archive contains all WAL from here to the end of the backup. */
+  /** The LSN at which replay starts. The backup includes all WAL from this LSN to the end of the backup. */
   readonly startLsn: string;
   readonly takenAtMs: number;
   readonly bytes: number;

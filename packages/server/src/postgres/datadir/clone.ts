@@ -103,7 +103,7 @@ function cloneSourceEndpoint(spec: ServerSpec, { source, standbyOf }: CloneOptio
 
 /** The part of {@link CloneOptions} that is needed to receive the data. */
 type ReceiveOptions = Pick<CloneOptions, 'slotName' | 'onProgress' | 'signal'> & {
-  /** Null accepts any cluster. */
+  /** The system identifier that the source must have, or null to accept any cluster. */
   readonly systemId: string | null;
 };
 
@@ -288,7 +288,7 @@ class UnpackingSink implements BackupSink {
     this.#resolvers?.reject(error);
   }
 
-  /** Waits for the tablespaces first, because the links in pg_tblspc need their final locations. */
+  /** Unpacks the main data directory. Waits for the tablespaces first, because the links in pg_tblspc must point to the tablespaces' final locations. */
   async #unpackDataDirectory(
     entries: TarEntryIterator,
     tablespacesUnpacked: readonly Promise<unknown>[],

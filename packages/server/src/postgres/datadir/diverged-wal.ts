@@ -12,7 +12,7 @@ import { readWalSegmentBytes, WAL_SEGMENT_NAME } from '../formats/wal-segments.t
 import { PostgresError } from '../os/errors.ts';
 import { syncDirectory, syncTree } from '../os/files.ts';
 
-/** Only this many of the newest archives are kept. */
+/** How many saved copies of diverged WAL are kept. The oldest copies are removed first. */
 const MAX_SAVED_ARCHIVES = 10;
 
 interface DivergedWal {
@@ -30,20 +30,13 @@ interface DivergedWal {
 interface ArchiveOptions {
   /** Where this server's history diverges from the cluster's. */
   readonly forkLsn: Lsn;
-  /**
-   * The name of the archive, such as `term-7`. Each time a server rejoins the cluster it uses a new name. An existing
-   * archive of the same name is replaced.
-   */
+  /** The name of the copy's directory, such as `term-7`. Each time a server rejoins the cluster it uses a new name. An existing copy of the same name is replaced. */
   readonly name: string;
-  /** Larger archives are rejected with `archive-too-large`. */
+  /** The size limit of the copy. If the diverged WAL is larger, nothing is saved and `archive-too-large` is thrown. */
   readonly maxBytes: number;
 }
 
-/**
- * Copies a stopped server's WAL, starting at the fork point, into `<member>/diverged/<name>`, and records the LSN range
- * in `range.json`. Call this function before a rewind or a new clone destroys that WAL. Keeps the ten newest archives.
- * Throws `archive-too-large` or `data-directory-corrupt`.
- */
+/** Copies a stopped server's WAL, starting at the fork point, into `<member>/diverged/<name>`, and records the LSN range in `range.json`. Call this function before a rewind or a new clone destroys that WAL. Keeps the ten newest copies. Throws `archive-too-large` or `data-directory-corrupt`. */
 export async function archiveDivergedWal(spec: ServerSpec, options: ArchiveOptions): Promise<DivergedWal> {
   const { dataDirectory, divergedDirectory } = spec.paths;
   const control = await readControlFile(dataDirectory);
@@ -77,7 +70,7 @@ export async function archiveDivergedWal(spec: ServerSpec, options: ArchiveOptio
 }
 
 /**
- * Selects from `names`, and returns sorted:
+ * Returns these files from `names`, sorted:
  *
  * - All timeline history files.
  * - The WAL segments that belong to `timeline` or an earlier timeline, and that contain `fromLsn` or come after it.

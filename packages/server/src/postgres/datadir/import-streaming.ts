@@ -51,7 +51,7 @@ const REPORT_INTERVAL_MS = 1000;
 const QUERY_TIMEOUT_MS = 5000;
 /** The import fails if the copy's attempts to start streaming keep failing for this long. */
 const STREAM_START_TIMEOUT_MS = 15_000;
-/** How long the source may be unresponsive after the cutover was requested. */
+/** Once the cutover has been requested, streaming ends if the source does not respond for this long. */
 const UNRESPONSIVE_TIMEOUT_MS = 5_000;
 const SHUTDOWN_TIMEOUT_MS = 300_000;
 
@@ -182,7 +182,7 @@ interface StreamContext {
   /** The copy's application_name. */
   readonly applicationName: string;
   readonly postmaster: Postmaster;
-  /** The source's last known position from an earlier run of the copy. */
+  /** The source's last known WAL position, carried over if the copy was restarted after a refused cutover. Otherwise 0. */
   readonly lastSourceLsn: Lsn;
   /** Returns the tail of the copy's log. */
   readonly readLogTail: () => Promise<string>;
@@ -223,7 +223,7 @@ async function pollUntilCutover(
     unresponsiveSinceMs = null;
     lastSourceLsn = status.sourceLsn;
     if (status.flushedLsn === null) {
-      // The copy first replays the WAL from the base backup, which may take a long time.
+      // The copy is not streaming. That alone is no failure, because the copy first replays the WAL from the base backup, which may take a long time. Check its log for errors.
       const logText = await readLogTail();
       if (logText.includes('has already been removed'))
         throw new PostgresError('clone-failed', WAL_REMOVED_MESSAGE, { detail: logText });
@@ -259,7 +259,7 @@ const WAL_REMOVED_MESSAGE =
   'the connection was interrupted for so long that the server has removed WAL that the copy needs: set wal_keep_size there (a reload is enough) and copy it again';
 
 interface StreamStatus {
-  /** The end of the last record written on the source. */
+  /** The end of the last WAL record that the source has written, or has received if the source is a standby. */
   readonly sourceLsn: Lsn;
   /** The position that the copy has flushed, or null if it is not streaming. */
   readonly flushedLsn: Lsn | null;

@@ -12,7 +12,7 @@ import { PostgresError } from '../os/errors.ts';
 export const BLOCK_BYTES = 8192;
 export const BLOCKS_PER_SEGMENT = 131_072;
 
-/** INCREMENTAL_MAGIC in basebackup_incremental.h. */
+/** The first four bytes of an incremental file, as defined in basebackup_incremental.h. */
 const MAGIC = 0xd3ae1f0d;
 const FIXED_HEADER_BYTES = 12;
 /** Up to this many adjacent blocks are copied in one operation. */
@@ -24,7 +24,7 @@ const INCREMENTAL_PREFIX = /(?<=^(?:global|base\/\d+|pg_tblspc\/\d+\/[^/]+\/\d+)
 interface IncrementalHeader {
   /** The number of leading blocks that are still valid in the full backup's version of the file. */
   readonly truncationBlockLength: number;
-  /** The numbers of the blocks that follow, in ascending order. */
+  /** The block numbers of the changed blocks that are stored after the header, in ascending order. */
   readonly blockNumbers: readonly number[];
   readonly dataOffset: number;
 }

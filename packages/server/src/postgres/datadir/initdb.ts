@@ -47,11 +47,7 @@ export async function initializeDataDirectory(options: InitdbOptions): Promise<v
   });
 }
 
-/**
- * Smaller than the default of 16 MB to speed up failover. Before a new primary can acknowledge its first commit, the
- * promotion copies one segment (XLogInitNewTimeline in xlog.c) and each replica creates one (XLogFileInit). Every clone
- * also has to transfer one or two segments.
- */
+/** The WAL segment size. It is smaller than the default of 16 MB to speed up failover. Before a new primary can acknowledge its first commit, the promotion copies one segment (XLogInitNewTimeline in xlog.c) and each replica creates one (XLogFileInit). Every clone also has to transfer one or two segments. */
 const WAL_SEGMENT_MB = 4;
 
 async function runInitdb(options: InitdbOptions, directory: string): Promise<void> {

@@ -56,10 +56,7 @@ export async function restoreBackup(spec: ServerSpec, backupDirectory: string): 
   });
 }
 
-/**
- * Returns the statements that turn a copy of another cluster's data into an independent cluster: one that sets the
- * superuser's password, followed by those of `postRestoreStatements`.
- */
+/** Returns the statements that turn a copy of another cluster's data into an independent cluster. The first statement sets the superuser's password, and the rest come from `postRestoreStatements`. */
 export function restoreAsNewClusterStatements(credentials: Credentials): readonly string[] {
   const { superuser, superuserRole } = credentials;
   return [passwordStatement({ user: superuserRole, password: superuser }), ...postRestoreStatements(credentials)];

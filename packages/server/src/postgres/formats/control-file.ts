@@ -67,7 +67,7 @@ const LAYOUTS: Readonly<Record<number, ControlLayout>> = {
 };
 /** Field offsets relative to minRecoveryPoint. They are the same in all versions in `LAYOUTS`. */
 const FIELD_OFFSETS = { timeline: 8, backupStart: 16, walLogHints: 40, requiredSettings: 44 };
-/** PG_CONTROL_MAX_SAFE_SIZE: the rest of the file is padding. */
+/** The maximum size of the data in pg_control, as defined in pg_control.h. The rest of the file is padding. */
 const USED_BYTES = 512;
 
 const findLayout = (bytes: Buffer): ControlLayout | null =>
@@ -111,10 +111,7 @@ function parseRecoveryFields(bytes: Buffer): ControlFile['recovery'] {
   };
 }
 
-/**
- * pg_control_version is 1300 for PostgreSQL 13 to 16, 1700 for 17, and 1800 for 18. The first fields are the same in
- * all of them.
- */
+/** The oldest accepted pg_control_version, that of PostgreSQL 13 to 16. The first fields of the file are the same in later versions (1700 for PostgreSQL 17, 1800 for 18). */
 const OLDEST_CONTROL_VERSION = 1300;
 
 /**

@@ -1,4 +1,4 @@
-// PostgreSQL's data page checksum, so that files can be verified without the server.
+// Computes and verifies PostgreSQL's data page checksum, so that files can be checked without the server.
 
 export const PAGE_BYTES = 8192;
 const SUM_COUNT = 32;

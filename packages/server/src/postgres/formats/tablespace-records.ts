@@ -23,7 +23,7 @@ const OID_BYTES = 4;
 /** The offset of the path in a record, for the short and the long length format. */
 const PATH_OFFSETS = [RECORD_LAYOUT.headerBytes + 2 + OID_BYTES, RECORD_LAYOUT.headerBytes + 5 + OID_BYTES] as const;
 const SLASH = 0x2f;
-/** MAXPGPATH plus everything that precedes the path. */
+/** The maximum size of a CREATE TABLESPACE record: MAXPGPATH plus everything that precedes the path. */
 const MAX_RECORD_BYTES = PATH_OFFSETS[1] + 1024;
 
 /**

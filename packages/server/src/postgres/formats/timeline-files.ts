@@ -60,9 +60,7 @@ interface HistoryFiles {
   readonly placeholderTimelines: readonly number[];
 }
 
-/**
- * Reads the history files in pg_wal for timelines above `afterTimeline`. Each past failover has left a history file.
- */
+/** Reads the history files in pg_wal for timelines above `afterTimeline`. Returns the newest real timeline among them, and the timelines that have only a placeholder. */
 export async function listHistoryFiles(dataDirectory: string, afterTimeline = 0): Promise<HistoryFiles> {
   const directory = join(dataDirectory, 'pg_wal');
   const names = (await readdir(directory)).filter(
@@ -113,10 +111,7 @@ export async function readDataFilesTimeline(
     : await readStoppedPrimaryTimeline(dataDirectory, timeline);
 }
 
-/**
- * Writes placeholder history files, so that the next promotion of a server on `currentTimeline` takes `targetTimeline`.
- * Throws `timeline-unavailable` unless that number is above all known timelines.
- */
+/** Writes placeholder history files, so that the next promotion of a server on `currentTimeline` takes `targetTimeline`. Throws `timeline-unavailable` unless `targetTimeline` is above `currentTimeline` and above every timeline with a real history file. */
 export async function reservePromotionTimeline(
   account: Account | null,
   dataDirectory: string,

@@ -3,6 +3,7 @@
 
 import type { Lsn } from '@understudy/core/cluster';
 
+/** The values read from a running standby, from which the end of its WAL is determined. */
 export interface WalEndInputs {
   /** pg_last_wal_receive_lsn(), read before the replay position. */
   readonly receiveLsn: Lsn | null;

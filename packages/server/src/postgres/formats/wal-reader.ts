@@ -80,17 +80,17 @@ export interface WalRecord {
   /** The end of this record, where the next one starts. */
   readonly nextLsn: Lsn;
   readonly xid: number;
-  /** xl_rmid and xl_info. */
+  /** xl_rmid: the ID of the resource manager that wrote the record. */
   readonly resourceManager: number;
+  /** xl_info: flag bits, whose upper four give the record's type within its resource manager. */
   readonly info: number;
   /** The bytes after the header. A long body is truncated, but not below {@link MIN_RETAINED_BODY_BYTES}. */
   readonly body: Buffer;
+  /** The full length of the body, even if `body` is truncated. */
   readonly bodyBytes: number;
 }
 
-/**
- * Enough for all block references of a record, and for the whole of a small record. A record can be a gigabyte long.
- */
+/** This many bytes hold all block references of a record, and the whole of a small record. The rest is not kept, because a record can be a gigabyte long. */
 const MIN_RETAINED_BODY_BYTES = 1024;
 
 /**
@@ -238,7 +238,7 @@ export class WalPageReader {
   }
 }
 
-/** Returns null if the file does not exist. */
+/** Reads up to `CHUNK_BYTES` from a file, starting at `offset`. Returns null if the file does not exist. */
 async function readFileChunk(path: string, offset: number): Promise<Buffer | null> {
   const file = await open(path, 'r').catch((error: unknown) => {
     if (errnoOf(error) === 'ENOENT') return null;

@@ -44,7 +44,7 @@ export interface ExternalServerInfo {
   readonly usesLibcCollation: boolean;
 }
 
-/** SQL condition for the C and POSIX locales, which exist everywhere and never change. */
+/** Returns an SQL condition that is true if `column` names the C or POSIX locale, or a variant such as C.UTF-8. */
 const isBuiltinLocaleSql = (column: string): string => `${column} IN ('C', 'POSIX') OR ${column} LIKE 'C.%'`;
 
 /**

@@ -8,7 +8,7 @@ import type { Account } from '../os/account.ts';
 import { type CommandResult, runCommand } from '../os/command.ts';
 import { PostgresError } from '../os/errors.ts';
 
-/** All three take the same arguments. */
+/** The supported installers, in order of preference. All three take the same arguments. */
 const INSTALLERS = ['micromamba', 'mamba', 'conda'];
 const INSTALL_TIMEOUT_MS = 600_000;
 

@@ -42,13 +42,13 @@ export async function ensureEmbeddedPackageDownloaded(major: number): Promise<st
   return packageDirectory;
 }
 
-/** npm prints error codes first, then the message, then a stack trace. */
+/** Returns the error message in npm's stderr. npm prints error codes first, then the message, then a stack trace. */
 function extractFailureReason(stderr: string): string {
   const lines = stderr.split('\n').map(line => line.replace(/^npm (error|ERR!) ?/, '').trim());
   return lines.find(line => line !== '' && !/^(code|syscall|errno|at|npm warn) /.test(line)) ?? 'it gave no reason';
 }
 
-/** Installs into a staging directory, so that a partial download is never used. */
+/** Installs an npm package into a staging directory and then renames that to `directory`, so that a partial download is never used. */
 async function fetchInto(directory: string, packageSpec: string): Promise<void> {
   const staging = `${directory}.${process.pid}.tmp`;
   try {

@@ -29,7 +29,7 @@ export interface PostgresProvider {
 const OLDEST_MAJOR = 14;
 const NEWEST_MAJOR = 19;
 
-/** Reads the output of `postgres --version`. Returns null on anything else. */
+/** Parses the output of `postgres --version`. Returns null if the text has a different format. */
 export function parsePostgresVersion(output: string): PostgresVersion | null {
   const match = /^postgres \(PostgreSQL\) ((\d+)\S*(?: .*)?)$/m.exec(output.trim());
   return match?.[1] && match[2] ? { major: Number(match[2]), text: match[1] } : null;

@@ -146,11 +146,7 @@ export interface ChecksumScanOptions {
   readonly endpoint: () => Endpoint;
 }
 
-/**
- * Scans a server's files for corruption. Each step first checks the files that PostgreSQL has logged errors about, and
- * then continues a pass over all files. Once found, corruption is rechecked at every step until it disappears, for
- * example after a new clone.
- */
+/** Scans a server's files for corruption. Each step first checks the files that PostgreSQL has logged errors about, and then continues a pass over all files. Once the scan has found corruption, each step only rechecks that relation, until the corruption disappears (for example, after the member is cloned again). */
 export class ChecksumScan {
   readonly #options: ChecksumScanOptions;
   #logOffset: number | null = null;
@@ -244,10 +240,7 @@ export class ChecksumScan {
     return null;
   }
 
-  /**
-   * True if a missing file still belongs to a relation. A missing file is harmless if its relation was dropped, in
-   * which case pg_filenode_relation finds nothing.
-   */
+  /** Returns true if a missing file still belongs to a relation, or is a pg_filenode.map. A missing file is harmless if its relation was dropped, in which case pg_filenode_relation finds nothing. */
   async #isStillReferenced({ path }: DataCorruption): Promise<boolean> {
     return path.endsWith('.map') ? true : (await this.#findRelationName(path)) !== null;
   }

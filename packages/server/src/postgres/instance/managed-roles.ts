@@ -73,7 +73,7 @@ export const AGENT_DATABASE_SETUP_STATEMENTS: readonly string[] = [
 interface ManagedRole {
   readonly name: string;
   readonly attributes: string;
-  /** An SQL condition on pg_authid that holds if the role has these attributes. */
+  /** An SQL condition on pg_authid (alias `r`) that is true if the role has `attributes`. */
   readonly attributesCondition: string;
   readonly password: string;
 }
@@ -99,24 +99,23 @@ function managedRoles(credentials: Credentials): readonly ManagedRole[] {
 
 const IS_SUPERUSER_SQL = 'SELECT rolsuper AS yes FROM pg_catalog.pg_roles WHERE rolname = current_user';
 
-/**
- * Repairs must not wait for a synchronous standby, because the change being repaired may have locked that standby out.
- * Lock waits are kept short.
- */
+/** Session settings for repairs. A repair must not wait for a synchronous standby, because the change that is being undone may have locked that standby out. A repair also waits only briefly for locks. */
 const REPAIR_SESSION_SQL = "SET synchronous_commit = local; SET lock_timeout = '500ms'";
 
+/** Returns a query with one row for each of the roles that exists. `secret` is the role's SCRAM verifier. `well` is true if the role can log in without limits, has its attributes, and has no settings of its own. */
 const rolesCheckSql = (roles: readonly ManagedRole[]): string => `SELECT r.rolname AS name, r.rolpassword AS secret,
     r.rolcanlogin AND r.rolconnlimit = -1 AND coalesce(r.rolvaliduntil = 'infinity', true)
       AND NOT EXISTS (SELECT FROM pg_catalog.pg_db_role_setting s WHERE s.setrole = r.oid)
       AND CASE r.rolname ${roles.map(({ name, attributesCondition }) => `WHEN '${name}' THEN ${attributesCondition}`).join(' ')} END AS well
   FROM pg_catalog.pg_authid r WHERE r.rolname IN (${roles.map(({ name }) => `'${name}'`).join(', ')})`;
 
-/** The roles must exist before this query runs. */
+/** Checks the agent database. `well` is true if its owner, settings and privileges are intact. `here` is true if the session is connected to that database. The managed roles must exist before this query runs. */
 const DATABASE_CHECK_SQL = `SELECT pg_catalog.current_database() = d.datname AS here, d.datallowconn AND d.datconnlimit = -1 AND d.datistemplate AND d.datdba = '${AGENT_ROLE}'::pg_catalog.regrole
       AND pg_catalog.has_database_privilege('${ROUTER_ROLE}', d.oid, 'CONNECT') AND pg_catalog.has_database_privilege('${REPLICATION_ROLE}', d.oid, 'CONNECT')
       AND NOT EXISTS (SELECT FROM pg_catalog.pg_db_role_setting s WHERE s.setdatabase = d.oid AND s.setrole = 0) AS well
   FROM pg_catalog.pg_database d WHERE d.datname = '${AGENT_DATABASE}'`;
 
+/** Checks the functions in the `understudy` schema. `well` is true if the functions and the router's privileges are intact. `secret` is the SCRAM verifier in the body of `restore_agent()`. */
 const FUNCTIONS_CHECK_SQL = `SELECT pg_catalog.pg_has_role('${ROUTER_ROLE}', 'pg_monitor', 'USAGE') AND pg_catalog.has_schema_privilege('${ROUTER_ROLE}', 'pg_catalog', 'USAGE')
     AND ${LOGIN_CATALOGS.map(name => `pg_catalog.has_table_privilege('${ROUTER_ROLE}', '${name}', 'SELECT')`).join(' AND ')} AND EXISTS (
     SELECT FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_namespace n ON n.oid = p.pronamespace
@@ -133,7 +132,7 @@ const FUNCTIONS_CHECK_SQL = `SELECT pg_catalog.pg_has_role('${ROUTER_ROLE}', 'pg
  */
 export class ManagedObjectReconciler {
   readonly #credentials: Credentials;
-  /** Caches the verifiers found to be correct, because checking one against a password takes milliseconds. */
+  /** The last SCRAM verifier that matched the expected password, by role or function name. The result is cached because each check takes milliseconds. */
   readonly #checkedVerifiers = new Map<string, string>();
 
   constructor(credentials: Credentials) {
@@ -200,12 +199,9 @@ export class ManagedObjectReconciler {
 }
 
 /**
- * Sets the superuser's new password after a password rotation. Administrators may change that password themselves, so
- * it is set only once instead of being reconciled.
+ * Sets the superuser's new password after a password rotation. Administrators may change that password themselves, so it is set once per rotation and not restored afterwards.
  *
- * The change is still pending as long as the agent role has a password from before the rotation. The caller updates the
- * agent role only after this function, so an interrupted rotation is resumed after a crash or failover. A superuser
- * role that was dropped or has no password is left alone.
+ * The agent role's password shows whether this step is still due: it is due while that password is from before the rotation. The caller updates the agent role only after this function, so an interrupted rotation is resumed after a crash or failover. A superuser role that was dropped or has no password is left alone.
  */
 async function applySuperuserPasswordRotation(
   connection: Connection,

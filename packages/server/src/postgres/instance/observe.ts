@@ -19,7 +19,7 @@ import { computeWalEnd } from '../formats/wal-end.ts';
 import { PostgresError } from '../os/errors.ts';
 import { parseSlotRows, type ReplicationSlot, slotsQuery } from './slots.ts';
 
-/** Facts that are observed on both primaries and replicas. */
+/** The fields of an observation that primaries and replicas have in common. */
 interface CommonObservation {
   /** The system identifier, in decimal. */
   readonly systemId: string;
@@ -39,7 +39,7 @@ interface CommonObservation {
 interface WalReceiverDetails {
   readonly pid: number;
   readonly receivedTimeline: number | null;
-  /** The time of the last message, as formatted by the server. */
+  /** The time at which the walreceiver received its last message, as text formatted by the server. */
   readonly receivedAt: string | null;
 }
 
@@ -50,10 +50,7 @@ interface WalReceiverDetails {
 export type ServerObservation = CommonObservation &
   (PrimaryServerReport | (ReplicaServerReport & { readonly source: WalReceiverDetails | null }));
 
-/**
- * The order in which the following statements run matters; see readReplica. They call functions instead of the usual
- * views, which join pg_authid and pg_database and would block while either is locked, for example by VACUUM FULL.
- */
+/** The order in which the following statements run matters; see `readReplica`. The statements call functions instead of the usual views, because the views join pg_authid and pg_database and would block while either table is locked, for example by VACUUM FULL. */
 const IDENTITY_SQL = `SELECT pg_catalog.pg_is_in_recovery() AS in_recovery, (SELECT system_identifier FROM pg_catalog.pg_control_system()) AS system_id,
   (extract(epoch FROM pg_catalog.pg_postmaster_start_time()) * 1000)::pg_catalog.int8 AS started_at_ms,
   pg_catalog.current_setting('server_version_num') AS version, pg_catalog.current_setting('synchronous_standby_names') AS sync_names,

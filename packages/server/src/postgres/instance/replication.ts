@@ -113,6 +113,7 @@ export async function setUpstreamNoWait(
   running.reload();
 }
 
+/** Counts the walreceivers. `left_alone` is the PID of a walreceiver that the startup process will not stop, because that process is waiting for recovery_min_apply_delay. */
 const WAL_RECEIVERS_SQL = `SELECT pg_catalog.current_setting('primary_conninfo') AS conninfo,
   (SELECT count(*) FROM ${STAT_ACTIVITY_SQL} WHERE backend_type = 'walreceiver') AS receivers,
   (SELECT max(r.pid) FROM ${STAT_ACTIVITY_SQL} r, ${STAT_ACTIVITY_SQL} s
@@ -160,12 +161,9 @@ const SYNC_STATE_SQL = `SELECT pg_catalog.current_setting('synchronous_standby_n
   SELECT application_name, w.state, sync_priority FROM ${STAT_REPLICATION_SQL} LIMIT 200`;
 
 /**
- * Sets synchronous_standby_names. Resolves only when the postmaster and every walsender have loaded the value. On a
- * replica only the postmaster matters, because no commits wait on a replica's walsenders.
+ * Sets synchronous_standby_names. Resolves only when the postmaster and every walsender have loaded the value. On a replica only the postmaster matters, because no commits wait on a replica's walsenders.
  *
- * When the setting changes from empty, PostgreSQL can show the new value for a while before enforcing it. In that case
- * this function first sets the blocked value, and checks that a test commit waits. As a result, real standby names are
- * already enforced by the time the server shows them. Throws `settings-not-in-force`.
+ * When the setting was empty before, PostgreSQL can show the new value for a while before enforcing it. In that case this function first sets the blocked value, checks that a test commit waits, and only then sets `names`. A server that shows real standby names is therefore already enforcing them. Throws `settings-not-in-force`.
  */
 export async function setSynchronousNames(
   spec: ServerSpec,

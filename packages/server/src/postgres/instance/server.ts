@@ -231,11 +231,7 @@ export class PostgresServer {
       });
   }
 
-  /**
-   * True if postmaster.pid reports that the server accepts connections. Also true if that file is missing or has
-   * another PID. Always false while logins hang (see probeLogin). The file is read instead of trying to connect,
-   * because a starting server forks a process for every connection attempt.
-   */
+  /** Returns false if logins hang (see probeLogin), or if postmaster.pid shows that this postmaster is not ready. Returns true otherwise, even if that file is missing or has another PID. The method reads the file instead of trying to connect, because a starting server forks a process for every connection attempt. */
   async acceptsConnections(): Promise<boolean> {
     if (this.#isLoginBlocked) return false;
     const file = await readPostmasterPidFile(this.spec.paths.dataDirectory);
@@ -312,10 +308,7 @@ export class PostgresServer {
     return await pingServer({ host: this.#address, port: this.spec.settings.port }, timeoutMs);
   }
 
-  /**
-   * Restores the HBA rules and settings that login and failover depend on, and reloads the server if needed. Returns
-   * descriptions of what was restored.
-   */
+  /** Restores the HBA rules and settings that login and failover depend on, and reloads the server if needed. Also updates the password used for streaming. Returns descriptions of the restored rules and settings. */
   async reconcileConfigFiles(): Promise<readonly string[]> {
     const { account, paths, provider } = this.#spec;
     const removedOverrides = await removeAutoConfOverrides(account, paths.dataDirectory, provider.version.major);
@@ -381,10 +374,7 @@ export class PostgresServer {
     return await promoteServer(this.spec, this.#asRunningServer(), timeline, timeoutMs);
   }
 
-  /**
-   * Promotes through the `promote` file. The replica cannot be queried first, so the transaction ID boundary is
-   * unknown.
-   */
+  /** Promotes a replica that accepts no connections, through the `promote` file. The result's `xidBoundary` is null, because the replica cannot be queried before the promotion. */
   async #promoteUnqueryable(timeline: number | null, timeoutMs: number): Promise<PromotionResult> {
     const deadlineMs = monotonicMs() + timeoutMs;
     const { account, paths } = this.spec;
@@ -404,9 +394,7 @@ export class PostgresServer {
     return { ...promotionResult, xidBoundary: null };
   }
 
-  /**
-   * Advances all sequences past the values that the old primary may have handed out, as soon as `promotion` resolves.
-   */
+  /** As soon as `promotion` resolves, advances the sequences past the values that the old primary may have handed out. */
   async advanceSequences(promotion: Promise<unknown>, timeoutMs: number): Promise<void> {
     await advanceSequences(this.endpoint, promotion, timeoutMs);
   }
@@ -492,10 +480,7 @@ export class PostgresServer {
     await this.#withConnection(timeoutMs, connection => connection.query('CHECKPOINT'));
   }
 
-  /**
-   * Returns the first transaction ID that this primary assigned after it was started. Returns null once a later
-   * checkpoint has replaced the one from the start.
-   */
+  /** Returns the first transaction ID that this primary assigned after it was started. The ID is read from the latest checkpoint, so the result is null once the server has made a regular checkpoint. */
   async readStartXidBoundary(timeoutMs: number): Promise<string | null> {
     return await this.#withConnection(
       timeoutMs,

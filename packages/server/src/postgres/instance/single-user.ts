@@ -9,7 +9,7 @@ import { PostgresError } from '../os/errors.ts';
 
 const DEFAULT_DATABASES = [AGENT_DATABASE, 'postgres', 'template1'];
 
-/** The timeout includes recovery, which runs before the first statement and can be long for a large backup. */
+/** The timeout of one single-user run. It is long because it includes recovery, which runs before the first statement and is slow for a large backup. */
 const TIMEOUT_MS = 3_600_000;
 
 /** Overrides role and database defaults, which may make the session read-only or write passwords to the log. */

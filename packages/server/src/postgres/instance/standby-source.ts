@@ -39,7 +39,7 @@ export interface SourceServerRequirements {
   /** The system identifier in decimal, or null to accept any. */
   readonly systemId: string | null;
   readonly major: number;
-  /** The local values of the settings that must not be higher on the source. Null skips this check. */
+  /** This cluster's values of the settings that a hot standby needs at least as high as its primary, such as max_connections. The source's values must not exceed them. Null skips this check. */
   readonly standbyLimits: Readonly<Record<string, number>> | null;
   readonly slotName: string;
 }
@@ -49,7 +49,7 @@ export interface SourceServerObservation {
   readonly server: ObservedSourceServer;
 }
 
-/** Timeline histories never change, so each is fetched only once. */
+/** The histories fetched so far, by timeline. A timeline's history never changes, so each is fetched only once. */
 type HistoryCache = Map<number, TimelineHistory>;
 
 const observeSql = (slot: string): string => `SELECT pg_catalog.pg_is_in_recovery() AS in_recovery,
@@ -119,7 +119,7 @@ async function fetchHistory(
   return history;
 }
 
-/** A source server responds, but this cluster cannot stream from it. Retrying does not help. */
+/** Thrown if a source server responds, but this cluster cannot stream from it. Retrying does not help. */
 export class IncompatibleSourceError extends Error {
   override readonly name = 'UnfitSource';
   readonly code: SourceServerFaultCode;
@@ -151,10 +151,7 @@ export async function maintainSlotOnSourceServer(
   if (flushedLsn !== null) await advanceSlot(connection, slot, flushedLsn);
 }
 
-/**
- * A shutdown checkpoint record is 120 bytes long, or 128 from PostgreSQL 19 on. This limit leaves room for that record,
- * but not for another one after it.
- */
+/** The most WAL that may follow the start of a shutdown checkpoint record if that record is the last one. The record is 120 bytes long, or 128 from PostgreSQL 19 on, so this limit leaves no room for another record. */
 const MAX_SHUTDOWN_RECORD_BYTES = 136n;
 const WAL_PAGE_BYTES = 8192n;
 const LONGEST_PAGE_HEADER_BYTES = 40n;

@@ -23,7 +23,7 @@ export type ServerStartRole =
   | { readonly role: 'primary'; readonly synchronousNames: SynchronousStandbyNames }
   | { readonly role: 'replica'; readonly upstream: Upstream | null };
 
-/** Long enough for SIGKILL to take effect on an overloaded machine, as long as its disk responds. */
+/** How long to wait for a server's processes to exit when the server is fenced (killed). This is long enough for SIGKILL to take effect on an overloaded machine, as long as its disk responds. */
 export const FENCE_TIMEOUT_MS = 10_000;
 
 /**

@@ -151,7 +151,12 @@ async function listExclusiveVersionDirectories(
   return found.flat();
 }
 
-/** The outcome of relocateSharedTablespace. */
+/**
+ * The outcome of `relocateSharedTablespace`:
+ * - `not-shared`: no other member uses the directory, so nothing was changed.
+ * - `separated`: the replica now has its own directory.
+ * - `shared-files`: the replica now has its own directory, but may already have written to the shared one.
+ */
 export type TablespaceRelocation = 'not-shared' | 'separated' | 'shared-files';
 
 /**

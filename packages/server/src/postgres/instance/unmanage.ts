@@ -1,5 +1,4 @@
-// Implements `understudy release`, the command that hands a server back to its operator, for one server. Converts the
-// server's configuration into that of a plain PostgreSQL server without a restart, and then removes Understudy's files.
+// Performs one server's part of `understudy release`, the command that hands the servers back to their operator. Converts the server's configuration into that of a plain PostgreSQL server without a restart, and then removes Understudy's files.
 
 import { readFile, rm } from 'node:fs/promises';
 import { join } from 'node:path';
@@ -26,10 +25,7 @@ const DEFAULTS_FILE = 'understudy-defaults.conf';
 const LEFTOVER_HBA_BLOCK_COMMENT = 'left by `understudy release`: replicas stream under this role';
 const POLL_MS = 50;
 
-/**
- * Settings from understudy.conf that only a restart can change. They are preserved, so that the next plain start uses
- * the same values.
- */
+/** Reads the settings from understudy.conf that only a restart can change. Their values are preserved, so that the server still uses them when it is next started without Understudy. */
 const RESTART_ONLY_SETTINGS_SQL = `SELECT name, pg_catalog.current_setting(name) AS value FROM pg_catalog.pg_settings
   WHERE sourcefile LIKE '%/understudy.conf' AND context = 'postmaster'`;
 

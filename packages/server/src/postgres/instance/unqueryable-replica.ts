@@ -21,7 +21,7 @@ import { readLog } from './log-file.ts';
  */
 export class UnqueryableReplica {
   readonly #paths: MemberPaths;
-  /** The offset in the log file at which this run starts. */
+  /** The offset in the log file at which the output of this postmaster run starts. */
   readonly #logOffset: number;
   /**
    * True if the standby cannot be receiving WAL: it was started without an upstream and has not been given one since.

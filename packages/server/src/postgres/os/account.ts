@@ -12,7 +12,7 @@ export interface Account {
   readonly gid: number;
 }
 
-/** PostgreSQL refuses to run as root, so root uses the first of these accounts that exists. */
+/** PostgreSQL refuses to run as root. When Understudy runs as root, it runs PostgreSQL as the first of these accounts that exists. */
 const UNPRIVILEGED_ACCOUNTS = ['postgres', 'nobody'];
 
 /** Finds an account in the text of /etc/passwd. Returns null if there is none of that name. */

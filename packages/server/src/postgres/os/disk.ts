@@ -19,10 +19,7 @@ export type DiskReport =
 
 /** The file that the probe writes. It also reserves some disk space; see freeReservedSpace. */
 const PROBE_FILE = 'understudy.probe';
-/**
- * This process may be root while another account owns the directory. The flags keep that account from redirecting the
- * write with a symbolic link, or blocking it with a FIFO.
- */
+/** The flags for opening the probe file. This process may be root while another account owns the directory. The flags keep that account from redirecting the write with a symbolic link, or blocking the write with a FIFO. */
 const PROBE_FLAGS =
   constants.O_WRONLY | constants.O_CREAT | constants.O_TRUNC | constants.O_NOFOLLOW | constants.O_NONBLOCK;
 const PROBE_BYTES = 8192;
@@ -41,7 +38,7 @@ const MIN_FREE_BYTES = 16 * 1024 ** 2;
  */
 export class DiskProbe {
   readonly #directory: string;
-  /** pg_wal may be on a separate disk. */
+  /** The location of pg_wal, whose free space is checked too, because it may be on a separate disk. */
   readonly #walDirectory: string;
   readonly #account: Account | null;
   #pendingProbe: { readonly probeStartedAtMs: number; readonly report: Promise<DiskReport> } | null = null;

@@ -124,7 +124,7 @@ async function syncFileSystem(directory: string): Promise<boolean> {
   );
 }
 
-/** Node's thread pool has four threads by default. */
+/** Number of fsync calls that run at once. It equals the default size of Node.js's thread pool. */
 const SYNC_CONCURRENCY = 4;
 
 async function forEachConcurrently(paths: readonly string[], work: (path: string) => Promise<void>): Promise<void> {

@@ -17,7 +17,7 @@ export interface ProcessInfo {
   readonly parentPid: number;
   /** The short program name. It is `postgres` for every PostgreSQL process, whatever its title. */
   readonly command: string;
-  /** Distinguishes this process from a later one with the same PID. */
+  /** The start time, as the operating system reports it. It distinguishes this process from a later one with the same PID. */
   readonly startedAt: string;
 }
 
@@ -127,7 +127,7 @@ async function findPidsByCwd(directory: string, processes: readonly ProcessInfo[
   return new Set(found.filter(pid => pid !== null));
 }
 
-/** lsof exits with 1 if it finds nothing or prints a warning, so its output is used either way. */
+/** Returns the PIDs of the PostgreSQL processes whose working directory is `directory`. The exit status of lsof is ignored, because lsof exits with 1 if it finds nothing or prints a warning. */
 async function findPidsByCwdWithLsof(directory: string): Promise<ReadonlySet<number>> {
   const output = await execFileAsync('lsof', ['-t', '-a', '-c', 'postgres', '-d', 'cwd', directory]).then(
     result => result.stdout,

@@ -47,13 +47,9 @@ export function isCheckpointRecord({ resourceManager, info }: WalRecord): boolea
 }
 
 /**
- * Throws `rewind-impossible` if the record commits a transaction that began before the last common checkpoint.
- * `checkpointXid` is the nextXid of that checkpoint. Call this for each record that either server wrote after the two
- * servers diverged.
+ * Throws `rewind-impossible` if the record commits a transaction that began before the last common checkpoint. `checkpointXid` is the nextXid of that checkpoint. Call this for each record that either server wrote after the two servers diverged.
  *
- * The two servers may disagree on whether such a transaction committed, so its rows may carry hint bits with the wrong
- * outcome. A standby sets hint bits without writing WAL, so the rewind cannot tell which pages are affected. Replay
- * rewrites the rows written after the checkpoint, but not the older rows (findings/rewind-keeps-a-lost-commit.sh).
+ * The two servers may disagree on whether such a transaction committed, so the transaction's rows may carry hint bits with the wrong outcome. A standby sets hint bits without writing WAL, so the rewind cannot tell which pages are affected. Replay rewrites the rows written after the checkpoint, but not the older rows. For a reproduction, see findings/rewind-keeps-a-lost-commit.sh.
  */
 export function assertNotCommitOfPreCheckpointXid(
   { resourceManager, info, xid }: WalRecord,

@@ -25,6 +25,7 @@ export interface Divergence {
   /** The last checkpoint before the fork. Replay restarts from its redo position. */
   readonly checkpointLsn: Lsn;
   readonly checkpointTimeline: number;
+  /** The next transaction ID to be assigned, as recorded in the checkpoint at `checkpointLsn`. */
   readonly checkpointXid: number;
   readonly redoLsn: Lsn;
   readonly changes: RelationChanges;
@@ -84,10 +85,7 @@ export async function analyzeDivergence(directory: string, major: number, source
   };
 }
 
-/**
- * Checks the WAL that the source wrote after the fork. That WAL must already have been fetched into `walDirectory`.
- * Returns the end position of the last complete record. Throws `rewind-impossible`.
- */
+/** Checks that the WAL which the source wrote after the fork is safe to replay on the rewound server. That WAL must already have been fetched into `walDirectory`. Returns the end position of the last complete record. Throws `rewind-impossible`. */
 export async function verifySourceWal(
   walDirectory: string,
   source: RewindSource,

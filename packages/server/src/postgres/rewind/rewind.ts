@@ -63,6 +63,7 @@ interface FetchedData {
   readonly source: RewindSource;
   readonly divergence: Divergence;
   readonly filePlan: RewindPlan;
+  /** Reads the fetched file ranges back from the temporary file. */
   readonly readSpooled: RangeReader;
   /**
    * The directory that holds the source's timeline history files and WAL, starting with the segment that contains the
@@ -111,7 +112,7 @@ export async function rewindServer(
     const divergence = await analyzeDivergence(dataDirectory, spec.provider.version.major, source);
     await connection.runWithTimeout(connectionOptions(CHECKPOINT_TIMEOUT_MS), async () => {
       await ensureSlot(connection, slotName);
-      // The source's files must contain every change from before the point at which replay starts.
+      // Run a checkpoint, so that the source's files contain every change made before the point at which replay starts.
       await connection.query('CHECKPOINT');
     });
     return await fetchAndApply(spec, query, source, divergence);

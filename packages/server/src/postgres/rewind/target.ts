@@ -39,7 +39,7 @@ export async function listTargetFiles(directory: string, folders: readonly strin
   return listing;
 }
 
-/** Executes the plan without syncing anything. Returns the number of bytes fetched. */
+/** Executes the plan without calling fsync. Returns the number of bytes fetched. */
 export async function applyRewindPlan(target: RewindTarget, plan: RewindPlan, read: RangeReader): Promise<number> {
   const { account, directory } = target;
   for (const path of plan.remove) await rm(join(directory, path), { recursive: true, force: true });

@@ -11,6 +11,7 @@ export interface ClientTableRow {
   /** `address:port`. */
   readonly clientAddress: string;
   readonly tls: boolean;
+  /** How long the client has been connected. */
   readonly connectedMs: number;
   readonly state: ClientActivity | 'replication';
   /** The server that ran the last statement, and the reason it was chosen. Empty before the first statement. */

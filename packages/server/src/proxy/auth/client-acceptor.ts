@@ -29,6 +29,7 @@ import type { ScramVerifierStore } from './verifier-store.ts';
 export interface AuthenticatedClient {
   readonly socket: Socket;
   readonly identity: ClientIdentity;
+  /** The server-side properties of the client's role and database, such as their default settings. */
   readonly login: LoginProfile;
   /** The negotiated minor version of protocol 3. */
   readonly protocolMinorVersion: number;

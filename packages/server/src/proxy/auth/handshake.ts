@@ -32,7 +32,7 @@ export type HandshakeResult =
   | { readonly kind: 'cancel'; readonly socket: Socket; readonly key: BackendCancelKey }
   /** The client violated the protocol or the TLS requirement. */
   | { readonly kind: 'refused'; readonly socket: Socket; readonly failure: RouterFailure }
-  /** The client disconnected or timed out. */
+  /** The client disconnected, timed out, failed the TLS handshake, or sent bytes that are not a startup packet. */
   | { readonly kind: 'disconnected' };
 
 const ENCRYPTION_DENIED = Buffer.from('N');

@@ -28,11 +28,7 @@ interface FailureBucket {
   atMs: number;
 }
 
-/**
- * Tracks failed logins in one leaky bucket per (address, role) pair. The role is part of the key so that one
- * misconfigured service does not lock out other services behind the same address. A login with the correct password is
- * never delayed.
- */
+/** Tracks failed logins in one leaky bucket per (address, role) pair. The role is part of the key so that one misconfigured service does not lock out other services behind the same address. Only failed logins are delayed, but a pair that has reached `maxFailures` is rejected even with the correct password. */
 export class LoginThrottle {
   readonly #options: LoginThrottleOptions;
   readonly #buckets = new Map<string, FailureBucket>();

@@ -56,12 +56,12 @@ interface RoleRecord {
 
 interface CacheEntry {
   readonly role: RoleRecord | null;
-  /** The password in the users file that the verifier was derived from. */
+  /** The password from which the verifier was derived. Set only if passwords come from a users file. */
   readonly password?: string;
   readonly atMs: number;
 }
 
-/** The data that a login is checked against. */
+/** The secret that a client is authenticated against, with the role's connection limit and login properties. */
 export interface RoleAuthInfo {
   readonly secret: ScramSecret;
   /** The role's connection limit, or -1 for none. */

@@ -35,7 +35,7 @@ export interface TopologyConfirmationOptions {
 export interface StoreTopologyOptions {
   /** The directory of this machine's members. If null, servers are reached over TCP only. */
   readonly membersDirectory: string | null;
-  /** Null if the store is on this machine and so cannot become unreachable. */
+  /** How the view is confirmed. Null if it needs no confirmation, because the store is on this machine and cannot become unreachable. */
   readonly confirmation: TopologyConfirmationOptions | null;
 }
 
@@ -165,7 +165,7 @@ export class StoreTopologySource implements ProxyTopologySource {
     if (this.#isStale && !this.#topology.isStale) this.#update();
   }
 
-  /** Notifies listeners only if the topology has changed. Most reports only update WAL positions. */
+  /** Rebuilds the topology, and notifies the listeners if it has changed. Most reports change only WAL positions, and so cause no notification. */
   #update(): void {
     if (!this.#versionedState) return;
     const derived = buildTopology(this.#versionedState.state, this.#reports, this.#drainDeadline);

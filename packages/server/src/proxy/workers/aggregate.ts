@@ -52,7 +52,7 @@ export class WorkerEventDeduplicator {
   readonly #workersAwaitingPrimary = new Set<number>();
   #lastReportedPrimaryTerm = 0;
 
-  /** Returns the event if it should be reported. Returns null if the same event is reported for another worker. */
+  /** Returns the event if it should be reported, or null if another worker's event of the same kind is reported instead. */
   filter(workerIndex: number, event: UnsavedEvent): UnsavedEvent | null {
     switch (event.kind) {
       case 'router-switched': {

@@ -18,7 +18,7 @@ import type { MessageFromHub, MessageToHub, WorkerThreadData } from './thread-co
 const STATS_INTERVAL_MS = 500;
 const MIN_RESTART_DELAY_MS = 100;
 const MAX_RESTART_DELAY_MS = 5_000;
-/** A worker that ran for this long restarts without backoff. */
+/** A worker that ran for longer than this is restarted after the minimum delay. */
 const BACKOFF_RESET_MS = 10_000;
 /** Time allowed for a last message to leave the process before it exits. */
 const EXIT_FLUSH_MS = 50;

@@ -43,6 +43,7 @@ export interface WorkerContext {
   readonly workerCount: number;
   /** A bound socket to listen on, or null if the worker binds its own. */
   readonly listenFd: number | null;
+  /** The shared memory behind every worker's `SharedCommitCounter`. */
   readonly commitCounterMemory: SharedArrayBuffer;
   /** The number of clients of each worker. */
   readonly clientCounts: PerWorkerCounter;

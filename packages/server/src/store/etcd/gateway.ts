@@ -56,7 +56,7 @@ const NON_RETRYABLE_CODES: ReadonlySet<number> = new Set([GRPC_INVALID_ARGUMENT,
 const STALE_TOKEN_ERROR = /auth token|revision of auth store is old|user name is empty/;
 
 const MAX_RESPONSE_BYTES = 8 * 1024 * 1024;
-/** The login endpoint has a longer timeout, because bcrypt is slow on purpose. */
+/** The path of the login request. This request has its own timeout, `LOGIN_TIMEOUT_MS`, because etcd checks the password with bcrypt, which is slow on purpose. */
 const LOGIN_PATH = 'auth/authenticate';
 const LOGIN_TIMEOUT_MS = 5000;
 
@@ -154,10 +154,7 @@ export class EtcdGateway {
     throw lastError;
   }
 
-  /**
-   * Fetches etcd's member list and appends any new nodes to the list of endpoints. This finds replacement machines,
-   * which are missing from configuration files written before they joined. Throws `EtcdError`.
-   */
+  /** Fetches etcd's member list and appends any new nodes to the list of endpoints. This finds replacement machines, which are missing from configuration files written before they joined. Endpoints that are neither configured nor in the member list are dropped. Throws `EtcdError`. */
   async discoverEndpoints(): Promise<void> {
     const { members } = await this.call<{ members?: readonly { readonly clientURLs?: readonly string[] }[] }>(
       'cluster/member/list',

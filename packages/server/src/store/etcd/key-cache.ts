@@ -37,9 +37,7 @@ export class EtcdKeyCache {
   readonly #prefix: string;
   readonly #topicMessages = new Map<string, TopicMessage>();
   readonly #listeners = new Set<TopicMessageListener>();
-  /**
-   * The stamp (writer ID and sequence number) of each key's latest value, used to ignore puts that arrive out of order.
-   */
+  /** The writer ID and sequence number of each key's latest value, used to ignore puts that arrive out of order. */
   readonly #stamps = new Map<string, WriteStamp>();
 
   constructor(prefix: string) {

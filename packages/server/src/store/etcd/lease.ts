@@ -61,7 +61,7 @@ export class EtcdLease {
     return ID;
   }
 
-  /** Renews in the background while the write proceeds. A failed renewal is retried with the next write. */
+  /** Renews the lease. The caller does not wait for the renewal, so its write is not delayed. A failed renewal is retried with the next write. */
   async #renew(id: string): Promise<void> {
     const previousRenewalMs = this.#renewedAtMs;
     this.#renewedAtMs = this.#now();

@@ -135,10 +135,7 @@ export class EtcdStore implements Store {
     return this.#keyCache.cache.state!;
   }
 
-  /**
-   * When this process sent its latest write that the watch has delivered back (monotonic clock). Everything that any
-   * process stored before that time has been received.
-   */
+  /** The send time (monotonic clock) of this process's latest write that has come back through the watch. This process has received everything that any process stored before that time. */
   get syncedAtMs(): number {
     return this.#syncedAtMs;
   }
@@ -233,7 +230,7 @@ export class EtcdStore implements Store {
     };
   }
 
-  /** Writes a value under the lease and waits until the watch has delivered it. */
+  /** Writes a value under the lease and waits until the watch has delivered it. Concurrent writes to the same key are coalesced, so a newer value may be written instead. */
   #put(name: string, content: unknown): Promise<void> {
     if (this.#closed) return Promise.reject(new Error('the store is closed'));
     let writer = this.#writers.get(name);
@@ -256,7 +253,7 @@ export class EtcdStore implements Store {
     if (sentAtMs - this.#endpointsRefreshedAtMs > ENDPOINTS_INTERVAL_MS) this.#discoverEndpoints(sentAtMs);
   }
 
-  /** Runs in the background and ignores failures, because the known endpoints are sufficient for now. */
+  /** Refreshes the list of etcd endpoints in the background. Failures are ignored, because the known endpoints are sufficient for now. */
   #discoverEndpoints(nowMs: number): void {
     this.#endpointsRefreshedAtMs = nowMs;
     this.#gateway.discoverEndpoints().catch(() => undefined);

@@ -9,10 +9,7 @@ export interface EtcdKeyValue {
   readonly mod_revision?: string;
 }
 
-/**
- * Identifies a write by process instance (`by`) and sequence number (`n`). etcd can still apply a timed-out put after a
- * later put. Readers use the stamp to ignore the older value.
- */
+/** Identifies a write by the process instance that made it (`by`) and a sequence number (`n`). etcd can apply a timed-out put after a later put, so readers compare these stamps and ignore the older value. */
 export interface WriteStamp {
   readonly by: string;
   readonly n: number;
@@ -36,7 +33,7 @@ export function encodeEtcdValue(value: StampedValue<unknown>): string {
   return toBase64(stringifyWithLsns(value));
 }
 
-/** Throws `SyntaxError` or `RangeError` for a value that Understudy did not write. */
+/** Decodes a base64 value from etcd. Throws `SyntaxError` or `RangeError` for a value that Understudy did not write. */
 export function decodeEtcdValue(value: string): StampedValue<unknown> {
   const decoded = parseJsonWithLsns(fromBase64(value)) as Partial<StampedValue<unknown>> | null;
   if (typeof decoded?.stamp?.by !== 'string') throw new RangeError('it was not written by Understudy');

@@ -30,7 +30,7 @@ interface WatchLine {
   readonly error?: { readonly message?: string };
 }
 
-/** Watches all keys with the prefix on one node, starting at `fromRevision`, until the watch fails or is closed. */
+/** Watches all keys with the prefix through one etcd node, starting at `fromRevision`, until the watch fails or is closed. The watch fails if etcd does not confirm it within `createTimeoutMs`. */
 export async function watchPrefix(
   gateway: EtcdGateway,
   prefix: string,

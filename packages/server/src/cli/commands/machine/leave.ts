@@ -28,11 +28,7 @@ export async function run(context: CommandContext, options: MachineCommandOption
   return await runSteps(context, options, steps);
 }
 
-/**
- * Returns a function that removes this machine's member from the cluster. Returns null if the machine has no member, or
- * if the member was already removed. The function prefers the API of another running member, because the local member's
- * service exits during the removal.
- */
+/** Returns a callback that removes this machine's member from the cluster, after a switchover if the member is the primary. The callback prefers the API of another running member, because the local member's service exits during the removal. Returns null if the machine has no member, or if the member was already removed. */
 async function planMemberRemoval(
   { env }: CommandContext,
   { directory, components, tls }: MachineConfig,

@@ -17,7 +17,7 @@ import { loadMachineConfig, type MachineCommandOptions, runSteps } from './steps
 const ETCD_TIMEOUT_MS = 30_000;
 const RETRY_MS = 250;
 
-/** Writes the saved state into an empty etcd. An etcd that already has a state is not changed. */
+/** Writes this member's saved copy of the cluster state into etcd. Does nothing if etcd already holds a cluster state. */
 export async function run(context: CommandContext, options: MachineCommandOptions): Promise<ExitCode> {
   const { directory } = loadMachineConfig(context, options);
   const { name, etcd, settings } = loadServiceSettings(directory, join(directory, 'member.yaml'), context.env);

@@ -28,7 +28,7 @@ export async function requireConfirmation(
   if (!(await context.confirm(question))) throw new UnderstudyError('not-confirmed', { what });
 }
 
-/** Prints and runs the steps in order. With --dry-run it only prints them. */
+/** Prints and runs the steps in order, and then prints `remarks`. With --dry-run, the steps are not run. With --json, the output is one object at the end. */
 export async function runSteps(
   { terminal }: CommandContext,
   { dryRun = false, json = false }: MachineCommandOptions,

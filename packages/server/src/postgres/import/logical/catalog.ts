@@ -45,7 +45,7 @@ const SYSTEM_DATABASES = [
 
 export const USER_DATABASES_SQL: string = `SELECT datname FROM pg_database WHERE datname <> ALL ('{${SYSTEM_DATABASES.join()}}') ORDER BY oid`;
 
-/** User tables: OIDs from FirstNormalObjectId on, excluding temporary tables and those of extensions. */
+/** The FROM and WHERE clauses that select user tables. These are the tables with an OID of at least FirstNormalObjectId, except temporary tables and tables that belong to an extension. */
 const USER_TABLES_FROM = `pg_class c WHERE c.oid >= 16384 AND relkind = 'r' AND relpersistence <> 't'
   AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e')`;
 

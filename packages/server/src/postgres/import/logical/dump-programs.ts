@@ -16,10 +16,7 @@ import { PostgresError } from '../../os/errors.ts';
 
 const OUTPUT_TAIL_CHARS = 4000;
 
-/**
- * Returns a directory with a pg_dump that is new enough to read the source server, but not newer than this cluster's
- * PostgreSQL. Throws `binaries-not-found`.
- */
+/** Returns a directory with a pg_dump that is new enough to read the source server, but not newer than this cluster's PostgreSQL. If none is installed, installs one from conda if possible. Otherwise throws `binaries-not-found`. */
 export async function findPgDumpDirectory(
   sourceMajor: number,
   { binDirectory, version }: PostgresProvider,
@@ -59,7 +56,7 @@ export function buildImportConninfo(
   };
 }
 
-/** Triggers must not fire during a restore, because they already fired for these rows on the source server. */
+/** Session settings for psql during a restore. Triggers must not fire, because they already fired for these rows on the source server. */
 const RESTORE_SETTINGS = ['session_replication_role=replica', 'default_transaction_read_only=off'];
 
 const PSQL_ARGS = ['-X', '-q', '-v', 'ON_ERROR_STOP=1'];
@@ -90,10 +87,7 @@ export class DumpPrograms {
     await exited;
   }
 
-  /**
-   * Pipes pg_dump into psql, because pg_restore 18 rejects a newer server. Tablespaces are omitted, since their paths
-   * belong to another machine.
-   */
+  /** Pipes pg_dump into psql. pg_restore is not used, because pg_restore 18 rejects a newer server. Tablespaces are omitted, since their paths belong to another machine. */
   async dumpAndRestore(from: Endpoint, to: Endpoint, dumpArgs: readonly string[]): Promise<void> {
     const dump = this.#start('pg_dump', from, [], ['--no-tablespaces', ...dumpArgs], Readable.from([]));
     const restore = this.#start('psql', to, RESTORE_SETTINGS, PSQL_ARGS, dump.output);

@@ -136,10 +136,7 @@ export async function runLogicalImport(
   }
 }
 
-/**
- * Postmaster arguments for the import. They allow a worker and a replication origin per database, plus some for the
- * initial table sync. fsync is off, because the directory is synced afterwards.
- */
+/** Returns the postmaster arguments for the import. The limits allow one worker and one replication origin per database, plus spare ones for the initial table sync. fsync is off, because the data directory is synced after the import. */
 function bulkLoadArgs(databaseCount: number, major: number): readonly string[] {
   const limitSettings = [
     'max_logical_replication_workers',

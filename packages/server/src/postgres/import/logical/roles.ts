@@ -9,7 +9,7 @@ import type { DumpPrograms } from './dump-programs.ts';
 
 const MANAGED_ROLES_PATTERN = [AGENT_ROLE, ROUTER_ROLE, REPLICATION_ROLE].join('|');
 
-/** True if the role can read pg_authid. Managed services usually do not allow it. */
+/** True if the role that logs in to the source can read pg_authid. Managed services usually do not allow that. */
 export async function canReadPasswords(source: Endpoint): Promise<boolean> {
   return (await queryColumn(source, "SELECT has_table_privilege('pg_authid', 'SELECT')"))[0] === 't';
 }

@@ -1,6 +1,4 @@
-// Manages the publication and subscription that replicate one database during a logical import, from the external
-// server (the "source") to the new cluster (the "target"). At the cutover, copies everything that logical replication
-// does not cover.
+// Manages the publication and subscription that replicate one database during a logical import, from the external server (the "source") to the new cluster (the "target"). Everything that logical replication does not cover is copied at the cutover, when the application switches to the target.
 
 import pg from 'pg';
 import type { Endpoint } from '../../client/connection.ts';
@@ -55,10 +53,7 @@ export class DatabaseSubscription {
   #schemaDump = '';
   #columnsDigest: string | undefined;
   #publishedTables: readonly string[] = [];
-  /**
-   * Statements that re-enable the ALWAYS and REPLICA triggers. These triggers are disabled during the import, because
-   * they have already fired on the source and their changes are replicated too.
-   */
+  /** Statements that re-enable the target's ALWAYS and REPLICA triggers. These triggers are disabled during the import, because they have already fired on the source, and the rows that they changed there are replicated too. */
   #enableTriggerStatements: readonly string[] = [];
   #unpublishedTables: readonly string[] = [];
   #addConstraintStatements: readonly string[] = [];
@@ -214,15 +209,12 @@ export class DatabaseSubscription {
       ).catch((error: Error) => failures.set(view, error));
     signal.throwIfAborted();
     if (failures.size < views.length) return await this.#refreshViews([...failures.keys()]);
-    // Reading an unpopulated view is an error, so no client gets wrong results meanwhile.
+    // Until the operator refreshes such a view, reading it raises an error, so no client gets wrong results.
     for (const [view, { message }] of failures)
       onNote(`Refresh the materialized view ${target.database}.${view} yourself. It failed here: ${message}`);
   }
 
-  /**
-   * Dumps the schema without the database's own settings and privileges, because operators change those to lock the
-   * application out before the cutover.
-   */
+  /** Dumps the source's schema. The dump omits the settings and privileges of the database itself, because operators change those to lock the application out before the cutover. */
   #dumpSchema(): Promise<string> {
     return this.#options.programs.dump('pg_dump', this.#options.source, ['--schema-only', '--no-publications']);
   }

@@ -136,6 +136,7 @@ async function emitWalMarker(source: Endpoint): Promise<Lsn> {
   return parseLsn(lsn);
 }
 
+/** Returns the source's WAL position, the lowest LSN confirmed by any of `slots`, and the numbers of client sessions and prepared transactions. Throws `clone-failed` if a slot is missing or lost. */
 async function readSlotStatus(
   source: Endpoint,
   slots: readonly string[],
