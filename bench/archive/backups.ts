@@ -6,13 +6,13 @@ import { join } from 'node:path';
 import { promisify } from 'node:util';
 import type { ArchivedPosition } from '@understudy/core/archive';
 import { Archive } from '../../packages/server/src/archive/archive.ts';
-import { takeBaseBackup } from '../../packages/server/src/archive/base-backup.ts';
+import { takeBackupToArchive } from '../../packages/server/src/archive/base-backup.ts';
 import { restoreToPointInTime } from '../../packages/server/src/archive/point-in-time-recovery.ts';
 import { DirectoryStorage } from '../../packages/server/src/archive/storage/directory.ts';
-import { archiveWal, queryWalInfo } from '../../packages/server/src/archive/wal-session.ts';
+import { archiveWal, queryIdentityAndWalPosition } from '../../packages/server/src/archive/wal-session.ts';
 import type { Endpoint } from '../../packages/server/src/postgres/client/connection.ts';
-import { superuserLogin } from '../../packages/server/src/postgres/client/credentials.ts';
-import { type Account, withConnection } from '../../packages/server/src/postgres/index.ts';
+import { superuserLoginWithFallbacks } from '../../packages/server/src/postgres/client/credentials.ts';
+import { type OsAccount, withConnection } from '../../packages/server/src/postgres/index.ts';
 import { freePort } from '../../test/support/free-port.ts';
 import {
   CREDENTIALS,
@@ -111,8 +111,12 @@ class UnderstudyArchive {
   }
 
   static async prepare(bench: Sandbox, source: TestMember): Promise<UnderstudyArchive> {
-    const endpoint = { host: '127.0.0.1', port: source.spec.settings.port, ...superuserLogin(CREDENTIALS) };
-    const serverWal = await withConnection(endpoint, { timeoutMs: 10_000 }, queryWalInfo);
+    const endpoint = {
+      host: '127.0.0.1',
+      port: source.spec.settings.port,
+      ...superuserLoginWithFallbacks(CREDENTIALS),
+    };
+    const serverWal = await withConnection(endpoint, { timeoutMs: 10_000 }, queryIdentityAndWalPosition);
     const owner = {
       schema: 1,
       id: 'a',
@@ -122,7 +126,7 @@ class UnderstudyArchive {
     } as const;
     const archive = await Archive.openOrCreate(new DirectoryStorage(join(bench.directory, 'archive')), owner, true);
     const understudy = new UnderstudyArchive(bench, endpoint, archive);
-    const onPosition = (position: ArchivedPosition): Promise<void> => archive.setPosition(position);
+    const onPosition = (position: ArchivedPosition): Promise<void> => archive.writePosition(position);
     understudy.#archiving = archiveWal({
       archive,
       endpoint,
@@ -135,7 +139,7 @@ class UnderstudyArchive {
   }
 
   async backup(): Promise<void> {
-    await takeBaseBackup(this.#archive, { id: 'source', endpoint: this.#source }, new AbortController().signal);
+    await takeBackupToArchive(this.#archive, { id: 'source', endpoint: this.#source }, new AbortController().signal);
   }
 
   async restore(): Promise<void> {
@@ -170,7 +174,7 @@ class PgBackRest {
   /** The script that `archive_command` runs. Until `begin` is called, it only reports success. */
   readonly push: string;
   readonly #directory: string;
-  readonly #account: Account | null;
+  readonly #account: OsAccount | null;
   readonly #binDirectory: string;
 
   private constructor({ directory, account, provider }: Sandbox) {

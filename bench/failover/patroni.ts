@@ -5,7 +5,7 @@ import { closeSync, mkdirSync, mkdtempSync, openSync, rmSync, writeFileSync } fr
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type pg from 'pg';
-import { chooseAccount, chownToAccount } from '../../packages/server/src/postgres/os/account.ts';
+import { choosePostgresOsAccount, chownToAccount } from '../../packages/server/src/postgres/os/account.ts';
 import { listServerProcesses } from '../../packages/server/src/postgres/os/processes.ts';
 import { freePort } from '../../test/support/free-port.ts';
 import { until } from '../../test/support/wait.ts';
@@ -36,7 +36,7 @@ export class Patroni implements Contender {
   }
 
   async start(): Promise<void> {
-    const account = await chooseAccount();
+    const account = await choosePostgresOsAccount();
     if (account) this.#identity = { uid: account.uid, gid: account.gid };
     await chownToAccount(account, this.#directory);
     const [client, peer] = [await freePort(), await freePort()];

@@ -3,7 +3,7 @@
 import { mkdirSync, openSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type pg from 'pg';
-import { chooseAccount, chownToAccount } from '../../packages/server/src/postgres/os/account.ts';
+import { choosePostgresOsAccount, chownToAccount } from '../../packages/server/src/postgres/os/account.ts';
 import { etcdLeader } from '../../test/machines/etcd-leader.ts';
 import { Network } from '../../test/machines/network.ts';
 import { until } from '../../test/support/wait.ts';
@@ -37,7 +37,7 @@ export class PatroniMachines implements Contender<MachineFault> {
   }
 
   async start(): Promise<void> {
-    const account = await chooseAccount();
+    const account = await choosePostgresOsAccount();
     if (account) this.#asAccount = ['setpriv', `--reuid=${account.uid}`, `--regid=${account.gid}`, '--clear-groups'];
     for (const host of this.#etcd) {
       this.#network.add(host);

@@ -71,7 +71,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.member }} has not been sent {{ $value | humanize1024 }}B of WAL."
-          description: The network to it, or its walreceiver, does not keep up. Beyond `max_slot_wal_keep_size` it must be cloned anew.
+          description: The network to it, or its walreceiver, does not keep up. Beyond `max_slot_wal_keep_size` it must be cloned again.
       - alert: UnderstudyReplayPaused
         expr: understudy_member_replay_paused == 1
         for: 15m

@@ -12,7 +12,7 @@ function history(change: Partial<History>): History {
 }
 
 describe('the checker', () => {
-  const clean = { lost: [], doubled: [], undead: [], stale: [], contradicted: [], splitTerms: [] };
+  const clean = { lost: [], doubled: [], resurrected: [], stale: [], contradicted: [], splitTerms: [] };
 
   it('finds no violation in a valid history', () => {
     const reads = [
@@ -35,7 +35,7 @@ describe('the checker', () => {
   it.each([
     ['a lost write', { final: new Map([[1, []]]) }, { lost: ['1:1'] }],
     ['a duplicated write', { final: new Map([[1, ['1:1', '1:1']]]) }, { doubled: ['1:1'] }],
-    ['a write that came back', { appends: [append('1:1', { outcome: 'rolled-back' })] }, { undead: ['1:1'] }],
+    ['a write that came back', { appends: [append('1:1', { outcome: 'rolled-back' })] }, { resurrected: ['1:1'] }],
     ['a stale read', { reads: [{ key: 1, sentAtMs: 11, items: [] }] }, { stale: ['key 1 at 11 ms misses 1:1'] }],
     [
       'a value that was read and then lost',
@@ -98,8 +98,15 @@ describe('a cluster under faults', () => {
       const { appends: _, ...summary } = report;
       process.stderr.write(`chaos was not clean: ${JSON.stringify(summary)}\n`);
     }
-    expect(report.surprises).toEqual([]);
-    expect(report.verdict).toEqual({ lost: [], doubled: [], undead: [], stale: [], contradicted: [], splitTerms: [] });
+    expect(report.unexpectedErrors).toEqual([]);
+    expect(report.verdict).toEqual({
+      lost: [],
+      doubled: [],
+      resurrected: [],
+      stale: [],
+      contradicted: [],
+      splitTerms: [],
+    });
     expect(report.faults.map(({ fault }) => fault).toSorted()).toEqual(SIMPLE_FAULTS.toSorted());
     expect(report.acknowledged).toBeGreaterThan(500);
   });

@@ -35,7 +35,7 @@ export interface Violations {
   /** Appends that are present more than once. */
   readonly doubled: readonly string[];
   /** Appends that are present although the client was told that they rolled back. */
-  readonly undead: readonly string[];
+  readonly resurrected: readonly string[];
   /** Reads that miss an append which was acknowledged before they began. */
   readonly stale: readonly string[];
   /** Reads that are not a prefix of the final list, because the order changed or a visible item was lost. */
@@ -51,7 +51,7 @@ export function checkHistory(history: History): Violations {
   return {
     lost: history.appends.filter(a => a.outcome === 'acknowledged' && !isPresent(a)).map(a => a.item),
     doubled: [...history.final.values()].flatMap(findDuplicates),
-    undead: history.appends.filter(a => a.outcome === 'rolled-back' && isPresent(a)).map(a => a.item),
+    resurrected: history.appends.filter(a => a.outcome === 'rolled-back' && isPresent(a)).map(a => a.item),
     stale: staleReads(history),
     contradicted: history.reads
       .filter(read => read.items.some((item, i) => finalList(history, read.key)[i] !== item))

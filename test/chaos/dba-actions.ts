@@ -16,7 +16,10 @@ import type pg from 'pg';
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
 import { primaryOf, type TestCluster } from '../support/cluster.ts';
 
-/** What an action can use: the cluster, and connections as the DBA's own superuser to the DBA's own database. */
+/**
+ * The resources that an action can use: the cluster, and connections as the DBA's own superuser to the DBA's own
+ * database.
+ */
 export interface ActionContext {
   readonly cluster: TestCluster;
   readonly status: StatusDocument;

@@ -86,7 +86,7 @@ export async function runDbaActions({
       elections: elections(events),
     });
     const count = (outcome: string): number => workload.appends.filter(append => append.outcome === outcome).length;
-    const surprises = [...problems, ...workload.surprises];
+    const unexpectedErrors = [...problems, ...workload.unexpectedErrors];
     return {
       seed,
       faults,
@@ -95,8 +95,8 @@ export async function runDbaActions({
       rolledBack: count('rolled-back'),
       reads: workload.reads.length,
       verdict,
-      surprises,
-      clean: isClean(verdict) && surprises.length === 0,
+      unexpectedErrors,
+      clean: isClean(verdict) && unexpectedErrors.length === 0,
       marks: events.map(({ atMs, kind, message }) => ({ atMs: atMs - performance.timeOrigin, kind, text: message })),
       appends: workload.appends,
     };

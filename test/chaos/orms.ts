@@ -23,7 +23,7 @@ export interface OrmsOptions {
 export interface OrmRound {
   readonly driver: string;
   readonly frontend: 'router' | 'in process';
-  readonly blows: readonly Fault[];
+  readonly faults: readonly Fault[];
   /** The number of multi-statement transactions. The same number of single inserts was run. */
   readonly transactions: number;
   /** The driver's error output, or empty if the round passed. */
@@ -44,13 +44,13 @@ export async function runOrms({ seed, durationMs, replicas, onLine, driverFilter
   installDrivers();
   const cluster = await TestCluster.start('--replicas', String(replicas));
   try {
-    const blows = planPrimaryFaults(seed);
+    const faults = planPrimaryFaults(seed);
     const all = [
       ...ROUTER_DRIVERS.map(driver => ({ driver, frontend: 'router' }) as const),
       ...IN_PROCESS_DRIVERS.map(driver => ({ driver, frontend: 'in process' }) as const),
     ].filter(({ driver }) => driver.includes(driverFilter));
     const rounds: OrmRound[] = [];
-    for (const variant of all) rounds.push(await runRound(cluster, variant, durationMs / all.length, blows, onLine));
+    for (const variant of all) rounds.push(await runRound(cluster, variant, durationMs / all.length, faults, onLine));
     return { seed, rounds, clean: rounds.every(({ error }) => error === '') };
   } finally {
     await cluster.destroy();
@@ -61,7 +61,7 @@ async function runRound(
   cluster: TestCluster,
   { driver, frontend }: Pick<OrmRound, 'driver' | 'frontend'>,
   durationMs: number,
-  blows: Iterator<Fault>,
+  faults: Iterator<Fault>,
   onLine: (line: string) => void,
 ): Promise<OrmRound> {
   await resetSchema(cluster);
@@ -80,7 +80,7 @@ async function runRound(
   const name = `${driver.replace('.mjs', '')}, ${frontend}`;
   const injected = await injectPrimaryFaults(
     cluster,
-    blows,
+    faults,
     () => child.exitCode !== null || performance.now() > endAtMs,
     line => onLine(`${name}: ${line}`),
   );
@@ -88,8 +88,8 @@ async function runRound(
   const { code, stdout, stderr } = await ended;
   const count = stdout.replace('begun', '').trim();
   const error = code === 0 ? '' : stripStackTrace(stderr) || `it ended with ${code}`;
-  onLine(`${name}: ${error === '' ? `clean, ${count} transactions, ${injected.length} blows` : error}`);
-  return { driver, frontend, blows: injected, transactions: Number(count), error };
+  onLine(`${name}: ${error === '' ? `clean, ${count} transactions, ${injected.length} faults` : error}`);
+  return { driver, frontend, faults: injected, transactions: Number(count), error };
 }
 
 /** Returns the error output without stack frames and long source lines. */

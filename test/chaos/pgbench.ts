@@ -48,7 +48,7 @@ export interface PgbenchOptions {
 
 export interface PgbenchRound {
   readonly mode: PgbenchMode;
-  readonly blows: readonly Fault[];
+  readonly faults: readonly Fault[];
   /** The number of transactions that pgbench saw commit. */
   readonly acknowledged: number;
   /** pgbench's error lines. Empty if the round passed. */
@@ -84,10 +84,10 @@ export async function runPgbench({
     await queryPrimary(cluster, 'ALTER TABLE pgbench_history ADD round int, ADD client int, ADD n int');
     writeFileSync(join(cluster.parent, 'transaction.sql'), TRANSACTION);
     writeFileSync(join(cluster.parent, 'statement.sql'), STATEMENT);
-    const blows = planPrimaryFaults(seed);
+    const faults = planPrimaryFaults(seed);
     const rounds: PgbenchRound[] = [];
     for (const mode of modes)
-      rounds.push(await runRound(cluster, mode, rounds.length, durationMs / modes.length, blows, onLine));
+      rounds.push(await runRound(cluster, mode, rounds.length, durationMs / modes.length, faults, onLine));
     return { seed, rounds, retries: await readRetryCounts(cluster), clean: rounds.every(isClean) };
   } finally {
     await cluster.destroy();
@@ -103,7 +103,7 @@ async function runRound(
   mode: PgbenchMode,
   round: number,
   durationMs: number,
-  blows: Iterator<Fault>,
+  faults: Iterator<Fault>,
   onLine: (line: string) => void,
 ): Promise<PgbenchRound> {
   const begin = performance.now();
@@ -112,16 +112,16 @@ async function runRound(
   await until('transactions', async () => (isOver || (await count(cluster, round)) > CLIENTS ? true : null));
   const injected = await injectPrimaryFaults(
     cluster,
-    blows,
+    faults,
     () => isOver || performance.now() - begin > durationMs - LAST_FAULT_MARGIN_MS,
     line => onLine(`${mode}: ${line}`),
   );
   const outcome = await bench;
   await cluster.waitUntilHealthy();
-  const found = { mode, blows: injected, ...(await compare(cluster, round, outcome)) };
+  const found = { mode, faults: injected, ...(await compare(cluster, round, outcome)) };
   for (const error of found.errors) onLine(`  ${error}`);
   onLine(
-    `${mode}: ${isClean(found) ? 'clean' : 'NOT CLEAN'}, ${found.acknowledged} transactions, ${injected.length} blows`,
+    `${mode}: ${isClean(found) ? 'clean' : 'NOT CLEAN'}, ${found.acknowledged} transactions, ${injected.length} faults`,
   );
   return found;
 }
@@ -152,7 +152,7 @@ async function compare(
   cluster: TestCluster,
   round: number,
   { code, stdout, stderr }: ProcessResult,
-): Promise<Omit<PgbenchRound, 'mode' | 'blows'>> {
+): Promise<Omit<PgbenchRound, 'mode' | 'faults'>> {
   const acknowledged = Number(/actually processed: (\d+)/.exec(stdout)?.[1] ?? 0);
   const errors = stderr.split('\n').filter(line => /error|detail|abort|fatal|lost/i.test(line));
   const doubled = await queryPrimary(

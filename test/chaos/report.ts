@@ -54,7 +54,7 @@ export function renderReportPage(report: ChaosReport): string {
 Red lines are faults, dots what the cluster did: point at them.</p>
 <svg width="${WIDTH + 10}" height="${HEIGHT + 20}">${bars.join('')}${faults.join('')}${dots.join('')}</svg>
 <table><tr><th>at<th>fault<th>without a write<th>until healthy<th>what happened</tr>${rows.join('')}</table>
-<pre>${JSON.stringify({ verdict: report.verdict, surprises: report.surprises }, null, 2)}</pre>
+<pre>${JSON.stringify({ verdict: report.verdict, unexpectedErrors: report.unexpectedErrors }, null, 2)}</pre>
 `;
 }
 

@@ -54,7 +54,7 @@ export interface ChaosReport {
   readonly rolledBack: number;
   readonly reads: number;
   readonly verdict: Violations;
-  readonly surprises: readonly string[];
+  readonly unexpectedErrors: readonly string[];
   readonly clean: boolean;
   readonly marks: readonly TimelineEvent[];
   readonly appends: readonly Append[];
@@ -109,8 +109,8 @@ async function runOnCluster(cluster: TestCluster, options: ChaosOptions, canFill
     rolledBack: count('rolled-back'),
     reads: workload.reads.length,
     verdict,
-    surprises: workload.surprises,
-    clean: isClean(verdict) && workload.surprises.length === 0,
+    unexpectedErrors: workload.unexpectedErrors,
+    clean: isClean(verdict) && workload.unexpectedErrors.length === 0,
     marks: events.map(({ atMs, kind, message }) => ({ atMs: atMs - performance.timeOrigin, kind, text: message })),
     appends: workload.appends,
   };

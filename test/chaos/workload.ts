@@ -29,7 +29,7 @@ export class Workload {
   readonly appends: Append[] = [];
   readonly reads: ListRead[] = [];
   /** Errors that no client should ever see, as SQLSTATE and message. */
-  readonly surprises: string[] = [];
+  readonly unexpectedErrors: string[] = [];
   readonly #url: string;
   readonly #primaryUrl: () => Promise<string>;
   readonly #running: Promise<void>[] = [];
@@ -62,7 +62,7 @@ export class Workload {
 
   async #connect(): Promise<pg.Client> {
     const client = new pg.Client({ connectionString: this.#url });
-    client.on('error', error => this.surprises.push(`connection lost: ${error.message}`));
+    client.on('error', error => this.unexpectedErrors.push(`connection lost: ${error.message}`));
     await client.connect();
     return client;
   }
@@ -117,7 +117,7 @@ export class Workload {
   #classifyError(error: Error & { code?: string }): AppendOutcome {
     // A full disk is one of the faults, and the statement that hit it had no effect.
     if (error.code === '57P01' || error.code === '53100') return 'rolled-back';
-    if (error.code !== '08007') this.surprises.push(`${error.code ?? 'no code'} ${error.message}`);
+    if (error.code !== '08007') this.unexpectedErrors.push(`${error.code ?? 'no code'} ${error.message}`);
     return 'unknown';
   }
 
@@ -132,7 +132,7 @@ export class Workload {
         const { code, message } = error as Error & { code?: string };
         // Once rows have started to arrive, the router cannot retry the read transparently.
         if (code !== '57P01' || !message.includes('while it sent the rows'))
-          this.surprises.push(`read: ${code ?? 'no code'} ${message}`);
+          this.unexpectedErrors.push(`read: ${code ?? 'no code'} ${message}`);
       }
       await new Promise(resolve => setTimeout(resolve, 20));
     }

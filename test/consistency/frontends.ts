@@ -20,7 +20,7 @@ export interface Traffic {
   /** Read counts by level and then by the port of the server that answered. */
   readonly reads: Readonly<Record<CheckedLevel, ReadonlyMap<number, number>>>;
   /** Unexpected errors that reached a client. */
-  readonly surprises: readonly string[];
+  readonly unexpectedErrors: readonly string[];
   readonly writes: number;
   /** Number of writes whose outcome is unknown. */
   readonly unknown: number;
@@ -43,18 +43,18 @@ export interface LevelReport extends Anomalies {
  * Creates the workload for a frontend. Each has its own tables, because `strong` covers only commits acknowledged by
  * the same router.
  */
-export function createTraffic(door: FrontendName, cluster: TestCluster): Traffic {
+export function createTraffic(frontend: FrontendName, cluster: TestCluster): Traffic {
   const { url, httpPort } = cluster;
   const { username, password, pathname } = new URL(url);
   const clientUrl = `understudy://${username}:${password}@127.0.0.1:${httpPort}${pathname}`;
-  switch (door) {
+  switch (frontend) {
     case 'proxy':
-      return new Workload(door, () => new pg.Client({ connectionString: url }));
+      return new Workload(frontend, () => new pg.Client({ connectionString: url }));
     case 'client':
-      return new Workload(door, () => new Client({ connectionString: clientUrl }));
+      return new Workload(frontend, () => new Client({ connectionString: clientUrl }));
     case 'processes':
       return new Visitors(clientUrl);
     default:
-      return door satisfies never;
+      return frontend satisfies never;
   }
 }

@@ -1,6 +1,6 @@
 // Checks the consistency levels on a real cluster under lag, recovery conflicts and failovers.
 //
-//     npm run check -- consistency [--minutes 10] [--seed 1] [--replicas 3] [--door proxy|client|processes]...
+//     npm run check -- consistency [--minutes 10] [--seed 1] [--replicas 3] [--frontend proxy|client|processes]...
 
 import { parseArgs } from 'node:util';
 import { CHECKED_LEVELS } from './checker.ts';
@@ -12,23 +12,24 @@ const { values } = parseArgs({
     minutes: { type: 'string', default: '10' },
     seed: { type: 'string', default: '1' },
     replicas: { type: 'string', default: '3' },
-    door: { type: 'string', multiple: true },
+    frontend: { type: 'string', multiple: true },
   },
 });
-const doors = FRONTENDS.filter(door => values.door?.includes(door) ?? true);
-const unknownFrontend = values.door?.find(door => !FRONTENDS.some(known => known === door));
-if (unknownFrontend !== undefined) throw new Error(`--door ${unknownFrontend} must be one of ${FRONTENDS.join(', ')}`);
+const frontends = FRONTENDS.filter(frontend => values.frontend?.includes(frontend) ?? true);
+const unknownFrontend = values.frontend?.find(frontend => !FRONTENDS.some(known => known === frontend));
+if (unknownFrontend !== undefined)
+  throw new Error(`--frontend ${unknownFrontend} must be one of ${FRONTENDS.join(', ')}`);
 
 const report = await runConsistency({
   seed: Number(values.seed),
   durationMs: Number(values.minutes) * 60_000,
   replicas: Number(values.replicas),
-  doors,
+  frontends,
   onLine: line => process.stderr.write(`${line}\n`),
 });
 process.stdout.write(`${JSON.stringify(report, null, 2)}\n`);
 process.stderr.write('\nfrontend   level      reads     stale  stale (own)  non-monotonic  over the bound  lost\n');
-for (const [door, { levels }] of Object.entries(report.doors)) {
+for (const [frontend, { levels }] of Object.entries(report.frontends)) {
   for (const level of CHECKED_LEVELS) {
     const { reads, stale, staleOwn, nonMonotonic, overBound, lost } = levels[level];
     if (reads === 0) continue;
@@ -40,7 +41,7 @@ for (const [door, { levels }] of Object.entries(report.doors)) {
     ];
     const bound = String(overBound).padStart(15);
     process.stderr.write(
-      `${door.padEnd(11)}${level.padEnd(9)}${cells.join(' ')} ${bound} ${String(lost).padStart(5)}\n`,
+      `${frontend.padEnd(11)}${level.padEnd(9)}${cells.join(' ')} ${bound} ${String(lost).padStart(5)}\n`,
     );
   }
 }

@@ -11,7 +11,7 @@ export interface ConsistencyOptions {
   /** No new disturbance starts after this time. */
   readonly durationMs: number;
   readonly replicas: number;
-  readonly doors: readonly FrontendName[];
+  readonly frontends: readonly FrontendName[];
   readonly onLine?: (line: string) => void;
 }
 
@@ -25,14 +25,14 @@ export interface FrontendReport {
   /** Acknowledged writes missing from the primary at the end. */
   readonly missing: readonly string[];
   /** Unexpected errors that reached a client. */
-  readonly surprises: readonly string[];
+  readonly unexpectedErrors: readonly string[];
 }
 
 export interface ConsistencyReport {
   readonly seed: number;
   readonly seconds: number;
   readonly disturbances: Readonly<Record<Disturbance, number>>;
-  readonly doors: Readonly<Partial<Record<FrontendName, FrontendReport>>>;
+  readonly frontends: Readonly<Partial<Record<FrontendName, FrontendReport>>>;
   readonly clean: boolean;
 }
 
@@ -44,7 +44,7 @@ export async function runConsistency({
   seed,
   durationMs,
   replicas,
-  doors,
+  frontends,
   onLine = () => undefined,
 }: ConsistencyOptions): Promise<ConsistencyReport> {
   const cluster = await TestCluster.prepare();
@@ -54,7 +54,7 @@ export async function runConsistency({
     if (up.code !== 0) throw new Error(`up ended with ${up.code}: ${up.stderr}`);
     const disturber = new Disturber(cluster);
     await disturber.delayOneReplica(await cluster.waitUntilHealthy(120_000));
-    for (const door of doors) running.set(door, createTraffic(door, cluster));
+    for (const frontend of frontends) running.set(frontend, createTraffic(frontend, cluster));
     for (const traffic of running.values()) await traffic.prepare();
     for (const { table } of running.values()) await disturber.waitForTableOnReplicas(table);
     const startedAtMs = performance.now();
@@ -71,12 +71,12 @@ export async function runConsistency({
     const { members } = await cluster.waitUntilHealthy(120_000);
     const nameOf = (port: number): string => members.find(member => member.port === port)?.id ?? String(port);
     const reports: Partial<Record<FrontendName, FrontendReport>> = {};
-    for (const [door, traffic] of running) reports[door] = await buildFrontendReport(traffic, nameOf);
+    for (const [frontend, traffic] of running) reports[frontend] = await buildFrontendReport(traffic, nameOf);
     const clean = [...running].every(
-      ([door, { anomalies, surprises }]) =>
-        anomalies.hasNoViolations && surprises.length === 0 && reports[door]?.missing.length === 0,
+      ([frontend, { anomalies, unexpectedErrors }]) =>
+        anomalies.hasNoViolations && unexpectedErrors.length === 0 && reports[frontend]?.missing.length === 0,
     );
-    return { seed, seconds, disturbances, doors: reports, clean };
+    return { seed, seconds, disturbances, frontends: reports, clean };
   } finally {
     await stopAll(running);
     await cluster.destroy();
@@ -87,9 +87,9 @@ export async function runConsistency({
  * Returns true once stale reads have been seen where they are allowed. Without them, the absence of violations would
  * prove nothing.
  */
-function hasEnoughCoverage([door, { anomalies, reads }]: readonly [FrontendName, Traffic]): boolean {
+function hasEnoughCoverage([frontend, { anomalies, reads }]: readonly [FrontendName, Traffic]): boolean {
   const { eventual, token } = anomalies.counts;
-  return door === 'processes'
+  return frontend === 'processes'
     ? token.stale > 0
     : eventual.stale > 0 && CHECKED_LEVELS.every(level => reads[level].size > 0);
 }
@@ -106,8 +106,15 @@ async function buildFrontendReport(traffic: Traffic, nameOf: (port: number) => s
       return [level, { reads, byMember, ...traffic.anomalies.counts[level] }];
     }),
   ) as Record<CheckedLevel, LevelReport>;
-  const { writes, unknown, surprises } = traffic;
-  return { writes, unknown, levels, broken: traffic.anomalies.broken, missing: await traffic.missing(), surprises };
+  const { writes, unknown, unexpectedErrors } = traffic;
+  return {
+    writes,
+    unknown,
+    levels,
+    broken: traffic.anomalies.broken,
+    missing: await traffic.missing(),
+    unexpectedErrors,
+  };
 }
 
 async function disturbAll(

@@ -14,7 +14,7 @@ export class WorkloadStats {
     eventual: new Map(),
   };
   /** Unexpected errors that reached a client. */
-  readonly surprises: string[] = [];
+  readonly unexpectedErrors: string[] = [];
   writes = 0;
   /** Number of writes whose outcome is unknown. */
   unknown = 0;
@@ -25,12 +25,12 @@ export class WorkloadStats {
   }
 
   recordFailedRead({ code = '', message }: { readonly code?: string; readonly message: string }): void {
-    this.surprises.push(`read: ${code} ${message}`);
+    this.unexpectedErrors.push(`read: ${code} ${message}`);
   }
 
   /** A write on a lost primary may fail with 57P01 or 08007. Any other error is unexpected. */
   recordFailedWrite({ code = '', message }: { readonly code?: string; readonly message: string }): void {
-    if (code !== '57P01' && code !== '08007') this.surprises.push(`write: ${code} ${message}`);
+    if (code !== '57P01' && code !== '08007') this.unexpectedErrors.push(`write: ${code} ${message}`);
     this.unknown += 1;
   }
 }

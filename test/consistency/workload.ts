@@ -94,7 +94,7 @@ export class Workload extends WorkloadStats implements Traffic {
 
   async #connect(level: CheckedLevel): Promise<Connection> {
     const client = this.#newClient();
-    client.on('error', error => this.surprises.push(`connection lost: ${error.message}`));
+    client.on('error', error => this.unexpectedErrors.push(`connection lost: ${error.message}`));
     await client.connect();
     await client.query(`set understudy.consistency = '${level === 'token' ? 'session' : level}'`);
     await client.query(`set understudy.max_lag_ms = ${BOUND_MS}`);
@@ -144,7 +144,7 @@ export class Workload extends WorkloadStats implements Traffic {
       this.#handovers.push({ key, n, token: rows[0]!['understudy.token'] });
       if (this.#handovers.length > 100) this.#handovers.shift();
     } catch (error) {
-      this.surprises.push(`token: ${(error as Error).message}`);
+      this.unexpectedErrors.push(`token: ${(error as Error).message}`);
     }
   }
 

@@ -5,12 +5,12 @@ import { expectSuccess } from '../support/program.ts';
 import { until } from '../support/wait.ts';
 
 describe.runIf(canSimulateMachines)('a standby cluster on machines', () => {
-  const { network, machines, begin, boot, type, typeOn, operate, follow, whenHealthy, answerOf } = createDocRunner();
+  const { network, machines, begin, boot, type, typeOn, operate, follow, whenHealthy, queryOn } = createDocRunner();
   const docBlock = (words: string): string => findCodeBlock('standby-cluster.md', words);
   const waitForSum = (n: number, sum: string): Promise<true> =>
     until(
       `the sum ${sum} on machine ${n}`,
-      async () => (await answerOf(n, '/* understudy:consistency=eventual */ select sum(n) from kept')) === sum || null,
+      async () => (await queryOn(n, '/* understudy:consistency=eventual */ select sum(n) from kept')) === sum || null,
     );
 
   beforeAll(async () => {
@@ -18,7 +18,7 @@ describe.runIf(canSimulateMachines)('a standby cluster on machines', () => {
     for (const section of ['1. Install', '2. Write the files', '3. Start'])
       await follow(section, [...machines.values()]);
     await whenHealthy(1);
-    await answerOf(1, 'create table kept as select 1 as n');
+    await queryOn(1, 'create table kept as select 1 as n');
   });
   afterAll(() => network.remove());
 
@@ -54,13 +54,13 @@ describe.runIf(canSimulateMachines)('a standby cluster on machines', () => {
     }
     await whenHealthy(12);
     await waitForSum(13, '1');
-    await answerOf(1, 'insert into kept values (2)');
+    await queryOn(1, 'insert into kept values (2)');
     await operate(
       1,
       `${docBlock('understudy demote').replace('understudy demote --data ./east', 'demote').trim()} --yes`,
     );
     await operate(11, 'promote --yes');
-    await answerOf(12, 'insert into kept values (4)');
+    await queryOn(12, 'insert into kept values (4)');
     await waitForSum(13, '7');
     await waitForSum(2, '7');
   });

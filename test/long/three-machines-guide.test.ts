@@ -3,7 +3,7 @@ import { mkdirSync, readFileSync, renameSync, symlinkSync } from 'node:fs';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
-import { agentLogin, ROUTER_ROLE } from '../../packages/server/src/postgres/client/credentials.ts';
+import { deriveAgentLogin, ROUTER_ROLE } from '../../packages/server/src/postgres/client/credentials.ts';
 import { REPLICATION_ROLE } from '../../packages/server/src/postgres/config/settings.ts';
 import { copyBinaries } from '../../packages/server/src/postgres/install/binary-copy.ts';
 import { passwordMatchesVerifier } from '../../packages/server/src/postgres/instance/managed-roles.ts';
@@ -40,7 +40,7 @@ describe.skipIf(!canSimulateMachines)('the three-machine guide', () => {
     follow,
     whenStatus,
     whenHealthy,
-    answerOf,
+    queryOn,
     secrets,
   } = reader;
   const [write, copy] = inSection('2. Write the files');
@@ -90,11 +90,11 @@ describe.skipIf(!canSimulateMachines)('the three-machine guide', () => {
     );
     for (const n of [1, 2, 3]) await whenHealthy(n);
     expect(await follow('4. Use it', [])).toContain('HEALTHY');
-    await answerOf(3, 'create table kept as select 7 as n');
-    expect(await Promise.all([1, 2, 3].map(n => answerOf(n, 'select n from kept')))).toEqual(['7', '7', '7']);
+    await queryOn(3, 'create table kept as select 7 as n');
+    expect(await Promise.all([1, 2, 3].map(n => queryOn(n, 'select n from kept')))).toEqual(['7', '7', '7']);
     expect(await typeOn(1, 'understudy machine join')).toBe('Nothing had to be done.\n');
-    await answerOf(3, "create role app login password 'its own'");
-    await answerOf(3, 'grant create on schema public to app');
+    await queryOn(3, "create role app login password 'its own'");
+    await queryOn(3, 'grant create on schema public to app');
     writer = new DirectWriter(
       { host: network.address(3), user: 'app', password: 'its own', database: 'postgres' },
       [5432],
@@ -126,7 +126,7 @@ describe.skipIf(!canSimulateMachines)('the three-machine guide', () => {
     reader.successors.set(2, 4);
     const status = await whenHealthy(4);
     expect(status.members.map(({ host }) => host).toSorted()).toEqual([1, 3, 4].map(n => network.address(n)));
-    expect(await answerOf(4, 'select n from kept')).toBe('7');
+    expect(await queryOn(4, 'select n from kept')).toBe('7');
     const nodes = await until('three etcd nodes', async () => {
       const { code, stdout } = await fresh.run('understudy machine status --json');
       return code === 0 ? (JSON.parse(stdout) as { url: string }[]) : null;
@@ -153,7 +153,7 @@ describe.skipIf(!canSimulateMachines)('the three-machine guide', () => {
     const after = secrets();
     const isRotated = async ({ user, password }: { user: string; password: string }): Promise<true | null> =>
       passwordMatchesVerifier(
-        await answerOf(1, `select rolpassword from pg_authid where rolname = '${user}'`),
+        await queryOn(1, `select rolpassword from pg_authid where rolname = '${user}'`),
         password,
       ) || null;
     const url = (token: string) =>
@@ -164,7 +164,7 @@ describe.skipIf(!canSimulateMachines)('the three-machine guide', () => {
       async () => (await url(after.token)).stdout.includes(after.superuser) || null,
     );
     for (const login of [
-      agentLogin(after),
+      deriveAgentLogin(after),
       { user: REPLICATION_ROLE, password: after.replication },
       { user: ROUTER_ROLE, password: after.router },
     ])
@@ -222,7 +222,7 @@ describe.skipIf(!canSimulateMachines)('the three-machine guide', () => {
       'Write the state of the cluster main into etcd',
     );
     await whenHealthy(1);
-    await answerOf(3, 'select 1');
+    await queryOn(3, 'select 1');
     expect(await writer.findLostRows(5432)).toEqual([]);
   });
 
@@ -247,7 +247,7 @@ describe.skipIf(!canSimulateMachines)('the three-machine guide', () => {
     expectSuccess(await type(copy!.commands));
     await follow('3. Start', [...machines.values()]);
     await whenHealthy(4);
-    const restoredRows = new Set((await answerOf(3, 'select n from ledger')).split('\n').map(Number));
+    const restoredRows = new Set((await queryOn(3, 'select n from ledger')).split('\n').map(Number));
     expect(recoveryTarget.before.filter(n => !restoredRows.has(n))).toEqual([]);
     // This logs in as the application, whose password is still valid.
     expect(await writer.findLostRows(5432)).toContain(recoveryTarget.later);
@@ -269,6 +269,6 @@ describe.skipIf(!canSimulateMachines)('the three-machine guide', () => {
     expect(left.members.map(each => each.host).toSorted()).toEqual(others.map(({ address }) => address).toSorted());
     expect(JSON.parse((await others[0]!.run('understudy machine status --json')).stdout)).toHaveLength(2);
     expect((await leaving!.run('ls /var/lib/understudy/*/members')).stdout.trim()).toBe('');
-    expect(await answerOf(survivor, 'select n from kept')).toBe('7');
+    expect(await queryOn(survivor, 'select n from kept')).toBe('7');
   }, 180_000);
 });

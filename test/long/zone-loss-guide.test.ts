@@ -9,7 +9,7 @@ import { until } from '../support/wait.ts';
 // larger zone. Each test continues with the state that the previous test left.
 describe.runIf(canSimulateMachines)('a cluster in two zones', () => {
   const reader = createDocRunner();
-  const { network, machines, inSection, type, typeOn, operate, follow, whenStatus, whenHealthy, answerOf } = reader;
+  const { network, machines, inSection, type, typeOn, operate, follow, whenStatus, whenHealthy, queryOn } = reader;
   const FLOATING = 100;
   let writer: DirectWriter;
 
@@ -50,7 +50,7 @@ describe.runIf(canSimulateMachines)('a cluster in two zones', () => {
     // The first machine to run keepalived gets the address.
     for (const n of [3, 1, 2]) {
       await follow('One address for all proxies', [machines.get(network.address(n))!]);
-      await answerOf(FLOATING, 'select 1');
+      await queryOn(FLOATING, 'select 1');
     }
     const login = {
       host: network.address(FLOATING),

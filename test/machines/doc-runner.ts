@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import pg from 'pg';
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
-import { createFetch } from '../../packages/server/src/cli/client/https-fetch.ts';
+import { createFetchWithCa } from '../../packages/server/src/cli/client/https-fetch.ts';
 import { type ClusterSecrets, readSecrets } from '../../packages/server/src/cluster-dir/secrets.ts';
 import { expectSuccess, type ProcessResult, run } from '../support/program.ts';
 import { hasSystemWith } from '../support/requirements.ts';
@@ -118,7 +118,7 @@ export function createDocRunner() {
 
   // Poll from this process, because starting a program for each request would take a core from the machines.
   const statusAt = async (n: number): Promise<StatusDocument | null> => {
-    const fetchStatus = createFetch(readFileSync(written('ca', 'ca.crt'), 'utf8'));
+    const fetchStatus = createFetchWithCa(readFileSync(written('ca', 'ca.crt'), 'utf8'));
     const response = await fetchStatus(`https://${addressOf(n)}:8008/status`, {
       headers: {},
       signal: AbortSignal.timeout(RESPONSE_TIMEOUT_MS),
@@ -163,7 +163,7 @@ export function createDocRunner() {
   };
 
   /** Like `query`, but retries until the proxy responds. */
-  const answerOf = (n: number, sql: string): Promise<string> => {
+  const queryOn = (n: number, sql: string): Promise<string> => {
     let last = '';
     const recordError = ({ message }: Error): null => {
       last = message;
@@ -228,7 +228,7 @@ export function createDocRunner() {
     whenStatus,
     whenHealthy,
     query,
-    answerOf,
+    queryOn,
     successors,
     secrets,
     edit,

@@ -17,7 +17,7 @@ export interface NetworkFault {
   readonly demotes: 'yes' | 'no' | 'perhaps';
   /** Long enough for every member to notice the fault, and for any wrong reaction to occur. */
   readonly durationMs: number;
-  /** What the fault needs besides the network. */
+  /** The capability that the fault needs besides the network. */
   readonly needs: 'nothing' | 'own-clocks';
   begin(machines: Machines, targets: FaultTargets): void | Promise<void>;
   end(machines: Machines, targets: FaultTargets): void | Promise<void>;

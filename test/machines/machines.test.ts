@@ -67,11 +67,11 @@ describe.runIf(has('root', 'etcd', 'nft', 'ip', 'psql', 'cc', 'as', 'ld', 'postg
       });
       for (const fault of SHORT_RUN_FAULTS) await run.inject(fault);
       const report = await run.end();
-      expect(report.surprises).toEqual([]);
+      expect(report.unexpectedErrors).toEqual([]);
       expect(report.verdict).toEqual({
         lost: [],
         doubled: [],
-        undead: [],
+        resurrected: [],
         stale: [],
         contradicted: [],
         splitTerms: [],

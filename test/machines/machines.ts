@@ -5,7 +5,7 @@ import { mkdirSync, openSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type { ClusterEvent } from '../../packages/core/src/cluster/events.ts';
 import type { StatusDocument, TermHistoryResponse } from '../../packages/server/src/api/types.ts';
-import { createFetch } from '../../packages/server/src/cli/client/https-fetch.ts';
+import { createFetchWithCa } from '../../packages/server/src/cli/client/https-fetch.ts';
 import { UNDERSTUDY_BIN } from '../support/cluster.ts';
 import { type ProcessResult, run, waitForExit } from '../support/program.ts';
 import { untilStatus } from '../support/wait.ts';
@@ -266,7 +266,7 @@ export class Machines {
   }
 
   #get(member: number, path: string, timeoutMs: number): Promise<Response> {
-    return createFetch(this.authority)(`${this.#api(member)}${path}`, {
+    return createFetchWithCa(this.authority)(`${this.#api(member)}${path}`, {
       headers: {},
       signal: AbortSignal.timeout(timeoutMs),
     });

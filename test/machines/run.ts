@@ -17,7 +17,7 @@ export interface MachinesReport {
   readonly acknowledged: number;
   readonly reads: number;
   readonly verdict: Violations;
-  readonly surprises: readonly string[];
+  readonly unexpectedErrors: readonly string[];
 }
 
 /**
@@ -114,7 +114,7 @@ export class MachinesRun {
 
   async end(): Promise<MachinesReport> {
     await this.#workload.stop();
-    const { appends, reads, surprises } = this.#workload;
+    const { appends, reads, unexpectedErrors } = this.#workload;
     const history: History = { appends, reads, final: await this.#finalLists(), elections: await this.#elections() };
     return {
       faults: this.#faults.map(({ fault, termsPassed, atMs, endedAtMs }) => ({
@@ -126,7 +126,7 @@ export class MachinesRun {
       acknowledged: appends.filter(isAcknowledged).length,
       reads: reads.length,
       verdict: checkHistory(history),
-      surprises,
+      unexpectedErrors,
     };
   }
 

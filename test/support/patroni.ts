@@ -5,7 +5,7 @@ import { chownSync, closeSync, mkdirSync, mkdtempSync, openSync, rmSync, writeFi
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { PATRONI_DEFAULTS, type PatroniNode, patroniConfig } from '../../bench/failover/patroni-config.ts';
-import { type Account, chooseAccount } from '../../packages/server/src/postgres/os/account.ts';
+import { choosePostgresOsAccount, type OsAccount } from '../../packages/server/src/postgres/os/account.ts';
 import { listServerProcesses } from '../../packages/server/src/postgres/os/processes.ts';
 import { freePort } from './free-port.ts';
 import { signalAll } from './freeze.ts';
@@ -27,9 +27,9 @@ interface Node extends PatroniNode {
 export class PatroniCluster {
   readonly directory: string;
   readonly nodes: Node[] = [];
-  readonly #account: Account | null;
+  readonly #account: OsAccount | null;
 
-  private constructor(account: Account | null) {
+  private constructor(account: OsAccount | null) {
     this.directory = mkdtempSync(join(tmpdir(), 'understudy-patroni-'));
     this.#account = account;
     this.#chown(this.directory);
@@ -37,7 +37,7 @@ export class PatroniCluster {
 
   /** Starts the nodes in order, and returns when the last one is running or streaming. `etcd` is host:port. */
   static async start(etcd: string, names: readonly string[]): Promise<PatroniCluster> {
-    const cluster = new PatroniCluster(await chooseAccount());
+    const cluster = new PatroniCluster(await choosePostgresOsAccount());
     for (const name of names) {
       await cluster.#add(etcd, name);
       await cluster.waitForState(name, /^(running|streaming)$/);

@@ -9,14 +9,14 @@ import { join } from 'node:path';
 import { promisify } from 'node:util';
 import pg from 'pg';
 import {
-  type Account,
   type Credentials,
-  chooseAccount,
+  choosePostgresOsAccount,
   createEmbeddedProvider,
   createSystemProvider,
   DEFAULT_SETTINGS,
   initializeDataDirectory,
   memberPaths,
+  type OsAccount,
   type PostgresProvider,
   PostgresServer,
   type PostmasterExit,
@@ -32,7 +32,7 @@ import { DEBIAN_BIN, has } from './requirements.ts';
  */
 export interface Sandbox {
   readonly directory: string;
-  readonly account: Account | null;
+  readonly account: OsAccount | null;
   readonly provider: PostgresProvider;
   /** Creates a member with its own directory path and a free port. Its data directory is not initialized yet. */
   member(id: string, maxConnections?: number, change?: Partial<ServerSettings>): Promise<TestMember>;
@@ -53,7 +53,7 @@ export const CREDENTIALS: Credentials = {
   router: 'router-secret',
 };
 
-async function embedded(account: Account | null): Promise<PostgresProvider> {
+async function embedded(account: OsAccount | null): Promise<PostgresProvider> {
   return await createEmbeddedProvider({ account, copyDirectory: '/var/lib/understudy/bin' });
 }
 
@@ -63,7 +63,7 @@ export function availableProviders(): readonly PostgresProvider['kind'][] {
 }
 
 export async function createSandbox(kind: 'embedded' | 'system'): Promise<Sandbox> {
-  const account = await chooseAccount();
+  const account = await choosePostgresOsAccount();
   const provider = kind === 'embedded' ? await embedded(account) : await createSystemProvider(DEBIAN_BIN, account);
   const directory = await mkdtemp(join(tmpdir(), 'understudy-test-'));
   await chmod(directory, 0o711);

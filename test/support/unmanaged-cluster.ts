@@ -6,7 +6,7 @@ import { chmodSync, chownSync, mkdirSync, mkdtempSync, readFileSync, renameSync,
 import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import pg from 'pg';
-import { type Account, chooseAccount } from '../../packages/server/src/postgres/os/account.ts';
+import { choosePostgresOsAccount, type OsAccount } from '../../packages/server/src/postgres/os/account.ts';
 import { freePort } from './free-port.ts';
 import { DEBIAN_BIN } from './requirements.ts';
 
@@ -33,16 +33,16 @@ host  replication copier 127.0.0.1/32 scram-sha-256
 /** A primary with streaming replicas that Understudy does not manage. */
 export class UnmanagedCluster {
   readonly directory: string;
-  readonly #account: Account | null;
+  readonly #account: OsAccount | null;
 
-  private constructor(account: Account | null) {
+  private constructor(account: OsAccount | null) {
     this.directory = mkdtempSync(join(tmpdir(), 'understudy-adopt-'));
     this.#account = account;
     chmodSync(this.directory, 0o755);
   }
 
   static async prepare(): Promise<UnmanagedCluster> {
-    return new UnmanagedCluster(await chooseAccount());
+    return new UnmanagedCluster(await choosePostgresOsAccount());
   }
 
   async primary(name: string, layout: 'debian' | 'plain' = 'debian'): Promise<UnmanagedServer> {

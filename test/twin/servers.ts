@@ -6,7 +6,7 @@ import pg from 'pg';
 import { stringify } from 'yaml';
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
 import {
-  chooseAccount,
+  choosePostgresOsAccount,
   createEmbeddedProvider,
   DEFAULT_SETTINGS,
   initializeDataDirectory,
@@ -170,7 +170,7 @@ export class TwinServers {
   }
 
   async #startPlain(): Promise<void> {
-    const account = await chooseAccount();
+    const account = await choosePostgresOsAccount();
     const provider = await createEmbeddedProvider({ account, copyDirectory: '/var/lib/understudy/bin' });
     const operatorSettings = Object.fromEntries(Object.entries(POSTGRES).map(([name, value]) => [name, String(value)]));
     const spec: ServerSpec = {

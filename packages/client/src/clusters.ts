@@ -10,7 +10,11 @@ export interface ClusterDefinition extends RoutingConfig {
    * Each entry is `host`, `host:port` or a connection string. Only the host and port of a connection string are used.
    */
   readonly servers: readonly string[];
-  /** `host:port` addresses of an Understudy cluster's HTTP API. If set, the client gets the topology from the API. When a server is lost during a COMMIT, the client also uses data from the API to find out whether the transaction committed. */
+  /**
+   * `host:port` addresses of an Understudy cluster's HTTP API. If set, the client gets the topology from the API. When
+   * a server is lost during a COMMIT, the client also uses data from the API to find out whether the transaction
+   * committed.
+   */
   readonly api?: readonly string[];
 }
 

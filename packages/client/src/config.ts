@@ -83,34 +83,34 @@ const DEFAULT_API_PORT = 8008;
 export function resolveClientConfig(config: PoolConfig): ResolvedClientConfig {
   const { scheme, addresses, pgOptions } = parseConnectionOptions(config);
   const [firstAddress] = addresses;
-  const definition =
+  const clusterDefinition =
     scheme === 'postgres' && addresses.length === 1 && firstAddress && !config.servers
       ? findClusterDefinition(formatAddress(firstAddress))
       : null;
-  const getOption = <K extends keyof RoutingConfig>(key: K): RoutingConfig[K] | undefined =>
-    config[key] ?? definition?.[key];
-  const extraServers = (getOption('servers') ?? []).map(text => parseAddress(text));
+  const getRoutingOption = <K extends keyof RoutingConfig>(key: K): RoutingConfig[K] | undefined =>
+    config[key] ?? clusterDefinition?.[key];
+  const extraServers = (getRoutingOption('servers') ?? []).map(text => parseAddress(text));
   return {
-    source: definition?.api
+    source: clusterDefinition?.api
       ? toTopologySource(
           'understudy',
-          definition.api.map(text => parseAddress(text)),
+          clusterDefinition.api.map(text => parseAddress(text)),
           pgOptions,
         )
       : toTopologySource(scheme, [...addresses, ...extraServers], pgOptions),
     pgOptions: pgOptions,
-    consistency: getOption('consistency') ?? 'strong',
-    strongSees: getOption('strongSees') ?? 'everybody',
-    maxLagMs: getOption('maxLagMs') ?? 1_000,
-    freshWaitMs: getOption('freshWaitMs') ?? 20,
-    onStale: getOption('onStale') ?? 'wait',
-    readsOnPrimary: getOption('readsOnPrimary') ?? 'fallback',
-    holdTimeoutMs: getOption('holdTimeoutMs') ?? 30_000,
-    maxHeld: getOption('maxHeld') ?? 10_000,
+    consistency: getRoutingOption('consistency') ?? 'strong',
+    strongSees: getRoutingOption('strongSees') ?? 'everybody',
+    maxLagMs: getRoutingOption('maxLagMs') ?? 1_000,
+    freshWaitMs: getRoutingOption('freshWaitMs') ?? 20,
+    onStale: getRoutingOption('onStale') ?? 'wait',
+    readsOnPrimary: getRoutingOption('readsOnPrimary') ?? 'fallback',
+    holdTimeoutMs: getRoutingOption('holdTimeoutMs') ?? 30_000,
+    maxHeld: getRoutingOption('maxHeld') ?? 10_000,
     idleTimeoutMs: config.idleTimeoutMillis ?? 10_000,
-    lanes: getOption('lanes') ?? true,
-    allow: getOption('functions')?.allow ?? [],
-    deny: getOption('functions')?.deny ?? [],
+    lanes: getRoutingOption('lanes') ?? true,
+    allow: getRoutingOption('functions')?.allow ?? [],
+    deny: getRoutingOption('functions')?.deny ?? [],
   };
 }
 

@@ -16,7 +16,11 @@ export interface RoutingConfig {
   readonly servers?: readonly string[];
   /** Consistency level of reads, unless a session or statement overrides it. Default `strong`. */
   readonly consistency?: 'strong' | 'session' | 'bounded' | 'eventual';
-  /** Which commits a `strong` read must see. With `everybody`, the read sees all commits. With `this-router`, the read is only guaranteed to see commits made through this process's router, which saves a query to the primary. Default `everybody`. */
+  /**
+   * Which commits a `strong` read must see. With `everybody`, the read sees all commits. With `this-router`, the read
+   * is only guaranteed to see commits made through this process's router, which saves a query to the primary. Default
+   * `everybody`.
+   */
   readonly strongSees?: 'everybody' | 'this-router';
   /** Maximum replica lag for `bounded` reads. Default 1000. */
   readonly maxLagMs?: number;
@@ -25,7 +29,10 @@ export interface RoutingConfig {
    * 20.
    */
   readonly freshWaitMs?: number;
-  /** What a read does when no replica is fresh enough. `wait` waits up to `freshWaitMs` and then uses the primary, `primary` uses the primary immediately, and `error` fails the read. Default `wait`. */
+  /**
+   * What a read does when no replica is fresh enough. `wait` waits up to `freshWaitMs` and then uses the primary,
+   * `primary` uses the primary immediately, and `error` fails the read. Default `wait`.
+   */
   readonly onStale?: 'wait' | 'primary' | 'error';
   /** Whether the primary serves reads that no replica can serve. Default `fallback`. */
   readonly readsOnPrimary?: 'never' | 'fallback';

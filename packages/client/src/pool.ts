@@ -37,9 +37,11 @@ export class Pool extends pg.Pool {
   }
 
   /**
-   * Creates a session whose reads see the session's own writes. Another process can continue the session by passing the session's token.
+   * Creates a session whose reads see the session's own writes. Another process can continue the session by passing the
+   * session's token.
    *
-   * @param token The `token` of an earlier session. An invalid token is ignored, and `Session.rejected` gives the reason.
+   * @param token The `token` of an earlier session. An invalid token is ignored, and `Session.rejected` gives the
+   *   reason.
    * @example
    * const session = pool.session(tokenFromRequest);
    * await session.query('SELECT * FROM orders');

@@ -115,7 +115,7 @@ export class Session {
    * @internal Returns the record of what the session has read and written. The initial token is applied first, provided
    *   that the cluster's system identifier is known.
    */
-  getCausality(): SessionConsistencyState {
+  getConsistencyState(): SessionConsistencyState {
     this.#applyInitialToken();
     return this.#consistencyState;
   }

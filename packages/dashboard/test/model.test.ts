@@ -6,10 +6,10 @@ import { SseParser } from '../src/api/sse.ts';
 import { summarizeArchive } from '../src/model/archive.ts';
 import { appendEvents, filterEvents, MAX_EVENTS } from '../src/model/events.ts';
 import { formatBytes, formatDuration, formatList, formatPercent, formatRate } from '../src/model/format.ts';
-import { computeStageLags, findSlowestStage, isLagging, parseOptionalLsn } from '../src/model/lag.ts';
+import { computeReplicationStageLags, findSlowestStage, isLagging, parseOptionalLsn } from '../src/model/lag.ts';
 import { buildHealthNotices } from '../src/model/notices.ts';
 import { buildOperationPreview } from '../src/model/preview.ts';
-import { describeReplicaConfig, findUpstream } from '../src/model/replica-config.ts';
+import { describeDelayAndCascade, findUpstream } from '../src/model/replica-config.ts';
 import { makeEvents, makeMember, makeStatus } from './fixtures.ts';
 
 const LIVE = { kind: 'live' } as const;
@@ -93,8 +93,8 @@ describe('lag', () => {
     expect([parseOptionalLsn('0'), parseOptionalLsn(null), parseOptionalLsn('0/G')]).toEqual([null, null, null]);
   });
 
-  const bytesOf = (...of: Parameters<typeof computeStageLags>): (number | null)[] =>
-    computeStageLags(...of).map(({ bytes }) => bytes);
+  const bytesOf = (...of: Parameters<typeof computeReplicationStageLags>): (number | null)[] =>
+    computeReplicationStageLags(...of).map(({ bytes }) => bytes);
   const primary = makeMember('n1', { receiveLsn: '1/00000100' });
   const seen = (sent: number, written: number, flushed: number, replayed: number) => {
     const stage = (bytes: number) => ({ bytes, ms: bytes / 1000 });
@@ -105,7 +105,7 @@ describe('lag', () => {
   };
 
   it('uses the stages that the primary reports', () => {
-    expect(computeStageLags(primary, seen(0, 1000, 2000, 3000))).toEqual([
+    expect(computeReplicationStageLags(primary, seen(0, 1000, 2000, 3000))).toEqual([
       { name: 'sent', bytes: 0, ms: 0 },
       { name: 'written', bytes: 1000, ms: 1 },
       { name: 'flushed', bytes: 2000, ms: 2 },
@@ -137,7 +137,7 @@ describe('lag', () => {
     [seen(30_000_000, 30_000_000, 30_000_000, 30_000_000), 'sent'],
     [seen(0, 0, 0, 1000), null],
   ])('finds the stage at which the most WAL is queued (%#)', (member, slow) => {
-    expect(findSlowestStage(computeStageLags(primary, member), member)).toBe(slow);
+    expect(findSlowestStage(computeReplicationStageLags(primary, member), member)).toBe(slow);
   });
 });
 
@@ -150,7 +150,7 @@ describe('a delayed or cascading replica', () => {
     [{ cascade: { upstream: 'n2', from: 'n1' } }, 'streams from n1 instead of n2'],
     [{ cascade: { upstream: 'n2', from: null }, applyDelayMs: 1000 }, '1.00 s delayed · waits for n2'],
   ])('is described (%#)', (change, words) => {
-    expect(describeReplicaConfig(makeMember('n4', change))).toBe(words);
+    expect(describeDelayAndCascade(makeMember('n4', change))).toBe(words);
   });
 
   it('has its current or configured upstream as its source', () => {

@@ -1,5 +1,5 @@
 import { afterEach, expect, it, vi } from 'vitest';
-import { closeTour, openTour, tourErrorMessage, tourState } from '../src/state/tour.ts';
+import { closeTour, openTour, tourErrorMessage, tourStatus } from '../src/state/tour.ts';
 
 const OFF = { state: 'off', workload: null, chapters: [] };
 
@@ -20,7 +20,7 @@ function stubFetch(): ((document: object, status?: number) => Promise<void>)[] {
 afterEach(() => {
   vi.unstubAllGlobals();
   vi.useRealTimers();
-  tourState.value = null;
+  tourStatus.value = null;
 });
 
 it('stays closed when a response arrives late', async () => {
@@ -28,12 +28,12 @@ it('stays closed when a response arrives late', async () => {
   const waiting = stubFetch();
   void openTour();
   await waiting.shift()!(OFF);
-  expect(tourState.value).toEqual(OFF);
+  expect(tourStatus.value).toEqual(OFF);
   await vi.advanceTimersByTimeAsync(400);
   expect(waiting).toHaveLength(1);
   await closeTour(null);
   await waiting.shift()!(OFF);
-  expect(tourState.value).toBeNull();
+  expect(tourStatus.value).toBeNull();
   await vi.advanceTimersByTimeAsync(2000);
   expect(waiting).toHaveLength(0);
 });
@@ -62,7 +62,7 @@ it('shows the error once if it cannot be stopped, and closes on the next attempt
   await waiting.shift()!({ error: { code: 'intent-refused', message: 'No.', action: 'Wait.' } }, 409);
   await waiting.shift()!(OFF);
   await closing;
-  expect([tourErrorMessage.value, tourState.value]).toEqual(['No. Wait.', OFF]);
+  expect([tourErrorMessage.value, tourStatus.value]).toEqual(['No. Wait.', OFF]);
   await closeTour('a token');
-  expect(tourState.value).toBeNull();
+  expect(tourStatus.value).toBeNull();
 });

@@ -97,7 +97,9 @@ export const standbyClusterReadLevelError = (primaryClusterAddress: string): Rou
     undefined,
     "SET understudy.consistency = 'eventual' or 'bounded', or read from the primary cluster.",
   );
-/** Rejects a statement because the maximum number of statements (the `maxHeld` option) is already waiting for a primary. */
+/**
+ * Rejects a statement because the maximum number of statements (the `maxHeld` option) is already waiting for a primary.
+ */
 export const tooManyWaitingForPrimaryError = (): RouterFailure =>
   error('53400', 'too many statements are already waiting for a primary');
 export const noServerAvailableError = (reason: string): RouterFailure =>
@@ -124,7 +126,10 @@ export const primaryLostRollbackError = (reason: string): RouterFailure =>
     `It was not replayed: ${reason}.`,
     'Roll back, then run the transaction again.',
   );
-/** The primary was lost before it confirmed a commit. `reason` explains why the router cannot find out whether the transaction committed. */
+/**
+ * The primary was lost before it confirmed a commit. `reason` explains why the router cannot find out whether the
+ * transaction committed.
+ */
 export const commitOutcomeUnknownError = (reason: string): RouterFailure =>
   error(
     '08007',

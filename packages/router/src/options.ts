@@ -38,9 +38,16 @@ export interface RouterOptions {
   readonly freshWaitMs: number;
   /** Behaviour of a read when no replica is fresh enough; see `ReadPolicy`. */
   readonly onStale: ReadPolicy['onStale'];
-  /** Which commits a read at the `strong` consistency level must see: all commits (`everybody`), or only those made through this router (`this-router`). `this-router` saves queries to the primary, but is correct only if all writes go through this router. */
+  /**
+   * Which commits a read at the `strong` consistency level must see: all commits (`everybody`), or only those made
+   * through this router (`this-router`). `this-router` saves queries to the primary, but is correct only if all writes
+   * go through this router.
+   */
   readonly strongSees: 'everybody' | 'this-router';
-  /** When the primary serves reads: `never`, as a `fallback` when no replica can, or as one of the load-balanced servers (`share`). */
+  /**
+   * When the primary serves reads: `never`, as a `fallback` when no replica can, or as one of the load-balanced servers
+   * (`share`).
+   */
   readonly readsOnPrimary: ReadPolicy['readsOnPrimary'];
   /** A replica that lags by more than this serves no reads at any consistency level. Null means no limit. */
   readonly replicaMaxLagMs: number | null;
@@ -48,7 +55,7 @@ export interface RouterOptions {
   readonly replicaMaxLagBytes: number | null;
   /** The router's availability zone. Replicas in the same zone are preferred. Null ignores zones. */
   readonly zone: string | null;
-  /** The operator's overrides for the classification of functions; see `FunctionOverrides`. */
+  /** The operator's overrides for the classification of functions; see `FunctionRoutingOverrides`. */
   readonly functions: { readonly allow: readonly string[]; readonly deny: readonly string[] };
   /** How long a request is held (kept waiting for a primary) before it fails with 57P03. */
   readonly holdTimeoutMs: number;

@@ -9,7 +9,7 @@ import type { ServerAddress } from './backend/socket.ts';
 import { DatabaseRegistry } from './catalog/database-registry.ts';
 import { FreshnessTracker } from './freshness/freshness-tracker.ts';
 import type { SharedCommitCounter } from './freshness/shared-commit-counter.ts';
-import { ClientTimeouts } from './frontend/client-timeouts.ts';
+import { ClientTimeoutEnforcer } from './frontend/client-timeouts.ts';
 import { ParameterStatusCache } from './frontend/parameter-status.ts';
 import type { SessionContext } from './frontend/session-context.ts';
 import { MultiplexedLaneManager } from './lanes/lane-manager.ts';
@@ -19,7 +19,7 @@ import { PoolUserRegistry } from './pool/pool-users.ts';
 import { LongReadMonitor } from './session/long-reads.ts';
 import { Session, type SessionOptions } from './session/session.ts';
 import type { RouterCounters } from './stats/counters.ts';
-import { FailoverOutcomeReporter } from './stats/interrupted-work.ts';
+import { InterruptedWorkReporter } from './stats/interrupted-work.ts';
 import type { StatementSampler } from './stats/statement-sampler.ts';
 import type { RouterEvent, TopologySource } from './topology/source.ts';
 import { TopologyTracker } from './topology/topology-tracker.ts';
@@ -55,8 +55,8 @@ export class Router {
   /** Groups clients with equivalent logins, so that they share connection pools. */
   readonly poolUsers: PoolUserRegistry;
   readonly #longReadMonitor: LongReadMonitor;
-  readonly #clientTimeouts: ClientTimeouts;
-  readonly #interruptedWorkReporter: FailoverOutcomeReporter;
+  readonly #clientTimeouts: ClientTimeoutEnforcer;
+  readonly #interruptedWorkReporter: InterruptedWorkReporter;
   readonly #sessions = new Set<Session>();
   readonly #onTopology: () => void;
 
@@ -76,7 +76,7 @@ export class Router {
       pools.connectionsTo(server),
     );
     topologySource.onUpstreamPosition?.((lsn, atMs) => freshness.lag.recordPrimaryLsn(lsn, atMs));
-    this.#interruptedWorkReporter = new FailoverOutcomeReporter(stats.retries, (term, counts) =>
+    this.#interruptedWorkReporter = new InterruptedWorkReporter(stats.retries, (term, counts) =>
       onEvent({ kind: 'interrupted', term, counts }),
     );
     const topologyTracker = new TopologyTracker(
@@ -111,7 +111,7 @@ export class Router {
       adminTables: tables,
     };
     this.#onTopology = onTopology;
-    this.#clientTimeouts = new ClientTimeouts(options, () => this.#sessions);
+    this.#clientTimeouts = new ClientTimeoutEnforcer(options, () => this.#sessions);
     this.#clientTimeouts.start();
     this.#longReadMonitor = new LongReadMonitor(this.context, () => this.#sessions);
     this.#longReadMonitor.start();
@@ -144,12 +144,12 @@ export class Router {
   }
 
   /** Applies options that were changed in place. */
-  onOptions(): void {
+  onOptionsChanged(): void {
     const { freshness, databases, pools } = this.context;
     this.#clientTimeouts.start();
-    freshness.onOptions();
-    databases.onOptions();
-    pools.onOptions();
+    freshness.onOptionsChanged();
+    databases.onOptionsChanged();
+    pools.onOptionsChanged();
   }
 
   /** Closes all connections to the servers. The caller must end the sessions first. */

@@ -13,10 +13,10 @@ export async function poll<T>(
   timeoutMs: number,
   intervalMs: number,
 ): Promise<T | null> {
-  const deadlineMs = performance.now() + timeoutMs;
+  const deadlineAtMs = performance.now() + timeoutMs;
   for (;;) {
     const result = await probe();
-    if (result !== null || performance.now() > deadlineMs) return result;
+    if (result !== null || performance.now() > deadlineAtMs) return result;
     await sleep(intervalMs);
   }
 }

@@ -149,7 +149,8 @@ export function encodeDataRow(values: readonly (string | null)[]): Buffer {
  * small results of internal queries.
  */
 export function readDataRow(frame: Buffer, start = 0, end: number = frame.length): (string | null)[] {
-  // The row is parsed here instead of by `readDataRowAsBuffers`, because `readDataRow` runs for every internal query and must be fast.
+  // The row is parsed here instead of by `readDataRowAsBuffers`, because `readDataRow` runs for every internal query
+  // and must be fast.
   const values: (string | null)[] = [];
   let offset = start + FRAME_HEADER_BYTES + 2;
   if (offset > end) throw new ProtocolError('a DataRow is cut off');

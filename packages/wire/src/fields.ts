@@ -63,7 +63,10 @@ export function encodeNoticeResponse(fields: ErrorFields): Buffer {
   return writeFields(BackendMessageType.noticeResponse, fields);
 }
 
-/** Replaces zero bytes with U+FFFD. Error messages can contain untrusted text, in which a zero byte would end the field early. */
+/**
+ * Replaces zero bytes with U+FFFD. Error messages can contain untrusted text, in which a zero byte would end the field
+ * early.
+ */
 const replaceZeroBytes = (text: string): string => text.replaceAll('\0', '\uFFFD');
 
 function writeFields(type: number, fields: ErrorFields): Buffer {

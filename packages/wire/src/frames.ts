@@ -71,7 +71,7 @@ export class FrameScanner {
     const length = chunk.length;
     while (length - at >= FRAME_HEADER_BYTES) {
       const type = chunk[at] as number;
-      const end = at + frameBytes(chunk, at);
+      const end = at + readFrameSize(chunk, at);
       if (end > length) {
         at = this.#beginIncompleteFrame(type, chunk, at, end);
         break;
@@ -130,7 +130,7 @@ export class FrameScanner {
       at += take;
       if (this.#pendingBytes < FRAME_HEADER_BYTES) return at;
       const header = this.#takePending();
-      const bytes = frameBytes(header, 0);
+      const bytes = readFrameSize(header, 0);
       if (bytes > FRAME_HEADER_BYTES && this.#isStreamed(header[0] as number, bytes)) {
         this.#streamType = header[0] as number;
         this.#streamBytesLeft = bytes - FRAME_HEADER_BYTES;
@@ -162,7 +162,7 @@ export class FrameScanner {
 }
 
 /** Returns the size of the frame that starts at `at`, including its header. */
-function frameBytes(chunk: Buffer, at: number): number {
+function readFrameSize(chunk: Buffer, at: number): number {
   const length = chunk.readInt32BE(at + 1);
   if (length < 4 || length > MAX_FRAME_BYTES) throw new ProtocolError(`invalid message length ${length}`);
   return 1 + length;

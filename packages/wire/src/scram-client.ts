@@ -73,7 +73,10 @@ export class ScramClient {
     return Buffer.from(`${withoutProof},p=${proof.toString('base64')}`, 'utf8');
   }
 
-  /** Verifies the server's signature, and throws ProtocolError if it is malformed or wrong. If the credential has no server key, only the format is checked. */
+  /**
+   * Verifies the server's signature, and throws ProtocolError if it is malformed or wrong. If the credential has no
+   * server key, only the format is checked.
+   */
   finish(serverFinal: Buffer): void {
     if (this.#awaiting !== 'signature') throw new ProtocolError('SCRAM signature out of order');
     this.#awaiting = 'nothing';

@@ -63,7 +63,10 @@ export class ScramServer {
     return channelBinding === null ? [SCRAM_SHA_256] : [SCRAM_SHA_256_PLUS, SCRAM_SHA_256];
   }
 
-  /** Takes the client-first message and returns the server-first message. Throws ProtocolError if the message is malformed, or if it shows that an attacker removed the offer of channel binding. */
+  /**
+   * Takes the client-first message and returns the server-first message. Throws ProtocolError if the message is
+   * malformed, or if it shows that an attacker removed the offer of channel binding.
+   */
   challenge(mechanism: string, clientFirst: Buffer): Buffer {
     if (!ScramServer.mechanisms(this.#channelBinding).includes(mechanism))
       throw new ProtocolError('client selected an invalid SASL authentication mechanism');
@@ -99,7 +102,11 @@ export class ScramServer {
     }
   }
 
-  /** Checks the client's proof in the client-final message. Returns the server-final message and the client's keys if the proof is valid, and `refused` otherwise. Throws ProtocolError on a malformed message, a wrong nonce or a wrong channel binding. */
+  /**
+   * Checks the client's proof in the client-final message. Returns the server-final message and the client's keys if
+   * the proof is valid, and `refused` otherwise. Throws ProtocolError on a malformed message, a wrong nonce or a wrong
+   * channel binding.
+   */
   verify(clientFinal: Buffer): ScramOutcome {
     const match = /^(c=([A-Za-z0-9+/=]+),r=([\x21-\x2b\x2d-\x7e]+)),p=([A-Za-z0-9+/=]+)$/.exec(
       clientFinal.toString('utf8'),

@@ -17,7 +17,7 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import type { ClusterEvent } from '../../../packages/core/src/cluster/events.ts';
 import { parseLsn } from '../../../packages/core/src/cluster/lsn.ts';
 import type { StatusDocument } from '../../../packages/server/src/api/types.ts';
-import { createFetch } from '../../../packages/server/src/cli/client/https-fetch.ts';
+import { createFetchWithCa } from '../../../packages/server/src/cli/client/https-fetch.ts';
 import { listServerProcesses } from '../../../packages/server/src/postgres/os/processes.ts';
 import { primaryOf, UNDERSTUDY_BIN } from '../../support/cluster.ts';
 import { signalAll } from '../../support/freeze.ts';
@@ -148,7 +148,7 @@ class TwoMachines {
   async #getFrom<T>(address: string, path: string): Promise<T> {
     const ca = readFileSync(join(this.#files(address), 'ca.crt'), 'utf8');
     const init = { headers: {}, signal: AbortSignal.timeout(5000) };
-    const response = await createFetch(ca)(`https://${address}:8008${path}`, init);
+    const response = await createFetchWithCa(ca)(`https://${address}:8008${path}`, init);
     if (!response.ok) throw new Error(`${address} is not ready: ${await response.text()}`);
     return (await response.json()) as T;
   }

@@ -44,7 +44,7 @@ interface PgResultInternals extends pg.QueryResult {
 }
 
 /** Matches a single query or DML statement. Other SQL may produce more than one result, so pg's own `Query` runs it. */
-const SINGLE_DML_PATTERN = /^\s*(?:select|insert|update|delete|with|values)\b[^;]*;?\s*$/i;
+const SINGLE_QUERY_OR_DML_PATTERN = /^\s*(?:select|insert|update|delete|with|values)\b[^;]*;?\s*$/i;
 /** A Bind message stores the number of parameters in two bytes. */
 const MAX_PARAMETERS = 0xffff;
 
@@ -81,7 +81,7 @@ export class FastQuery implements ResponseInterceptor, FrameHandler {
   static tryCreate(query: PgQueryConfig): FastQuery | null {
     const { text, name, queryMode, binary, rows, portal } = query;
     if (typeof text !== 'string' || name || queryMode || binary || rows || portal || pg.defaults.binary) return null;
-    if (!isParseMessageCached(text) && !SINGLE_DML_PATTERN.test(text)) return null;
+    if (!isParseMessageCached(text) && !SINGLE_QUERY_OR_DML_PATTERN.test(text)) return null;
     const values = encodeParameters(query.values);
     return values === null ? null : new FastQuery(text, values, query);
   }

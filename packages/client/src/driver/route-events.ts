@@ -17,7 +17,7 @@ const routeChannel: ReturnType<typeof channel> = channel('understudy:route');
  * Counts a statement's routing reason, then builds its `RouteInfo`, publishes that on the diagnostics channel and
  * returns it. If the server that ran the statement is no longer in the topology, publishes nothing and returns null.
  */
-export function recordRoute(
+export function countAndPublishRoute(
   request: ClientRequest,
   { member, reason: reasonText }: LastRoute,
   router: SharedRouter,

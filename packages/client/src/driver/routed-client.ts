@@ -10,12 +10,12 @@ import { firstConfiguredAddress, pgConfigForServer } from '../config.ts';
 import type { ClientConfig } from '../options.ts';
 import { currentSession, type Session } from '../session.ts';
 import { FastQuery, type PgQueryConfig, type QueryCallback } from './fast-query.ts';
-import { recordRoute } from './route-events.ts';
+import { countAndPublishRoute } from './route-events.ts';
 import { getSharedRouter, releaseSharedRouter, retainSharedRouter } from './router-registry.ts';
 import type { SharedRouter } from './shared-router.ts';
 import {
   allocateVirtualPid,
-  type BackendLocation,
+  type BackendProcessAddress,
   type CancellableClient,
   findClientByVirtualPid,
   translateVirtualPids,
@@ -51,7 +51,10 @@ export class RoutedClient extends pg.Client implements CancellableClient {
   #consistencyState: SessionConsistencyState = createSessionConsistencyState();
   /** Text of the statement most recently submitted to the router. */
   #lastStatementText = '';
-  /** Non-null while an application `Session` waits for the WAL position of a commit. The session adds that position to its consistency token. Callbacks of later queries also wait for this promise, so that all callbacks run in order. */
+  /**
+   * Non-null while an application `Session` waits for the WAL position of a commit. The session adds that position to
+   * its consistency token. Callbacks of later queries also wait for this promise, so that all callbacks run in order.
+   */
   #tokenUpdate: Promise<void> | null = null;
 
   constructor(config?: string | ClientConfig) {
@@ -111,11 +114,11 @@ export class RoutedClient extends pg.Client implements CancellableClient {
   }
 
   readonly #onRoute: RouteListener = (request, route) => {
-    const info = recordRoute(request, route, this.#router, this.#lastStatementText);
+    const info = countAndPublishRoute(request, route, this.#router, this.#lastStatementText);
     if (info !== null) this.emit('route', info);
   };
 
-  get backend(): BackendLocation | null {
+  get backend(): BackendProcessAddress | null {
     const connection = this.#routerSession?.activeConnection;
     return connection?.cancelKey ? { address: connection.address, processId: connection.cancelKey.processId } : null;
   }
@@ -124,7 +127,11 @@ export class RoutedClient extends pg.Client implements CancellableClient {
     await this.#routerSession?.cancel();
   }
 
-  /** Called when the client is returned to the pool. Forgets the WAL positions of the previous user's reads and writes. A client that has session state is marked unusable, so that the pool discards the client and the state cannot leak to the next user. */
+  /**
+   * Called when the client is returned to the pool. Forgets the WAL positions of the previous user's reads and writes.
+   * A client that has session state is marked unusable, so that the pool discards the client and the state cannot leak
+   * to the next user.
+   */
   onRelease(): void {
     const session = this.#routerSession;
     // An active session means that the application returned the client to the pool by mistake while a statement was
@@ -141,7 +148,7 @@ export class RoutedClient extends pg.Client implements CancellableClient {
     const appSession = currentSession();
     if (typeof (config as Submittable).submit === 'function') {
       const query = config as Submittable;
-      this.#hookSubmit(query, query.text ?? query.cursor?.text ?? '', appSession);
+      this.#attributeToSessionOnSubmit(query, query.text ?? query.cursor?.text ?? '', appSession);
       return super.query(query as never, values as never, callback as never) as never;
     }
     const queryConfig = copyQueryConfig(
@@ -175,9 +182,9 @@ export class RoutedClient extends pg.Client implements CancellableClient {
       return;
     }
     const query = FastQuery.tryCreate(queryConfig) ?? (new pg.Query(queryConfig as never) as unknown as Submittable);
-    query.callback = appSession === null ? onResult : this.#deferUntilTokenKnown(text, appSession, onResult);
+    query.callback = appSession === null ? onResult : this.#deferUntilTokenIncludesCommit(text, appSession, onResult);
     query.query_timeout = queryConfig.query_timeout;
-    this.#hookSubmit(query, text, appSession);
+    this.#attributeToSessionOnSubmit(query, text, appSession);
     super.query(query as never);
   }
 
@@ -186,11 +193,11 @@ export class RoutedClient extends pg.Client implements CancellableClient {
    * attribution must wait until `submit` is called, because pg queues queries, and those ahead in the queue may belong
    * to another session.
    */
-  #hookSubmit(query: Submittable, text: string, appSession: Session | null): void {
+  #attributeToSessionOnSubmit(query: Submittable, text: string, appSession: Session | null): void {
     const submit = query.submit;
     query.submit = connection => {
       this.#lastStatementText = text;
-      this.#routerSession?.setCausality(appSession?.getCausality() ?? this.#consistencyState);
+      this.#routerSession?.setConsistencyState(appSession?.getConsistencyState() ?? this.#consistencyState);
       return submit.call(query, connection);
     };
   }
@@ -199,7 +206,7 @@ export class RoutedClient extends pg.Client implements CancellableClient {
    * Wraps a query callback. If the query may have committed, the callback is delayed until the token of `appSession`
    * (the encoded WAL position that its later reads must see) includes the commit.
    */
-  #deferUntilTokenKnown(text: string, appSession: Session, onResult: QueryCallback): QueryCallback {
+  #deferUntilTokenIncludesCommit(text: string, appSession: Session, onResult: QueryCallback): QueryCallback {
     return (error, result) => {
       if (!error && this.getTransactionStatus() === 'I' && this.#router.mayHaveCommitted(text)) {
         const tokenUpdate = (this.#tokenUpdate ?? Promise.resolve()).then(() => appSession.waitForPositions());

@@ -28,7 +28,7 @@ import { createPgConnector, type RoleLevelRouterSettings } from './pg-connector.
  * Used in place of the proxy's connection limits. An in-process router needs none, because the application's own pools
  * limit the number of connections.
  */
-const UNBOUNDED = 1_000_000;
+const NO_CONNECTION_LIMIT = 1_000_000;
 const CONNECT_TIMEOUT_MS = 5_000;
 /** Maximum time that the first statement waits for the catalog to load. */
 const CATALOG_LOAD_TIMEOUT_MS = 500;
@@ -76,8 +76,8 @@ export class SharedRouter {
       functions: { allow: config.allow, deny: config.deny },
       holdTimeoutMs: config.holdTimeoutMs,
       maxHeld: config.maxHeld,
-      poolSize: UNBOUNDED,
-      maxServerConnections: UNBOUNDED,
+      poolSize: NO_CONNECTION_LIMIT,
+      maxServerConnections: NO_CONNECTION_LIMIT,
       serverIdleMs: config.idleTimeoutMs || Number.POSITIVE_INFINITY,
       lanes: config.lanes ? 'on' : 'off',
     };
@@ -141,7 +141,11 @@ export class SharedRouter {
     }
   }
 
-  /** Checks the configuration if no server of the cluster is known yet, so that a misconfigured client fails fast instead of waiting for a failover. With a list of addresses, rejects if a connection to the first address fails. With any other topology source, rejects without trying to connect. */
+  /**
+   * Checks the configuration if no server of the cluster is known yet, so that a misconfigured client fails fast
+   * instead of waiting for a failover. With a list of addresses, rejects if a connection to the first address fails.
+   * With any other topology source, rejects without trying to connect.
+   */
   async checkReachable(): Promise<void> {
     if (this.#router?.context.topologyTracker.topology.term !== 0) return;
     const address: Address = firstConfiguredAddress(this.config.source);

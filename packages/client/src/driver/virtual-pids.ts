@@ -9,7 +9,7 @@ const LAST_VIRTUAL_PID = 0x7fff_ffff;
 const SIGNAL_FUNCTION_PATTERN = /\bpg_(?:cancel|terminate)_backend\b/i;
 
 /** The backend process that runs a client's statement. */
-export interface BackendLocation {
+export interface BackendProcessAddress {
   readonly address: Address;
   readonly processId: number;
 }
@@ -17,7 +17,7 @@ export interface BackendLocation {
 /** A client that has a virtual process ID. */
 export interface CancellableClient {
   /** Null if no statement is running, or if the statement runs on a connection shared with other clients. */
-  readonly backend: BackendLocation | null;
+  readonly backend: BackendProcessAddress | null;
   cancel(): Promise<void>;
 }
 
@@ -43,7 +43,10 @@ export function findClientByVirtualPid(value: unknown): CancellableClient | unde
   return typeof id === 'number' ? clientsByPid.get(id)?.deref() : undefined;
 }
 
-/** A query in which virtual process IDs were replaced by real ones. `address` is the server that must run the query. If the client to be cancelled or terminated has no backend, `address` is null and any server can run the query. */
+/**
+ * A query in which virtual process IDs were replaced by real ones. `address` is the server that must run the query. If
+ * the client to be cancelled or terminated has no backend, `address` is null and any server can run the query.
+ */
 export interface QueryWithRealPids {
   readonly text: string;
   readonly values: unknown;

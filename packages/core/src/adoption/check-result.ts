@@ -8,7 +8,7 @@
 export interface AdoptionCheckResult {
   readonly level: 'ok' | 'note' | 'warn' | 'stop';
   readonly message: string;
-  /** What the operator should do, or null if no action is needed. */
+  /** Advice for the operator, or null if no action is needed. */
   readonly action: string | null;
 }
 

@@ -13,11 +13,11 @@ import {
   sortBySeverity,
   warningResult,
 } from './check-result.ts';
-import type { AdoptionOptions, InspectedServer, PrimaryProbeResult } from './inspected-server.ts';
+import type { InspectedServer, PlannedServerSetup, PrimaryProbeResult } from './inspected-server.ts';
 
 export interface AdoptionInputs {
   readonly server: InspectedServer;
-  readonly options: AdoptionOptions;
+  readonly options: PlannedServerSetup;
   /** The cluster state in the store, or null if the store is empty. */
   readonly state: ClusterState | null;
   /**
@@ -31,9 +31,9 @@ export interface AdoptionInputs {
 export function checkAdoption(inputs: AdoptionInputs): readonly AdoptionCheckResult[] {
   const checks = [
     ...checkClusterMembership(inputs),
-    ...checkInstallation(inputs),
+    ...checkBinariesAndDataDirectory(inputs),
     ...checkOtherManagementTools(inputs),
-    ...checkAccess(inputs),
+    ...checkPortSuperuserAndConfigErrors(inputs),
     ...checkReplicationSettings(inputs),
     ...checkRolesSlotsAndArchiving(inputs),
     ...checkOverriddenSettings(inputs),
@@ -185,7 +185,7 @@ function systemIdMismatchResult({ systemId }: InspectedServer, state: ClusterSta
   );
 }
 
-function checkInstallation({ server, options }: AdoptionInputs): readonly AdoptionCheckResult[] {
+function checkBinariesAndDataDirectory({ server, options }: AdoptionInputs): readonly AdoptionCheckResult[] {
   const checks: AdoptionCheckResult[] = [];
   if (server.major !== options.binaries.major)
     checks.push(
@@ -249,7 +249,7 @@ function checkOtherManagementTools({ server }: AdoptionInputs): readonly Adoptio
   return checks;
 }
 
-function checkAccess({ server, options }: AdoptionInputs): readonly AdoptionCheckResult[] {
+function checkPortSuperuserAndConfigErrors({ server, options }: AdoptionInputs): readonly AdoptionCheckResult[] {
   const checks: AdoptionCheckResult[] = [];
   if (server.unreachableReason !== null)
     checks.push(

@@ -1,4 +1,6 @@
-// The inputs of the checks that decide whether Understudy can adopt (take over) a running PostgreSQL server. The server package collects these inputs. They describe the running server, the cluster's primary (if the server is a replica), and the member that the server would become.
+// The inputs of the checks that decide whether Understudy can adopt (take over) a running PostgreSQL server. The server
+// package collects these inputs. They describe the running server, the cluster's primary (if the server is a replica),
+// and the member that the server would become.
 
 import type { TimelineHistory, WalPosition } from '../cluster/index.ts';
 
@@ -70,7 +72,7 @@ export type PrimaryProbeResult =
  * How Understudy would run the server, according to the member's configuration file and the PostgreSQL binaries on this
  * machine.
  */
-export interface AdoptionOptions {
+export interface PlannedServerSetup {
   readonly member: string;
   readonly host: string;
   readonly port: number;

@@ -10,7 +10,7 @@ import {
   warningResult,
 } from './check-result.ts';
 import { checkAdoption } from './checks.ts';
-import type { AdoptionOptions, InspectedServer } from './inspected-server.ts';
+import type { InspectedServer, PlannedServerSetup } from './inspected-server.ts';
 
 /** The parts of a server's configuration that matter when its data directory is copied on the same machine. */
 export interface ConfigFileLayout {
@@ -32,7 +32,7 @@ const PER_SERVER_SETTINGS = ['data_directory', 'hba_file', 'external_pid_file'];
 /** Runs all checks for building a single-machine cluster around this server. Returns the results, most severe first. */
 export function checkSingleMachineAdoption(
   server: InspectedServer,
-  options: AdoptionOptions,
+  options: PlannedServerSetup,
   layout: ConfigFileLayout,
 ): readonly AdoptionCheckResult[] {
   if (server.replication.kind === 'replica')

@@ -23,7 +23,10 @@ export function isBackupDue(
   return !backups.some(backup => isBackupUsable(backup, position) && backup.endedAtMs > nowMs - intervalMs);
 }
 
-/** Maximum age of a full backup that new incremental backups are based on. It is shorter than the ten days for which PostgreSQL keeps WAL summaries by default (wal_summary_keep_time). */
+/**
+ * Maximum age of a full backup that new incremental backups are based on. It is shorter than the ten days for which
+ * PostgreSQL keeps WAL summaries by default (wal_summary_keep_time).
+ */
 const FULL_BACKUP_INTERVAL_MS = 7 * 86_400_000;
 
 /**

@@ -19,7 +19,10 @@ const PAGE_FLAGS = { isContinued: 1, isLong: 2, isOverwritten: 8 } as const;
 /** Size of XLogRecord in xlogrecord.h: length, transaction, previous record, info, resource manager, checksum. */
 const RECORD_HEADER_BYTES = 24;
 const RM_XACT_ID = 1;
-/** Constants from xact.h. The first group decodes a commit record's xl_info field. The second group holds the xinfo flags, which tell which optional sections the record has. */
+/**
+ * Constants from xact.h. The first group decodes a commit record's xl_info field. The second group holds the xinfo
+ * flags, which tell which optional sections the record has.
+ */
 const [XLOG_XACT_OPMASK, XLOG_XACT_COMMIT, XLOG_XACT_HAS_INFO] = [0x70, 0x00, 0x80];
 const [HAS_DATABASE, HAS_SUBTRANSACTIONS, HAS_FILES] = [1, 2, 4];
 /** IDs of the headers that precede a record's main data. */
@@ -62,7 +65,10 @@ export class RelationDropScanner {
     return drops;
   }
 
-  /** Appends the bytes between `from` and `to` to the partial record, if there is one, and parses the record once it is complete. Returns the offset at which the next record may start. */
+  /**
+   * Appends the bytes between `from` and `to` to the partial record, if there is one, and parses the record once it is
+   * complete. Returns the offset at which the next record may start.
+   */
   #readContinuation(segment: Uint8Array, from: number, to: number, drops: RelationDrop[]): number {
     const record = this.#partialRecord;
     if (record) {
@@ -74,7 +80,7 @@ export class RelationDropScanner {
         drops.push(...parseRelationDrop(record.bytes, record.lsn));
       }
     }
-    return align(to);
+    return alignTo8Bytes(to);
   }
 
   #readRecords(
@@ -97,12 +103,12 @@ export class RelationDropScanner {
         this.#partialRecord = { lsn, bytes, bytesRead: pageEnd - recordOffset };
         return;
       }
-      recordOffset = align(recordOffset + length);
+      recordOffset = alignTo8Bytes(recordOffset + length);
     }
   }
 }
 
-const align = (offset: number): number => (offset + 7) & ~7;
+const alignTo8Bytes = (offset: number): number => (offset + 7) & ~7;
 const toDataView = (bytes: Uint8Array): DataView => new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
 
 /** Returns one element if the record is a commit that removed files, otherwise none. */

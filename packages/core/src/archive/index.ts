@@ -20,7 +20,7 @@ export type { ArchiveStatus } from './status.ts';
 export {
   parseWalObjectName,
   timelineHistoryFileName,
-  type WalObject,
+  type WalArchiveObject,
   walArchivePrefix,
   walObjectName,
   walSegmentName,

@@ -17,7 +17,9 @@ export interface ArchivedPosition extends WalPosition {
 }
 
 /**
- * Returns the LSN from which the archived WAL has no gaps, given that archiving continues at `resumeLsn`. This is normally the recorded `sinceLsn`. Returns `resumeLsn` if the archive is new, or if `sinceLsn` lies beyond `resumeLsn`, in WAL that the cluster abandoned when it was restored to an earlier point.
+ * Returns the LSN from which the archived WAL has no gaps, given that archiving continues at `resumeLsn`. This is
+ * normally the recorded `sinceLsn`. Returns `resumeLsn` if the archive is new, or if `sinceLsn` lies beyond
+ * `resumeLsn`, in WAL that the cluster abandoned when it was restored to an earlier point.
  *
  * @param recorded The archive's recorded position, or null if the archive is new.
  */
@@ -25,7 +27,11 @@ export function computeGaplessStartLsn(recorded: Pick<ArchivedPosition, 'sinceLs
   return recorded === null || recorded.sinceLsn > resumeLsn ? resumeLsn : recorded.sinceLsn;
 }
 
-/** Returns where the archiver resumes streaming from a primary: the start of the segment that contains the last LSN that the archive and the primary have in common. The returned timeline is the one that contains this common LSN in the primary's history. WAL that was archived beyond the common LSN stays in the archive, but is not extended. */
+/**
+ * Returns where the archiver resumes streaming from a primary: the start of the segment that contains the last LSN that
+ * the archive and the primary have in common. The returned timeline is the one that contains this common LSN in the
+ * primary's history. WAL that was archived beyond the common LSN stays in the archive, but is not extended.
+ */
 export function findArchiveResumePoint(
   archived: WalPosition,
   primary: WalPosition,

@@ -16,7 +16,7 @@ import type { Lsn, TimelineHistory } from '../cluster/index.ts';
 import { findContiguousWalRanges } from './partial-segments.ts';
 import type { ArchivedPosition } from './position.ts';
 import type { RecoveryTarget } from './recovery-target.ts';
-import { timelineHistoryFileName, type WalObject, walSegmentName, walSegmentStart } from './wal-names.ts';
+import { timelineHistoryFileName, type WalArchiveObject, walSegmentName, walSegmentStart } from './wal-names.ts';
 
 /** A base backup in the archive. */
 export interface ArchivedBackup {
@@ -36,7 +36,7 @@ export interface ArchivedBackup {
  * Records an in-place restore: at `atMs`, the cluster was rolled back to an earlier point. `timeline` is the new
  * timeline on which it continued.
  */
-export interface InPlaceRestore {
+export interface InPlaceRestoreRecord {
   readonly timeline: number;
   readonly atMs: number;
 }
@@ -45,9 +45,9 @@ export interface InPlaceRestore {
 export interface ArchiveListing {
   readonly segmentBytes: number;
   readonly backups: readonly ArchivedBackup[];
-  readonly wal: readonly WalObject[];
+  readonly wal: readonly WalArchiveObject[];
   readonly histories: ReadonlyMap<number, TimelineHistory>;
-  readonly inPlaceRestores: readonly InPlaceRestore[];
+  readonly inPlaceRestores: readonly InPlaceRestoreRecord[];
   /** The position up to which the archive is complete. Null if no WAL has been archived yet. */
   readonly position: ArchivedPosition | null;
 }
@@ -56,7 +56,7 @@ export interface ArchiveListing {
 export interface RecoverySegment {
   readonly name: string;
   readonly startLsn: Lsn;
-  readonly parts: readonly WalObject[];
+  readonly parts: readonly WalArchiveObject[];
 }
 
 /** The base backup, WAL segments and history files that are needed to reach a recovery target. */
@@ -108,7 +108,7 @@ export function planRecovery(listing: ArchiveListing, target: RecoveryTarget): R
     // archive, so a backup for which the archive has no segment is unusable.
     .filter(({ segments }) => segments.length > 0)
     .toSorted((a, b) => (a.backup.endLsn < b.backup.endLsn ? -1 : 1));
-  const chosen = candidates.findLast(({ backup }) => endsBeforeTarget(backup, target));
+  const chosen = candidates.findLast(({ backup }) => endsAtOrBeforeTarget(backup, target));
   const oldest = candidates[0]?.backup;
   if (!oldest) return { ok: false, error: { kind: 'empty' } };
   if (!chosen)
@@ -122,7 +122,7 @@ export function planRecovery(listing: ArchiveListing, target: RecoveryTarget): R
   return { ok: true, plan: { ...chosen, timeline, newestTimeline: Math.max(...listTimelines(listing)), historyFiles } };
 }
 
-function endsBeforeTarget(backup: ArchivedBackup, target: RecoveryTarget): boolean {
+function endsAtOrBeforeTarget(backup: ArchivedBackup, target: RecoveryTarget): boolean {
   switch (target.kind) {
     case 'newest':
       return true;
@@ -173,7 +173,7 @@ function collectSegments(
 ): { segments: readonly RecoverySegment[]; endsAtGap: boolean } {
   const { segmentBytes, wal } = listing;
   const timelinePath = [...(listing.histories.get(timeline) ?? []), { timeline, endLsn: null }];
-  const bySegment = new Map<string, WalObject[]>();
+  const bySegment = new Map<string, WalArchiveObject[]>();
   for (const object of wal) {
     const name = walSegmentName(object.timeline, object.startLsn, segmentBytes);
     bySegment.set(name, [...(bySegment.get(name) ?? []), object]);

@@ -1,24 +1,27 @@
 // The archive's retention policy: which base backups and WAL objects can be deleted.
 
 import type { ArchivedBackup } from './recovery-plan.ts';
-import { type WalObject, walSegmentName, walSegmentStart } from './wal-names.ts';
+import { type WalArchiveObject, walSegmentName, walSegmentStart } from './wal-names.ts';
 
 export interface ExpiredArchiveObjects {
   readonly backups: readonly ArchivedBackup[];
-  readonly wal: readonly WalObject[];
+  readonly wal: readonly WalArchiveObject[];
 }
 
 /**
  * Returns the objects that are not needed to restore any point in the last `retentionMs` (the retention window).
  *
- * Recovery to the start of the window needs the newest backup from before the window, so that backup is retained however old it is. The full backup on which a retained incremental backup depends is retained too. Only backups that are older than all of these expire.
+ * Recovery to the start of the window needs the newest backup from before the window, so that backup is retained
+ * however old it is. The full backup on which a retained incremental backup depends is retained too. Only backups that
+ * are older than all of these expire.
  *
- * A WAL object expires if no retained backup needs it. An object that holds only part of a segment also expires once the complete segment is archived.
+ * A WAL object expires if no retained backup needs it. An object that holds only part of a segment also expires once
+ * the complete segment is archived.
  */
 export function findExpiredObjects(
   listing: {
     readonly backups: readonly ArchivedBackup[];
-    readonly wal: readonly WalObject[];
+    readonly wal: readonly WalArchiveObject[];
     readonly segmentBytes: number;
   },
   retentionMs: number,
@@ -34,10 +37,11 @@ export function findExpiredObjects(
   const retainedBackups = sorted.slice(firstRetainedIndex);
   if (retainedBackups.length === 0) return { backups: [], wal: [] };
   const { segmentBytes } = listing;
-  const isComplete = ({ startLsn, endLsn }: WalObject): boolean => endLsn - startLsn === BigInt(segmentBytes);
-  const toSegmentName = ({ timeline, startLsn }: WalObject): string => walSegmentName(timeline, startLsn, segmentBytes);
+  const isComplete = ({ startLsn, endLsn }: WalArchiveObject): boolean => endLsn - startLsn === BigInt(segmentBytes);
+  const toSegmentName = ({ timeline, startLsn }: WalArchiveObject): string =>
+    walSegmentName(timeline, startLsn, segmentBytes);
   const completeSegments = new Set(listing.wal.filter(isComplete).map(toSegmentName));
-  const isNeeded = (object: WalObject): boolean =>
+  const isNeeded = (object: WalArchiveObject): boolean =>
     (isComplete(object) || !completeSegments.has(toSegmentName(object))) &&
     retainedBackups.some(
       backup => object.timeline >= backup.timeline && object.endLsn > walSegmentStart(backup.startLsn, segmentBytes),

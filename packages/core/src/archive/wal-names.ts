@@ -7,7 +7,7 @@ import type { Lsn } from '../cluster/index.ts';
  * A range of WAL that is stored as one archive object: a complete segment, or part of a segment that is still being
  * written. Objects are immutable, because the bytes at a given timeline and LSN never change.
  */
-export interface WalObject {
+export interface WalArchiveObject {
   readonly name: string;
   readonly timeline: number;
   readonly startLsn: Lsn;
@@ -39,7 +39,10 @@ export function walArchivePrefix(timeline: number): string {
 }
 
 /** Returns the object name for a range within one segment, without the compression suffix. */
-export function walObjectName({ timeline, startLsn, endLsn }: Omit<WalObject, 'name'>, segmentBytes: number): string {
+export function walObjectName(
+  { timeline, startLsn, endLsn }: Omit<WalArchiveObject, 'name'>,
+  segmentBytes: number,
+): string {
   const segmentStartLsn = walSegmentStart(startLsn, segmentBytes);
   const name = `${walArchivePrefix(timeline)}${walSegmentName(timeline, startLsn, segmentBytes)}`;
   return endLsn - startLsn === BigInt(segmentBytes)
@@ -51,7 +54,7 @@ const WAL_OBJECT_PATTERN =
   /^wal\/([0-9A-F]{8})\/\1([0-9A-F]{8})([0-9A-F]{8})(?:\.([0-9A-F]{8})-([0-9A-F]{8}))?\.(?:gz|zst)$/;
 
 /** Parses a WAL object's name, including its compression suffix. Returns null for any other name. */
-export function parseWalObjectName(name: string, segmentBytes: number): WalObject | null {
+export function parseWalObjectName(name: string, segmentBytes: number): WalArchiveObject | null {
   const match = WAL_OBJECT_PATTERN.exec(name);
   if (!match) return null;
   const [, timeline = '', xlogId, segment, startOffset, endOffset] = match;

@@ -9,7 +9,10 @@ export interface FailoverConfig {
    * replica that is still streaming from the primary vetoes the failover.
    */
   readonly leaseMs: number;
-  /** A server that has not responded to a new connection for this long counts as hung. A server that is suspended by a signal (SIGSTOP) counts as hung after an eighth of this time. */
+  /**
+   * A server that has not responded to a new connection for this long counts as hung. A server that is suspended by a
+   * signal (SIGSTOP) counts as hung after an eighth of this time.
+   */
   readonly hangTimeoutMs: number;
   /** A replica vetoes a failover if its walreceiver has received a message from the primary within this time. */
   readonly streamVetoMs: number;
@@ -22,7 +25,10 @@ export interface FailoverConfig {
   readonly electionTimeoutMs: number;
   /** How long a switchover waits for open transactions to finish. */
   readonly drainTimeoutMs: number;
-  /** Cooldown after an automatic failover. During the cooldown, the new primary is replaced automatically only if it stops responding. */
+  /**
+   * Cooldown after an automatic failover. During the cooldown, the new primary is replaced automatically only if it
+   * stops responding.
+   */
   readonly flapBlockMs: number;
   /** Number of failed repair attempts (rewind, clone) after which an alarm is raised. */
   readonly repairAttempts: number;

@@ -61,10 +61,10 @@ export function intersectsCommitQuorum(rule: CommitQuorum, voters: ReadonlySet<M
  * acknowledged commits when it was elected.
  */
 export function hasElectionQuorum(rule: QuorumRule, voters: ReadonlySet<MemberId>): boolean {
-  const rules: readonly CommitQuorum[] = rule.established ? [rule] : [rule, ...rule.before.toReversed()];
-  for (const current of rules) {
-    if (!intersectsCommitQuorum(current, voters)) return false;
-    if (voters.has(current.primary)) return true;
+  const quorums: readonly CommitQuorum[] = rule.established ? [rule] : [rule, ...rule.before.toReversed()];
+  for (const quorum of quorums) {
+    if (!intersectsCommitQuorum(quorum, voters)) return false;
+    if (voters.has(quorum.primary)) return true;
   }
   return true;
 }

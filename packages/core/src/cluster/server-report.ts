@@ -59,11 +59,17 @@ export interface ReplicaServerReport {
   readonly walEnd: WalPosition | null;
   readonly receiver: WalReceiver | null;
   readonly replayPaused: boolean;
-  /** The settings, such as max_connections, that are lower here than on the primary, with one description each. Present only if PostgreSQL has paused replay because of them. */
+  /**
+   * The settings, such as max_connections, that are lower here than on the primary, with one description each. Present
+   * only if PostgreSQL has paused replay because of them.
+   */
   readonly lacks?: readonly string[];
   /** The application_name in primary_conninfo, or null if the replica has no upstream configured. */
   readonly followsAs: string | null;
-  /** The host and port in primary_conninfo, reported by members of a standby cluster. Null or absent if the replica has no upstream configured, or if the address was not reported. */
+  /**
+   * The host and port in primary_conninfo, reported by members of a standby cluster. Null or absent if the replica has
+   * no upstream configured, or if the address was not reported.
+   */
   readonly followsAt?: { readonly host: string; readonly port: number } | null;
   /**
    * Commit time of the last replayed transaction, by the wall clock of the server that wrote it. Null if none has been
@@ -76,7 +82,11 @@ export interface ReplicaServerReport {
 export type ServerReport =
   /** There is no data directory, or only the remains of an unfinished clone. The member cannot be elected. */
   | { readonly kind: 'absent' }
-  /** There is a data directory but no postmaster. `cleanShutdown` means that pg_control records a clean shutdown as a primary; `checkpointLsn` is then the start of the shutdown checkpoint. `crashed` means that pg_control records no clean shutdown, either as a primary or as a replica. */
+  /**
+   * There is a data directory but no postmaster. `cleanShutdown` means that pg_control records a clean shutdown as a
+   * primary; `checkpointLsn` is then the start of the shutdown checkpoint. `crashed` means that pg_control records no
+   * clean shutdown, either as a primary or as a replica.
+   */
   | {
       readonly kind: 'stopped';
       readonly cleanShutdown: boolean;
@@ -85,9 +95,12 @@ export type ServerReport =
       readonly crashed: boolean;
     }
   /**
-   * The postmaster is running but has not accepted a query yet. `sinceMs` is a duration: how long the agent has been waiting for the server.
+   * The postmaster is running but has not accepted a query yet. `sinceMs` is a duration: how long the agent has been
+   * waiting for the server.
    *
-   * `closed` is set if a replica has reached a consistent recovery state but still refuses connections. This happens while the replica waits for a transaction with many subtransactions to end on the primary. `closed.followsAs` is the application_name in the replica's primary_conninfo.
+   * `closed` is set if a replica has reached a consistent recovery state but still refuses connections. This happens
+   * while the replica waits for a transaction with many subtransactions to end on the primary. `closed.followsAs` is
+   * the application_name in the replica's primary_conninfo.
    *
    * `replaying` is the WAL file that recovery has reached, if that can be read from the operating system.
    */

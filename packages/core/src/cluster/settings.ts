@@ -16,7 +16,10 @@ export type ConsistencyLevel = (typeof CONSISTENCY_LEVELS)[number];
 export interface RoutingSettings {
   /** How long a read waits for a replica to catch up. */
   readonly freshWaitMs: number;
-  /** What a read does if no replica is fresh enough: wait up to `freshWaitMs` and then use the primary, use the primary at once, or fail. */
+  /**
+   * What a read does if no replica is fresh enough: wait up to `freshWaitMs` and then use the primary, use the primary
+   * at once, or fail.
+   */
   readonly onStale: 'wait' | 'primary' | 'error';
   /**
    * Whether open transactions continue on the new primary after a failover. With `commits`, they do not continue, but

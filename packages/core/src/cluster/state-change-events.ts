@@ -12,7 +12,7 @@ import type { MemberId } from './member.ts';
 import type { QuorumRule } from './rule.ts';
 import type { ClusterState } from './state.ts';
 
-/** Who changed the cluster state, when (wall-clock time) and why. */
+/** The author of a change to the cluster state, the wall-clock time, and the reason. */
 export interface StateChangeCause {
   readonly by: MemberId | null;
   readonly atMs: number;

@@ -24,7 +24,8 @@ export const ELECTION_TRIGGERS = [
   'switchover',
   'operator',
   'election-stalled',
-  // The remaining triggers concern standby clusters. In order: the standby leader was replaced, the standby cluster was promoted, and an ordinary cluster was demoted to a standby cluster.
+  // The remaining triggers concern standby clusters. In order: the standby leader was replaced, the standby cluster was
+  // promoted, and an ordinary cluster was demoted to a standby cluster.
   'standby-leader-lost',
   'promotion',
   'demotion',
@@ -197,7 +198,10 @@ export interface MemberReport {
   readonly operation: MemberOperation | null;
   readonly postmasterPid: number | null;
   readonly serverVersion: number | null;
-  /** The start time of the postmaster by the server's wall clock. It identifies one run of the server. Reports from older Understudy versions lack this field and the other optional fields. */
+  /**
+   * The start time of the postmaster by the server's wall clock. It identifies one run of the server. Reports from
+   * older Understudy versions lack this field and the other optional fields.
+   */
   readonly startedAtMs?: number | null;
   /** server_version_num of the binaries that the next start will use. */
   readonly installedVersion?: number | null;
@@ -256,7 +260,10 @@ export interface MemberReport {
   readonly sight?: PeerReachability | null;
   /** Time since the member last received a response from the store, measured when this report was sent. */
   readonly unansweredMs?: number;
-  /** Set while the member is idle and reports less often. The next report is then due after the heartbeat interval plus this delay, or earlier if something happens. */
+  /**
+   * Set while the member is idle and reports less often. The next report is then due after the heartbeat interval plus
+   * this delay, or earlier if something happens.
+   */
   readonly restMs?: number;
 }
 
@@ -294,7 +301,10 @@ export interface PeerReachability {
   readonly lost: readonly MemberId[];
 }
 
-/** A server's values of `HOT_STANDBY_SETTINGS`, by setting name. Each value must be at least as high on a replica as on its primary. */
+/**
+ * A server's values of `HOT_STANDBY_SETTINGS`, by setting name. Each value must be at least as high on a replica as on
+ * its primary.
+ */
 export interface HotStandbySettingValues {
   readonly running: Readonly<Record<string, number>>;
   /** The values in the configuration files, which the next start will use. */

@@ -12,7 +12,7 @@ import type { QuorumRule } from '../cluster/index.ts';
 import { bootstrapCluster } from './election/bootstrap.ts';
 import { participateInElection } from './election/election.ts';
 import { decideSplitBrainSafeguards } from './election/fencing.ts';
-import { monitorPrimary } from './election/triggers.ts';
+import { startElectionIfPrimaryFailed } from './election/triggers.ts';
 import type { AgentDecision } from './model/action.ts';
 import { createAlarmDecision } from './model/alarms.ts';
 import type { AgentView } from './model/view.ts';
@@ -65,9 +65,13 @@ export function decideNextActions(view: AgentView, nowMs: number): readonly Agen
 }
 
 /**
- * While the cluster is paused, almost nothing happens automatically, and even a running election stops. An election can safely stop at any step: members that have voted accept no WAL from the old primary, so a later election will find every commit that the old primary can still acknowledge. Operator requests are refused, so that they do not take effect unexpectedly on resume.
+ * While the cluster is paused, almost nothing happens automatically, and even a running election stops. An election can
+ * safely stop at any step: members that have voted accept no WAL from the old primary, so a later election will find
+ * every commit that the old primary can still acknowledge. Operator requests are refused, so that they do not take
+ * effect unexpectedly on resume.
  *
- * The only automatic action is to fence (kill) a former primary that still runs without synchronous standbys. Such a server could acknowledge commits on its own, which would be split brain.
+ * The only automatic action is to fence (kill) a former primary that still runs without synchronous standbys. Such a
+ * server could acknowledge commits on its own, which would be split brain.
  */
 function decideWhilePaused(view: AgentView): readonly AgentDecision[] {
   const { rule, intent } = view.state;
@@ -87,7 +91,7 @@ function decideAsPrimary(view: AgentView, rule: QuorumRule, nowMs: number): read
   const report = getLocalMemberReport(view)!;
   const server = getActivePrimary(report, rule);
   if (server === null)
-    return [...handleRequestedFailover(view, rule, nowMs), ...becomePrimary(view, rule, report.server, nowMs)];
+    return [...handleFailoverRequestIfAny(view, rule, nowMs), ...becomePrimary(view, rule, report.server, nowMs)];
   const diskFullDecision = handlePrimaryDiskFull(view, rule, nowMs);
   if (diskFullDecision?.action.kind === 'change-store') return [diskFullDecision];
   return [
@@ -102,16 +106,16 @@ function decideAsReplica(view: AgentView, rule: QuorumRule, nowMs: number): read
   if (spec.lifecycle === 'leaving' && rule.established && !rule.cohort.includes(view.self))
     return leaveCluster(view, 'It was asked to leave and no longer counts.');
   return [
-    ...handleRequestedFailover(view, rule, nowMs),
+    ...handleFailoverRequestIfAny(view, rule, nowMs),
     ...handleRestartOnReplica(view, rule, nowMs),
-    ...monitorPrimary(view, rule, nowMs),
+    ...startElectionIfPrimaryFailed(view, rule, nowMs),
     ...followPrimary(view, rule, nowMs),
     ...reconcileSlots(view, rule, nowMs),
   ];
 }
 
 /** Handles an operator's failover request. Any member may do so, without waiting for the primary's agent. */
-function handleRequestedFailover(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
+function handleFailoverRequestIfAny(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
   const { intent } = view.state;
   if (intent === null || intent.kind !== 'failover') return [];
   if (intent.fromTerm < rule.term && !isMemberLive(view, rule.primary, nowMs)) return [];

@@ -1,9 +1,10 @@
 // Detects that the whole cluster is idle, so that agents can poll and report less often.
 //
-// In the cluster state, `rule` names the primary and the number of acknowledgements that a commit needs (`acks`). `rule.established` is true once the last failover has completed. `intent` is a pending operator request.
+// In the cluster state, `rule` names the primary and the number of acknowledgements that a commit needs (`acks`).
+// `rule.established` is true once the last failover has completed. `intent` is a pending operator request.
 
 import type { Lsn, MemberReport, QuorumRule } from '../cluster/index.ts';
-import { getPrimaryReportDeadlineMs } from './election/reachability.ts';
+import { getPrimaryReportOverdueAtMs } from './election/reachability.ts';
 import type { AgentView } from './model/view.ts';
 import { getActivePrimary, getMemberReport, isElectionInProgress, isMemberLive } from './model/view-queries.ts';
 
@@ -24,16 +25,20 @@ export function getLsnIfClusterIdle(view: AgentView, nowMs: number): Lsn | null 
   if (rule.primary === self && rule.acks === 0) return null;
   // Do not idle while the primary's report is overdue. If `acks` is 0, replicas do not probe the primary. An expired
   // lease is then the only sign that the primary has failed, and must be noticed promptly.
-  if (nowMs >= getPrimaryReportDeadlineMs(view)) return null;
+  if (nowMs >= getPrimaryReportOverdueAtMs(view)) return null;
   const lsn = getActivePrimary(getMemberReport(view, rule.primary), rule)?.flushLsn;
   if (lsn === undefined) return null;
-  return members.every(id => isMemberLive(view, id, nowMs) && isIdleAt(getMemberReport(view, id), rule, lsn))
+  return members.every(id => isMemberLive(view, id, nowMs) && isMemberIdleAtLsn(getMemberReport(view, id), rule, lsn))
     ? lsn
     : null;
 }
 
-/** Returns true if the member has no running operation, server problem (`findings`) or full disk, and is not probing other members (`sight`). In addition, the primary must accept writes in the current term, and a replica must be streaming and have replayed up to `lsn`. */
-function isIdleAt(report: MemberReport | null, rule: QuorumRule, lsn: Lsn): boolean {
+/**
+ * Returns true if the member has no running operation, server problem (`findings`) or full disk, and is not probing
+ * other members (`sight`). In addition, the primary must accept writes in the current term, and a replica must be
+ * streaming and have replayed up to `lsn`.
+ */
+function isMemberIdleAtLsn(report: MemberReport | null, rule: QuorumRule, lsn: Lsn): boolean {
   if (
     report === null ||
     report.operation !== null ||

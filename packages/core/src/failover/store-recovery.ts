@@ -6,7 +6,7 @@
 
 import type { ClusterState, MemberId } from '../cluster/index.ts';
 import { getHighestTerm } from './model/view-queries.ts';
-import { withStandbyLeader } from './standby/succession.ts';
+import { buildStateWithNewStandbyLeader } from './standby/succession.ts';
 
 /**
  * The placeholder for the primary in the recovered rule. No member has this ID, so the primary's vote never arrives.
@@ -53,7 +53,7 @@ export function createRecoveredState(
   const term = getHighestTerm(savedState) + TERM_GAP;
   const proposal = { term: term + 1, by: recoveringMember, trigger: 'operator', atMs: wallMs, noticedMs: 0 } as const;
   if (savedState.standby)
-    return withStandbyLeader(
+    return buildStateWithNewStandbyLeader(
       { ...state, proposal },
       recoveringMember,
       'operator',
@@ -69,7 +69,11 @@ export function createRecoveredState(
   };
 }
 
-/** Merges what this member has stored on disk into a recovered state. The member may know of members, terms and timelines that were missing from the copy used for the recovery. Each member merges before it votes. Returns `state` itself if there is nothing to add, or if `state` did not come from a recovery. */
+/**
+ * Merges what this member has stored on disk into a recovered state. The member may know of members, terms and
+ * timelines that were missing from the copy used for the recovery. Each member merges before it votes. Returns `state`
+ * itself if there is nothing to add, or if `state` did not come from a recovery.
+ */
 export function mergeIntoRecoveredState(state: ClusterState, persisted: PersistedMemberState): ClusterState {
   const { rule, proposal } = state;
   const { savedState, promisedTerm } = persisted;
@@ -82,13 +86,13 @@ export function mergeIntoRecoveredState(state: ClusterState, persisted: Persiste
   const term = Math.max(rule.term, Math.max(promisedTerm, savedState === null ? 0 : getHighestTerm(savedState)) + 1);
   const missingMembers = Object.entries(savedState?.members ?? {}).filter(([id]) => !state.members[id]);
   const cohort = [...new Set([...rule.cohort, ...Object.keys(savedState?.members ?? {})])].sort();
-  const generation = Math.max(state.secretsGeneration ?? 0, savedState?.secretsGeneration ?? 0);
+  const secretsGeneration = Math.max(state.secretsGeneration ?? 0, savedState?.secretsGeneration ?? 0);
   const mergedState = {
     ...state,
     members: { ...state.members, ...Object.fromEntries(missingMembers) },
     rule: { ...rule, term, cohort, timeline: Math.max(rule.timeline, estimateHighestTimeline(persisted)) },
     proposal: { ...proposal, term: Math.max(proposal.term, term + 1) },
-    ...(generation > 0 && { secretsGeneration: generation }),
+    ...(secretsGeneration > 0 && { secretsGeneration }),
   };
   return JSON.stringify(mergedState) === JSON.stringify(state) ? state : mergedState;
 }

@@ -99,7 +99,10 @@ function toStandbyClusterReplica(
   return toRoutableServer(state, id, server.timeline);
 }
 
-/** Returns the operator's pending request if it is a switchover or a restart of the primary, and null otherwise. Both require draining the primary. */
+/**
+ * Returns the operator's pending request if it is a switchover or a restart of the primary, and null otherwise. Both
+ * require draining the primary.
+ */
 export function findOperationRequiringDrain({ intent, rule }: ClusterState): PendingOperatorRequest | null {
   if (intent?.kind === 'switchover') return intent;
   return intent?.kind === 'restart' && intent.member === rule?.primary ? intent : null;
@@ -180,9 +183,9 @@ function toReadableReplica(
   if (state.intent?.kind === 'restart' && state.intent.member === id) return null;
   if (state.members[id]?.lifecycle !== 'member' || report?.systemId !== state.systemId) return null;
   const isElectionRunning = isElectionInProgress(state, rule);
-  const upstreamStream = server.followsAs === null ? null : parseAnyApplicationName(server.followsAs);
-  const isInCurrentTerm = upstreamStream
-    ? upstreamStream.term === rule.term
+  const parsedApplicationName = server.followsAs === null ? null : parseAnyApplicationName(server.followsAs);
+  const isInCurrentTerm = parsedApplicationName
+    ? parsedApplicationName.term === rule.term
     : isElectionRunning && rule.cohort.includes(id);
   return isInCurrentTerm ? toRoutableServer(state, id, server.timeline) : null;
 }

@@ -29,7 +29,10 @@ export interface RouteRequest {
    */
   readonly preference: 'auto' | 'primary' | 'replica';
   readonly level: ConsistencyLevel;
-  /** How long the statement has already waited for a fresh replica, which is one that has replayed up to the read's floor. 0 on the first call. */
+  /**
+   * How long the statement has already waited for a fresh replica, which is one that has replayed up to the read's
+   * floor. 0 on the first call.
+   */
   readonly waitedMs: number;
   /**
    * The replica to which a batch of other reads is about to be sent. If this replica is fresh enough, the read joins
@@ -68,7 +71,7 @@ export function chooseServer(
   if (request.preference === 'primary') return routeToPrimary(view, 'asked-for-primary');
   const freshness = computeFreshnessRequirement(request.level, session, view, nowMs);
   if (freshness.kind === 'impossible') return { kind: 'error', reason: 'standby-level' };
-  if (freshness.kind === 'pending') return routeWithUnknownFloor(view, request, freshness.probeId, nowMs);
+  if (freshness.kind === 'pending') return routeReadAwaitingProbe(view, request, freshness.probeId, nowMs);
   const replica = pickReplica(
     view,
     request.level,
@@ -106,7 +109,12 @@ function canFallBackToPrimary(view: RouterView, request: RouteRequest): boolean 
 }
 
 /** Routes a read whose floor is unknown until the primary answers a probe. */
-function routeWithUnknownFloor(view: RouterView, request: RouteRequest, probeId: number, nowMs: number): RouteDecision {
+function routeReadAwaitingProbe(
+  view: RouterView,
+  request: RouteRequest,
+  probeId: number,
+  nowMs: number,
+): RouteDecision {
   const { kind } = view.topology.primary;
   if (kind === 'absent' || kind === 'unconfirmed') return routeToPrimary(view, 'floor-unknown');
   // No replica is usable, so the read will run on the primary anyway. The primary has every commit, so the read need
@@ -115,7 +123,7 @@ function routeWithUnknownFloor(view: RouterView, request: RouteRequest, probeId:
     return routeToPrimary(view, 'no-replica');
   const timeoutMs = remainingWaitMs(view, request);
   if (timeoutMs > 0) return { kind: 'wait-probe', probeId, timeoutMs, reason: 'floor-unknown' };
-  return routeStaleRead(view, request, 'floor-unknown');
+  return fallBackToPrimaryOrFail(view, request, 'floor-unknown');
 }
 
 /** Routes a read that no replica can serve right now. */
@@ -127,10 +135,11 @@ function routeWithoutFreshReplica(
 ): RouteDecision {
   const timeoutMs = remainingWaitMs(view, request);
   if (findUsableReplica(view, nowMs)) {
-    // A read at the `bounded` level limits the replica's lag in milliseconds, so the read has no WAL position to wait for.
+    // A read at the `bounded` level limits the replica's lag in milliseconds, so the read has no WAL position to wait
+    // for.
     if (timeoutMs > 0 && request.level.kind !== 'bounded')
       return { kind: 'wait-replay', floor, timeoutMs, reason: 'replicas-stale' };
-    return routeStaleRead(view, request, 'replicas-stale');
+    return fallBackToPrimaryOrFail(view, request, 'replicas-stale');
   }
   if (canFallBackToPrimary(view, request) && getStandbyClusterSource(view.topology) === null)
     return routeToPrimary(view, 'no-replica');
@@ -145,7 +154,7 @@ function remainingWaitMs(view: RouterView, request: RouteRequest): number {
   return view.policy.onStale === 'wait' ? Math.max(0, view.policy.freshWaitMs - request.waitedMs) : 0;
 }
 
-function routeStaleRead(view: RouterView, request: RouteRequest, reason: RouteReason): RouteDecision {
+function fallBackToPrimaryOrFail(view: RouterView, request: RouteRequest, reason: RouteReason): RouteDecision {
   const isStandbyCluster = getStandbyClusterSource(view.topology) !== null;
   if (!isStandbyCluster && view.policy.onStale !== 'error' && canFallBackToPrimary(view, request))
     return routeToPrimary(view, reason);

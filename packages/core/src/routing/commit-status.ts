@@ -19,7 +19,12 @@ import type { XidBoundaryHistory } from './xid-boundaries.ts';
 export interface ServerRunId {
   /** When the postmaster started. */
   readonly startedAtMs: number;
-  /** When the background writer's statistics were last reset. A backend crash resets the statistics (pgstat_reset_after_failure() in pgstat.c), so this time reveals a crash that the postmaster survived (restart_after_crash). A manual reset looks like a crash. It can cause a commit's outcome to be reported as unknown, but never causes a wrong outcome. */
+  /**
+   * When the background writer's statistics were last reset. A backend crash resets the statistics
+   * (pgstat_reset_after_failure() in pgstat.c), so this time reveals a crash that the postmaster survived
+   * (restart_after_crash). A manual reset looks like a crash. It can cause a commit's outcome to be reported as
+   * unknown, but never causes a wrong outcome.
+   */
   readonly statsResetAtMs: number;
 }
 

@@ -44,7 +44,10 @@ export interface SessionConsistencyState {
   replicaProbeId: number;
 }
 
-/** Creates the router's state. `probeId` starts at 1, which makes `strong` reads wait for the first probe. They must wait because they also have to see the commits that the router acknowledged before it restarted. */
+/**
+ * Creates the router's state. `probeId` starts at 1, which makes `strong` reads wait for the first probe. They must
+ * wait because they also have to see the commits that the router acknowledged before it restarted.
+ */
 export function createRouterConsistencyState(): RouterConsistencyState {
   return { probes: createProbeCounters(), floor: NO_LSN_FLOOR, probeId: 1 };
 }

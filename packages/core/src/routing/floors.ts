@@ -23,7 +23,10 @@ export interface TimelinePosition {
   readonly lsn: Lsn;
 }
 
-/** Returns the primary's timeline. If there is no primary or its timeline is unknown, returns the newest timeline of any replica, or 0 if none is known. */
+/**
+ * Returns the primary's timeline. If there is no primary or its timeline is unknown, returns the newest timeline of any
+ * replica, or 0 if none is known.
+ */
 export function currentTimeline(topology: Topology): number {
   return topology.primary.kind === 'absent'
     ? newestReplicaTimeline(topology)

@@ -39,7 +39,10 @@ function applyReplicaProbeResult(
   session.replicaId = null;
 }
 
-/** How fresh a server must be to serve a read. `floor` gives the minimum LSN that the server must have reached. `pending` means that this LSN is unknown until the primary answers probe `probeId`. */
+/**
+ * How fresh a server must be to serve a read. `floor` gives the minimum LSN that the server must have reached.
+ * `pending` means that this LSN is unknown until the primary answers probe `probeId`.
+ */
 export type FreshnessRequirement =
   | { readonly kind: 'floor'; readonly floor: LsnFloor; readonly requiredReplicaId: MemberId | null }
   | { readonly kind: 'pending'; readonly probeId: number }
@@ -68,17 +71,20 @@ export function computeFreshnessRequirement(
   if (level.kind === 'eventual' || level.kind === 'bounded') return NO_REQUIREMENT;
   if (getStandbyClusterSource(view.topology) !== null) return { kind: 'impossible' };
   applyProbeResults(session, view, nowMs);
-  const router = view.consistencyState;
+  const routerConsistency = view.consistencyState;
   // The topology is out of date, so another primary may have accepted writes by now. The last known position of the
   // primary is therefore not a valid floor.
-  if (level.kind === 'strong' && view.topology.isStale) return { kind: 'pending', probeId: nextProbeId(router.probes) };
-  // A `strong` read must see the commits that other sessions made before the read began. The read's barrier identifies the probe that covers those commits, so later commits do not prolong the wait. The read must also see the session's own writes and reads, so it waits for the later of the barrier's probe and the session's probe.
-  const barrier = view.barrier ?? router;
+  if (level.kind === 'strong' && view.topology.isStale)
+    return { kind: 'pending', probeId: nextProbeId(routerConsistency.probes) };
+  // A `strong` read must see the commits that other sessions made before the read began. The read's barrier identifies
+  // the probe that covers those commits, so later commits do not prolong the wait. The read must also see the session's
+  // own writes and reads, so it waits for the later of the barrier's probe and the session's probe.
+  const barrier = view.barrier ?? routerConsistency;
   const probeId = level.kind === 'strong' ? Math.max(barrier.probeId, session.primaryProbeId) : session.primaryProbeId;
-  if (!isProbeAnswered(router.probes, probeId)) return { kind: 'pending', probeId };
+  if (!isProbeAnswered(routerConsistency.probes, probeId)) return { kind: 'pending', probeId };
   const floor =
     level.kind === 'strong'
-      ? mergeLsnFloors(session.floor, barrier.floor ?? router.floor, view.topology)
+      ? mergeLsnFloors(session.floor, barrier.floor ?? routerConsistency.floor, view.topology)
       : session.floor;
   return { kind: 'floor', floor, requiredReplicaId: session.replicaId };
 }

@@ -3,7 +3,10 @@
 
 import type { Lsn } from '../cluster/lsn.ts';
 
-/** When there are more samples than this, every other sample in the older half is dropped. Large lags are then measured less precisely, but the error never exceeds the gap between two remaining samples. */
+/**
+ * When there are more samples than this, every other sample in the older half is dropped. Large lags are then measured
+ * less precisely, but the error never exceeds the gap between two remaining samples.
+ */
 const MAX_SAMPLES = 1024;
 
 interface PositionSample {
@@ -21,7 +24,10 @@ interface PositionSample {
 export class LagTracker {
   #samples: PositionSample[] = [];
 
-  /** Records the primary's position. If the position is below the previous one, which can happen on a new timeline, all earlier samples are discarded. */
+  /**
+   * Records the primary's position. If the position is below the previous one, which can happen on a new timeline, all
+   * earlier samples are discarded.
+   */
   recordPrimaryLsn(lsn: Lsn, atMs: number): void {
     const last = this.#samples.at(-1);
     if (last && lsn < last.lsn) this.#samples = [];
@@ -40,7 +46,7 @@ export class LagTracker {
   }
 
   /** When the primary was last sampled, or -Infinity before the first sample. */
-  get sampledAtMs(): number {
+  get lastSampledAtMs(): number {
     return this.#samples.at(-1)?.lastSeenAtMs ?? Number.NEGATIVE_INFINITY;
   }
 

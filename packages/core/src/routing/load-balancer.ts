@@ -140,7 +140,7 @@ function pickByRandomDraw(context: PickContext): ReplicaState | null {
   const { candidates, localCandidateCount } = context.view;
   const first = drawWeighted(context, 0, localCandidateCount, null);
   const second = first && localCandidateCount > 1 ? drawWeighted(context, 0, localCandidateCount, first) : null;
-  const best = pickTrialCandidate(context, first, second) ?? pickShorterWait(context, first, second);
+  const best = pickAndRecordTrialRead(context, first, second) ?? pickShorterWait(context, first, second);
   return localCandidateCount === candidates.length
     ? best
     : pickShorterWait(context, best, drawWeighted(context, localCandidateCount, candidates.length, null));
@@ -189,8 +189,11 @@ function drawWeighted(
   return null;
 }
 
-/** Returns whichever of the two candidates has been idle long enough to be due for a trial read, and records the time of that trial. Returns null if neither is due, or if there is only one candidate. */
-function pickTrialCandidate(
+/**
+ * Returns whichever of the two candidates has been idle long enough to be due for a trial read, and records the time of
+ * that trial. Returns null if neither is due, or if there is only one candidate.
+ */
+function pickAndRecordTrialRead(
   { nowMs }: PickContext,
   first: ReplicaState | null,
   second: ReplicaState | null,
@@ -209,7 +212,7 @@ function isTrialDue(replica: ReplicaState, nowMs: number): boolean {
     Math.max(replica.latencyMs * TRIAL_IDLE_LATENCY_MULTIPLE, TRIAL_IDLE_LIMITS_MS.min),
     TRIAL_IDLE_LIMITS_MS.max,
   );
-  return nowMs - Math.max(replica.lastFinishAtMs, replica.lastTrialAtMs) >= trialAfterMs;
+  return nowMs - Math.max(replica.lastResponseAtMs, replica.lastTrialAtMs) >= trialAfterMs;
 }
 
 function pickShorterWait(

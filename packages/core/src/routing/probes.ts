@@ -1,4 +1,7 @@
-// Numbers the probes (queries for a server's current WAL position) that the router sends. A probe returns a position at or past every commit that completed before the probe was sent. Sessions therefore need no probes of their own. A session that commits notes the ID of the next probe, and all sessions that noted the same ID share that probe's result.
+// Numbers the probes (queries for a server's current WAL position) that the router sends. A probe returns a position at
+// or past every commit that completed before the probe was sent. Sessions therefore need no probes of their own. A
+// session that commits notes the ID of the next probe, and all sessions that noted the same ID share that probe's
+// result.
 
 /**
  * Counts the probes that were sent to one server and the probes that it answered. The functions in this file mutate the

@@ -24,6 +24,9 @@ export interface ReadRoutingOptions {
   readonly level: ConsistencyLevel;
   /** How long the read has already waited for a replica to become fresh enough. */
   readonly waitedMs: number;
-  /** The replica that is about to receive a batch of other clients' reads on a shared connection. Null if there is no such batch, or if the batch has no room for this read. */
+  /**
+   * The replica that is about to receive a batch of other clients' reads on a shared connection. Null if there is no
+   * such batch, or if the batch has no room for this read.
+   */
   readonly batchReplicaId: MemberId | null;
 }

@@ -8,7 +8,10 @@ import type { RoutableServer } from './topology.ts';
 
 /** Load-balancing limits and tuning. Times are in milliseconds. */
 export interface LoadBalancingPolicy {
-  /** A replica whose lag exceeds `maxLagMs` or `maxLagBytes` takes no reads; null means no limit. To avoid flapping, the replica is readmitted only when its lag has dropped to half the limit. */
+  /**
+   * A replica whose lag exceeds `maxLagMs` or `maxLagBytes` takes no reads; null means no limit. To avoid flapping, the
+   * replica is readmitted only when its lag has dropped to half the limit.
+   */
   readonly maxLagMs: number | null;
   readonly maxLagBytes: number | null;
   /** A replica that has not reported its position for this long takes no reads. */
@@ -71,8 +74,11 @@ export interface ReplicaState {
   latencyMs: number;
   /** Number of responses from which `latencyMs` was computed, capped at {@link WARMUP_RESPONSES}. */
   responseCount: number;
-  lastFinishAtMs: number;
-  /** When the replica was last chosen for a trial read: a read that is sent to an idle replica to measure its latency again. */
+  lastResponseAtMs: number;
+  /**
+   * When the replica was last chosen for a trial read: a read that is sent to an idle replica to measure its latency
+   * again.
+   */
   lastTrialAtMs: number;
   consecutiveFailures: number;
   /** The replica takes no reads before this time. */
@@ -83,7 +89,7 @@ export interface ReplicaState {
 }
 
 /** The result of one probe of a replica. */
-export interface ReplayObservation {
+export interface ReplicaProbeResult {
   readonly position: TimelinePosition;
   /** The primary's insert position at about the same time. */
   readonly primaryLsn: bigint;
@@ -93,7 +99,10 @@ export interface ReplayObservation {
   readonly probeId: number;
 }
 
-/** Creates the state for a replica. Pass `warm` for a replica that was already in the cluster when the router started; it gets its full share of reads at once. With `slow`, the share ramps up over `slowStartMs`. */
+/**
+ * Creates the state for a replica. Pass `warm` for a replica that was already in the cluster when the router started;
+ * it gets its full share of reads at once. With `slow`, the share ramps up over `slowStartMs`.
+ */
 export function createReplicaState(server: RoutableServer, nowMs: number, startMode: 'warm' | 'slow'): ReplicaState {
   return {
     server,
@@ -107,7 +116,7 @@ export function createReplicaState(server: RoutableServer, nowMs: number, startM
     inFlight: 0,
     latencyMs: 0,
     responseCount: 0,
-    lastFinishAtMs: nowMs,
+    lastResponseAtMs: nowMs,
     lastTrialAtMs: Number.NEGATIVE_INFINITY,
     consecutiveFailures: 0,
     ejectedUntilMs: Number.NEGATIVE_INFINITY,
@@ -122,7 +131,7 @@ export function createReplicaState(server: RoutableServer, nowMs: number, startM
  */
 export function recordReplayObservation(
   replica: ReplicaState,
-  observation: ReplayObservation,
+  observation: ReplicaProbeResult,
   nowMs: number,
   policy: LoadBalancingPolicy,
 ): void {
@@ -149,7 +158,11 @@ export function recordRequestStart(replica: ReplicaState): void {
   replica.inFlight++;
 }
 
-/** The minimum weights of the newest response in the moving average. They apply when responses arrive close together. A faster-than-average response weighs more than a slower one, because a fast response is better evidence: a slow server never responds quickly, but a fast server is sometimes slow (a long statement, a cold cache). */
+/**
+ * The minimum weights of the newest response in the moving average. They apply when responses arrive close together. A
+ * faster-than-average response weighs more than a slower one, because a fast response is better evidence: a slow server
+ * never responds quickly, but a fast server is sometimes slow (a long statement, a cold cache).
+ */
 const SLOW_RESPONSE_WEIGHT = 0.1;
 const FAST_RESPONSE_WEIGHT = 0.5;
 /**
@@ -168,7 +181,7 @@ const WARMUP_RESPONSES = 4;
 /** Returns the replica's expected latency, or 0 if it is not known yet. */
 export function expectedLatencyMs(replica: ReplicaState, nowMs: number): number {
   if (replica.responseCount < WARMUP_RESPONSES) return 0;
-  return replica.latencyMs * latencyDecayFactor(nowMs - replica.lastFinishAtMs);
+  return replica.latencyMs * latencyDecayFactor(nowMs - replica.lastResponseAtMs);
 }
 
 /** Returns the weight, from 0 to 1, that the latency estimate retains after `idleMs` without a response. */
@@ -186,14 +199,14 @@ export function recordRequestFinish(replica: ReplicaState, latencyMs: number, no
     replica.latencyMs = replica.responseCount === 0 ? latencyMs : Math.min(replica.latencyMs, latencyMs);
     replica.responseCount++;
   } else updateLatencyAverage(replica, latencyMs, nowMs);
-  replica.lastFinishAtMs = nowMs;
+  replica.lastResponseAtMs = nowMs;
   replica.consecutiveFailures = 0;
   replica.consecutiveEjections = 0;
 }
 
 function updateLatencyAverage(replica: ReplicaState, latencyMs: number, nowMs: number): void {
   const minWeight = latencyMs < replica.latencyMs ? FAST_RESPONSE_WEIGHT : SLOW_RESPONSE_WEIGHT;
-  const weight = Math.max(minWeight, 1 - latencyDecayFactor(nowMs - replica.lastFinishAtMs));
+  const weight = Math.max(minWeight, 1 - latencyDecayFactor(nowMs - replica.lastResponseAtMs));
   replica.latencyMs += (latencyMs - replica.latencyMs) * weight;
 }
 
@@ -201,7 +214,7 @@ function updateLatencyAverage(replica: ReplicaState, latencyMs: number, nowMs: n
  * Records that the client cancelled a statement or disconnected before the response. This does not affect the replica's
  * health or latency.
  */
-export function recordRequestAbandoned(replica: ReplicaState): void {
+export function recordRequestAbandonedByClient(replica: ReplicaState): void {
   if (replica.inFlight > 0) replica.inFlight--;
 }
 

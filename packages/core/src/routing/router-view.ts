@@ -57,7 +57,10 @@ export interface RouterView {
    * The candidates by member ID, so that finding a session's last replica does not scan a large fleet on every read.
    */
   readonly candidatesById: ReadonlyMap<MemberId, ReplicaState>;
-  /** The number of candidates in the router's zone, which come first in `candidates`. If the router has no zone, every candidate counts. */
+  /**
+   * The number of candidates in the router's zone, which come first in `candidates`. If the router has no zone, every
+   * candidate counts.
+   */
   readonly localCandidateCount: number;
   /** The largest weight of any candidate. */
   readonly maxWeight: number;

@@ -37,8 +37,10 @@ export type PrimaryState =
    * There is no primary.
    *
    * - `last`: the previous primary, in an externally managed cluster.
-   * - `next`: the elected replica that is being promoted. The router may connect to this replica in advance but must not send queries.
-   * - `elsewhere`: the addresses of the source cluster, where writes must go. Set only in a standby cluster, which replicates from that source cluster.
+   * - `next`: the elected replica that is being promoted. The router may connect to this replica in advance but must
+   *   not send queries.
+   * - `elsewhere`: the addresses of the source cluster, where writes must go. Set only in a standby cluster, which
+   *   replicates from that source cluster.
    */
   | {
       readonly kind: 'absent';
@@ -83,13 +85,18 @@ export interface Topology {
    * unknown.
    */
   readonly xidBoundary?: string;
-  /** Set if the primary restarted during this term. `restart.before` is the start time of the postmaster that exited. */
+  /**
+   * Set if the primary restarted during this term. `restart.before` is the start time of the postmaster that exited.
+   */
   readonly restart?: PrimaryRestart;
   /**
    * When the primary's postmaster started. A change of this value reveals a restart even if `restart` was not reported.
    */
   readonly startedAtMs?: number;
-  /** The timeline of a primary that is restarting now. Absent at all other times. The field gives early warning of the restart, because the restarted server may reuse transaction IDs before a member report shows the new `startedAtMs`. */
+  /**
+   * The timeline of a primary that is restarting now. Absent at all other times. The field gives early warning of the
+   * restart, because the restarted server may reuse transaction IDs before a member report shows the new `startedAtMs`.
+   */
   readonly restartsOn?: number;
   /** The fork points of the primary's timeline: where each older timeline ended, newest last. */
   readonly history: readonly { readonly timeline: number; readonly endLsn: bigint }[];

@@ -27,9 +27,12 @@ const UNKNOWN_START_TIME = Number.POSITIVE_INFINITY;
  * - `query-status`: the ID was not reused, so pg_xact_status() on the current primary is accurate.
  * - `unknown`: the boundary is not known.
  */
-export type XidClassification = 'rolled-back' | 'query-status' | 'unknown';
+export type InDoubtXidClassification = 'rolled-back' | 'query-status' | 'unknown';
 
-/** Stores the XID boundary at which each timeline began, and the boundary of each restart of a primary. If several failovers happen between a commit and its status check, the boundary of the first failover applies. */
+/**
+ * Stores the XID boundary at which each timeline began, and the boundary of each restart of a primary. If several
+ * failovers happen between a commit and its status check, the boundary of the first failover applies.
+ */
 export class XidBoundaryHistory {
   readonly #boundaryByTimeline = new Map<number, string>();
   /** The latest postmaster start time seen for each timeline's primary. */
@@ -49,7 +52,7 @@ export class XidBoundaryHistory {
   }
 
   /** Classifies the ID (xid8, in decimal) of a transaction that ran on an earlier primary's timeline. */
-  classifyAfterFailover(xid: string, timeline: number, topology: Topology): XidClassification {
+  classifyAfterFailover(xid: string, timeline: number, topology: Topology): InDoubtXidClassification {
     const boundary = this.#findBoundaryAfter(timeline, topology);
     if (boundary === null) return 'unknown';
     return BigInt(xid) >= BigInt(boundary) ? 'rolled-back' : 'query-status';
@@ -63,7 +66,7 @@ export class XidBoundaryHistory {
    *
    * @param serverStartedAtMs The start time of the postmaster to which the commit was sent, or null if unknown.
    */
-  classifyAfterRestarts(xid: string, timeline: number, serverStartedAtMs: number | null): XidClassification {
+  classifyAfterRestarts(xid: string, timeline: number, serverStartedAtMs: number | null): InDoubtXidClassification {
     const firstRestart = this.#restarts.find(
       candidate =>
         candidate.timeline === timeline && (serverStartedAtMs === null || candidate.before >= serverStartedAtMs),

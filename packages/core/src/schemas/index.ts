@@ -1,4 +1,5 @@
-// The zod schemas that validate external data. The schemas have their own entry point, because zod takes longer to load than the rest of core. This lets all clients and most other processes avoid loading zod.
+// The zod schemas that validate external data. The schemas have their own entry point, because zod takes longer to load
+// than the rest of core. This lets all clients and most other processes avoid loading zod.
 
 export * from './settings-schema.ts';
 export { parseClusterState } from './state-schema.ts';

@@ -451,7 +451,7 @@ export interface SettingDescription {
 
 /** Describes every setting, in schema order. */
 export function describeSettings(): readonly SettingDescription[] {
-  return describeObject(z.toJSONSchema(schema, { io: 'output' }) as JsonObjectSchema, '');
+  return describeSettingsIn(z.toJSONSchema(schema, { io: 'output' }) as JsonObjectSchema, '');
 }
 
 /** Returns the JSON Schema of the configuration file, for editors. */
@@ -475,14 +475,14 @@ interface JsonLeafSchema extends Partial<JsonObjectSchema> {
  * Converts a default to a scalar for display. Lists and maps default to empty, and are shown as an empty string. The
  * parser accepts an empty string as an empty list or map, both in a file and in the environment.
  */
-function toScalarDefault(value: JsonLeafSchema['default']): SettingDescription['default'] {
+function toDisplayedDefault(value: JsonLeafSchema['default']): SettingDescription['default'] {
   if (value === undefined || value === null) return null;
   return typeof value === 'object' ? '' : value;
 }
 
-function describeObject(object: JsonObjectSchema, prefix: string): readonly SettingDescription[] {
+function describeSettingsIn(object: JsonObjectSchema, prefix: string): readonly SettingDescription[] {
   return Object.entries(object.properties).flatMap(([name, leaf]) => {
-    if (leaf.properties) return describeObject({ properties: leaf.properties }, `${prefix}${name}.`);
+    if (leaf.properties) return describeSettingsIn({ properties: leaf.properties }, `${prefix}${name}.`);
     const { description = '', enum: choices, minimum, maximum } = leaf;
     const range =
       minimum !== undefined && maximum !== undefined && maximum < Number.MAX_SAFE_INTEGER
@@ -492,7 +492,7 @@ function describeObject(object: JsonObjectSchema, prefix: string): readonly Sett
       {
         key: `${prefix}${name}`,
         description,
-        default: toScalarDefault(leaf.default),
+        default: toDisplayedDefault(leaf.default),
         values: choices ? choices.join(' | ') : range,
       },
     ];

@@ -21,7 +21,7 @@ import {
 const term = z.number().int().positive();
 const memberId = z.string().regex(/^[a-z][a-z0-9]{0,15}$/);
 
-const KNOWN_INTENTS: ReadonlySet<string> = new Set([
+const KNOWN_OPERATOR_REQUEST_KINDS: ReadonlySet<string> = new Set([
   'switchover',
   'failover',
   'restart',
@@ -29,7 +29,10 @@ const KNOWN_INTENTS: ReadonlySet<string> = new Set([
 
 const commitQuorumShape = { term, primary: memberId, cohort: z.array(memberId), acks: z.number().int().nonnegative() };
 
-/** Checks that the synchronous standbys (`cohort`) exclude the primary, and that there are at least `acks` of them. With fewer standbys, no commit could be acknowledged and any set of voters could elect a primary. */
+/**
+ * Checks that the synchronous standbys (`cohort`) exclude the primary, and that there are at least `acks` of them. With
+ * fewer standbys, no commit could be acknowledged and any set of voters could elect a primary.
+ */
 const isValidCommitQuorum = ({ primary, cohort, acks }: CommitQuorum): boolean =>
   !cohort.includes(primary) && acks <= cohort.length;
 const INVALID_RULE_MESSAGE = 'the cohort holds the primary, or fewer members than must acknowledge';
@@ -44,9 +47,9 @@ const trigger = z
   .transform(text => text as ElectionTrigger);
 
 /** An operator request of an unknown kind is preserved, so that a member running a newer version can carry it out. */
-const unknownIntent = z
+const unknownOperatorRequest = z
   .looseObject({ kind: z.string(), id: z.string(), fromTerm: term, atMs: z.number() })
-  .refine(({ kind }) => !KNOWN_INTENTS.has(kind), 'an order of a known kind with wrong contents')
+  .refine(({ kind }) => !KNOWN_OPERATOR_REQUEST_KINDS.has(kind), 'an order of a known kind with wrong contents')
   .transform(intent => intent as unknown as PendingOperatorRequest);
 
 const tlsFile = z.string().nullable();
@@ -135,7 +138,7 @@ const schema = z.looseObject({
         fromTerm: term,
         atMs: z.number(),
       }),
-      unknownIntent,
+      unknownOperatorRequest,
     ])
     .nullable(),
   restarting: z.record(memberId, z.number()).optional(),

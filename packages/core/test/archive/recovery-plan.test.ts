@@ -10,7 +10,7 @@ import {
   parseWalObjectName,
   planPartialSegmentUpload,
   planRecovery,
-  type WalObject,
+  type WalArchiveObject,
   walObjectName,
   walSegmentName,
 } from '@understudy/core/archive';
@@ -20,7 +20,7 @@ const MB = 1024 * 1024;
 const SEGMENT = 16 * MB;
 const lsn = (segment: number, offset = 0): bigint => BigInt(segment) * BigInt(SEGMENT) + BigInt(offset);
 
-const wal = (timeline: number, segment: number, from = 0, to = SEGMENT): WalObject => {
+const wal = (timeline: number, segment: number, from = 0, to = SEGMENT): WalArchiveObject => {
   const range = { timeline, startLsn: lsn(segment, from), endLsn: lsn(segment, to) };
   return { ...range, name: `${walObjectName(range, SEGMENT)}.gz` };
 };
@@ -130,7 +130,7 @@ describe('planRecovery', () => {
 
 describe('partial segments', () => {
   it('stay few, rewrite each byte only a few times, and cover the segment', () => {
-    let parts: WalObject[] = [];
+    let parts: WalArchiveObject[] = [];
     let written = 0;
     for (let end = 100; end <= 100_000; end += 100) {
       const { startLsn, replaces } = planPartialSegmentUpload(parts, lsn(1), lsn(1, end));

@@ -15,10 +15,10 @@ function subsets(ids: readonly string[]): readonly (readonly string[])[] {
 }
 
 /** The definition: every set of replicas that could have acknowledged a commit includes a voter. */
-function isQuorumByDefinition(rule: CommitQuorum, recruits: ReadonlySet<string>): boolean {
-  if (recruits.has(rule.primary)) return true;
+function isQuorumByDefinition(rule: CommitQuorum, voters: ReadonlySet<string>): boolean {
+  if (voters.has(rule.primary)) return true;
   const acknowledging = subsets(rule.cohort).filter(set => set.length === rule.acks);
-  return acknowledging.every(set => set.some(id => recruits.has(id)));
+  return acknowledging.every(set => set.some(id => voters.has(id)));
 }
 
 function everyRule(term: number): readonly CommitQuorum[] {
@@ -35,11 +35,11 @@ test('voters form a quorum exactly when they intersect every set that could have
   const rules = everyRule(7);
   expect(rules.length).toBeGreaterThan(100);
   for (const rule of rules) {
-    for (const recruits of subsets(IDS)) {
-      const set = new Set(recruits);
-      expect([rule, recruits, intersectsCommitQuorum(rule, set)]).toEqual([
+    for (const voters of subsets(IDS)) {
+      const set = new Set(voters);
+      expect([rule, voters, intersectsCommitQuorum(rule, set)]).toEqual([
         rule,
-        recruits,
+        voters,
         isQuorumByDefinition(rule, set),
       ]);
     }
@@ -48,8 +48,8 @@ test('voters form a quorum exactly when they intersect every set that could have
 
 test('the members outside a quorum are too few to acknowledge a commit', () => {
   for (const rule of everyRule(7)) {
-    for (const recruits of subsets(IDS)) {
-      const set = new Set(recruits);
+    for (const voters of subsets(IDS)) {
+      const set = new Set(voters);
       if (set.has(rule.primary) || !intersectsCommitQuorum(rule, set)) continue;
       expect(rule.cohort.filter(id => !set.has(id)).length).toBeLessThan(rule.acks);
     }
@@ -70,32 +70,32 @@ const newest: QuorumRule = {
 
 test.each([
   {
-    recruits: ['n5'],
+    voters: ['n5'],
     may: true,
     why: 'the primary of the newest rule was elected with all previously acknowledged writes',
   },
-  { recruits: ['n4'], may: false, why: 'n3 and n2 may have acknowledged in term 6' },
-  { recruits: ['n3', 'n4'], may: false, why: 'n2 may be the only holder of a commit of term 5' },
-  { recruits: ['n2', 'n4'], may: true, why: 'n2 was elected for term 6 with all of term 5' },
-  { recruits: ['n1', 'n3', 'n4'], may: true, why: 'all three terms are covered' },
-  { recruits: ['n1', 'n2', 'n3'], may: false, why: 'no voter belongs to the newest rule' },
-])('under an unestablished rule, $recruits is a quorum: $may, because $why', ({ recruits, may }) => {
-  expect(hasElectionQuorum(newest, new Set(recruits))).toBe(may);
+  { voters: ['n4'], may: false, why: 'n3 and n2 may have acknowledged in term 6' },
+  { voters: ['n3', 'n4'], may: false, why: 'n2 may be the only holder of a commit of term 5' },
+  { voters: ['n2', 'n4'], may: true, why: 'n2 was elected for term 6 with all of term 5' },
+  { voters: ['n1', 'n3', 'n4'], may: true, why: 'all three terms are covered' },
+  { voters: ['n1', 'n2', 'n3'], may: false, why: 'no voter belongs to the newest rule' },
+])('under an unestablished rule, $voters is a quorum: $may, because $why', ({ voters, may }) => {
+  expect(hasElectionQuorum(newest, new Set(voters))).toBe(may);
 });
 
 test('an established rule needs no quorum under earlier rules', () => {
   const established = { ...newest, established: true, before: [] };
-  for (const recruits of subsets(IDS)) {
-    const set = new Set(recruits);
+  for (const voters of subsets(IDS)) {
+    const set = new Set(voters);
     expect(hasElectionQuorum(established, set)).toBe(intersectsCommitQuorum(established, set));
   }
 });
 
 test('adding a voter never loses the quorum', () => {
-  for (const recruits of subsets(IDS)) {
+  for (const voters of subsets(IDS)) {
     for (const id of IDS) {
-      if (hasElectionQuorum(newest, new Set(recruits)))
-        expect(hasElectionQuorum(newest, new Set([...recruits, id]))).toBe(true);
+      if (hasElectionQuorum(newest, new Set(voters)))
+        expect(hasElectionQuorum(newest, new Set([...voters, id]))).toBe(true);
     }
   }
 });

@@ -53,5 +53,5 @@ test('the age counts from when the primary was last seen at the position of the 
   expect(tracker.maxStalenessMs(200n, 2100)).toBe(100);
   expect(tracker.maxStalenessMs(150n, 2100)).toBe(600);
   expect(tracker.maxStalenessMs(99n, 2100)).toBe(Number.POSITIVE_INFINITY);
-  expect([tracker.latestPrimaryLsn, tracker.sampledAtMs]).toEqual([200n, 2000]);
+  expect([tracker.latestPrimaryLsn, tracker.lastSampledAtMs]).toEqual([200n, 2000]);
 });

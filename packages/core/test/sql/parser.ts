@@ -2,8 +2,8 @@
 
 import { createRequire } from 'node:module';
 import {
-  type CatalogFacts,
-  EMPTY_CATALOG_FACTS,
+  type CatalogLookup,
+  EMPTY_CATALOG_LOOKUP,
   type ParseTree,
   type SqlParser,
   type TransitiveEffects,
@@ -27,8 +27,8 @@ const writes = (name: string): TransitiveEffects => ({ primaryReason: name, side
 const HARMLESS = { primaryReason: null, sideEffects: 'nothing' } as const;
 
 /** The facts of a database with a few user-defined functions. */
-export const FACTS: CatalogFacts = {
-  ...EMPTY_CATALOG_FACTS,
+export const FACTS: CatalogLookup = {
+  ...EMPTY_CATALOG_LOOKUP,
   getFunctionEffects({ schema, name }) {
     if (name.startsWith('known_'))
       return name === 'known_volatile' ? writes(schema === null ? name : `${schema}.${name}`) : HARMLESS;

@@ -3,7 +3,7 @@
 import type { ClusterEvent } from '@understudy/core/cluster';
 import type {
   ErrorResponse,
-  PlanResponse,
+  OperationPlanResponse,
   ResourceUsageResponse,
   StatementSample,
   StatusDocument,
@@ -62,8 +62,8 @@ export async function fetchStatusSamples(): Promise<StatusSamplesResponse> {
   return (await getJson('samples')) as StatusSamplesResponse;
 }
 
-export async function fetchOperationPlan(operation: DashboardOperation): Promise<PlanResponse> {
-  return (await getJson(toDryRunPath(operation))) as PlanResponse;
+export async function fetchOperationPlan(operation: DashboardOperation): Promise<OperationPlanResponse> {
+  return (await getJson(toDryRunPath(operation))) as OperationPlanResponse;
 }
 
 export async function performOperation(operation: DashboardOperation, token: string): Promise<OperationOutcome> {
@@ -90,7 +90,7 @@ export async function streamEvents(
 }
 
 /** Streams samples of routed statements. Throws when the signal aborts or the connection ends. */
-export async function streamStatements(
+export async function streamStatementSamples(
   token: string,
   signal: AbortSignal,
   onSample: (sample: StatementSample) => void,

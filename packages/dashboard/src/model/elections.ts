@@ -28,7 +28,10 @@ export interface Election {
   readonly outcome: 'complete' | 'under-way' | 'superseded';
   readonly from: string | null;
   readonly to: string | null;
-  /** `startedAtMs` is the wall clock time of the operator's request or of the first sign of a failure. `endedAtMs` is the end of the last completed phase. */
+  /**
+   * `startedAtMs` is the wall clock time of the operator's request or of the first sign of a failure. `endedAtMs` is
+   * the end of the last completed phase.
+   */
   readonly startedAtMs: number;
   readonly endedAtMs: number;
   readonly phases: readonly ElectionPhase[];
@@ -44,9 +47,11 @@ export interface Election {
 }
 
 /** The end time of each completed phase. */
-type Milestones = Readonly<Partial<Record<ElectionPhaseName, number>>>;
+type PhaseEndTimes = Readonly<Partial<Record<ElectionPhaseName, number>>>;
 
-/** A failure or an operator's request counts as the cause of an election only if the election starts within this time. */
+/**
+ * A failure or an operator's request counts as the cause of an election only if the election starts within this time.
+ */
 const MAX_DETECTION_MS = 120_000;
 /** Maximum number of elections to show. */
 const MAX_ELECTIONS = 50;
@@ -140,7 +145,7 @@ function reconstructElection(
       candidate =>
         candidate.kind === 'router-released' && establishedEvent !== undefined && candidate.id > establishedEvent.id,
     );
-  const origin = findCause(events, termStartEvent, from);
+  const origin = findCauseAndStartTime(events, termStartEvent, from);
   const milestones = dropUndefined({
     detect: termStartEvent.atMs,
     recruit: lastPromiseEvent?.atMs,
@@ -175,8 +180,12 @@ function eventTerm(event: ClusterEvent): number | null {
   return event.kind === 'promised' && typeof askedTerm === 'number' ? askedTerm : event.term;
 }
 
-/** Returns the election's cause and the time at which the change of primary began. That is the time of the operator's request if there was one, and otherwise of the primary's first failure since the previous election. A cluster's first election begins with its term. */
-function findCause(
+/**
+ * Returns the election's cause and the time at which the change of primary began. That is the time of the operator's
+ * request if there was one, and otherwise of the primary's first failure since the previous election. A cluster's first
+ * election begins with its term.
+ */
+function findCauseAndStartTime(
   events: readonly ClusterEvent[],
   termStartEvent: ClusterEvent,
   primary: string | null,
@@ -235,7 +244,7 @@ function electionFromHistoryRecord(record: TermRecord, from: string | null): Ele
  */
 function computePhases(
   startedAtMs: number,
-  milestones: Milestones,
+  milestones: PhaseEndTimes,
 ): Pick<Election, 'startedAtMs' | 'endedAtMs' | 'phases'> {
   const phases: ElectionPhase[] = [];
   let reachedMs = startedAtMs;
@@ -248,6 +257,6 @@ function computePhases(
   return { startedAtMs, endedAtMs: reachedMs, phases };
 }
 
-function dropUndefined(milestones: { readonly [name in ElectionPhaseName]?: number | undefined }): Milestones {
+function dropUndefined(milestones: { readonly [name in ElectionPhaseName]?: number | undefined }): PhaseEndTimes {
   return Object.fromEntries(Object.entries(milestones).filter(([, atMs]) => atMs !== undefined));
 }

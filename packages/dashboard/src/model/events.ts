@@ -88,10 +88,10 @@ export interface EventFilter {
 /** Returns the matching events, newest first. */
 export function filterEvents(events: readonly ClusterEvent[], filter: EventFilter): readonly ClusterEvent[] {
   const words = filter.text.toLowerCase().split(/\s+/).filter(Boolean);
-  return events.filter(event => matches(event, filter.group, words)).reverse();
+  return events.filter(event => matchesGroupAndWords(event, filter.group, words)).reverse();
 }
 
-function matches(event: ClusterEvent, group: EventGroup, words: readonly string[]): boolean {
+function matchesGroupAndWords(event: ClusterEvent, group: EventGroup, words: readonly string[]): boolean {
   if (group !== 'all' && eventGroup(event.kind) !== group) return false;
   const text =
     `${event.kind} ${event.member ?? ''} ${event.term === null ? '' : `term ${event.term}`} ${event.message}`.toLowerCase();

@@ -5,7 +5,11 @@
  * values to one item, and the plan of such a statement shows nothing useful.
  */
 const EXPLAINABLE_PATTERN = /^(select|with|update|delete|merge|table)\b|^insert\b(?!.*\bvalues\()/;
-/** Matches text that is unsafe to paste into psql: a second statement, a psql meta-command, a control character or a truncation mark. The check is needed because the text comes from an arbitrary client, and an operator will run the resulting EXPLAIN command. */
+/**
+ * Matches text that is unsafe to paste into psql: a second statement, a psql meta-command, a control character or a
+ * truncation mark. The check is needed because the text comes from an arbitrary client, and an operator will run the
+ * resulting EXPLAIN command.
+ */
 const UNSAFE_PATTERN = /[;\\…\p{C}]/u;
 /**
  * Matches the placeholders `''`, `1` and `$1`, which the router leaves in place of the literals of a sampled statement.

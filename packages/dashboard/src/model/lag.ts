@@ -7,7 +7,7 @@ const STAGES = ['sent', 'written', 'flushed', 'replayed'] as const;
 export type ReplicationStageName = (typeof STAGES)[number];
 
 /** How far a stage is behind the primary. Null means unknown. */
-export interface ReplicationStage {
+export interface ReplicationStageLag {
   readonly name: ReplicationStageName;
   readonly bytes: number | null;
   readonly ms: number | null;
@@ -29,10 +29,10 @@ export function parseOptionalLsn(text: string | null): bigint | null {
  * Returns the lag of each stage as reported by the primary. If the primary has not reported the stages, the lag is
  * computed from the replica's own receive and replay LSNs.
  */
-export function computeStageLags(
+export function computeReplicationStageLags(
   primary: MemberStatus | undefined,
   replica: MemberStatus,
-): readonly ReplicationStage[] {
+): readonly ReplicationStageLag[] {
   const { lagStages } = replica;
   if (lagStages)
     return STAGES.map(name => ({ name, bytes: lagStages[name]?.bytes ?? null, ms: lagStages[name]?.ms ?? null }));
@@ -52,7 +52,7 @@ export function computeStageLags(
 
 /** Returns the stage at which the most WAL is queued, or null if the replica is not lagging. */
 export function findSlowestStage(
-  stages: readonly ReplicationStage[],
+  stages: readonly ReplicationStageLag[],
   member: MemberStatus,
 ): ReplicationStageName | null {
   if (!isLagging(member)) return null;

@@ -44,7 +44,11 @@ export function buildHealthNotices(
   ];
   const [first, ...rest] = candidates.filter(notice => notice !== null);
   // Warnings are about future problems, so they are never the headline.
-  return [first ?? { severity: 'good', title: 'Healthy', text: status.summary }, ...rest, ...warnings.map(toNotice)];
+  return [
+    first ?? { severity: 'good', title: 'Healthy', text: status.summary },
+    ...rest,
+    ...warnings.map(resourceWarningNotice),
+  ];
 }
 
 const WARNING_TITLES: Readonly<Record<ResourceWarning['code'], string>> = {
@@ -60,7 +64,7 @@ const WARNING_TITLES: Readonly<Record<ResourceWarning['code'], string>> = {
   'backup-old': 'No recent base backup.',
 };
 
-function toNotice({ code, member, message }: ResourceWarning): HealthNotice {
+function resourceWarningNotice({ code, member, message }: ResourceWarning): HealthNotice {
   return {
     severity: 'warning',
     title: member === null ? WARNING_TITLES[code] : `${WARNING_TITLES[code]} on ${member}.`,
@@ -85,12 +89,12 @@ function noPrimaryNotice(status: StatusDocument): HealthNotice | null {
   return {
     severity: 'danger',
     title: 'No primary',
-    text: `${capitalize(status.summary.replace(/^No primary: /, ''), status)}${queuedStatementsNote}`,
+    text: `${capitalizeUnlessMemberName(status.summary.replace(/^No primary: /, ''), status)}${queuedStatementsNote}`,
   };
 }
 
 /** Capitalizes the text unless it starts with a member's name. */
-function capitalize(text: string, { members }: StatusDocument): string {
+function capitalizeUnlessMemberName(text: string, { members }: StatusDocument): string {
   return members.some(member => text.startsWith(`${member.id} `)) ? text : text.charAt(0).toUpperCase() + text.slice(1);
 }
 

@@ -1,6 +1,6 @@
 // Builds the content of the dialog that confirms an operation.
 
-import type { PlanResponse } from '../../../server/src/api/types.ts';
+import type { OperationPlanResponse } from '../../../server/src/api/types.ts';
 import type { DashboardOperation } from '../api/operation.ts';
 
 /** The texts that the confirmation dialog shows. */
@@ -16,7 +16,10 @@ export interface OperationPreview {
 /**
  * Combines the operation's labels with the result of the API's dry run. `plan` is null until that result has arrived.
  */
-export function buildOperationPreview(operation: DashboardOperation, plan: PlanResponse | null): OperationPreview {
+export function buildOperationPreview(
+  operation: DashboardOperation,
+  plan: OperationPlanResponse | null,
+): OperationPreview {
   return { ...dialogLabels(operation), steps: plan?.steps ?? [], refusal: plan?.refusal ?? null };
 }
 

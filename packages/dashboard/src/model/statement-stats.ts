@@ -21,7 +21,10 @@ export type StatementStatsOrder = 'slowest' | 'busiest';
 /** The maximum number of statement texts to keep. Beyond this limit, the least frequent ones are dropped. */
 const MAX_ENTRIES = 500;
 
-/** Returns the statistics with a sample (a batch of routed statements) added. A busy router samples only some of the statements it routes, so each sampled statement is weighted by the ratio of routed to sampled statements. */
+/**
+ * Returns the statistics with a sample (a batch of routed statements) added. A busy router samples only some of the
+ * statements it routes, so each sampled statement is weighted by the ratio of routed to sampled statements.
+ */
 export function aggregateStatements(
   previous: ReadonlyMap<string, StatementStats>,
   { statements, seen }: StatementSample,

@@ -9,7 +9,7 @@ export interface Rect {
   readonly height: number;
 }
 
-export interface Arrow {
+export interface DiagramArrow {
   /** SVG path data. The arrowhead is at the end of the path. */
   readonly path: string;
   /** The centre of the label. */
@@ -36,7 +36,7 @@ export interface DiagramLayout {
 const CARD_WIDTH = { min: 168, compact: 252, max: 380 } as const;
 const CARD_HEIGHT = 208;
 const COLUMN_GAP = 14;
-const ROUTER = { maxWidth: 620, height: 94, stackHeight: 152 } as const;
+const ROUTER_SIZE = { maxWidth: 620, height: 94, stackHeight: 152 } as const;
 /** Vertical space for the arrows from the router to the cards. */
 const ROUTER_ARROWS_HEIGHT = 72;
 /** Vertical space for the WAL arrows below the cards. */
@@ -47,7 +47,7 @@ const WAL_ARROW_DEPTH = 32;
  * stays visible.
  */
 const SEPARATE_LANE_OFFSET = 9;
-const STACK = { left: 26, right: 22, routerGap: 40, gap: 34, maxWidth: 560 } as const;
+const STACK_DIMENSIONS = { left: 26, right: 22, routerGap: 40, gap: 34, maxWidth: 560 } as const;
 
 /** True if a card is too narrow for text labels on all its buttons. */
 export function isCompactCard(card: Rect): boolean {
@@ -63,35 +63,41 @@ export function computeDiagramLayout(width: number, cardCount: number): DiagramL
 
 function columnsLayout(width: number, cardCount: number, cardWidth: number): DiagramLayout {
   const usedWidth = cardCount * cardWidth + (cardCount - 1) * COLUMN_GAP;
-  const routerWidth = Math.min(width, ROUTER.maxWidth);
-  const top = ROUTER.height + ROUTER_ARROWS_HEIGHT;
+  const routerWidth = Math.min(width, ROUTER_SIZE.maxWidth);
+  const top = ROUTER_SIZE.height + ROUTER_ARROWS_HEIGHT;
   const cards = range(cardCount).map(i => ({
     x: (width - usedWidth) / 2 + i * (cardWidth + COLUMN_GAP),
     y: top,
     width: cardWidth,
     height: CARD_HEIGHT,
   }));
-  const router = { x: (width - routerWidth) / 2, y: 0, width: routerWidth, height: ROUTER.height };
+  const router = { x: (width - routerWidth) / 2, y: 0, width: routerWidth, height: ROUTER_SIZE.height };
   return { kind: 'columns', width, height: top + CARD_HEIGHT + WAL_ARROWS_HEIGHT, router, cards };
 }
 
 function stackLayout(width: number, cardCount: number): DiagramLayout {
-  const usedWidth = Math.min(width, STACK.maxWidth);
+  const usedWidth = Math.min(width, STACK_DIMENSIONS.maxWidth);
   const left = (width - usedWidth) / 2;
-  const top = ROUTER.stackHeight + STACK.routerGap;
-  const [x, cardWidth] = [left + STACK.left, usedWidth - STACK.left - STACK.right];
+  const top = ROUTER_SIZE.stackHeight + STACK_DIMENSIONS.routerGap;
+  const [x, cardWidth] = [left + STACK_DIMENSIONS.left, usedWidth - STACK_DIMENSIONS.left - STACK_DIMENSIONS.right];
   const cards = range(cardCount).map(i => ({
     x,
-    y: top + i * (CARD_HEIGHT + STACK.gap),
+    y: top + i * (CARD_HEIGHT + STACK_DIMENSIONS.gap),
     width: cardWidth,
     height: CARD_HEIGHT,
   }));
-  const router = { x: left, y: 0, width: usedWidth, height: ROUTER.stackHeight };
-  return { kind: 'stack', width, height: top + cardCount * (CARD_HEIGHT + STACK.gap) - STACK.gap + 4, router, cards };
+  const router = { x: left, y: 0, width: usedWidth, height: ROUTER_SIZE.stackHeight };
+  return {
+    kind: 'stack',
+    width,
+    height: top + cardCount * (CARD_HEIGHT + STACK_DIMENSIONS.gap) - STACK_DIMENSIONS.gap + 4,
+    router,
+    cards,
+  };
 }
 
 /** Returns the arrow from the router to a member, for writes or reads. */
-export function computeRouterArrow(layout: DiagramLayout, index: number, traffic: 'writes' | 'reads'): Arrow {
+export function computeRouterArrow(layout: DiagramLayout, index: number, traffic: 'writes' | 'reads'): DiagramArrow {
   const card = layout.cards[index]!;
   const { router } = layout;
   if (layout.kind === 'stack') {
@@ -121,14 +127,14 @@ export function computeReplicationArrow(
   upstreamIndex: number,
   replicaIndex: number,
   lane: 'shared' | 'separate',
-): Arrow {
+): DiagramArrow {
   const from = layout.cards[upstreamIndex]!;
   const to = layout.cards[replicaIndex]!;
   const offset = lane === 'separate' ? SEPARATE_LANE_OFFSET : 0;
   return layout.kind === 'stack' ? walArrowInMargin(from, to, offset) : walArrowBelowCards(from, to, offset);
 }
 
-function walArrowBelowCards(from: Rect, to: Rect, offset: number): Arrow {
+function walArrowBelowCards(from: Rect, to: Rect, offset: number): DiagramArrow {
   const direction = to.x > from.x ? 1 : -1;
   const [start, end, bottom] = [
     round(from.x + from.width / 2) - offset * direction,
@@ -140,7 +146,7 @@ function walArrowBelowCards(from: Rect, to: Rect, offset: number): Arrow {
   return { path, labelCenter: { x: end, y: bottom + WAL_ARROW_DEPTH + 4 } };
 }
 
-function walArrowInMargin(from: Rect, to: Rect, offset: number): Arrow {
+function walArrowInMargin(from: Rect, to: Rect, offset: number): DiagramArrow {
   const [start, end, right] = [from.y + 60 + offset, to.y + 32, from.x + from.width];
   const [x, direction] = [right + 11 + offset, end > start ? 1 : -1];
   return {
@@ -149,8 +155,8 @@ function walArrowInMargin(from: Rect, to: Rect, offset: number): Arrow {
   };
 }
 
-function range(cardCount: number): readonly number[] {
-  return Array.from({ length: cardCount }, (_, i) => i);
+function range(length: number): readonly number[] {
+  return Array.from({ length }, (_, i) => i);
 }
 
 function round(value: number): number {

@@ -1,7 +1,7 @@
 // The state of the statements panel, fed by the stream of statement samples.
 
 import { type Signal, signal } from '@preact/signals';
-import { streamStatements } from '../api/client.ts';
+import { streamStatementSamples } from '../api/client.ts';
 import { aggregateStatements, type StatementStats, type StatementStatsOrder } from '../model/statement-stats.ts';
 import { prependStatements, type StatementFilter, type StatementListItem } from '../model/statements.ts';
 
@@ -31,7 +31,7 @@ export function watchStatements(token: string): void {
   activeStream = controller;
   statementStreamState.value = { totalCount: 0, errorMessage: null };
   statementStats.value = new Map();
-  streamStatements(token, controller.signal, sample => {
+  streamStatementSamples(token, controller.signal, sample => {
     recentStatements.value = prependStatements(recentStatements.value, sample);
     statementStats.value = aggregateStatements(statementStats.value, sample);
     statementStreamState.value = {

@@ -36,7 +36,7 @@ export const eventFilter: Signal<EventFilter> = signal<EventFilter>({ group: 'al
 export const elections: ReadonlySignal<readonly Election[]> = computed(() =>
   buildElections(clusterEvents.value, termHistory.value),
 );
-export const latestSample: ReadonlySignal<ChartSample | null> = computed(() => chartSamples.value.at(-1) ?? null);
+export const latestChartSample: ReadonlySignal<ChartSample | null> = computed(() => chartSamples.value.at(-1) ?? null);
 
 /**
  * Opens the confirmation dialog for an operation. If no API token is set, first opens the dialog that asks for the

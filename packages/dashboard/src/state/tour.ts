@@ -5,7 +5,7 @@ import type { TourChapter, TourStatus } from '../../../server/src/api/types.ts';
 import { ApiError, fetchTour, sendTourRequest } from '../api/client.ts';
 
 /** The tour's status, as last fetched from the server. Null while the tour is closed. */
-export const tourState: Signal<TourStatus | null> = signal(null);
+export const tourStatus: Signal<TourStatus | null> = signal(null);
 /** The ID of the chapter that the user has selected. */
 export const selectedChapterId: Signal<string | null> = signal(null);
 /** The error message of the last request, if it failed. */
@@ -21,7 +21,7 @@ export function answerQuiz(id: string, choice: number): void {
 }
 
 export const currentChapter: ReadonlySignal<TourChapter | null> = computed(() => {
-  const chapters = tourState.value?.chapters ?? [];
+  const chapters = tourStatus.value?.chapters ?? [];
   return chapters.find(chapter => chapter.id === selectedChapterId.value) ?? chapters[0] ?? null;
 });
 
@@ -39,13 +39,13 @@ const openCount: Signal<number> = signal(0);
 export async function openTour(): Promise<void> {
   const generation = openCount.value + 1;
   openCount.value = generation;
-  tourState.value = await fetchTour().catch(() => null);
-  while (tourState.value !== null && openCount.value === generation) {
+  tourStatus.value = await fetchTour().catch(() => null);
+  while (tourStatus.value !== null && openCount.value === generation) {
     await new Promise(resolve => {
       setTimeout(resolve, POLL_MS);
     });
     const latest = await fetchTour().catch(() => null);
-    if (latest && tourState.value !== null && openCount.value === generation) tourState.value = latest;
+    if (latest && tourStatus.value !== null && openCount.value === generation) tourStatus.value = latest;
   }
 }
 
@@ -62,8 +62,8 @@ export async function playChapter(id: string, token: string): Promise<void> {
  */
 export async function closeTour(token: string | null): Promise<void> {
   tourErrorMessage.value = null;
-  if (tourState.value?.state === 'on' && token !== null) await runTourRequest('DELETE', 'tour', token);
-  if (tourErrorMessage.value === null) tourState.value = null;
+  if (tourStatus.value?.state === 'on' && token !== null) await runTourRequest('DELETE', 'tour', token);
+  if (tourErrorMessage.value === null) tourStatus.value = null;
 }
 
 async function runTourRequest(method: 'POST' | 'DELETE', path: string, token: string): Promise<void> {
@@ -75,7 +75,7 @@ async function runTourRequest(method: 'POST' | 'DELETE', path: string, token: st
     tourErrorMessage.value = error instanceof ApiError ? `${error.message} ${error.action}` : String(error);
   } finally {
     const latest = await fetchTour().catch(() => null);
-    if (latest && tourState.value) tourState.value = latest;
+    if (latest && tourStatus.value) tourStatus.value = latest;
     isTourBusy.value = false;
   }
 }

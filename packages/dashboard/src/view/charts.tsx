@@ -35,10 +35,10 @@ type LagUnit = keyof typeof LAG_UNITS;
 export function LagChart(): JSX.Element {
   const [unit, setUnit] = useState<LagUnit>('time');
   const { minAxisRange, format, getValue } = LAG_UNITS[unit];
-  const ids = memberIds();
+  const ids = getSortedMemberIds();
   const lines = ids
     .map((id, i) => ({ name: id, color: `--member-${i % MEMBER_COLOR_COUNT}` }))
-    .filter(line => hasLag(line.name));
+    .filter(line => hasLagSamples(line.name));
   const names = lines.map(line => line.name);
   const columns = useMemo(
     () => toChartColumns(chartSamples.value, names, getValue),
@@ -63,13 +63,13 @@ export function LagChart(): JSX.Element {
   );
 }
 
-function memberIds(): readonly string[] {
+function getSortedMemberIds(): readonly string[] {
   return (clusterStatus.value?.members ?? [])
     .map(member => member.id)
     .sort((a, b) => a.localeCompare(b, 'en', { numeric: true }));
 }
 
-function hasLag(id: string): boolean {
+function hasLagSamples(id: string): boolean {
   return chartSamples.value.some(sample => id in sample.lag);
 }
 
@@ -91,8 +91,8 @@ function UnitSwitch({
   );
 }
 
-const READS: readonly ChartSeries[] = [{ name: 'reads/s', color: '--reads' }];
-const WRITES: readonly ChartSeries[] = [{ name: 'writes/s', color: '--writes' }];
+const READ_SERIES: readonly ChartSeries[] = [{ name: 'reads/s', color: '--reads' }];
+const WRITE_SERIES: readonly ChartSeries[] = [{ name: 'writes/s', color: '--writes' }];
 
 /** Plots the statements per second that pass through the router. */
 export function TrafficChart(): JSX.Element {
@@ -111,7 +111,7 @@ export function TrafficChart(): JSX.Element {
       </header>
       <LineChart
         title="Reads"
-        lines={READS}
+        lines={READ_SERIES}
         columns={reads}
         minAxisRange={10}
         format={formatRate}
@@ -119,7 +119,7 @@ export function TrafficChart(): JSX.Element {
       />
       <LineChart
         title="Writes"
-        lines={WRITES}
+        lines={WRITE_SERIES}
         columns={writes}
         minAxisRange={10}
         format={formatRate}

@@ -2,7 +2,7 @@
 
 import type { JSX } from 'preact';
 import { useEffect, useState } from 'preact/hooks';
-import type { PlanResponse, StatusDocument } from '../../../server/src/api/types.ts';
+import type { OperationPlanResponse, StatusDocument } from '../../../server/src/api/types.ts';
 import { ApiError, fetchOperationPlan, performOperation } from '../api/client.ts';
 import type { DashboardOperation } from '../api/operation.ts';
 import { storeToken } from '../api/token.ts';
@@ -14,7 +14,7 @@ import { MessageText } from './message-text.tsx';
 import { Modal } from './modal.tsx';
 
 /** The progress of the operation. */
-type Progress =
+type OperationProgress =
   | { readonly kind: 'unconfirmed' }
   | { readonly kind: 'running' }
   | { readonly kind: 'done'; readonly message: string; readonly tookMs: number }
@@ -29,7 +29,7 @@ export function ConfirmDialog({
   readonly status: StatusDocument;
 }): JSX.Element {
   const plan = usePlan(operation, status);
-  const [progress, setProgress] = useState<Progress>({ kind: 'unconfirmed' });
+  const [progress, setProgress] = useState<OperationProgress>({ kind: 'unconfirmed' });
   const preview = buildOperationPreview(operation, plan === 'unknown' ? null : plan);
   const start = async (): Promise<void> => {
     setProgress({ kind: 'running' });
@@ -71,8 +71,8 @@ export function ConfirmDialog({
  * Fetches the operation's plan (the result of a dry run), and refetches the plan whenever the cluster changes. Returns
  * `unknown` until the first response, and after a failed request.
  */
-function usePlan(operation: DashboardOperation, status: StatusDocument): PlanResponse | 'unknown' {
-  const [plan, setPlan] = useState<PlanResponse | 'unknown'>('unknown');
+function usePlan(operation: DashboardOperation, status: StatusDocument): OperationPlanResponse | 'unknown' {
+  const [plan, setPlan] = useState<OperationPlanResponse | 'unknown'>('unknown');
   const { primary, term, verdict, paused, members } = status;
   const clusterStateKey = JSON.stringify([
     primary,
@@ -98,7 +98,7 @@ function usePlan(operation: DashboardOperation, status: StatusDocument): PlanRes
  * Runs the operation and returns its outcome. If the API token is rejected, opens the dialog that asks for a new token
  * and returns null.
  */
-async function runOperation(operation: DashboardOperation): Promise<Progress | null> {
+async function runOperation(operation: DashboardOperation): Promise<OperationProgress | null> {
   const startedAt = performance.now();
   try {
     const { message } = await performOperation(operation, apiToken.value ?? '');
@@ -138,7 +138,7 @@ function PlanSteps({ preview }: { readonly preview: OperationPreview }): JSX.Ele
 function OperationResultMessage({
   progress,
 }: {
-  readonly progress: Extract<Progress, { kind: 'done' | 'failed' }>;
+  readonly progress: Extract<OperationProgress, { kind: 'done' | 'failed' }>;
 }): JSX.Element {
   if (progress.kind === 'done') {
     return (
@@ -159,7 +159,10 @@ function OperationResultMessage({
   );
 }
 
-/** Opens a new confirmation dialog for a failover that accepts data loss, so that the operator must make that decision separately and explicitly. */
+/**
+ * Opens a new confirmation dialog for a failover that accepts data loss, so that the operator must make that decision
+ * separately and explicitly.
+ */
 function AcceptDataLossButton(): JSX.Element {
   return (
     <button

@@ -5,8 +5,8 @@ import type { JSX, TargetedEvent } from 'preact';
 import { useId, useRef } from 'preact/hooks';
 
 /** Minimum distance between a tooltip and the edge of the window. */
-const MARGIN = 8;
-const WIDTH = 260;
+const WINDOW_MARGIN_PX = 8;
+const TOOLTIP_WIDTH_PX = 260;
 
 /** A glossary word that shows its definition on hover, touch or keyboard focus. */
 export function GlossaryTerm({
@@ -21,7 +21,7 @@ export function GlossaryTerm({
   // Position the tooltip relative to the window, because a member's card would clip a tooltip that overflows the card.
   const positionTooltip = ({ currentTarget }: TargetedEvent<HTMLElement>): void => {
     const { left, bottom } = currentTarget.getBoundingClientRect();
-    tooltip.current!.style.left = `${Math.max(MARGIN, Math.min(left, window.innerWidth - WIDTH - MARGIN))}px`;
+    tooltip.current!.style.left = `${Math.max(WINDOW_MARGIN_PX, Math.min(left, window.innerWidth - TOOLTIP_WIDTH_PX - WINDOW_MARGIN_PX))}px`;
     tooltip.current!.style.top = `${bottom}px`;
   };
   return (
@@ -35,7 +35,7 @@ export function GlossaryTerm({
       >
         {children}
       </button>
-      <span role="tooltip" id={id} ref={tooltip} style={{ width: `${WIDTH}px` }}>
+      <span role="tooltip" id={id} ref={tooltip} style={{ width: `${TOOLTIP_WIDTH_PX}px` }}>
         {GLOSSARY[glossaryKey]}
       </span>
     </span>

@@ -50,7 +50,10 @@ function SeverityIcon({ severity }: { readonly severity: HealthNotice['severity'
   return <Icon name={severity === 'good' ? 'check' : severity === 'note' ? 'info' : 'warning'} />;
 }
 
-/** Shows the primary and its election, the term, how acknowledged commits are protected and, if there is an archive, the period that can be restored. */
+/**
+ * Shows the primary and its election, the term, how acknowledged commits are protected and, if there is an archive, the
+ * period that can be restored.
+ */
 function KeyFigures(): JSX.Element {
   const cluster = clusterStatus.value;
   const lastElection = elections.value.find(election => election.outcome === 'complete');

@@ -20,7 +20,10 @@ export interface ChartSeries {
 interface LineChartProps {
   readonly title: string;
   readonly lines: readonly ChartSeries[];
-  /** The data in uPlot's format: the first array holds the times in seconds, and each further array holds the values of one series. */
+  /**
+   * The data in uPlot's format: the first array holds the times in seconds, and each further array holds the values of
+   * one series.
+   */
   readonly columns: readonly (readonly (number | null)[])[];
   /** The y axis extends at least to this value, so that noise near zero looks flat. */
   readonly minAxisRange: number;

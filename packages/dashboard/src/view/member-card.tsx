@@ -4,8 +4,8 @@ import type { GlossaryKey } from '@understudy/core/cluster';
 import type { JSX } from 'preact';
 import type { MemberStatus, StatusDocument } from '../../../server/src/api/types.ts';
 import { formatBytes, formatDuration, formatList } from '../model/format.ts';
-import { computeStageLags, findSlowestStage, isLagging, type ReplicationStage } from '../model/lag.ts';
-import { describeReplicaConfig, findUpstream } from '../model/replica-config.ts';
+import { computeReplicationStageLags, findSlowestStage, isLagging, type ReplicationStageLag } from '../model/lag.ts';
+import { describeDelayAndCascade, findUpstream } from '../model/replica-config.ts';
 import { isCompactCard, type Rect } from '../model/topology.ts';
 import { activeDialog, requestOperation } from '../state/store.ts';
 import { GlossaryTerm } from './glossary-tooltip.tsx';
@@ -54,12 +54,12 @@ export function MemberCard({ rect, member, status }: MemberCardProps): JSX.Eleme
       </dl>
       {!isPrimary && <StageLags member={member} status={status} />}
       <SyncStandbyBadge member={member} status={status} isPrimary={isPrimary} />
-      <footer>{!isPrimary && <Actions id={member.id} isCompact={isCompactCard(rect)} />}</footer>
+      <footer>{!isPrimary && <ReplicaActionButtons id={member.id} isCompact={isCompactCard(rect)} />}</footer>
     </article>
   );
 }
 
-function Actions({ id, isCompact }: { readonly id: string; readonly isCompact: boolean }): JSX.Element {
+function ReplicaActionButtons({ id, isCompact }: { readonly id: string; readonly isCompact: boolean }): JSX.Element {
   return (
     <>
       <button type="button" class="button" onClick={() => requestOperation({ kind: 'switchover', to: id })}>
@@ -133,7 +133,7 @@ function StageLags({
   readonly status: StatusDocument;
 }): JSX.Element {
   const primary = status.members.find(candidate => candidate.id === status.primary);
-  const stages = computeStageLags(primary, member);
+  const stages = computeReplicationStageLags(primary, member);
   const slowestStage = findSlowestStage(stages, member);
   return (
     <dl class="stages" aria-label="Lag by stage">
@@ -147,7 +147,7 @@ function StageLags({
   );
 }
 
-function describeStage({ name, bytes, ms }: ReplicationStage): string {
+function describeStage({ name, bytes, ms }: ReplicationStageLag): string {
   if (bytes === null) return `How much WAL is not ${name} is not known`;
   return `${formatBytes(bytes)} of the primary's WAL ${ms === null ? 'are' : `and ${formatDuration(ms)} are`} not ${name} yet`;
 }
@@ -195,7 +195,7 @@ function SyncStandbyBadge({
           : 'A commit waits for no replica.'}
       </p>
     );
-  const configuration = describeReplicaConfig(member);
+  const configuration = describeDelayAndCascade(member);
   if (configuration !== null)
     return (
       <p class="cohort standing" title="By choice; no commit waits for it">

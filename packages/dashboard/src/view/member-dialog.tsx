@@ -3,8 +3,8 @@
 import type { JSX } from 'preact';
 import type { MemberStatus, StatusDocument } from '../../../server/src/api/types.ts';
 import { formatBytes, formatCount, formatDuration } from '../model/format.ts';
-import { computeStageLags } from '../model/lag.ts';
-import { describeReplicaConfig } from '../model/replica-config.ts';
+import { computeReplicationStageLags } from '../model/lag.ts';
+import { describeDelayAndCascade } from '../model/replica-config.ts';
 import { closeDialog, clusterEvents } from '../state/store.ts';
 import { EventEntry } from './events.tsx';
 import { Modal } from './modal.tsx';
@@ -36,11 +36,11 @@ export function MemberDialog({ id, status }: { readonly id: string; readonly sta
 
 function Details({ member, status }: { readonly member: MemberStatus; readonly status: StatusDocument }): JSX.Element {
   const primary = status.members.find(candidate => candidate.id === status.primary);
-  const stageLags = member.id === status.primary ? [] : computeStageLags(primary, member);
+  const stageLags = member.id === status.primary ? [] : computeReplicationStageLags(primary, member);
   const rows: readonly (readonly [string, string | number | null])[] = [
     ['Role', member.role],
     ['State', member.detail === null ? member.state : `${member.state} (${member.detail})`],
-    ...(describeReplicaConfig(member) === null ? [] : [['By choice', describeReplicaConfig(member)] as const]),
+    ...(describeDelayAndCascade(member) === null ? [] : [['By choice', describeDelayAndCascade(member)] as const]),
     ['Address', `${member.host}:${member.port}`],
     ['Timeline', member.timeline],
     ['WAL received to', member.receiveLsn],

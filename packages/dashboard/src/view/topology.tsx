@@ -7,13 +7,13 @@ import { isLagging } from '../model/lag.ts';
 import { findUpstream } from '../model/replica-config.ts';
 import type { StatementRates } from '../model/samples.ts';
 import {
-  type Arrow,
   computeDiagramLayout,
   computeReplicationArrow,
   computeRouterArrow,
+  type DiagramArrow,
   type DiagramLayout,
 } from '../model/topology.ts';
-import { clusterStatus, connectionState, elections, latestSample } from '../state/store.ts';
+import { clusterStatus, connectionState, elections, latestChartSample } from '../state/store.ts';
 import { useElementWidth } from './hooks.ts';
 import { MemberCard } from './member-card.tsx';
 import { positionStyle } from './position.ts';
@@ -23,8 +23,11 @@ import { RouterCard } from './router-card.tsx';
 interface Flow {
   readonly key: string;
   readonly kind: 'writes' | 'reads' | 'wal' | 'copy';
-  readonly arrow: Arrow;
-  /** A `flowing` arrow has traffic. A `still` arrow has none at the moment and is drawn faint. A `lagging` arrow carries WAL to a replica that is behind. A `broken` arrow is a connection that is down. */
+  readonly arrow: DiagramArrow;
+  /**
+   * A `flowing` arrow has traffic. A `still` arrow has none at the moment and is drawn faint. A `lagging` arrow carries
+   * WAL to a replica that is behind. A `broken` arrow is a connection that is down.
+   */
   readonly state: 'flowing' | 'still' | 'lagging' | 'broken';
   readonly label: string | null;
 }
@@ -38,7 +41,7 @@ export function TopologyPanel(): JSX.Element {
   const cluster = clusterStatus.value;
   const members = cluster ? cluster.members.toSorted((a, b) => a.id.localeCompare(b.id, 'en', { numeric: true })) : [];
   const layout = computeDiagramLayout(width, members.length || DEFAULT_MEMBER_COUNT);
-  const flows = cluster ? buildFlows(cluster, members, layout, latestSample.value?.rates ?? null) : [];
+  const flows = cluster ? buildFlows(cluster, members, layout, latestChartSample.value?.rates ?? null) : [];
   return (
     <section class="panel topology" aria-label="Topology">
       <div
@@ -49,7 +52,7 @@ export function TopologyPanel(): JSX.Element {
         {width > 0 && cluster && (
           <>
             <Arrows layout={layout} flows={flows} />
-            <RouterCard rect={layout.router} status={cluster} rates={latestSample.value?.rates ?? null} />
+            <RouterCard rect={layout.router} status={cluster} rates={latestChartSample.value?.rates ?? null} />
             {members.map((member, i) => (
               <MemberCard key={member.id} rect={layout.cards[i]!} member={member} status={cluster} />
             ))}
@@ -122,7 +125,7 @@ function readsFlow(layout: DiagramLayout, index: number, member: MemberStatus, r
 }
 
 function walFlow(layout: DiagramLayout, upstreamIndex: number, index: number, member: MemberStatus): Flow {
-  const state = walState(member);
+  const state = getWalFlowState(member);
   const isCopying = member.state === 'cloning' || member.state === 'rewinding';
   const usesSharedPath = state === 'flowing' && !isCopying && member.cascade === undefined;
   const arrow = computeReplicationArrow(layout, upstreamIndex, index, usesSharedPath ? 'shared' : 'separate');
@@ -131,7 +134,7 @@ function walFlow(layout: DiagramLayout, upstreamIndex: number, index: number, me
   return { key: `wal-${member.id}`, kind: isCopying ? 'copy' : 'wal', arrow, state, label };
 }
 
-function walState(member: MemberStatus): Flow['state'] {
+function getWalFlowState(member: MemberStatus): Flow['state'] {
   if (member.state === 'cloning' || member.state === 'rewinding') return 'flowing';
   if (
     member.role !== 'replica' ||

@@ -15,7 +15,7 @@ import {
   quizAnswers,
   selectedChapterId,
   tourErrorMessage,
-  tourState,
+  tourStatus,
 } from '../state/tour.ts';
 import { TextWithGlossary } from './glossary-tooltip.tsx';
 import { Icon } from './icons.tsx';
@@ -27,21 +27,21 @@ export function TourButton(): JSX.Element {
     <button
       type="button"
       class="button button-primary"
-      aria-expanded={tourState.value !== null}
+      aria-expanded={tourStatus.value !== null}
       onClick={() => toggleTour()}
     >
-      <Icon name="play" /> {tourState.value === null ? 'Guided tour' : 'End the tour'}
+      <Icon name="play" /> {tourStatus.value === null ? 'Guided tour' : 'End the tour'}
     </button>
   );
 }
 
 function toggleTour(): void {
-  void (tourState.value === null ? openTour() : closeTour(apiToken.value));
+  void (tourStatus.value === null ? openTour() : closeTour(apiToken.value));
 }
 
 /** Shows the chapters, which the user plays one after another. All figures are measured on this cluster. */
 export function TourPanel(): JSX.Element | null {
-  const tourDocument = tourState.value;
+  const tourDocument = tourStatus.value;
   const chapter = currentChapter.value;
   if (!tourDocument || !chapter) return null;
   return (
@@ -147,7 +147,7 @@ function Question({ chapter }: { readonly chapter: TourChapter }): JSX.Element {
       (selectedChoice === undefined ? firstChoiceButton : nextChapterButton).current?.focus({ preventScroll: true }),
     [selectedChoice, isTourBusy.value],
   );
-  const chapters = tourState.value?.chapters ?? [];
+  const chapters = tourStatus.value?.chapters ?? [];
   const nextChapter = chapters[chapters.findIndex(candidate => candidate.id === chapter.id) + 1];
   return (
     <fieldset class="question">

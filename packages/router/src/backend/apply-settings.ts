@@ -46,7 +46,8 @@ export async function applySettings(connection: BackendConnection, wanted: Setti
       !wanted.values.has('role')
     )
       throw error;
-    // The login user may lack the privilege to change one of the settings. Retry with `role` set first, because that role may have the privilege.
+    // The login user may lack the privilege to change one of the settings. Retry with `role` set first, because that
+    // role may have the privilege.
     await run(buildSettingsSql(connection.appliedSettings, wanted, 'role'));
   }
   connection.hasStalePlans = false;

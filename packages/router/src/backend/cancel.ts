@@ -6,9 +6,12 @@ import { dialServer, type ServerAddress } from './socket.ts';
 import { type BackendTlsCredentials, startBackendTls } from './tls.ts';
 
 /**
- * Asks a server to cancel the running statement of the backend that `server.key` identifies. The request is sent on a new connection. Resolves when that connection fails, or when the server closes the connection after processing the request.
+ * Asks a server to cancel the running statement of the backend that `server.key` identifies. The request is sent on a
+ * new connection. Resolves when that connection fails, or when the server closes the connection after processing the
+ * request.
  *
- * @param onTimeout Called if the server does not respond within `timeoutMs`, just before the promise resolves. The server may still act on the request later.
+ * @param onTimeout Called if the server does not respond within `timeoutMs`, just before the promise resolves. The
+ *   server may still act on the request later.
  */
 export function sendCancelRequest(
   server: {

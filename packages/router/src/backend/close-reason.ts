@@ -64,8 +64,11 @@ export class CloseReason {
     if (error.syscall === 'read' && isReadBufferDrained(socket)) this.#endOfInput ??= 'reset';
   }
 
-  /** Records the connection as reset. On the same machine, the output received so far then counts as complete. Call this only if the server can no longer commit anything that the cluster would keep. */
-  ignoreFurtherOutput(): void {
+  /**
+   * Records the connection as reset. On the same machine, the output received so far then counts as complete. Call this
+   * only if the server can no longer commit anything that the cluster would keep.
+   */
+  treatAsConnectionReset(): void {
     this.#endOfInput = 'reset';
   }
 }
@@ -81,7 +84,7 @@ const ADMIN_SHUTDOWN = '57P01';
  * Matches the routine field of the error that a backend raises when it finds that the postmaster has died
  * (be-secure.c). Unlike the message text, the routine name is not localized.
  */
-const POSTMASTER_DEATH_ROUTINE = /Rsecure_(?:read|write)\0/;
+const POSTMASTER_DEATH_ROUTINE_PATTERN = /Rsecure_(?:read|write)\0/;
 
 /**
  * Classifies a FATAL ErrorResponse by what it terminates: only this `session`, the whole `server`, or
@@ -93,7 +96,7 @@ export function classifyFatalError(fatalError: Buffer): 'session' | 'server' | '
   // For `session-or-server`, the caller pings the server to find out whether it is still up. If the postmaster has
   // died, a ping would mislead, because a restarted server may already accept connections at the same address. The
   // postmaster's death is therefore recognized from the error itself.
-  return code === ADMIN_SHUTDOWN && !POSTMASTER_DEATH_ROUTINE.test(fatalError.toString('latin1'))
+  return code === ADMIN_SHUTDOWN && !POSTMASTER_DEATH_ROUTINE_PATTERN.test(fatalError.toString('latin1'))
     ? 'session-or-server'
     : 'server';
 }

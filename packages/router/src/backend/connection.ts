@@ -26,7 +26,7 @@ import {
 import { sendCancelRequest } from './cancel.ts';
 import { CloseReason, classifyFatalError, isReadBufferDrained } from './close-reason.ts';
 import type { BackendConnectOptions } from './connect-options.ts';
-import { recordCrashNotice, recordSilentClose } from './crash-detection.ts';
+import { recordBackendCrashNotice, recordSilentClose } from './crash-detection.ts';
 import { SessionEnded, toQueryError } from './errors.ts';
 import { BackendLogin } from './login.ts';
 import { shouldForwardNotice } from './notices.ts';
@@ -83,7 +83,9 @@ export interface BackendConnectionPool extends BackendConnectionOwner {
   readonly lanesMustReleaseConnection: boolean;
   /** Records that a lane has started (1) or ended (-1) on a connection of this pool. */
   adjustLaneCount(change: 1 | -1): void;
-  /** True if clients are waiting for a connection of this pool, or of any pool once `maxServerConnections` is reached. */
+  /**
+   * True if clients are waiting for a connection of this pool, or of any pool once `maxServerConnections` is reached.
+   */
   readonly isExhausted: boolean;
   release(connection: BackendConnection): void;
   /**
@@ -94,7 +96,10 @@ export interface BackendConnectionPool extends BackendConnectionOwner {
   readonly hasSequenceAffinity: boolean;
 }
 
-/** The session whose sequence values currval() and lastval() return on a connection. Until that session has ended, it may still need those values. */
+/**
+ * The session whose sequence values currval() and lastval() return on a connection. Until that session has ended, it
+ * may still need those values.
+ */
 export interface SequenceStateOwner {
   readonly hasEnded: boolean;
 }
@@ -110,7 +115,10 @@ const MAX_MESSAGE_BYTES = 64 * 1024 * 1024;
 /** Maximum number of rows kept from an internal query. */
 const MAX_INTERNAL_ROWS = 1000;
 
-/** Switches an internal query to READ COMMITTED. As the first statement of a multi-statement query, it applies to the query's implicit transaction. */
+/**
+ * Switches an internal query to READ COMMITTED. As the first statement of a multi-statement query, it applies to the
+ * query's implicit transaction.
+ */
 const READ_COMMITTED_SQL = 'SET TRANSACTION ISOLATION LEVEL READ COMMITTED';
 const SNAPSHOT_FREE_SQL_PATTERN = /^(?:$|ROLLBACK|DISCARD ALL)/;
 
@@ -177,11 +185,14 @@ export class BackendConnection implements FrameHandler {
   /** True if functions on this backend may hold cached plans that were made under different settings. */
   hasStalePlans = false;
   /**
-   * The search path of the first session that sent a request on this connection, or null if the connection is unused. A server-side function keeps the table types that it resolved on its first run, so the connection may not suit a session with another search path.
+   * The search path of the first session that sent a request on this connection, or null if the connection is unused. A
+   * server-side function keeps the table types that it resolved on its first run, so the connection may not suit a
+   * session with another search path.
    *
-   * The special value `several` matches no session. It is set once the connection has been used with different search paths, in a database whose functions can be affected by the difference.
+   * The special value `several` matches no session. It is set once the connection has been used with different search
+   * paths, in a database whose functions can be affected by the difference.
    */
-  functionSearchPath: string | null = null;
+  firstUsedSearchPath: string | null = null;
   /**
    * The only session that has used this connection. Null if the connection is unused or has served several sessions.
    */
@@ -216,7 +227,9 @@ export class BackendConnection implements FrameHandler {
    */
   readonly #startupParametersKey: string;
   #cachedNameResolutionKey: { readonly applied: SettingsSet; readonly name: string } | null = null;
-  /** True while the router pings the server after the socket has closed, to find out whether the whole server is down. */
+  /**
+   * True while the router pings the server after the socket has closed, to find out whether the whole server is down.
+   */
   #isPingingAfterClose = false;
   #isMidRow = false;
   #lastResponse: PendingResponse | undefined;
@@ -297,7 +310,7 @@ export class BackendConnection implements FrameHandler {
         socket.write(encodeStartupMessage(options.parameters));
       });
       connection.parameters = updateReportedParameters(NO_REPORTED_PARAMETERS, exchange.parameters);
-      connection.cancelKey = exchange.key;
+      connection.cancelKey = exchange.cancelKey;
       connection.salt = exchange.salt;
       return connection;
     } catch (error) {
@@ -425,16 +438,19 @@ export class BackendConnection implements FrameHandler {
   }
 
   /**
-   * Destroys the connection when the server sends more data, or at the latest after `withinMs`. The delay gives the server a chance to close the connection first. In that case, {@link CloseReason.receivedAllOutput} can prove that unanswered statements did not commit.
+   * Destroys the connection when the server sends more data, or at the latest after `withinMs`. The delay gives the
+   * server a chance to close the connection first. In that case, {@link CloseReason.receivedAllOutput} can prove that
+   * unanswered statements did not commit.
    *
-   * @param isServerObsolete Returns true if the server can no longer commit anything that the cluster would keep. The output received so far then counts as complete.
+   * @param isServerObsolete Returns true if the server can no longer commit anything that the cluster would keep. The
+   *   output received so far then counts as complete.
    */
-  abandonWithin(reason: Error, withinMs: number, isServerObsolete: () => boolean): void {
+  destroyAfterGracePeriod(reason: Error, withinMs: number, isServerObsolete: () => boolean): void {
     if (this.closeReason.error !== null || this.#abandonNow !== null) return;
     const wasDrained = isReadBufferDrained(this.socket);
     const abandonConnection = (): void => {
       if (this.closeReason.error !== null || !wasDrained || !isServerObsolete()) return this.destroy(reason);
-      this.closeReason.ignoreFurtherOutput();
+      this.closeReason.treatAsConnectionReset();
       this.socket.destroy();
       this.#markLost(reason);
     };
@@ -484,7 +500,7 @@ export class BackendConnection implements FrameHandler {
       case BackendMessageType.noticeResponse:
         if (chunk.subarray(start, end).includes('C57P02\0')) {
           this.closeReason.receivedCrashNotice = true;
-          recordCrashNotice(this.address);
+          recordBackendCrashNotice(this.address);
         }
         if (shouldForwardNotice(chunk.subarray(start, end), this.pendingResponses.head, this.#lastResponse))
           this.owner?.onAsyncMessage(this, type, chunk, start, end);

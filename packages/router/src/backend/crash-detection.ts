@@ -28,7 +28,7 @@ function setBounded<T>(map: Map<string, T>, key: string, value: T): void {
 }
 
 /** Records that a session was notified of another backend's crash. */
-export function recordCrashNotice(server: Address): void {
+export function recordBackendCrashNotice(server: Address): void {
   setBounded(crashNoticeTimes, addressKey(server), performance.now());
 }
 

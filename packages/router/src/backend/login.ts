@@ -39,7 +39,7 @@ const WAIT: LoginStep = { kind: 'wait' };
  */
 export class BackendLogin {
   readonly parameters: Map<string, string> = new Map();
-  key: BackendCancelKey | null = null;
+  cancelKey: BackendCancelKey | null = null;
   readonly #scram: ScramClient;
   #scramState: 'none' | 'in-progress' | 'verified' = 'none';
 
@@ -64,7 +64,7 @@ export class BackendLogin {
         return WAIT;
       }
       case BackendMessageType.backendKeyData:
-        this.key = backend.readBackendKeyData(frame);
+        this.cancelKey = backend.readBackendKeyData(frame);
         return WAIT;
       case BackendMessageType.negotiateProtocolVersion:
       case BackendMessageType.noticeResponse:

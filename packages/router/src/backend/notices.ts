@@ -2,7 +2,11 @@
 
 import type { PendingResponse } from './pending-responses.ts';
 
-/** Returns true if a notice was caused by a client's message rather than by one of the router's own. A notice normally arrives before the response to the message that caused it, so it belongs to `nextResponse`. A `duration:` log message arrives after the response (check_log_duration in postgres.c), so it belongs to `lastResponse`. */
+/**
+ * Returns true if a notice was caused by a client's message rather than by one of the router's own. A notice normally
+ * arrives before the response to the message that caused it, so it belongs to `nextResponse`. A `duration:` log message
+ * arrives after the response (check_log_duration in postgres.c), so it belongs to `lastResponse`.
+ */
 export function shouldForwardNotice(
   notice: Buffer,
   nextResponse: PendingResponse | undefined,

@@ -29,7 +29,10 @@ export interface PendingResponse {
   readonly kind: ResponseKind;
   /** True for an internal message, whose response is not forwarded to the client. */
   readonly isInternal: boolean;
-  /** True if this internal message was sent directly after a client message. Notices that arrive before the internal message's response then still belong to the client's message. */
+  /**
+   * True if this internal message was sent directly after a client message. Notices that arrive before the internal
+   * message's response then still belong to the client's message.
+   */
   readonly followsClientMessage?: true;
   /**
    * Called with true when the response is complete, or with false if the message failed, was skipped after an error, or
@@ -66,7 +69,7 @@ const plainClientResponse = (kind: ResponseKind): PendingResponse => ({
 });
 
 /** Pending responses for plain client messages. They hold no state, so all connections share them. */
-export const PENDING_RESPONSE_BY_KIND: Readonly<Record<ResponseKind, PendingResponse>> = {
+export const SHARED_PENDING_RESPONSE_BY_KIND: Readonly<Record<ResponseKind, PendingResponse>> = {
   synthetic: plainClientResponse('synthetic'),
   'copy-end': plainClientResponse('copy-end'),
   parse: plainClientResponse('parse'),
@@ -83,7 +86,7 @@ export const PENDING_RESPONSE_BY_KIND: Readonly<Record<ResponseKind, PendingResp
  * Used when the statement is already prepared on the backend. The router then skips the Parse and sends ParseComplete
  * to the client itself.
  */
-export const SYNTHETIC_PARSE_COMPLETE: PendingResponse = PENDING_RESPONSE_BY_KIND.synthetic;
+export const SYNTHETIC_PARSE_COMPLETE: PendingResponse = SHARED_PENDING_RESPONSE_BY_KIND.synthetic;
 
 /** The effect of one backend message on the queue of pending responses. */
 export type ResponseProgress =
@@ -158,7 +161,7 @@ export class PendingResponses {
    * COPY and no new Sync has been sent. In both cases the server sends no ReadyForQuery until it receives more
    * messages.
    */
-  get isMidCopy(): boolean {
+  get needsInputToFinishCopy(): boolean {
     return this.#isCopyingIn || (this.#ignoredSyncs > 0 && !this.endsWithReadyForQuery);
   }
 
@@ -171,14 +174,14 @@ export class PendingResponses {
       return response.onDone?.(false);
     }
     if (response.kind === 'sync') this.#isSkippingUntilSync = false;
-    if (this.#isSkippingUntilSync) skip(response);
+    if (this.#isSkippingUntilSync) notifySkipped(response);
     else this.#queue.push(response);
   }
 
   /** Records that a new Sync was sent to make up for a Sync that the server ignored during a COPY. */
   expectReplacementSync(): void {
     if (!this.#isCopyingIn && this.#ignoredSyncs > 0) this.#ignoredSyncs -= 1;
-    this.expectResponse(PENDING_RESPONSE_BY_KIND.sync);
+    this.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND.sync);
   }
 
   /** Returns and resets the number of Syncs that got no response before the last ReadyForQuery. */
@@ -199,7 +202,7 @@ export class PendingResponses {
   recordCopyEnd(): void {
     // Outside a COPY the server ignores CopyDone and CopyFail. But a pending statement may still turn out to be a COPY,
     // so mark the place in the queue where the COPY data would end.
-    if (!this.#isCopyingIn && this.#queue.size > 0) this.#queue.push(PENDING_RESPONSE_BY_KIND['copy-end']);
+    if (!this.#isCopyingIn && this.#queue.size > 0) this.#queue.push(SHARED_PENDING_RESPONSE_BY_KIND['copy-end']);
     this.#isCopyingIn = false;
   }
 
@@ -256,7 +259,7 @@ export class PendingResponses {
 
   /** Fails all pending responses after the connection was lost. */
   failAll(): void {
-    for (const response of this.#queue.clear()) skip(response);
+    for (const response of this.#queue.clear()) notifySkipped(response);
     this.#isCopyingIn = false;
   }
 
@@ -308,14 +311,14 @@ export class PendingResponses {
     ) {
       this.#queue.shift();
       if (response === head) response.onDone?.(false);
-      else skip(response);
+      else notifySkipped(response);
     }
     this.#isSkippingUntilSync = this.#queue.peek() === undefined;
     return 'failed';
   }
 }
 
-function skip(response: PendingResponse): void {
+function notifySkipped(response: PendingResponse): void {
   response.onSkipped?.();
   response.onDone?.(false);
 }

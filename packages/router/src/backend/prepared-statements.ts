@@ -4,7 +4,7 @@
 // A "sync group" is a sequence of extended-protocol messages up to a Sync. After an error, the server skips the rest of
 // the group.
 
-import type { CachedStatement } from '@understudy/core/sql';
+import type { StatementCacheEntry } from '@understudy/core/sql';
 import {
   type ErrorFields,
   encodeErrorResponse,
@@ -22,9 +22,12 @@ export interface ClientPreparedStatement {
   /** The name that the client gave the statement. Empty for the unnamed statement. */
   readonly clientName: string;
   readonly text: CachedQueryText;
-  /** The statement as prepared on backends. Its parameter types and result columns match those that the client was given. Null until a backend has parsed the text. */
+  /**
+   * The statement as prepared on backends. Its parameter types and result columns match those that the client was
+   * given. Null until a backend has parsed the text.
+   */
   backendStatement: BackendPreparedStatement | null;
-  readonly classification: CachedStatement;
+  readonly classification: StatementCacheEntry;
   /**
    * The earlier statement that already had this name, if any. PostgreSQL rejects a Parse with a duplicate name with
    * 42P05.
@@ -137,9 +140,12 @@ export class BackendStatementCache {
   }
 
   /**
-   * True if the statement is prepared on this backend and the next message can use it. Also marks the statement as recently used.
+   * True if the statement is prepared on this backend and the next message can use it. Also marks the statement as
+   * recently used.
    *
-   * Until the backend has confirmed the statement's Parse, only messages in the same sync group can use the statement. If the Parse fails or is skipped, the server skips those messages too, whereas a later group would run without the statement.
+   * Until the backend has confirmed the statement's Parse, only messages in the same sync group can use the statement.
+   * If the Parse fails or is skipped, the server skips those messages too, whereas a later group would run without the
+   * statement.
    */
   has(statement: BackendPreparedStatement): boolean {
     const entry = this.#entries.get(statement.id);

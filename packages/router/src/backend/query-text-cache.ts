@@ -2,11 +2,14 @@
 // prepared statements that backends created from it. This lets clients share prepared statements, and lets the router
 // answer a repeated Parse without a round trip.
 
-import type { CachedStatement, SqlClassifier } from '@understudy/core/sql';
+import type { SqlClassifier, StatementCacheEntry } from '@understudy/core/sql';
 import { frontend } from '@understudy/wire';
-import { isSameDescription, type StatementDescription } from './statement-description.ts';
+import { isSameStatementDescription, type StatementDescription } from './statement-description.ts';
 
-/** Prefix of the statement names that the router uses on backends. If a client refers to such a name, it gets the usual error for an unknown statement instead of access to the router's statement. */
+/**
+ * Prefix of the statement names that the router uses on backends. If a client refers to such a name, it gets the usual
+ * error for an unknown statement instead of access to the router's statement.
+ */
 export const STATEMENT_NAME_PREFIX = 'understudy_';
 /**
  * Limits of the cache: the number of texts, and the size of a single text. Texts over that size are rarely sent twice.
@@ -100,7 +103,7 @@ export interface CachedQueryText {
   /** Length of the text in `textAndParameterTypes`, including its terminating zero byte. */
   readonly textBytes: number;
   readonly hash: number;
-  classification: CachedStatement;
+  classification: StatementCacheEntry;
   /**
    * The classifier's generation when `classification` was computed. The text is classified again when the generation
    * changes.
@@ -149,7 +152,11 @@ export class QueryTextCache {
   #catalogVersion = 0;
   #epoch = 0;
 
-  /** @param isSharingDisabled Returns true if prepared statements must not be reused in this database. That is the case if a plan may embed session-specific values (see `CatalogSnapshot.hasSessionDependentPlans`), or if two statements with the same text and description can still have different result types. */
+  /**
+   * @param isSharingDisabled Returns true if prepared statements must not be reused in this database. That is the case
+   *   if a plan may embed session-specific values (see `CatalogSnapshot.hasSessionDependentPlans`), or if two
+   *   statements with the same text and description can still have different result types.
+   */
   constructor(
     classifier: SqlClassifier,
     nextId: () => number,
@@ -215,14 +222,17 @@ export class QueryTextCache {
     this.#epoch += 1;
   }
 
-  #dropIfOutdated(text: CachedQueryText): void {
+  #discardOutdatedStatements(text: CachedQueryText): void {
     if (text.epoch === this.#epoch) return;
     text.epoch = this.#epoch;
     text.statements.length = 0;
     text.parseResults.clear();
   }
 
-  /** A counter that each call of {@link invalidateParseResults} increments. If the counter has changed since a Parse was sent, the result of that Parse is outdated. */
+  /**
+   * A counter that each call of {@link invalidateParseResults} increments. If the counter has changed since a Parse was
+   * sent, the result of that Parse is outdated.
+   */
   get catalogVersion(): number {
     return this.#catalogVersion;
   }
@@ -251,7 +261,7 @@ export class QueryTextCache {
     parserSettingsKey: string,
     nameResolutionKey: string,
   ): BackendPreparedStatement {
-    this.#dropIfOutdated(text);
+    this.#discardOutdatedStatements(text);
     const last = text.parseResults.get(nameResolutionKey)?.statement;
     if (last !== undefined && last.parserSettingsKey === parserSettingsKey) return last;
     return (
@@ -263,7 +273,8 @@ export class QueryTextCache {
   /**
    * Records that a backend parsed the text with this description, and returns the matching statement.
    *
-   * @param stateWhenSent The connection's name resolution key, the cache's `catalogVersion` and the time, all as of when the Parse was sent. Null if the result must not be shared with other clients.
+   * @param stateWhenSent The connection's name resolution key, the cache's `catalogVersion` and the time, all as of
+   *   when the Parse was sent. Null if the result must not be shared with other clients.
    */
   recordParse(
     text: CachedQueryText,
@@ -276,7 +287,7 @@ export class QueryTextCache {
     } | null,
   ): BackendPreparedStatement {
     if (stateWhenSent === null) return this.createUnsharedStatement(text, parserSettingsKey, description);
-    this.#dropIfOutdated(text);
+    this.#discardOutdatedStatements(text);
     const statement = this.#findOrCreateShared(text, parserSettingsKey, description);
     if (text.parseResults.size >= MAX_PARSE_RESULTS_PER_TEXT && !text.parseResults.has(stateWhenSent.nameResolutionKey))
       text.parseResults.clear();
@@ -297,7 +308,7 @@ export class QueryTextCache {
     for (const statement of text.statements) {
       if (statement.parserSettingsKey !== parserSettingsKey) continue;
       if (statement.description === null) unparsed = statement;
-      else if (isSameDescription(statement.description, description)) return statement;
+      else if (isSameStatementDescription(statement.description, description)) return statement;
     }
     if (unparsed === null) return this.#addShared(this.createUnsharedStatement(text, parserSettingsKey, description));
     unparsed.description = description;
@@ -326,7 +337,7 @@ export class QueryTextCache {
     textEnd: number,
     end: number,
     hash: number,
-    classification: CachedStatement = this.#classifier.classifyBytes(chunk, start, textEnd),
+    classification: StatementCacheEntry = this.#classifier.classifyBytes(chunk, start, textEnd),
   ): CachedQueryText {
     const textAndParameterTypes = Buffer.from(chunk.subarray(start, end));
     const { generation } = this.#classifier;
@@ -385,7 +396,10 @@ const DML_REASON_CODES: ReadonlySet<string> = new Set([
   'row-lock',
 ]);
 
-/** Matches the words now, today, tomorrow and yesterday, except in a function call such as `now()`. The pattern does not look for quotes, because the words can appear inside a range, array or row literal, with any kind of quoting. */
+/**
+ * Matches the words now, today, tomorrow and yesterday, except in a function call such as `now()`. The pattern does not
+ * look for quotes, because the words can appear inside a range, array or row literal, with any kind of quoting.
+ */
 const TIME_LITERAL_PATTERN = /(?<![a-z_])(?:now|today|tomorrow|yesterday)(?![a-z_]|\s*\()/i;
 
 function fnv1a(bytes: Buffer, start: number, end: number): number {

@@ -32,7 +32,10 @@ export class SettingsSet {
    * would reveal how the router rewrote the client's protocol messages.
    */
   readonly receivesLogMessages: boolean;
-  /** Like `signature`, but covers only the parser settings, the role and the search path. The same SQL text, when parsed afresh, has the same meaning in all sessions with the same key. */
+  /**
+   * Like `signature`, but covers only the parser settings, the role and the search path. The same SQL text, when parsed
+   * afresh, has the same meaning in all sessions with the same key.
+   */
   readonly nameResolutionKey: string;
 
   private constructor(values: ReadonlyMap<string, string>, signature: string) {

@@ -17,12 +17,12 @@ export interface StatementDescription {
   readonly resultColumnsHash: string;
 }
 
-export function isSameDescription(a: StatementDescription, b: StatementDescription): boolean {
+export function isSameStatementDescription(a: StatementDescription, b: StatementDescription): boolean {
   return a === b || (a.resultColumnsHash === b.resultColumnsHash && a.parameterTypes.equals(b.parameterTypes));
 }
 
 const NO_PARAMETERS: Buffer = Buffer.alloc(2);
-const COLUMN_FIXED_BYTES = 18;
+const BYTES_AFTER_COLUMN_NAME = 18;
 
 /**
  * Returns the PendingResponse for a Describe that the router sends after a Parse. The first argument is the
@@ -66,7 +66,7 @@ function hashResultColumns(chunk: Buffer, start: number, end: number): string {
     // The name is followed by table and column (6 bytes), type (4), type length (2), modifier (4) and format (2).
     hash.update(chunk.subarray(at, nameEnd));
     hash.update(chunk.subarray(nameEnd + 6, nameEnd + 16));
-    at = nameEnd + COLUMN_FIXED_BYTES;
+    at = nameEnd + BYTES_AFTER_COLUMN_NAME;
   }
   return hash.digest('base64');
 }

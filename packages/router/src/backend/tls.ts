@@ -32,7 +32,8 @@ export async function startBackendTls(plainSocket: Socket, credentials: BackendT
   plainSocket.write(SSL_REQUEST);
   const response = await readNextSocketChunk(plainSocket);
   if (response === null) throw failure ?? new Error('the server closed the connection');
-  // The reply to SSLRequest must be exactly one byte. Any further bytes were sent unencrypted and may have been injected by an attacker.
+  // The reply to SSLRequest must be exactly one byte. Any further bytes were sent unencrypted and may have been
+  // injected by an attacker.
   if (response.length !== 1 || response[0] !== SSL_ACCEPTED) throw new Error('the server offers no TLS');
   return await new Promise((resolve, reject) => {
     const tlsSocket = connect(

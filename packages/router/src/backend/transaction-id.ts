@@ -8,7 +8,7 @@
 import { frontend } from '@understudy/wire';
 import type { BackendNetworkPath } from './close-reason.ts';
 import type { BackendConnection } from './connection.ts';
-import { PENDING_RESPONSE_BY_KIND, type PendingResponse } from './pending-responses.ts';
+import { type PendingResponse, SHARED_PENDING_RESPONSE_BY_KIND } from './pending-responses.ts';
 import { STATEMENT_NAME_PREFIX } from './query-text-cache.ts';
 
 /** Returns the transaction's ID, or null if it has none. */
@@ -18,10 +18,10 @@ const XID_QUERY = encodeQuery('transaction_id', 'SELECT pg_catalog.pg_current_xa
  * recovers from a crash. The agent (the process that manages the server) computes the start time in the same way, so
  * the two values can be compared. Parsed by {@link recordConnectionInfo}.
  */
-export const CONNECTION_INFO_COLUMNS = `pg_catalog.host(pg_catalog.inet_client_addr()), pg_catalog.inet_client_port(),
+export const ADDRESS_AND_SERVER_RUN_ID_COLUMNS = `pg_catalog.host(pg_catalog.inet_client_addr()), pg_catalog.inet_client_port(),
      (extract(epoch FROM pg_catalog.pg_postmaster_start_time()) OPERATOR(pg_catalog.*) 1000)::pg_catalog.int8,
      (extract(epoch FROM pg_catalog.pg_stat_get_bgwriter_stat_reset_time()) OPERATOR(pg_catalog.*) 1000)::pg_catalog.int8`;
-const CONNECTION_INFO_QUERY = encodeQuery('peer', `SELECT ${CONNECTION_INFO_COLUMNS}`);
+const ADDRESS_AND_SERVER_RUN_ID_QUERY = encodeQuery('peer', `SELECT ${ADDRESS_AND_SERVER_RUN_ID_COLUMNS}`);
 
 interface EncodedQuery {
   readonly prepare: Buffer;
@@ -48,10 +48,10 @@ function encodeQuery(suffix: string, sql: string): EncodedQuery {
 }
 
 const internalResponse = (
-  kind: keyof typeof PENDING_RESPONSE_BY_KIND,
+  kind: keyof typeof SHARED_PENDING_RESPONSE_BY_KIND,
   onDone: PendingResponse['onDone'] = null,
 ): PendingResponse => ({
-  ...PENDING_RESPONSE_BY_KIND[kind],
+  ...SHARED_PENDING_RESPONSE_BY_KIND[kind],
   isInternal: true,
   onDone,
 });
@@ -82,8 +82,14 @@ export function requestTransactionId(
   else connection.expectResponse(CLOSE_RESPONSE);
 }
 
-/** Parses a row of {@link CONNECTION_INFO_COLUMNS}. Stores on the connection whether a proxy sits between the router and the server, and the timestamps that identify the server's current run. */
-export function recordConnectionInfo(connection: BackendConnection, row: readonly (string | null)[] | undefined): void {
+/**
+ * Parses a row of {@link CONNECTION_INFO_COLUMNS}. Stores on the connection whether a proxy sits between the router and
+ * the server, and the timestamps that identify the server's current run.
+ */
+export function recordAddressAndServerRunId(
+  connection: BackendConnection,
+  row: readonly (string | null)[] | undefined,
+): void {
   connection.closeReason.networkPath ??= classifyNetworkPath(row, connection);
   connection.serverRunId = { startedAtMs: Number(row?.[2]), statsResetAtMs: Number(row?.[3]) };
 }
@@ -92,12 +98,12 @@ export function recordConnectionInfo(connection: BackendConnection, row: readonl
  * Queries {@link CONNECTION_INFO_COLUMNS}, unless the connection already has these values. The server flushes the
  * result before it processes the following messages.
  */
-export function requestConnectionInfo(connection: BackendConnection): void {
+export function requestAddressAndServerRunId(connection: BackendConnection): void {
   if (connection.serverRunId !== null) return;
-  prepare(CONNECTION_INFO_QUERY, connection);
-  connection.writeBuffer.add(CONNECTION_INFO_QUERY.runInNamedPortal);
+  prepare(ADDRESS_AND_SERVER_RUN_ID_QUERY, connection);
+  connection.writeBuffer.add(ADDRESS_AND_SERVER_RUN_ID_QUERY.runInNamedPortal);
   connection.expectResponse(BIND_RESPONSE);
-  expectRow(connection, row => recordConnectionInfo(connection, row));
+  expectRow(connection, row => recordAddressAndServerRunId(connection, row));
   connection.expectResponse(CLOSE_RESPONSE);
   connection.writeBuffer.add(frontend.FLUSH);
 }
@@ -121,10 +127,10 @@ function classifyNetworkPath(
   row: readonly (string | null)[] | undefined,
   { socket }: BackendConnection,
 ): BackendNetworkPath {
-  const [local, remote] = [stripIpv6Prefix(socket.localAddress), stripIpv6Prefix(socket.remoteAddress)];
+  const [local, remote] = [stripIpv4MappedPrefix(socket.localAddress), stripIpv4MappedPrefix(socket.remoteAddress)];
   if (local === undefined || row?.[0] !== local || row[1] !== String(socket.localPort)) return 'relayed';
   return local === remote ? 'same-machine' : 'direct';
 }
 
 /** Converts an IPv4-mapped IPv6 address to the form that a server listening on IPv4 reports. */
-const stripIpv6Prefix = (address: string | undefined): string | undefined => address?.replace(/^::ffff:/, '');
+const stripIpv4MappedPrefix = (address: string | undefined): string | undefined => address?.replace(/^::ffff:/, '');

@@ -1,13 +1,15 @@
-// Keeps an in-memory copy of one database's catalog (the "snapshot") up to date. The SQL classifier uses the snapshot to find out whether a statement can write through a function, view or other object.
+// Keeps an in-memory copy of one database's catalog (the "snapshot") up to date. The SQL classifier uses the snapshot
+// to find out whether a statement can write through a function, view or other object.
 //
-// A loop polls a cheap fingerprint of the catalog, and reloads the snapshot when the fingerprint changes or the router has seen DDL. The loop stops when the database is no longer used.
+// A loop polls a cheap fingerprint of the catalog, and reloads the snapshot when the fingerprint changes or the router
+// has seen DDL. The loop stops when the database is no longer used.
 
 import { performance } from 'node:perf_hooks';
 import {
   CATALOG_FINGERPRINT_QUERY,
   CatalogSnapshot,
-  type FunctionSourceFactsCache,
-  LatestCatalogFacts,
+  type FunctionSourceAnalysisCache,
+  LatestCatalogLookup,
   readCatalog,
 } from '@understudy/core/sql';
 import type { BackendConnection } from '../backend/connection.ts';
@@ -86,9 +88,9 @@ export interface CatalogCacheOptions {
  */
 export class CatalogCache {
   /** Answers the SQL classifier's questions about functions, relations and other objects from the current snapshot. */
-  readonly facts: LatestCatalogFacts = new LatestCatalogFacts();
+  readonly facts: LatestCatalogLookup = new LatestCatalogLookup();
   readonly #options: CatalogCacheOptions;
-  readonly #functionSources: FunctionSourceFactsCache = new Map();
+  readonly #functionSourceCache: FunctionSourceAnalysisCache = new Map();
   #fingerprint: string | null = null;
   #hasRules = true;
   #typesDependOnSearchPath = false;
@@ -111,7 +113,7 @@ export class CatalogCache {
    * True if polling is suspended because of {@link disconnect} or because the database was dropped. The next statement
    * in the database resumes polling.
    */
-  #isDisconnected = false;
+  #isPollingSuspended = false;
   /** True if the last poll failed. Statements then do not wait for the next poll. */
   #lastPollFailed = false;
   #stopped = false;
@@ -157,13 +159,15 @@ export class CatalogCache {
   }
 
   /**
-   * Records that a statement is about to run in the database, and starts polling if necessary. `unknownNames` are the names in the statement that the snapshot lacks.
+   * Records that a statement is about to run in the database, and starts polling if necessary. `unknownNames` are the
+   * names in the statement that the snapshot lacks.
    *
-   * Returns true if waiting for the next load may help, because the snapshot is stale or these names are about to be looked up. Always returns false if the last poll failed.
+   * Returns true if waiting for the next load may help, because the snapshot is stale or these names are about to be
+   * looked up. Always returns false if the last poll failed.
    */
   recordUse(unknownNames: readonly string[]): boolean {
     this.#wasUsedSinceLastPoll = true;
-    this.#isDisconnected = false;
+    this.#isPollingSuspended = false;
     if (!this.#isPolling && !this.#stopped) {
       this.#needsPoll = true;
       void this.#pollLoop();
@@ -175,14 +179,20 @@ export class CatalogCache {
     return (this.isStale || requested.length > 0) && !this.#lastPollFailed;
   }
 
-  /** Takes names that the snapshot lacks, and returns true if all of them have been looked up recently and no reload is unfinished. Such names are temporary tables or typos. */
+  /**
+   * Takes names that the snapshot lacks, and returns true if all of them have been looked up recently and no reload is
+   * unfinished. Such names are temporary tables or typos.
+   */
   areKnownMissing(names: readonly string[]): boolean {
     return names.every(name => this.#loadingSinceMs === null && this.#lookedUpNames.has(name));
   }
 
-  /** Closes the cache's connection and suspends polling, so that the connection does not block dropping, renaming or copying the database. The next statement in the database resumes polling. */
+  /**
+   * Closes the cache's connection and suspends polling, so that the connection does not block dropping, renaming or
+   * copying the database. The next statement in the database resumes polling.
+   */
   disconnect(): void {
-    this.#isDisconnected = true;
+    this.#isPollingSuspended = true;
     this.#connection?.destroy(new Error('nobody may be connected to the database'));
     this.#interruptSleep?.();
   }
@@ -195,7 +205,7 @@ export class CatalogCache {
   }
 
   /** True if a reload may finish within `ms`, judging by the duration of the previous reload. */
-  mayLoadWithin(ms: number): boolean {
+  mayFinishLoadingWithin(ms: number): boolean {
     const now = performance.now();
     return (this.#loadingSinceMs ?? now) + this.#lastLoadDurationMs - now <= MAX_RELOAD_SPEEDUP * ms;
   }
@@ -232,18 +242,18 @@ export class CatalogCache {
 
   async #pollLoop(): Promise<void> {
     this.#isPolling = true;
-    for (let idlePolls = 0; idlePolls < MAX_IDLE_POLLS && !this.#isDisconnected && !this.#stopped; idlePolls++) {
+    for (let idlePolls = 0; idlePolls < MAX_IDLE_POLLS && !this.#isPollingSuspended && !this.#stopped; idlePolls++) {
       if (this.#wasUsedSinceLastPoll) idlePolls = 0;
       this.#wasUsedSinceLastPoll = false;
       let pollDurationMs = 0;
       try {
-        pollDurationMs = await this.#poll(await this.#connect());
+        pollDurationMs = await this.#poll(await this.#ensureConnection());
       } catch (error) {
         if (this.#connection?.closeReason.error === SERVER_REMOVED_ERROR) continue;
         // The database was dropped, so stop polling. Test suites drop hundreds of databases, and each further attempt
         // to connect would start a process on every server.
         if (error instanceof LoginRefused && error.fields.code === '3D000' && !this.#wasUsedSinceLastPoll)
-          this.#isDisconnected = true;
+          this.#isPollingSuspended = true;
         // No server responds, or the role may not read the catalog. Keep the current snapshot; statements with unknown
         // names stay on the primary.
         this.#connection?.destroy(error as Error);
@@ -259,13 +269,13 @@ export class CatalogCache {
     this.#isPolling = false;
   }
 
-  async #connect(): Promise<BackendConnection> {
+  async #ensureConnection(): Promise<BackendConnection> {
     const existing = this.#connection;
     if (existing !== null && !existing.isLost && this.#isOnPreferredServer(existing)) return existing;
     existing?.end();
     this.#connection = null;
-    const opened = await this.#open();
-    if (this.#stopped || this.#isDisconnected) {
+    const opened = await this.#openFirstAvailableServer();
+    if (this.#stopped || this.#isPollingSuspended) {
       opened.end();
       throw new Error('nobody asks for the database any more');
     }
@@ -278,7 +288,7 @@ export class CatalogCache {
     return first !== undefined && first.host === address.host && first.port === address.port;
   }
 
-  async #open(): Promise<BackendConnection> {
+  async #openFirstAvailableServer(): Promise<BackendConnection> {
     let failure: unknown = new Error('there is no server');
     for (const address of this.#options.servers()) {
       try {
@@ -317,12 +327,18 @@ export class CatalogCache {
     }
   }
 
-  /** True if the snapshot is stale or names are waiting to be looked up. Statements may then be waiting for the next poll. */
+  /**
+   * True if the snapshot is stale or names are waiting to be looked up. Statements may then be waiting for the next
+   * poll.
+   */
   get #isReloadNeeded(): boolean {
     return this.isStale || this.#requestedNames.size > 0;
   }
 
-  /** Reloads the snapshot. If the reload fails, marks the old snapshot as stale and rethrows. Other failures of a poll do not mark the snapshot, but here a catalog change has already been detected. */
+  /**
+   * Reloads the snapshot. If the reload fails, marks the old snapshot as stale and rethrows. Other failures of a poll
+   * do not mark the snapshot, but here a catalog change has already been detected.
+   */
   async #loadOrMarkStale(connection: BackendConnection): Promise<void> {
     try {
       await this.#load(connection);
@@ -337,7 +353,7 @@ export class CatalogCache {
     const beganAtMs = performance.now();
     this.#loadingSinceMs = beganAtMs;
     this.#markLookedUp([...this.#requestedNames], beganAtMs);
-    const loader = readCatalog(this.#functionSources);
+    const loader = readCatalog(this.#functionSourceCache);
     let step = loader.next();
     while (!step.done) {
       const [row] = await connection.query(step.value);

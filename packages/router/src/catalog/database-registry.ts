@@ -1,6 +1,6 @@
 // Holds the per-database state that routing needs: the catalog cache, the SQL classifier and the query text cache.
 
-import { type FunctionOverrides, SqlClassifier, type SqlParser } from '@understudy/core/sql';
+import { type FunctionRoutingOverrides, SqlClassifier, type SqlParser } from '@understudy/core/sql';
 import type { BackendConnection } from '../backend/connection.ts';
 import { LoginRefused } from '../backend/login.ts';
 import { type ParseCacheCounts, QueryTextCache } from '../backend/query-text-cache.ts';
@@ -13,9 +13,9 @@ import { CatalogCache } from './catalog-cache.ts';
 /** Maximum number of databases whose state is cached. */
 const MAX_DATABASES = 100;
 /** Maximum size of the set of two-phase transactions that changed the schema. The oldest are evicted first. */
-const MAX_PREPARED_DDL_NAMES = 1_000;
+const MAX_PREPARED_TRANSACTIONS_WITH_DDL = 1_000;
 
-function toFunctionOverrides({ functions }: Pick<RouterOptions, 'functions'>): FunctionOverrides {
+function toFunctionOverrides({ functions }: Pick<RouterOptions, 'functions'>): FunctionRoutingOverrides {
   return { allow: new Set(functions.allow), deny: new Set(functions.deny) };
 }
 
@@ -37,7 +37,7 @@ export class DatabaseRegistry {
   readonly #parser: SqlParser;
   readonly #getServers: () => readonly ServerAddress[];
   /** The functions that the options allow or deny. The classifiers hold this same object, so it is updated in place. */
-  readonly #overrides: FunctionOverrides;
+  readonly #overrides: FunctionRoutingOverrides;
   readonly #databases = new Map<string, DatabaseCaches>();
   /**
    * Names (GIDs) of two-phase transactions that changed the schema before PREPARE TRANSACTION. One set covers all
@@ -45,7 +45,10 @@ export class DatabaseRegistry {
    */
   readonly #preparedTransactionsWithDdl = new Set<string>();
   #lastStatementId = 0;
-  /** How many Parse messages were sent to a backend or answered from the cache, over all databases since the router started. */
+  /**
+   * How many Parse messages were sent to a backend or answered from the cache, over all databases since the router
+   * started.
+   */
   readonly parseCounts: ParseCacheCounts = { sent: 0, reused: 0 };
 
   constructor(options: RouterOptions, parser: SqlParser, servers: () => readonly ServerAddress[]) {
@@ -55,8 +58,11 @@ export class DatabaseRegistry {
     this.#overrides = toFunctionOverrides(options);
   }
 
-  /** Called when the options have changed. Updates the allowed and denied functions, and discards cached classifications. */
-  onOptions(): void {
+  /**
+   * Called when the options have changed. Updates the allowed and denied functions, and discards cached
+   * classifications.
+   */
+  onOptionsChanged(): void {
     Object.assign(this.#overrides, toFunctionOverrides(this.#options));
     for (const { classifier } of this.#databases.values()) classifier.invalidate();
   }
@@ -108,18 +114,21 @@ export class DatabaseRegistry {
     database?.catalog.invalidate();
   }
 
-  /** Records whether the transaction that was just prepared (PREPARE TRANSACTION) changed the schema. Returns true if the other worker threads must record it too: it changed the schema, or it reuses the GID of a transaction that did. */
-  recordPreparedTransaction(name: string, hasDdl: boolean): boolean {
-    if (!hasDdl) return this.#preparedTransactionsWithDdl.delete(name);
-    if (this.#preparedTransactionsWithDdl.size >= MAX_PREPARED_DDL_NAMES)
+  /**
+   * Records whether the transaction that was just prepared (PREPARE TRANSACTION) changed the schema. Returns true if
+   * the other worker threads must record it too: it changed the schema, or it reuses the GID of a transaction that did.
+   */
+  recordPreparedTransaction(gid: string, hasDdl: boolean): boolean {
+    if (!hasDdl) return this.#preparedTransactionsWithDdl.delete(gid);
+    if (this.#preparedTransactionsWithDdl.size >= MAX_PREPARED_TRANSACTIONS_WITH_DDL)
       this.#preparedTransactionsWithDdl.delete(this.#preparedTransactionsWithDdl.values().next().value as string);
-    this.#preparedTransactionsWithDdl.add(name);
+    this.#preparedTransactionsWithDdl.add(gid);
     return true;
   }
 
   /** True if the transaction last prepared under this GID changed the schema. */
-  preparedTransactionHasDdl(name: string): boolean {
-    return this.#preparedTransactionsWithDdl.has(name);
+  preparedTransactionHasDdl(gid: string): boolean {
+    return this.#preparedTransactionsWithDdl.has(gid);
   }
 
   /** Closes the catalog connections, because they would block dropping, renaming or copying a database. */
@@ -132,7 +141,10 @@ export class DatabaseRegistry {
     this.#databases.clear();
   }
 
-  /** Drops a database's caches. Sessions that still use the dropped caches no longer have a cached catalog, so their statements run on the primary. */
+  /**
+   * Drops a database's caches. Sessions that still use the dropped caches no longer have a cached catalog, so their
+   * statements run on the primary.
+   */
   #evict(name: string): void {
     const database = this.#databases.get(name);
     this.#databases.delete(name);

@@ -34,7 +34,11 @@ export class ChildProcessSnapshot {
     this.#stat = readProcFile(files[1]);
   }
 
-  /** Takes a snapshot of the children of `pid`'s parent. The caller must close the snapshot. Returns null if the parent is not sleeping, if its list of children may be truncated, or if the system does not provide the data (it is not Linux, hides other users' processes, or does not count page faults). */
+  /**
+   * Takes a snapshot of the children of `pid`'s parent. The caller must close the snapshot. Returns null if the parent
+   * is not sleeping, if its list of children may be truncated, or if the system does not provide the data (it is not
+   * Linux, hides other users' processes, or does not count page faults).
+   */
   static forSiblingsOf(pid: number): ChildProcessSnapshot | null {
     const files: number[] = [];
     try {

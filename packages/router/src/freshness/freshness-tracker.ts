@@ -60,7 +60,7 @@ import {
   recordReplayObservation,
   recordReplicaFailure,
   recordReplicaRead,
-  recordRequestAbandoned,
+  recordRequestAbandonedByClient,
   recordRequestFinish,
   recordRequestStart,
   type SessionConsistencyState,
@@ -78,11 +78,11 @@ import type { SharedCommitCounter } from './shared-commit-counter.ts';
 /** Polling interval while no read is waiting. */
 const SLOW_POLL_INTERVAL_MS = 250;
 /**
- * After this many polls without a read, polling slows down by the factor `IDLE_POLL_DIVISOR`. Replicas are then still
- * polled often enough to count as healthy.
+ * After this many polls without a read, polling slows down by the factor `IDLE_POLL_SLOWDOWN_FACTOR`. Replicas are then
+ * still polled often enough to count as healthy.
  */
 const POLLS_UNTIL_IDLE = 20;
-const IDLE_POLL_DIVISOR = 4;
+const IDLE_POLL_SLOWDOWN_FACTOR = 4;
 /**
  * The primary is probed this long after a commit, even if no read needs the result. If the primary then dies, the
  * router still knows the position that a replica must reach for the commit to be visible.
@@ -134,7 +134,7 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
   #primaryProber: PrimaryProber | null = null;
   readonly #pollers = new Map<MemberId, ReplicaPoller>();
   #replicaStates: ReadonlyMap<MemberId, ReplicaState> = new Map();
-  #primaryCandidate: ReplicaState | null = null;
+  #primaryAsReadCandidate: ReplicaState | null = null;
   #probeTimer: NodeJS.Timeout | null = null;
   #slowTimer: NodeJS.Timeout | null = null;
   #slowPollCount = 0;
@@ -164,7 +164,7 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
     this.#policy = toReadPolicy(options);
     this.#waiters = new ReadWaiters(options.maxClients);
     this.#view = this.#buildView(topology, 'warm');
-    this.#syncPollers(topology);
+    this.#syncProberAndPollers(topology);
   }
 
   get probes(): ProbeCounters {
@@ -191,14 +191,14 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
 
   onTopology(topology: Topology): void {
     this.#view = this.#buildView(topology, 'slow');
-    this.#syncPollers(topology);
+    this.#syncProberAndPollers(topology);
     this.#probePrimary(this.#nextProbePurpose());
     this.#pollReplicas();
     this.#waiters.wakeAll();
   }
 
   /** Applies changed options. */
-  onOptions(): void {
+  onOptionsChanged(): void {
     this.#policy = toReadPolicy(this.#options);
     this.onTopology(this.#view.topology);
   }
@@ -206,8 +206,8 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
   #buildView(topology: Topology, newReplicaStart: 'warm' | 'slow'): RouterView {
     const now = performance.now();
     const replicas = reconcileReplicaStates(topology, [...this.#replicaStates.values()], now, newReplicaStart);
-    this.#primaryCandidate = this.#getPrimaryCandidate(topology, now);
-    const primary = this.#primaryCandidate;
+    this.#primaryAsReadCandidate = this.#getPrimaryCandidate(topology, now);
+    const primary = this.#primaryAsReadCandidate;
     this.#replicaStates = new Map([...replicas, ...(primary ? [primary] : [])].map(state => [state.server.id, state]));
     return buildRouterView({
       topology,
@@ -224,7 +224,7 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
    */
   #getPrimaryCandidate({ primary, ...topology }: Topology, nowMs: number): ReplicaState | null {
     if (this.#policy.readsOnPrimary !== 'share' || primary.kind === 'absent') return null;
-    const previous = this.#primaryCandidate;
+    const previous = this.#primaryAsReadCandidate;
     const isSamePrimary =
       previous !== null &&
       isSameServer(previous.server, primary.server) &&
@@ -232,7 +232,7 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
     return isSamePrimary ? previous : createReadCandidateForPrimary(primary.server, { ...topology, primary }, nowMs);
   }
 
-  #syncPollers(topology: Topology): void {
+  #syncProberAndPollers(topology: Topology): void {
     const server = topology.primary.kind === 'absent' ? null : topology.primary.server;
     const prober = this.#primaryProber;
     if (prober === null || server === null || !isSameServer(prober.server, server) || prober.term !== topology.term) {
@@ -284,7 +284,7 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
 
   onReadAbandoned(id: MemberId): void {
     const state = this.#replicaStates.get(id);
-    if (state !== undefined) recordRequestAbandoned(state);
+    if (state !== undefined) recordRequestAbandonedByClient(state);
   }
 
   onReadFailed(id: MemberId, sent: 'started' | 'not-started'): void {
@@ -294,7 +294,11 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
 
   // ---- Queries from sessions
 
-  /** Creates the barrier for a read that starts now. Other clients may have just committed, and only the next probe is guaranteed to return a position past those commits. If `strongSees` is `this-router`, only this router's commits count, so the barrier may use an earlier probe. */
+  /**
+   * Creates the barrier for a read that starts now. Other clients may have just committed, and only the next probe is
+   * guaranteed to return a position past those commits. If `strongSees` is `this-router`, only this router's commits
+   * count, so the barrier may use an earlier probe.
+   */
   createBarrier(): ReadBarrier {
     this.#pollsSinceLastRead = 0;
     if (this.#commitCounter.checkForOtherWorkerCommits()) recordCommitByOtherWorker(this.#consistencyState);
@@ -334,7 +338,7 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
    * validateSpeculativeRead} checks that the primary is still idle when a response arrives, and that one check
    * validates several reads.
    */
-  startValidation({ barrier }: SpeculativeReplicaRead): void {
+  requestValidationProbe({ barrier }: SpeculativeReplicaRead): void {
     const canDefer = this.#primaryProber?.isPrimaryIdle === true && this.#view.candidates.some(hasReadsInFlight);
     if (!canDefer) this.#primaryProber?.requestProbe(barrier.probeId);
   }
@@ -360,7 +364,10 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
    */
   routeRead(request: ReadRoutingOptions, barrier: ReadBarrier, session: SessionConsistencyState): RouteDecision {
     const now = performance.now();
-    if (request.level.kind === 'bounded' && now - this.lag.sampledAtMs > request.level.maxLagMs / SAMPLES_PER_MAX_LAG) {
+    if (
+      request.level.kind === 'bounded' &&
+      now - this.lag.lastSampledAtMs > request.level.maxLagMs / SAMPLES_PER_MAX_LAG
+    ) {
       this.#probePrimary('sample');
       this.#pollReplicas();
     }
@@ -412,7 +419,7 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
    * is a standby cluster, or the tracker has stopped.
    */
   async waitUntilReplayed(id: MemberId, barrier: ReadBarrier): Promise<boolean> {
-    const deadlineMs = performance.now() + this.#options.freshWaitMs;
+    const deadlineAtMs = performance.now() + this.#options.freshWaitMs;
     for (;;) {
       const { topology } = this.#view;
       if (
@@ -426,7 +433,7 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
       const state = this.#replicaStates.get(id);
       if (barrier.floor !== null && state !== undefined && hasReachedLsnFloor(state.position, barrier.floor, topology))
         return true;
-      const leftMs = deadlineMs - performance.now();
+      const leftMs = deadlineAtMs - performance.now();
       if (leftMs <= 0) return false;
       const done =
         barrier.floor === null
@@ -452,7 +459,11 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
     return withReadBarrier(this.#view, barrier);
   }
 
-  /** Returns the floor to put in the session's token: a position at or past everything that the session has read or written. Returns null if that position is not known until a probe completes. The caller should then try again after {@link waitForNextProbe}. */
+  /**
+   * Returns the floor to put in the session's token: a position at or past everything that the session has read or
+   * written. Returns null if that position is not known until a probe completes. The caller should then try again after
+   * {@link waitForNextProbe}.
+   */
   sessionFloor(session: SessionConsistencyState): LsnFloor | null {
     const required = computeFreshnessRequirement({ kind: 'session' }, session, this.#view, performance.now());
     if (required.kind === 'floor' && required.requiredReplicaId === null && required.floor.lsn > 0n)
@@ -473,7 +484,7 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
    * If the barrier is pending, waits for its probe to complete. Otherwise waits for a replica to reach the barrier's
    * floor. Resolves after `freshWaitMs` at the latest.
    */
-  waitForProgress(barrier: ReadBarrier): Promise<void> {
+  waitForProbeOrReplay(barrier: ReadBarrier): Promise<void> {
     if (this.#stopped || this.isBarrierPending(barrier)) return this.waitForBarrier(barrier);
     const done = this.#waiters.waitForReplay(
       (barrier.floor ?? this.#consistencyState.floor).lsn,
@@ -495,10 +506,10 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
    * Resolves when the servers have reported all positions that the session's floor depends on, or after `timeoutMs`.
    */
   async resolveSessionFloor(session: SessionConsistencyState, timeoutMs: number): Promise<void> {
-    const deadlineMs = performance.now() + timeoutMs;
+    const deadlineAtMs = performance.now() + timeoutMs;
     for (;;) {
       computeFreshnessRequirement({ kind: 'session' }, session, this.#view, performance.now());
-      const leftMs = deadlineMs - performance.now();
+      const leftMs = deadlineAtMs - performance.now();
       if ((session.primaryProbeId === 0 && session.replicaId === null) || leftMs <= 0 || this.#stopped) return;
       if (session.primaryProbeId > 0) await this.waitForNextProbe(leftMs);
       else {
@@ -547,7 +558,7 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
     this.systemIdentifier ??= systemIdentifier;
   }
 
-  onReplay(state: ReplicaState, probeId: number, timeline: number, { lsn, paused }: ReplayStatus): void {
+  onReplayStatus(state: ReplicaState, probeId: number, timeline: number, { lsn, paused }: ReplayStatus): void {
     const now = performance.now();
     const position = { timeline, lsn };
     const { topology } = this.#view;
@@ -585,7 +596,7 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
   #slowPoll(): void {
     this.#slowPollCount += 1;
     this.#pollsSinceLastRead += 1;
-    if (this.#pollsSinceLastRead > POLLS_UNTIL_IDLE && this.#slowPollCount % IDLE_POLL_DIVISOR !== 0) return;
+    if (this.#pollsSinceLastRead > POLLS_UNTIL_IDLE && this.#slowPollCount % IDLE_POLL_SLOWDOWN_FACTOR !== 0) return;
     this.#probePrimary(this.#nextProbePurpose());
     this.#pollReplicas();
     if (this.#slowPollCount % POLLS_PER_OUTLIER_CHECK === 0)

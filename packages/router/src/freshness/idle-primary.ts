@@ -29,10 +29,16 @@ const NON_WRITING_PIDS_SQL = `SET LOCAL lock_timeout = 1;
 
 /** An inventory costs more than a probe, so a new one is taken only after this many probes. */
 const PROBES_PER_INVENTORY = 100;
-/** Minimum delay before the next inventory after a failed one. An inventory fails if, for example, it finds an unknown process. */
+/**
+ * Minimum delay before the next inventory after a failed one. An inventory fails if, for example, it finds an unknown
+ * process.
+ */
 const INVENTORY_RETRY_MS = 1000;
 
-/** A list of the postmaster's child processes. Each process either never commits user data or is the backend of one of `connections`. */
+/**
+ * A list of the postmaster's child processes. Each process either never commits user data or is the backend of one of
+ * `connections`.
+ */
 interface ProcessInventory {
   readonly processes: ChildProcessSnapshot;
   readonly connections: readonly BackendConnection[];
@@ -60,7 +66,8 @@ export class IdlePrimaryDetector {
   /** Returns a position at or past every commit so far, or null if the primary must be probed. */
   positionIfIdle(): TimelinePosition | null {
     const [inventory, lastProbe] = [this.#inventory, this.#lastProbe];
-    if (inventory === null || lastProbe === null || countMessages(inventory) !== lastProbe.messageCount) return null;
+    if (inventory === null || lastProbe === null || countSentMessagesIfIdle(inventory) !== lastProbe.messageCount)
+      return null;
     if (inventory.processes.isUnchanged()) return lastProbe.position;
     this.#discardInventory();
     return null;
@@ -69,7 +76,7 @@ export class IdlePrimaryDetector {
   /** Probes the primary. Calls must not overlap. Rejects like {@link WalPositionMonitor.probePrimary}. */
   async probe(): Promise<TimelinePosition> {
     const inventory = this.#inventory;
-    const messageCount = inventory === null ? null : countMessages(inventory);
+    const messageCount = inventory === null ? null : countSentMessagesIfIdle(inventory);
     this.#lastProbe = null;
     if (inventory?.connections.some(connection => connection.isLost)) this.#discardInventory();
     const position = await this.#monitor.probePrimary();
@@ -123,7 +130,7 @@ export class IdlePrimaryDetector {
  * Returns a counter that increases with every message sent on the inventory's connections. Returns null if a connection
  * is busy or lost, since the backend of a lost connection may still be running a statement.
  */
-function countMessages({ connections }: ProcessInventory): number | null {
+function countSentMessagesIfIdle({ connections }: ProcessInventory): number | null {
   let messageCount = 0;
   for (const { pendingResponses, isLost } of connections) {
     if (isLost || pendingResponses.size > 0) return null;

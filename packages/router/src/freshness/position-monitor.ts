@@ -55,10 +55,13 @@ export class WalPositionMonitor {
   #connection: BackendConnection | null = null;
   /** The primary's timeline, cached per connection. The timeline cannot change while the connection stays open. */
   #cachedTimeline: { readonly connection: BackendConnection; readonly timeline: number } | null = null;
-  /** Whether the protocol's fast-path function call, which fetches the insert LSN without SQL, works on this server. A pooler between the router and the server may not support such calls. */
+  /**
+   * Whether the protocol's fast-path function call, which fetches the insert LSN without SQL, works on this server. A
+   * pooler between the router and the server may not support such calls.
+   */
   #fastPathSupport: 'untried' | 'works' | 'refused' = 'untried';
   #opening: Promise<BackendConnection> | null = null;
-  #closedAtMs = Number.NEGATIVE_INFINITY;
+  #lastCloseOrFailureAtMs = Number.NEGATIVE_INFINITY;
   #ended = false;
   #lastClockSampleAtMs = Number.NEGATIVE_INFINITY;
   /** Number of queries that the server has not answered yet. */
@@ -194,7 +197,7 @@ export class WalPositionMonitor {
 
   #open(): Promise<BackendConnection> {
     if (this.#ended) return Promise.reject(new Error('the monitor has ended'));
-    if (performance.now() - this.#closedAtMs < RECONNECT_DELAY_MS)
+    if (performance.now() - this.#lastCloseOrFailureAtMs < RECONNECT_DELAY_MS)
       return Promise.reject(new Error('the server was unreachable a moment ago'));
     this.#opening ??= this.#connect().finally(() => {
       this.#opening = null;
@@ -207,13 +210,13 @@ export class WalPositionMonitor {
       const connection = await connectAsRouterRole(this.server, this.#options, { member: this.server.id });
       connection.socket.once('close', () => {
         if (this.#connection === connection) this.#connection = null;
-        this.#closedAtMs = performance.now();
+        this.#lastCloseOrFailureAtMs = performance.now();
       });
       if (this.#ended) connection.end();
       else this.#connection = connection;
       return connection;
     } catch (error) {
-      this.#closedAtMs = performance.now();
+      this.#lastCloseOrFailureAtMs = performance.now();
       throw error;
     }
   }

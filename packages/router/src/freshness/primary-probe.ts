@@ -65,7 +65,7 @@ export class PrimaryProber {
    */
   #needsAnotherProbe = false;
   /** True if a probe is scheduled for the end of this event loop iteration. */
-  #isScheduled = false;
+  #isProbeScheduled = false;
   #isPrimaryIdle = false;
   #hasFetchedSystemIdentifier = false;
   #ended = false;
@@ -109,18 +109,21 @@ export class PrimaryProber {
   requestProbe(probeId: number): void {
     if (this.#inFlightPurpose !== null)
       this.#needsAnotherProbe ||= this.#inFlightPurpose === 'sample' || probeId > this.#owner.probes.lastSentId;
-    else if (!this.#isScheduled) {
-      this.#isScheduled = true;
+    else if (!this.#isProbeScheduled) {
+      this.#isProbeScheduled = true;
       setImmediate(this.#runScheduledProbe);
     }
   }
 
   readonly #runScheduledProbe = (): void => {
-    this.#isScheduled = false;
+    this.#isProbeScheduled = false;
     if (!this.tryCompleteWithoutQuery()) void this.probe('floor');
   };
 
-  /** True if the last call of `tryCompleteWithoutQuery` found the primary idle. The next probe then probably needs no query either. */
+  /**
+   * True if the last call of `tryCompleteWithoutQuery` found the primary idle. The next probe then probably needs no
+   * query either.
+   */
   get isPrimaryIdle(): boolean {
     return this.#isPrimaryIdle;
   }

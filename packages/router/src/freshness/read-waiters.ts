@@ -42,7 +42,10 @@ export class ReadWaiters {
     return this.#wait(this.#probeWaiters, probeId, timeoutMs);
   }
 
-  /** Like {@link waitForProbe}, but reads that wait for the same probe share the first read's promise and timeout. A read may therefore wake before its own timeout, and must check again whether the probe has completed. */
+  /**
+   * Like {@link waitForProbe}, but reads that wait for the same probe share the first read's promise and timeout. A
+   * read may therefore wake before its own timeout, and must check again whether the probe has completed.
+   */
   waitForProbeShared(probeId: number, timeoutMs: number): Promise<void> {
     if (this.#sharedWait?.probeId === probeId) return this.#sharedWait.done;
     const done = this.waitForProbe(probeId, timeoutMs);

@@ -23,7 +23,7 @@ export interface ReplicaPollerOwner {
   /** The lowest position that a read is waiting for, or null. */
   readonly lowestAwaitedLsn: Lsn | null;
   /** Reports a poll result. `timeline` is the replica's last known timeline at the time the poll was sent. */
-  onReplay(state: ReplicaState, probeId: number, timeline: number, replay: ReplayStatus): void;
+  onReplayStatus(state: ReplicaState, probeId: number, timeline: number, replay: ReplayStatus): void;
 }
 
 /**
@@ -81,7 +81,7 @@ export class ReplicaPoller {
     // attributed to a timeline that the replica had not reached yet.
     const { timeline } = this.state.server;
     const replay = await this.#monitor.fetchReplayStatus();
-    if (replay !== null && !this.#ended) this.#owner.onReplay(this.state, probeId, timeline, replay);
+    if (replay !== null && !this.#ended) this.#owner.onReplayStatus(this.state, probeId, timeline, replay);
     return replay;
   }
 }

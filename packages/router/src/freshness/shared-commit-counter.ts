@@ -1,6 +1,10 @@
 // Lets the worker threads of one proxy notice each other's commits.
 
-/** Counts the commits acknowledged by all workers of a proxy, in shared memory. A worker increments the counter before acknowledging a commit. When another worker later starts a read at consistency level `strong`, that worker notices the change and queries the primary's WAL position again. The read therefore sees the commit. */
+/**
+ * Counts the commits acknowledged by all workers of a proxy, in shared memory. A worker increments the counter before
+ * acknowledging a commit. When another worker later starts a read at consistency level `strong`, that worker notices
+ * the change and queries the primary's WAL position again. The read therefore sees the commit.
+ */
 export class SharedCommitCounter {
   readonly #count: BigInt64Array;
   #lastSeen: bigint;

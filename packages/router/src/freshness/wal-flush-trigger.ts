@@ -16,7 +16,11 @@ const FLUSH_DELAY_MS = 5;
 const flushSql = (lsn: Lsn): string =>
   `SET LOCAL synchronous_commit = off; SELECT pg_current_xact_id() WHERE pg_current_wal_flush_lsn() < '${formatLsn(lsn)}'`;
 
-/** Triggers a WAL flush when a read has waited for the same position for `FLUSH_DELAY_MS`. Replicas receive only flushed WAL, and the WAL before that position may include unflushed records of an open transaction. On a quiet server, those records would stay unflushed until the next commit, or for up to 15 seconds. */
+/**
+ * Triggers a WAL flush when a read has waited for the same position for `FLUSH_DELAY_MS`. Replicas receive only flushed
+ * WAL, and the WAL before that position may include unflushed records of an open transaction. On a quiet server, those
+ * records would stay unflushed until the next commit, or for up to 15 seconds.
+ */
 export class WalFlushTrigger {
   readonly #monitor: WalPositionMonitor;
   readonly #getAwaitedLsn: () => Lsn | null;

@@ -12,7 +12,10 @@ import {
 import { type WritableSocket, WriteBuffer } from '../backend/write-buffer.ts';
 
 const BACKSLASH = 92;
-/** Notifications are deferred until the client's transaction ends, but are sent early once their total size exceeds this limit. */
+/**
+ * Notifications are deferred until the client's transaction ends, but are sent early once their total size exceeds this
+ * limit.
+ */
 const MAX_DEFERRED_BYTES = 1024 * 1024;
 
 /** The client connection as a session uses it: a socket, or an in-memory stream that stands in for a socket. */

@@ -41,7 +41,7 @@ const MIN_SWEEP_INTERVAL_MS = 20;
  * Checks all clients periodically, so that timeouts add no cost per statement. The interval is a quarter of the
  * shortest timeout, clamped between 20 ms and one second.
  */
-export class ClientTimeouts {
+export class ClientTimeoutEnforcer {
   readonly #options: TimeoutOptions;
   readonly #clients: () => Iterable<ClientWithTimeouts>;
   readonly #observations = new WeakMap<ClientWithTimeouts, ObservedActivity>();

@@ -15,7 +15,7 @@ import {
 import type { BackendConnection, BackendConnectionOwner } from '../backend/connection.ts';
 import { Deque } from '../backend/deque.ts';
 import { SessionEnded } from '../backend/errors.ts';
-import { PENDING_RESPONSE_BY_KIND, type ResponseProgress } from '../backend/pending-responses.ts';
+import { type ResponseProgress, SHARED_PENDING_RESPONSE_BY_KIND } from '../backend/pending-responses.ts';
 import {
   restoreClientStatementNamesInError,
   restoreClientStatementNamesInNotice,
@@ -30,7 +30,7 @@ import {
   mayHaveCommitted,
   wasConvertedToExtendedProtocol,
 } from '../state/in-flight-request.ts';
-import { MAX_DIGESTED_RESPONSE_BYTES, MAX_RETURNED_ROWS_BYTES } from '../state/open-transaction.ts';
+import { MAX_DIGESTED_RESPONSE_BYTES, MAX_INSERT_RETURNING_BYTES } from '../state/open-transaction.ts';
 import type { StartupSettingResets } from '../state/resets.ts';
 import { addErrorToDigest } from '../state/response-digest.ts';
 import type { ClientStream } from './client-stream.ts';
@@ -55,7 +55,10 @@ const MAX_WITHHELD_BYTES = 64 * 1024;
 
 /** Receives the events of a session's in-flight requests. */
 export interface InFlightObserver {
-  /** The primary has sent a CommandComplete that may reveal a commit. Called before that message is forwarded to the client. */
+  /**
+   * The primary has sent a CommandComplete that may reveal a commit. Called before that message is forwarded to the
+   * client.
+   */
   onCommitSeen(): void;
   /**
    * A NOTIFY message has arrived, which implies that the notifying transaction has committed. Returns the name of the
@@ -90,7 +93,11 @@ export interface InFlightObserver {
   hasStateOn(connection: BackendConnection): boolean;
   /** Returns true if the session has set this extension or application setting. */
   hasCustomSetting(name: string): boolean;
-  /** Returns the settings from the client's startup message that the request resets. The client expects a reset to restore its startup values. The backend logged in without those values, so it reports its own defaults in ParameterStatus. */
+  /**
+   * Returns the settings from the client's startup message that the request resets. The client expects a reset to
+   * restore its startup values. The backend logged in without those values, so it reports its own defaults in
+   * ParameterStatus.
+   */
   getSettingsResetByRequest(entry: InFlightRequest): StartupSettingResets;
   /** Flushes output to the client, and pauses the backends on backpressure. */
   flushClient(): void;
@@ -122,7 +129,10 @@ const EXTENDED_ONLY_MESSAGES: ReadonlySet<number> = new Set([
   BackendMessageType.noData,
 ]);
 
-/** Returns true if part of the request may have started to execute: a BindComplete is among the withheld messages, or the response is not being withheld. */
+/**
+ * Returns true if part of the request may have started to execute: a BindComplete is among the withheld messages, or
+ * the response is not being withheld.
+ */
 function hasStartedExecuting({ withheldMessages }: InFlightRequest): boolean {
   return withheldMessages?.some(message => message[0] === BackendMessageType.bindComplete) ?? true;
 }
@@ -215,7 +225,7 @@ export class InFlightQueue implements BackendConnectionOwner {
         // The router sent an extended-protocol command of its own ahead of the request, and that command has failed.
         // The backend now skips every message up to the next Sync, including the client's simple Query, so send a Sync.
         if (from.pendingResponses.size === 0 && entry.request.kind !== 'extended' && !from.isLost) {
-          from.expectResponse(PENDING_RESPONSE_BY_KIND.sync);
+          from.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND.sync);
           from.writeBuffer.add(frontend.SYNC);
           from.writeBuffer.flush();
         }
@@ -246,7 +256,7 @@ export class InFlightQueue implements BackendConnectionOwner {
     entry.digest.add(chunk, start, end);
     if (entry.digest.bytes > MAX_DIGESTED_RESPONSE_BYTES) entry.digest = null;
     if (entry.returnedRows === null || chunk[start] !== BackendMessageType.dataRow) return;
-    if (entry.digest === null || entry.digest.bytes > MAX_RETURNED_ROWS_BYTES) entry.returnedRows = null;
+    if (entry.digest === null || entry.digest.bytes > MAX_INSERT_RETURNING_BYTES) entry.returnedRows = null;
     else entry.returnedRows.push(Buffer.from(chunk.subarray(start, end)));
   }
 
@@ -307,7 +317,7 @@ export class InFlightQueue implements BackendConnectionOwner {
       this.#observer.onSessionEnded();
       return;
     }
-    if (wasConvertedToExtendedProtocol(entry)) dropRowDescription(entry);
+    if (wasConvertedToExtendedProtocol(entry)) dropRowDescriptionOfFailedWrite(entry);
     this.#sendWithheld(entry);
     entry.responseStarted = true;
     if (entry.digest !== null) addErrorToDigest(entry.digest, chunk, start, end);
@@ -316,7 +326,10 @@ export class InFlightQueue implements BackendConnectionOwner {
     else this.#client.add(withClientNames);
   }
 
-  /** Returns true if the request is a single autocommit statement on the primary, no other request is in flight, and the client has received none of the response. */
+  /**
+   * Returns true if the request is a single autocommit statement on the primary, no other request is in flight, and the
+   * client has received none of the response.
+   */
   #canRetryOnAnotherPrimaryConnection({
     connection,
     statusBefore,
@@ -369,7 +382,8 @@ export class InFlightQueue implements BackendConnectionOwner {
       if (connection.status === 'I') this.#client.flushNotifications();
       this.#client.addRange(chunk, start, end);
     }
-    // If a read left a transaction open on a replica although its SQL contains no BEGIN, close the connection, because the session does not track that transaction.
+    // If a read left a transaction open on a replica although its SQL contains no BEGIN, close the connection, because
+    // the session does not track that transaction.
     if (
       connection.role === 'replica' &&
       connection.status !== 'I' &&
@@ -390,7 +404,8 @@ export class InFlightQueue implements BackendConnectionOwner {
   onAsyncMessage(from: BackendConnection, type: number, chunk: Buffer, start: number, end: number): void {
     const entry = this.#entries.peek();
     const activeEntry = entry?.connection === from ? entry : undefined;
-    // If the client has received part of a row from another backend, no message can be inserted now. Defer a notification, and drop any other message.
+    // If the client has received part of a row from another backend, no message can be inserted now. Defer a
+    // notification, and drop any other message.
     if (entry?.connection.isMidRow && activeEntry === undefined) {
       if (type !== BackendMessageType.notificationResponse) return;
       this.#observer.onNotification();
@@ -398,7 +413,9 @@ export class InFlightQueue implements BackendConnectionOwner {
     }
     switch (type) {
       case BackendMessageType.noticeResponse:
-        // A warning from SyncRepWaitForLSN means that the backend stopped waiting for synchronous replication, so the commit may not be on any standby. Report that warning to the client as an error. Match on the routine name, which unlike the message text is never translated.
+        // A warning from SyncRepWaitForLSN means that the backend stopped waiting for synchronous replication, so the
+        // commit may not be on any standby. Report that warning to the client as an error. Match on the routine name,
+        // which unlike the message text is never translated.
         if (activeEntry !== undefined && chunk.subarray(start, end).includes('SyncRepWaitForLSN'))
           activeEntry.replacementError = commitNotReplicatedError();
         else if (activeEntry === undefined ? from.role === 'primary' : !activeEntry.willRetry)
@@ -468,7 +485,7 @@ export class InFlightQueue implements BackendConnectionOwner {
     if (entry !== undefined && !entry.request.complete) this.#sendWithheld(entry);
     // During a COPY, let the session send its next queued request, which may contain the Sync that the backend is
     // waiting for.
-    if (from.pendingResponses.isMidCopy) this.#observer.onBackendDrained();
+    if (from.pendingResponses.needsInputToFinishCopy) this.#observer.onBackendDrained();
     this.#observer.flushClient();
   }
 
@@ -515,7 +532,7 @@ export class InFlightQueue implements BackendConnectionOwner {
  * through the extended protocol, which describes the columns up front. For a simple Query, PostgreSQL describes them
  * only after the write has run to completion (FillPortalStore in pquery.c).
  */
-function dropRowDescription(entry: InFlightRequest): void {
+function dropRowDescriptionOfFailedWrite(entry: InFlightRequest): void {
   if (entry.hasCompletedStatement || entry.withheldMessages === null || entry.request.statements[0]?.kind !== 'write')
     return;
   entry.withheldMessages = entry.withheldMessages.filter(message => message[0] !== BackendMessageType.rowDescription);

@@ -8,7 +8,10 @@ import type { RequestWaiter } from './request-waiter.ts';
 import type { SessionComponents } from './session-components.ts';
 import { RECONNECT_DELAY_MS } from './session-startup.ts';
 
-/** The SQLSTATEs of login errors that a retry cannot fix: wrong password, no permission to log in or connect, and no such database. */
+/**
+ * The SQLSTATEs of login errors that a retry cannot fix: wrong password, no permission to log in or connect, and no
+ * such database.
+ */
 const PERMANENT_LOGIN_ERRORS: ReadonlySet<string> = new Set(['28P01', '28000', '42501', '3D000']);
 
 /**

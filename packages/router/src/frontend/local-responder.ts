@@ -83,7 +83,8 @@ export class LocalResponder {
     if (this.#state.status === 'I') this.#client.flushNotifications();
     for (const message of encodeLocalResponse(request, results, this.#state.status)) this.#client.add(message);
     for (const { statement } of request.messages) if (statement !== null) statement.state = 'accepted';
-    // The request has no Sync yet, and its remaining messages may be meant for a backend. Reset the request, so that those messages are routed as a new request.
+    // The request has no Sync yet, and its remaining messages may be meant for a backend. Reset the request, so that
+    // those messages are routed as a new request.
     if (!request.complete)
       Object.assign(request, createRequest(request.kind, request.arrivedAtMs), { queuedBytes: request.queuedBytes });
     request.sentMessageCount = request.messages.length;

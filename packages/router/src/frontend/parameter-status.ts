@@ -7,7 +7,10 @@ import type { PoolUser } from '../pool/pool-users.ts';
 const MAX_ENTRIES = 10_000;
 interface CacheEntry {
   readonly parameters: ReportedParameters;
-  /** When the server had last loaded its configuration at the time this entry was stored. A reload may change the reported values, so the entry is valid only while the server's load time stays the same. */
+  /**
+   * When the server had last loaded its configuration at the time this entry was stored. A reload may change the
+   * reported values, so the entry is valid only while the server's load time stays the same.
+   */
   readonly configLoadTime: string;
 }
 

@@ -64,7 +64,8 @@ export class RequestWaiter {
   /**
    * Blocks the queue until `condition` resolves, for example until a replica has replayed enough WAL.
    *
-   * If the client cancels, the request fails at once and `condition` is no longer awaited, so `condition` must need no cleanup. If earlier requests are in flight, the cancel goes to their backend instead.
+   * If the client cancels, the request fails at once and `condition` is no longer awaited, so `condition` must need no
+   * cleanup. If earlier requests are in flight, the cancel goes to their backend instead.
    */
   blockOnCancellable(request: ClientRequest, condition: Promise<void>): 'blocked' {
     if (this.#components.inFlight.size > 0) return this.blockOn(condition);

@@ -69,7 +69,7 @@ function runRouterCommand(
       // A standby cluster replicates from a source cluster, where the newest commits happen. No WAL position in the
       // standby cluster covers everything that the session may have seen, so no token can be issued.
       if (command.variable === 'token' && sourceCluster !== null) return standbyClusterReadLevelError(sourceCluster);
-      const token = command.variable === 'token' ? formatSessionToken(state, context) : '';
+      const token = command.variable === 'token' ? formatSessionConsistencyToken(state, context) : '';
       return token === null
         ? 'wait'
         : showRouterVariable(command.variable, state.routerSettings, token, state.lastRoute);
@@ -81,7 +81,10 @@ function runRouterCommand(
   }
 }
 
-/** Executes `SET understudy.token`. Raises this session's floor to the token's LSN, so that later reads see everything that the issuing session had seen. */
+/**
+ * Executes `SET understudy.token`. Raises this session's floor to the token's LSN, so that later reads see everything
+ * that the issuing session had seen.
+ */
 export function setConsistencyToken(
   text: string,
   state: SessionState,
@@ -100,7 +103,7 @@ export function setConsistencyToken(
  * Returns the session's floor as a token. Returns null if the floor or the cluster's system identifier is still
  * unknown; the next probe of the primary supplies them.
  */
-function formatSessionToken(state: SessionState, { freshness }: SessionContext): string | null {
+function formatSessionConsistencyToken(state: SessionState, { freshness }: SessionContext): string | null {
   const floor = freshness.sessionFloor(state.consistencyState);
   const { systemIdentifier } = freshness;
   return floor === null || systemIdentifier === null ? null : formatConsistencyToken({ systemIdentifier, floor });

@@ -62,7 +62,11 @@ export class SessionBackends {
     user.clientCount += 1;
   }
 
-  /** Returns true if the session's connections log in with exactly these settings. A session's startup settings can stop matching its login settings: when a role or database default changes on the server, the router adds the old default to the startup settings. */
+  /**
+   * Returns true if the session's connections log in with exactly these settings. A session's startup settings can stop
+   * matching its login settings: when a role or database default changes on the server, the router adds the old default
+   * to the startup settings.
+   */
   usesLoginSettings(settings: SettingsSet): boolean {
     return this.#loginSettings?.equals(settings) === true;
   }
@@ -193,7 +197,7 @@ export class SessionBackends {
    * Returns the connection to its pool, and makes the next checkout for the same server role use a connection that no
    * client has used.
    */
-  replaceWithNew(connection: BackendConnection): void {
+  releaseAndRequireNewConnection(connection: BackendConnection): void {
     this.release(connection);
     this.#roleNeedingNewConnection = connection.role;
   }
@@ -204,7 +208,12 @@ export class SessionBackends {
     if (this.#replica === connection) this.#replica = null;
   }
 
-  /** Disposes of the connections after the client has disconnected. The replica connection is released to its pool, and so is a clean primary connection. A busy primary connection is closed, which PostgreSQL handles like any lost client. An idle one that holds session state is reset and then pooled, or closed if a reset may not remove the state. */
+  /**
+   * Disposes of the connections after the client has disconnected. The replica connection is released to its pool, and
+   * so is a clean primary connection. A busy primary connection is closed, which PostgreSQL handles like any lost
+   * client. An idle one that holds session state is reset and then pooled, or closed if a reset may not remove the
+   * state.
+   */
   end(state: SessionState): void {
     if (!this.#ended) this.#user.clientCount -= 1;
     this.#ended = true;
@@ -253,7 +262,7 @@ async function resetAndRelease(connection: BackendConnection, { pools }: Session
  * Queries the connection for the current values of the settings that the session may have changed, and records them in
  * the session.
  */
-export async function refreshSettingsFromBackend(
+export async function readBackSessionSettings(
   connection: BackendConnection,
   { settings }: SessionState,
 ): Promise<void> {
@@ -288,7 +297,7 @@ export async function auditSessionSettings(
   user: PoolUser,
   settingNamesSetByFunctions: ReadonlySet<string>,
 ): Promise<SessionAuditResult> {
-  const customNames = [...new Set([...settings.customNames, ...settingNamesSetByFunctions])];
+  const customNames = [...new Set([...settings.customSettingNames, ...settingNamesSetByFunctions])];
   settings.clearChangedNames();
   const [row] = await connection.query(buildSessionAuditQuery(user.identity.user, customNames));
   const result = parseSessionAuditRow(row);

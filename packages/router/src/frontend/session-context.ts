@@ -24,7 +24,10 @@ export interface AdminTableProvider {
 export type RouterPeerMessage =
   /** DDL has run in the database, so prepared statements and the cached catalog may be stale. */
   | { readonly kind: 'definition-changed'; readonly database: string }
-  /** A transaction was prepared for two-phase commit under `name`, and any client may now commit it. `hasChangedCatalog` is true if the transaction ran DDL, which takes effect with that commit. */
+  /**
+   * A transaction was prepared for two-phase commit under `name`, and any client may now commit it. `hasChangedCatalog`
+   * is true if the transaction ran DDL, which takes effect with that commit.
+   */
   | { readonly kind: 'prepared'; readonly name: string; readonly hasChangedCatalog: boolean }
   /**
    * Idle connections must be closed, because a session is about to run a statement, such as DROP DATABASE, that fails

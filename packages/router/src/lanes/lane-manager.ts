@@ -8,7 +8,7 @@
 import { performance } from 'node:perf_hooks';
 import type { MemberId } from '@understudy/core/cluster';
 import type { RoutableServer, Topology } from '@understudy/core/routing';
-import type { CachedStatement } from '@understudy/core/sql';
+import type { StatementCacheEntry } from '@understudy/core/sql';
 import { FrontendMessageType } from '@understudy/wire';
 import { applySettings, resetSettings } from '../backend/apply-settings.ts';
 import type { BackendConnection } from '../backend/connection.ts';
@@ -34,13 +34,13 @@ const SWEEP_INTERVAL_MS = 25;
  * A statement may be multiplexed once it has run this many times, and its mean duration and response size are within
  * the limits below.
  */
-const MIN_RUNS = 3;
+const MIN_RUNS_BEFORE_MULTIPLEXING = 3;
 const MAX_MEAN_DURATION_MS = 5;
 /** Number of CPU cores that a server is assumed to have. Used by {@link estimateDurationOnIdleServerMs}. */
 const ASSUMED_CORES = 2;
 const MAX_MEAN_RESPONSE_BYTES = 16 * 1024;
 const MAX_REQUEST_BYTES = 8 * 1024;
-const MAX_MESSAGES = 8;
+const MAX_REQUEST_MESSAGES = 8;
 
 interface LaneGroup {
   readonly lanes: MultiplexedLane[];
@@ -64,7 +64,7 @@ export interface MultiplexedReadSubmission {
 }
 
 /** The lane group that served the last read sent to a server, with the properties that selected the group. */
-interface CachedGroup extends Pick<MultiplexedReadSubmission, 'role' | 'term' | 'user' | 'settings'> {
+interface LastUsedLaneGroup extends Pick<MultiplexedReadSubmission, 'role' | 'term' | 'user' | 'settings'> {
   readonly key: string;
   readonly group: LaneGroup;
 }
@@ -72,12 +72,12 @@ interface CachedGroup extends Pick<MultiplexedReadSubmission, 'role' | 'term' | 
 /**
  * Consecutive reads of the current event loop turn that go to the same lane. They are sent in a single socket write.
  */
-interface Batch extends Pick<MultiplexedReadSubmission, 'user' | 'settings'> {
+interface ReadBatch extends Pick<MultiplexedReadSubmission, 'user' | 'settings'> {
   readonly lane: MultiplexedLane;
   readCount: number;
 }
 
-const batchHasCapacity = ({ lane, readCount }: Batch): boolean =>
+const batchHasCapacity = ({ lane, readCount }: ReadBatch): boolean =>
   readCount + 1 <= lane.maxBatchSize && lane.inFlightCount < READS_IN_FLIGHT_BEFORE_NEW_LANE;
 
 /** Returns the lane with the fewest reads among those with capacity, or null if none has capacity. */
@@ -104,7 +104,10 @@ interface PendingLane {
  */
 export type MultiplexedLaneOpenResult = 'open' | 'cancelled' | 'failed';
 
-/** Exchanges the connection for a new one if earlier clients defined custom settings on it that the lane does not set. The lane's clients must not see those settings. */
+/**
+ * Exchanges the connection for a new one if earlier clients defined custom settings on it that the lane does not set.
+ * The lane's clients must not see those settings.
+ */
 async function replaceIfOtherClientsDefinedSettings(
   connection: BackendConnection,
   { values }: SettingsSet,
@@ -119,7 +122,7 @@ async function replaceIfOtherClientsDefinedSettings(
  * Applies the lane's settings. If server-side code may have changed settings without the router's knowledge, resets all
  * settings first.
  */
-async function prepareConnection(connection: BackendConnection, settings: SettingsSet): Promise<void> {
+async function applyLaneSettings(connection: BackendConnection, settings: SettingsSet): Promise<void> {
   if (connection.mayHaveUntrackedSettings) await resetSettings(connection);
   await applySettings(connection, settings);
 }
@@ -140,7 +143,7 @@ export function canMultiplex(request: ClientRequest, settings: SettingsSet): boo
     request.needsDedicatedConnection ||
     request.sentMessageCount > 0 ||
     request.bytes > MAX_REQUEST_BYTES ||
-    request.messages.length > MAX_MESSAGES
+    request.messages.length > MAX_REQUEST_MESSAGES
   )
     return false;
   if (
@@ -159,9 +162,9 @@ export function canMultiplex(request: ClientRequest, settings: SettingsSet): boo
   return request.kind === 'query' || (request.kind === 'extended' && request.messages.every(isStatelessMessage));
 }
 
-function isQuickAndSmall({ runStats }: CachedStatement): boolean {
+function isQuickAndSmall({ runStats }: StatementCacheEntry): boolean {
   return (
-    runStats.runCount >= MIN_RUNS &&
+    runStats.runCount >= MIN_RUNS_BEFORE_MULTIPLEXING &&
     runStats.meanDurationMs <= MAX_MEAN_DURATION_MS &&
     runStats.meanResponseBytes <= MAX_MEAN_RESPONSE_BYTES &&
     !runStats.failedAsReadOnly
@@ -172,7 +175,7 @@ function isQuickAndSmall({ runStats }: CachedStatement): boolean {
  * Returns true if the statement queries the connection's network address. A lane may use a Unix socket, which has no
  * such address.
  */
-function readsConnectionAddress({ parsed }: CachedStatement): boolean {
+function readsConnectionAddress({ parsed }: StatementCacheEntry): boolean {
   for (const { name } of parsed.functions)
     if (name.startsWith('inet_server_') || name.startsWith('inet_client_')) return true;
   return false;
@@ -213,7 +216,7 @@ export function estimateDurationOnIdleServerMs(ms: number, busyConnections: numb
  * Records the duration and response size of one execution in the statement's moving averages, which span about eight
  * executions.
  */
-export function recordStatementRunStats(statement: CachedStatement, ms: number, bytes: number): void {
+export function recordStatementRunStats(statement: StatementCacheEntry, ms: number, bytes: number): void {
   const { runStats } = statement;
   runStats.runCount += 1;
   const weight = 1 / Math.min(runStats.runCount, 8);
@@ -226,12 +229,12 @@ export class MultiplexedLaneManager {
   readonly #pools: PoolManager;
   readonly #options: RouterOptions;
   readonly #groups = new Map<string, LaneGroup>();
-  readonly #lastGroup = new WeakMap<RoutableServer, CachedGroup>();
+  readonly #lastGroup = new WeakMap<RoutableServer, LastUsedLaneGroup>();
   readonly #unflushedLanes = new Set<MultiplexedLane>();
   /** Null while there are no lane groups. */
   #sweepTimer: NodeJS.Timeout | null = null;
   #isFlushScheduled = false;
-  #batch: Batch | null = null;
+  #batch: ReadBatch | null = null;
 
   constructor(pools: PoolManager, options: RouterOptions) {
     this.#pools = pools;
@@ -273,7 +276,10 @@ export class MultiplexedLaneManager {
     return read;
   }
 
-  /** Returns the server that the current batch of reads goes to, if the batch is for this user and these settings and can take another read. Otherwise returns null. */
+  /**
+   * Returns the server that the current batch of reads goes to, if the batch is for this user and these settings and
+   * can take another read. Otherwise returns null.
+   */
   getBatchServer(user: PoolUser, settings: SettingsSet): MemberId | null {
     const batch = this.#batch;
     if (batch === null || batch.user !== user || !batch.settings.equals(settings)) return null;
@@ -324,7 +330,10 @@ export class MultiplexedLaneManager {
     });
   }
 
-  /** Starts opening a lane on a connection from the pool. Does nothing if the group is already opening a lane, or if the pool cannot spare a connection. */
+  /**
+   * Starts opening a lane on a connection from the pool. Does nothing if the group is already opening a lane, or if the
+   * pool cannot spare a connection.
+   */
   #open(group: LaneGroup, { server, role, term, user, settings, sendContext }: MultiplexedReadSubmission): void {
     if (group.opening !== null) return;
     const pool = this.#pools.getPool(server, role, term, user);
@@ -334,7 +343,7 @@ export class MultiplexedLaneManager {
       .then(async (checkedOut): Promise<MultiplexedLaneOpenResult> => {
         const connection = await replaceIfOtherClientsDefinedSettings(checkedOut, settings, pool);
         connection.owner = connection.pool;
-        await prepareConnection(connection, settings).catch((error: unknown) => {
+        await applyLaneSettings(connection, settings).catch((error: unknown) => {
           connection.destroy(error as Error);
           throw error;
         });
@@ -372,7 +381,10 @@ export class MultiplexedLaneManager {
     lane.connection.pool?.adjustLaneCount(-1);
   }
 
-  /** Evicts reads that are queued behind a slow one, and marks lanes older than `serverLifetimeMs` as closing. Releases the connection of an empty lane if the lane has been idle too long or the pool needs the connection. */
+  /**
+   * Evicts reads that are queued behind a slow one, and marks lanes older than `serverLifetimeMs` as closing. Releases
+   * the connection of an empty lane if the lane has been idle too long or the pool needs the connection.
+   */
   #sweep(): void {
     const now = performance.now();
     for (const [key, group] of this.#groups) {

@@ -28,7 +28,10 @@ import { type SendContext, sendRequest } from '../requests/send-request.ts';
 export interface MultiplexedReadListener {
   /** The response is complete, including ReadyForQuery. `serviceMs` is the time the backend spent on the read. */
   onLaneResponse(read: MultiplexedLaneRead, from: BackendConnection, serviceMs: number): void;
-  /** The server rejected the read with an error that is specific to that server, so the read might succeed on another one. */
+  /**
+   * The server rejected the read with an error that is specific to that server, so the read might succeed on another
+   * one.
+   */
   onLaneRefusal(read: MultiplexedLaneRead, from: BackendConnection, cause: ErrorFields): void;
   /** The read was removed from the lane and must be retried on a dedicated connection. */
   onLaneEviction(read: MultiplexedLaneRead, from: BackendConnection, reason: ReadEvictionReason): void;
@@ -50,7 +53,10 @@ export type ReadEvictionReason = 'lost' | 'shed' | 'too-large' | 'anew';
  */
 export interface MultiplexedLaneRead {
   readonly request: ClientRequest;
-  /** Receives the outcome of the read. Null once the read has been completed or evicted, or no longer has a client waiting for it. Any further response data is then discarded. */
+  /**
+   * Receives the outcome of the read. Null once the read has been completed or evicted, or no longer has a client
+   * waiting for it. Any further response data is then discarded.
+   */
   listener: MultiplexedReadListener | null;
   readonly sentAtMs: number;
   /**
@@ -67,7 +73,10 @@ export interface MultiplexedLaneRead {
   replicaError: ErrorFields | null;
 }
 
-/** Maximum size of a buffered response. A read with a larger response is retried on a dedicated connection, where the client's backpressure applies. */
+/**
+ * Maximum size of a buffered response. A read with a larger response is retried on a dedicated connection, where the
+ * client's backpressure applies.
+ */
 const MAX_RESPONSE_BYTES = 256 * 1024;
 /** Bounds of the in-flight limit, which is the number of reads that a lane may have in flight. */
 const MIN_IN_FLIGHT_LIMIT = 4;
@@ -184,7 +193,7 @@ export class MultiplexedLane implements BackendConnectionOwner {
     switch (progress) {
       case 'partial':
       case 'completed':
-        return this.#buffer(read, chunk, start, end);
+        return this.#bufferResponse(read, chunk, start, end);
       case 'failed':
         return this.#onError(read, chunk, start, end);
       case 'ready':
@@ -192,7 +201,7 @@ export class MultiplexedLane implements BackendConnectionOwner {
     }
   }
 
-  #buffer(read: MultiplexedLaneRead, chunk: Buffer, start: number, end: number): void {
+  #bufferResponse(read: MultiplexedLaneRead, chunk: Buffer, start: number, end: number): void {
     if (read.listener === null) return;
     read.bytes += end - start;
     if (read.bytes > MAX_RESPONSE_BYTES) {
@@ -220,8 +229,8 @@ export class MultiplexedLane implements BackendConnectionOwner {
       return;
     }
     const withClientNames = restoreClientStatementNamesInError(fields, read.request.messages);
-    if (withClientNames === null) this.#buffer(read, chunk, start, end);
-    else this.#buffer(read, withClientNames, 0, withClientNames.length);
+    if (withClientNames === null) this.#bufferResponse(read, chunk, start, end);
+    else this.#bufferResponse(read, withClientNames, 0, withClientNames.length);
   }
 
   #onReady(read: MultiplexedLaneRead, type: number, chunk: Buffer, start: number, end: number): void {
@@ -230,7 +239,7 @@ export class MultiplexedLane implements BackendConnectionOwner {
     }
     const now = performance.now();
     const serviceMs = now - this.#headSinceMs;
-    this.#buffer(read, chunk, start, end);
+    this.#bufferResponse(read, chunk, start, end);
     moveLatestRangeToBuffers(read);
     this.#reads.shift();
     this.#headSinceMs = now;
@@ -246,7 +255,7 @@ export class MultiplexedLane implements BackendConnectionOwner {
 
   onAsyncMessage(_from: BackendConnection, type: number, chunk: Buffer, start: number, end: number): void {
     const read = this.#reads.peek();
-    if (type === BackendMessageType.noticeResponse && read !== undefined) this.#buffer(read, chunk, start, end);
+    if (type === BackendMessageType.noticeResponse && read !== undefined) this.#bufferResponse(read, chunk, start, end);
   }
 
   onChunkEnd(): void {}

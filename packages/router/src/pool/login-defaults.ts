@@ -4,7 +4,7 @@
 import type { BackendConnection } from '../backend/connection.ts';
 import { LoginRefused } from '../backend/login.ts';
 import { decodeHexText, hexEncodeSqlExpression, SettingsSet } from '../backend/settings-set.ts';
-import { CONNECTION_INFO_COLUMNS, recordConnectionInfo } from '../backend/transaction-id.ts';
+import { ADDRESS_AND_SERVER_RUN_ID_COLUMNS, recordAddressAndServerRunId } from '../backend/transaction-id.ts';
 
 const DATABASE_OID_SQL =
   '(SELECT d.oid FROM pg_catalog.pg_database AS d WHERE d.datname OPERATOR(pg_catalog.=) pg_catalog.current_database())';
@@ -16,7 +16,7 @@ const ROLE_SETTINGS_SQL = `SELECT * FROM pg_catalog.pg_db_role_setting AS s
  * Selects a hash of the `ROLE_SETTINGS_SQL` rows, which serves as the version of the defaults. Also selects the
  * database's OID, and the columns that {@link recordConnectionInfo} parses.
  */
-const DEFAULTS_VERSION_SQL = `SELECT pg_catalog.hashtextextended(pg_catalog.json_agg(s ORDER BY s.setdatabase, s.setrole)::pg_catalog.text, 0), ${DATABASE_OID_SQL}, ${CONNECTION_INFO_COLUMNS}
+const DEFAULTS_VERSION_SQL = `SELECT pg_catalog.hashtextextended(pg_catalog.json_agg(s ORDER BY s.setdatabase, s.setrole)::pg_catalog.text, 0), ${DATABASE_OID_SQL}, ${ADDRESS_AND_SERVER_RUN_ID_COLUMNS}
   FROM (${ROLE_SETTINGS_SQL}) AS s`;
 /**
  * Selects the login default of every setting that a user may change, and whether that default comes from ALTER ROLE or
@@ -53,7 +53,7 @@ export class DatabaseReplacedError extends LoginRefused {
 /** Default values by setting name. `isGiven` is true if the value comes from ALTER ROLE or ALTER DATABASE. */
 type DefaultValues = Readonly<Record<string, readonly [value: string | null, isGiven: boolean, isCustom?: boolean]>>;
 
-interface DefaultsSnapshot {
+interface VersionedDefaults {
   readonly version: string | null;
   readonly values: DefaultValues;
 }
@@ -66,14 +66,18 @@ interface DefaultsSnapshot {
  * connections opened after such a change have the new defaults, so they need the overrides to behave the same way.
  */
 export class LoginDefaults {
-  #original: DefaultsSnapshot | null = null;
+  #original: VersionedDefaults | null = null;
   #overrides: SettingsSet = SettingsSet.EMPTY;
-  #latest: DefaultsSnapshot | null = null;
+  #latest: VersionedDefaults | null = null;
   readonly #parent: LoginDefaults | null;
   /** True if a connection of a derived pool (see the constructor) had defaults that differ from the original ones. */
   #changedInDerivedPool = false;
 
-  /** @param parent Passed only for a derived pool, which is a pool whose connections log in with one client's own settings. `parent` holds the defaults of that client's original login. When the derived pool finds changed defaults, it updates the overrides of `parent`. */
+  /**
+   * @param parent Passed only for a derived pool, which is a pool whose connections log in with one client's own
+   *   settings. `parent` holds the defaults of that client's original login. When the derived pool finds changed
+   *   defaults, it updates the overrides of `parent`.
+   */
   constructor(parent: LoginDefaults | null = null) {
     this.#parent = parent;
   }
@@ -92,7 +96,8 @@ export class LoginDefaults {
   }
 
   /**
-   * Reads the defaults of a newly opened connection, and updates `overrides` if the defaults have changed. Adds the settings that come from ALTER ROLE or ALTER DATABASE to the connection's `loginSettingNames`.
+   * Reads the defaults of a newly opened connection, and updates `overrides` if the defaults have changed. Adds the
+   * settings that come from ALTER ROLE or ALTER DATABASE to the connection's `loginSettingNames`.
    *
    * @param expectedDatabaseOid OID of the database that the pool's clients logged in to, or '' if unknown.
    * @throws DatabaseReplacedError, the server's error, or the error that closed the connection.
@@ -105,13 +110,13 @@ export class LoginDefaults {
     }
     // Record the connection's network path (direct, or through a proxy or NAT) right away. If the connection is lost
     // during its first commit, the router uses the path to decide whether all of the backend's output has arrived.
-    recordConnectionInfo(connection, connectionInfo);
-    const knownSnapshot = [this.#original, this.#latest].find(snapshot => snapshot?.version === version);
-    const { values } = knownSnapshot ?? (await this.#loadSnapshot(connection, version));
+    recordAddressAndServerRunId(connection, connectionInfo);
+    const knownDefaults = [this.#original, this.#latest].find(snapshot => snapshot?.version === version);
+    const { values } = knownDefaults ?? (await this.#loadSnapshot(connection, version));
     for (const [name, [, isExplicit]] of Object.entries(values)) if (isExplicit) connection.loginSettingNames.add(name);
   }
 
-  async #loadSnapshot(connection: BackendConnection, version: string | null): Promise<DefaultsSnapshot> {
+  async #loadSnapshot(connection: BackendConnection, version: string | null): Promise<VersionedDefaults> {
     const values = JSON.parse(
       decodeHexText((await connection.query(`SELECT ${hexEncodeSqlExpression(DEFAULT_VALUES_SQL)}`))[0]?.[0]) ?? '{}',
     ) as DefaultValues;
@@ -123,7 +128,7 @@ export class LoginDefaults {
     return this.#latest;
   }
 
-  #onDerivedPoolSnapshot({ version, values }: DefaultsSnapshot): void {
+  #onDerivedPoolSnapshot({ version, values }: VersionedDefaults): void {
     if (this.#original === null || this.#original.version === version) return;
     this.#changedInDerivedPool = true;
     // Always treat DateStyle as explicitly set. DateStyle has two components, the output format and the field order,

@@ -34,7 +34,10 @@ export interface LoginProfile {
   readonly routerSettings: readonly string[];
 }
 
-/** The profile used if the role or database does not exist, or if no server was queried. The server then reports a missing role or database when the backend connection logs in. */
+/**
+ * The profile used if the role or database does not exist, or if no server was queried. The server then reports a
+ * missing role or database when the backend connection logs in.
+ */
 export const UNKNOWN_LOGIN_PROFILE: LoginProfile = {
   signature: '',
   roleOid: '',
@@ -79,7 +82,10 @@ export const LOGIN_PROFILE_COLUMNS = `
     WHERE s.setdatabase OPERATOR(pg_catalog.=) ANY (ARRAY[0, d.oid]) AND s.setrole OPERATOR(pg_catalog.=) ANY (ARRAY[0, r.oid])
       AND pg_catalog.starts_with(c, 'understudy.'))`;
 
-/** Parses the {@link LOGIN_PROFILE_COLUMNS}, which must be the last columns of the row. Returns {@link UNKNOWN_LOGIN_PROFILE} if the row is missing or too short. */
+/**
+ * Parses the {@link LOGIN_PROFILE_COLUMNS}, which must be the last columns of the row. Returns {@link
+ * UNKNOWN_LOGIN_PROFILE} if the row is missing or too short.
+ */
 export function parseLoginProfile(row: readonly (string | null)[] | undefined): LoginProfile {
   if (row === undefined || row.length < COLUMN_COUNT) return UNKNOWN_LOGIN_PROFILE;
   const [signature, role, database, trigger, dateStyle, configLoadTime, reserved, routerSettings] = row.slice(

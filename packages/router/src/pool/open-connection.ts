@@ -8,7 +8,10 @@ import type { PoolUser } from './pool-users.ts';
 
 export type ServerRole = 'primary' | 'replica';
 
-/** Identifies a pool. All backends of a pool are on one server, and differ only in settings that SET can change. `term` is a number that increases with each change of primary. */
+/**
+ * Identifies a pool. All backends of a pool are on one server, and differ only in settings that SET can change. `term`
+ * is a number that increases with each change of primary.
+ */
 export interface PoolKey {
   readonly server: RoutableServer;
   readonly role: ServerRole;

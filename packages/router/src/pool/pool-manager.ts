@@ -26,7 +26,11 @@ export interface PoolStatsRow {
 const PREWARM_CONNECTIONS_PER_POOL = 2;
 const MAX_PREWARMED_POOLS = 16;
 
-/** Owns the pools of all servers. A pool is identified by its server, the server's role, and the pool user (a group of clients with equivalent logins). A primary's pool is also identified by the term, a number that increases with each change of primary. */
+/**
+ * Owns the pools of all servers. A pool is identified by its server, the server's role, and the pool user (a group of
+ * clients with equivalent logins). A primary's pool is also identified by the term, a number that increases with each
+ * change of primary.
+ */
 export class PoolManager {
   readonly #options: RouterOptions;
   readonly #pools = new Map<string, BackendPool>();
@@ -50,25 +54,31 @@ export class PoolManager {
   }
 
   /** Applies changed options. */
-  onOptions(): void {
+  onOptionsChanged(): void {
     clearInterval(this.#idleSweepTimer);
     this.#idleSweepTimer = this.#startIdleSweep();
-    for (const pool of this.#pools.values()) pool.onOptions();
+    for (const pool of this.#pools.values()) pool.onOptionsChanged();
   }
 
   getPool(server: RoutableServer, role: ServerRole, term: number, user: PoolUser): BackendPool {
     const key = `${server.id} ${server.host} ${server.port} ${role} ${role === 'primary' ? term : 0} ${user.signature}`;
     let pool = this.#pools.get(key);
     if (pool === undefined) {
-      // A new pool often means that the settings of a database role have changed, so that new clients no longer use that role's old pool. Close the idle connections that the existing pools no longer need.
+      // A new pool often means that the settings of a database role have changed, so that new clients no longer use
+      // that role's old pool. Close the idle connections that the existing pools no longer need.
       for (const other of this.#pools.values()) other.closeSurplusIdle();
-      pool = new BackendPool({ server, role, term, user }, this.#options, this.#getBudget(server), this.#waitForReplay);
+      pool = new BackendPool(
+        { server, role, term, user },
+        this.#options,
+        this.#getConnectionBudget(server),
+        this.#waitForReplay,
+      );
       this.#pools.set(key, pool);
     }
     return pool;
   }
 
-  #getBudget({ host, port }: RoutableServer): ServerConnectionBudget {
+  #getConnectionBudget({ host, port }: RoutableServer): ServerConnectionBudget {
     const key = `${host} ${port}`;
     let budget = this.#budgets.get(key);
     if (budget === undefined) {
@@ -78,7 +88,10 @@ export class PoolManager {
     return budget;
   }
 
-  /** Closes the pools of servers whose role, address or term has changed. After a change of primary, also opens connections to the new primary in advance. */
+  /**
+   * Closes the pools of servers whose role, address or term has changed. After a change of primary, also opens
+   * connections to the new primary in advance.
+   */
   onTopology(topology: Topology): void {
     for (const [key, pool] of this.#pools) {
       const { server, role, term, user } = pool.key;
@@ -108,7 +121,7 @@ export class PoolManager {
 
   /** Returns all open pooled connections to a server. */
   connectionsTo(server: RoutableServer): BackendConnection[] {
-    return [...this.#getBudget(server).pools].flatMap(pool => [...pool.connections]);
+    return [...this.#getConnectionBudget(server).pools].flatMap(pool => [...pool.connections]);
   }
 
   /** Returns a session's connection to its pool. */
@@ -130,8 +143,8 @@ export class PoolManager {
   }
 
   /** Connection counts of each pool, without user and database names. */
-  usage(): PoolUsage[] {
-    return this.report().map(({ server, role, connections, idle, waiting }) => ({
+  getUsage(): PoolUsage[] {
+    return this.getStatsRows().map(({ server, role, connections, idle, waiting }) => ({
       member: server,
       role,
       connections,
@@ -140,7 +153,7 @@ export class PoolManager {
     }));
   }
 
-  report(): PoolStatsRow[] {
+  getStatsRows(): PoolStatsRow[] {
     return [...this.#pools.values()].map(pool => {
       const { server, role, user } = pool.key;
       const { identity, database } = user;
@@ -165,7 +178,7 @@ export class PoolManager {
   #sweepIdle(): void {
     const idleCutoffMs = performance.now() - this.#options.serverIdleMs;
     for (const [key, pool] of this.#pools) {
-      pool.closeIdle(idleCutoffMs);
+      pool.closeStaleIdleConnections(idleCutoffMs);
       if (!pool.isUnused) continue;
       this.#pools.delete(key);
       pool.close();

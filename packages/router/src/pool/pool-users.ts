@@ -21,7 +21,10 @@ interface RoleIdentity {
   keys: ScramClientKeys;
 }
 
-/** The role, database and startup parameters with which a pool's connections log in. A pool is identified by a `PoolUser` and a server. Clients with equivalent logins share one `PoolUser`. */
+/**
+ * The role, database and startup parameters with which a pool's connections log in. A pool is identified by a
+ * `PoolUser` and a server. Clients with equivalent logins share one `PoolUser`.
+ */
 export interface PoolUser {
   readonly identity: ClientIdentity;
   readonly database: string;
@@ -39,7 +42,9 @@ export interface PoolUser {
    * that far may still apply outdated role settings at login. Null disables the check.
    */
   readonly loginBarrier: ReadBarrier | null;
-  /** The server-side properties of the role and database, such as their default settings, as of the most recent login. */
+  /**
+   * The server-side properties of the role and database, such as their default settings, as of the most recent login.
+   */
   profile: LoginProfile;
   /** Tracks whether the default settings of this user's connections have changed since the first one was opened. */
   readonly defaults: LoginDefaults;
@@ -52,7 +57,11 @@ export interface PoolUser {
   clientCount: number;
 }
 
-/** Returns a copy of `user` whose connections also send `settings` at login, which makes them the session defaults. The copy gets pools of its own. It inherits its other fields from `user` through the prototype, so it sees later changes to them. */
+/**
+ * Returns a copy of `user` whose connections also send `settings` at login, which makes them the session defaults. The
+ * copy gets pools of its own. It inherits its other fields from `user` through the prototype, so it sees later changes
+ * to them.
+ */
 export function derivePoolUserWithSettings(user: PoolUser, settings: ReadonlyMap<string, string>): PoolUser {
   const overrides: Partial<PoolUser> = {
     startupParameters: new Map([...settings, ...user.startupParameters]),
@@ -77,7 +86,11 @@ export class PoolUserRegistry {
   readonly #onNewLogin: () => ReadBarrier | null;
   #lastId = 0;
 
-  /** @param onNewLogin Called whenever a new `PoolUser` is created. The role may just have been changed, and the change may not have reached the replicas yet. The callback therefore returns a barrier: the WAL position that a replica must reach before it serves the new `PoolUser`. */
+  /**
+   * @param onNewLogin Called whenever a new `PoolUser` is created. The role may just have been changed, and the change
+   *   may not have reached the replicas yet. The callback therefore returns a barrier: the WAL position that a replica
+   *   must reach before it serves the new `PoolUser`.
+   */
   constructor(onNewLogin: () => ReadBarrier | null) {
     this.#onNewLogin = onNewLogin;
   }

@@ -44,12 +44,18 @@ const MAX_CONCURRENT_OPENS = 4;
  * Up to this pool size, each writing session gets the same connection every time, so that an application with few
  * clients can use currval() and lastval() as on a direct connection.
  */
-const DEFAULT_AFFINITY_LIMIT = 8;
-/** Once a session has waited this long for a connection, a lane must give its connection back if lanes hold more than 1/`POOL_CONNECTIONS_PER_LANE` of the pool. */
+const DEFAULT_AFFINITY_MAX_POOL_SIZE = 8;
+/**
+ * Once a session has waited this long for a connection, a lane must give its connection back if lanes hold more than
+ * 1/`POOL_CONNECTIONS_PER_LANE` of the pool.
+ */
 const LANE_YIELD_AFTER_MS = 250;
 const POOL_CONNECTIONS_PER_LANE = 8;
-/** After the server refuses a connection (too many connections, or a revoked login), the pool opens no new connection for this long. */
-const REFUSAL_BACKOFF_MS = 500;
+/**
+ * After the server refuses a connection (too many connections, or a revoked login), the pool opens no new connection
+ * for this long.
+ */
+const OPEN_REFUSED_BACKOFF_MS = 500;
 /**
  * After closing a connection to make room, the pool waits this long before it opens another, because the closed
  * connection counts against the server's limits until its backend has exited.
@@ -85,7 +91,10 @@ export class BackendPool implements BackendConnectionPool {
   readonly #idle: BackendConnection[] = [];
   readonly #waiters = new Deque<PoolWaiter>();
   readonly #pendingOpens = new Set<AbortController>();
-  /** The connections opened since the last {@link invalidateConnections}. Any other connection is closed when it is released. */
+  /**
+   * The connections opened since the last {@link invalidateConnections}. Any other connection is closed when it is
+   * released.
+   */
   #reusableConnections = new WeakSet<BackendConnection>();
   #size = 0;
   #closed = false;
@@ -212,7 +221,7 @@ export class BackendPool implements BackendConnectionPool {
       this.#takeIdle('tcp', null, wasLastUsedBySession) ??
       this.#takeIdle('tcp', settings, connection => hasNoSequenceOwner(connection) && isSuitable(connection)) ??
       this.#takeIdle('tcp', null, hasNoSequenceOwner);
-    if (found !== null || this.#size < this.#affinityLimit) return found;
+    if (found !== null || this.#size < this.#affinityMaxPoolSize) return found;
     // Every suitable idle connection holds another session's sequence values, which this session may overwrite.
     // Sessions read those values soon after writing, so the connection that has been idle the longest is the safest
     // choice.
@@ -221,10 +230,10 @@ export class BackendPool implements BackendConnectionPool {
   }
 
   /** Up to this pool size, each connection is reserved for the session that last wrote on it. */
-  get #affinityLimit(): number {
+  get #affinityMaxPoolSize(): number {
     const { poolSize, maxServerConnections } = this.#options;
     const halfOfLimit = Math.floor(Math.min(poolSize, maxServerConnections) / 2);
-    return this.#hasSequenceAffinity ? halfOfLimit : Math.min(halfOfLimit, DEFAULT_AFFINITY_LIMIT);
+    return this.#hasSequenceAffinity ? halfOfLimit : Math.min(halfOfLimit, DEFAULT_AFFINITY_MAX_POOL_SIZE);
   }
 
   enableSequenceAffinity(): void {
@@ -330,11 +339,12 @@ export class BackendPool implements BackendConnectionPool {
       return true;
     }
     const isServerFull = this.#budget.connectionCount >= this.#options.maxServerConnections;
-    if (waiter.mode === 'prefer-new' && (isServerFull || !this.#hasRoom())) waiter.mode = 'tcp';
+    if (waiter.mode === 'prefer-new' && (isServerFull || !this.#tryMakeRoomForOpen())) waiter.mode = 'tcp';
     const idleConnection = this.#takeIdleForMode(waiter.mode);
     if (
       idleConnection === null &&
-      (this.#pendingOpens.size >= MAX_CONCURRENT_OPENS || !(this.#hasRoom() || this.#evictToMakeRoom()))
+      (this.#pendingOpens.size >= MAX_CONCURRENT_OPENS ||
+        !(this.#tryMakeRoomForOpen() || this.#evictOwnIdleToMakeRoom()))
     )
       return false;
     this.#waiters.shift();
@@ -358,18 +368,26 @@ export class BackendPool implements BackendConnectionPool {
    * Closes an idle connection to make room for a new one. Called when no idle connection is of the kind that the first
    * waiter needs. Returns true if there is room now.
    */
-  #evictToMakeRoom(): boolean {
-    return !this.#closed && performance.now() >= this.#openBackoffUntilMs && this.evictIdle() && this.#hasRoom();
+  #evictOwnIdleToMakeRoom(): boolean {
+    return (
+      !this.#closed &&
+      performance.now() >= this.#openBackoffUntilMs &&
+      this.closeOldestIdleConnection() &&
+      this.#tryMakeRoomForOpen()
+    );
   }
 
   /** Applies changed options, which may raise or lower the limits. */
-  onOptions(): void {
+  onOptionsChanged(): void {
     for (let surplus = this.#size - this.#options.poolSize; surplus > 0 && this.#idle.length > 0; surplus--)
       this.#idle.shift()?.end();
     this.serveWaiters();
   }
 
-  /** True if the pool may keep `count` idle connections. Once new clients get another pool (`isCurrent` is false, for example after ALTER ROLE … SET), this pool keeps at most one idle connection per remaining client. */
+  /**
+   * True if the pool may keep `count` idle connections. Once new clients get another pool (`isCurrent` is false, for
+   * example after ALTER ROLE … SET), this pool keeps at most one idle connection per remaining client.
+   */
   #mayKeepIdle(count: number): boolean {
     const { isCurrent, clientCount } = this.key.user;
     return isCurrent || count <= clientCount;
@@ -380,13 +398,19 @@ export class BackendPool implements BackendConnectionPool {
     while (this.#idle.length > 0 && !this.#mayKeepIdle(this.#idle.length)) this.#idle.shift()?.end();
   }
 
-  /** True if the connection has exceeded its lifetime. Once new clients get another pool (`isCurrent` is false), connections never expire, because a replacement would give the remaining clients a different session. */
+  /**
+   * True if the connection has exceeded its lifetime. Once new clients get another pool (`isCurrent` is false),
+   * connections never expire, because a replacement would give the remaining clients a different session.
+   */
   #isExpired({ openedAtMs }: BackendConnection): boolean {
     return this.key.user.isCurrent && performance.now() - openedAtMs > this.#options.serverLifetimeMs;
   }
 
-  /** Closes the idle connections that have been idle since before `idleCutoffMs`, have exceeded their lifetime, or are more than the remaining clients can use. */
-  closeIdle(idleCutoffMs: number): void {
+  /**
+   * Closes the idle connections that have been idle since before `idleCutoffMs`, have exceeded their lifetime, or are
+   * more than the remaining clients can use.
+   */
+  closeStaleIdleConnections(idleCutoffMs: number): void {
     for (const connection of this.#idle.filter(idle => this.#isExpired(idle))) connection.end();
     this.closeSurplusIdle();
     while (this.#idle.length > 0 && (this.#idle[0] as BackendConnection).idleSinceMs < idleCutoffMs)
@@ -394,7 +418,7 @@ export class BackendPool implements BackendConnectionPool {
   }
 
   /** Closes the oldest idle connection to make room on the server. Returns false if there is none. */
-  evictIdle(): boolean {
+  closeOldestIdleConnection(): boolean {
     const oldest = this.#idle.shift();
     oldest?.end();
     return oldest !== undefined;
@@ -409,8 +433,11 @@ export class BackendPool implements BackendConnectionPool {
     this.#budget.pools.delete(this);
   }
 
-  /** Returns true if the limits and the backoff allow opening another connection. If the server's limit is reached, first closes idle connections of other pools that have no waiters. */
-  #hasRoom(): boolean {
+  /**
+   * Returns true if the limits and the backoff allow opening another connection. If the server's limit is reached,
+   * first closes idle connections of other pools that have no waiters.
+   */
+  #tryMakeRoomForOpen(): boolean {
     const { poolSize, maxServerConnections } = this.#options;
     if (this.#closed || performance.now() < this.#openBackoffUntilMs) return false;
     const isAtLimit = this.#size >= poolSize || this.#budget.connectionCount >= maxServerConnections;
@@ -422,7 +449,7 @@ export class BackendPool implements BackendConnectionPool {
     if (this.#size >= poolSize + reservedSlots) return false;
     for (const other of this.#budget.pools) {
       if (other === this || other.waitingCount > 0) continue;
-      while (this.#budget.connectionCount >= maxServerConnections && other.evictIdle());
+      while (this.#budget.connectionCount >= maxServerConnections && other.closeOldestIdleConnection());
     }
     return this.#budget.connectionCount < maxServerConnections + reservedSlots;
   }
@@ -436,7 +463,7 @@ export class BackendPool implements BackendConnectionPool {
     for (const other of this.#budget.pools) {
       const { user } = other.key;
       const isRelated = user.identity.user === identity.user || user.database === database;
-      if (other !== this && isRelated && other.evictIdle()) return true;
+      if (other !== this && isRelated && other.closeOldestIdleConnection()) return true;
     }
     return false;
   }
@@ -484,9 +511,10 @@ export class BackendPool implements BackendConnectionPool {
     const hasMadeRoom = mustWaitForRoom && !this.#closed && this.#evictFromRelatedPool();
     if (this.#closed) waiter.fail(new CheckoutSuperseded());
     else if (mustWaitForRoom && (hasMadeRoom || this.#size > 0)) {
-      const pauseMs = hasMadeRoom ? BACKEND_EXIT_WAIT_MS : REFUSAL_BACKOFF_MS;
+      const pauseMs = hasMadeRoom ? BACKEND_EXIT_WAIT_MS : OPEN_REFUSED_BACKOFF_MS;
       this.#openBackoffUntilMs = performance.now() + pauseMs;
-      // Add a millisecond, because a timer can fire that much early. The backoff would then still apply when the timer fires, and no later event would serve the waiters.
+      // Add a millisecond, because a timer can fire that much early. The backoff would then still apply when the timer
+      // fires, and no later event would serve the waiters.
       setTimeout(() => this.serveWaiters(), pauseMs + 1).unref();
       this.#waiters.unshiftAll([waiter]);
     } else waiter.fail(error);
@@ -500,7 +528,7 @@ export class BackendPool implements BackendConnectionPool {
    */
   invalidateConnections(): void {
     this.#reusableConnections = new WeakSet();
-    this.closeIdle(Number.POSITIVE_INFINITY);
+    this.closeStaleIdleConnections(Number.POSITIVE_INFINITY);
   }
 
   #onConnectionClosed(connection: BackendConnection): void {

@@ -1,12 +1,13 @@
 // Resolves in-doubt commits: the connection to the primary was lost after a commit was sent and before it was
 // confirmed.
 //
-// The router obtains the transaction ID before the commit (see `trackCommit`). After losing the connection, it waits
-// for a primary and calls pg_xact_status() on that primary. The call alone is not safe: if the transaction's WAL never
-// reached the new primary, or was not flushed before a restart, the same ID may since have been assigned to another
-// transaction. Each promotion and restart therefore records a transaction ID boundary, which is the next ID to be
-// assigned at that moment. If the lost transaction's ID is at or above the boundary, the transaction was rolled back.
-// If the ID is below the boundary, pg_xact_status() can be trusted. Without a usable boundary the status is unknown.
+// The router obtains the transaction ID before the commit (see `createPendingCommit`). After losing the connection, it
+// waits for a primary and calls pg_xact_status() on that primary. The call alone is not safe: if the transaction's WAL
+// never reached the new primary, or was not flushed before a restart, the same ID may since have been assigned to
+// another transaction. Each promotion and restart therefore records a transaction ID boundary, which is the next ID to
+// be assigned at that moment. If the lost transaction's ID is at or above the boundary, the transaction was rolled
+// back. If the ID is below the boundary, pg_xact_status() can be trusted. Without a usable boundary the status is
+// unknown.
 //
 // If the same server is still running and only the connection was lost, the commit may be visible but not yet
 // replicated. Before it reports success, the router then makes a synchronous commit of its own, which ensures that the
@@ -20,7 +21,7 @@ import {
   type Topology,
 } from '@understudy/core/routing';
 import type { BackendConnection } from '../backend/connection.ts';
-import { requestConnectionInfo } from '../backend/transaction-id.ts';
+import { requestAddressAndServerRunId } from '../backend/transaction-id.ts';
 import { restoreListenChannels } from '../frontend/listen.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import type { LostCommit } from '../requests/pending-commit.ts';
@@ -55,7 +56,9 @@ export async function resolveCommitStatus(
     const plan = planCommitStatusCheck(inDoubtCommit, topology, context.topologyTracker.xidBoundaries);
     if (plan.kind === 'rolled-back' || plan.kind === 'unknown') return plan;
     if (plan.kind !== 'wait') {
-      const status = await queryPrimary(inDoubtCommit, plan.kind, topology, { backends, state }).catch(() => null);
+      const status = await queryCommitStatusOnPrimary(inDoubtCommit, plan.kind, topology, { backends, state }).catch(
+        () => null,
+      );
       if (status !== null) return status;
     }
     const remainingMs = deadlineAtMs - performance.now();
@@ -67,7 +70,7 @@ export async function resolveCommitStatus(
 /** Interval between attempts while the primary refuses connections or has no definite status yet. */
 const RETRY_INTERVAL_MS = 100;
 
-async function queryPrimary(
+async function queryCommitStatusOnPrimary(
   commit: InDoubtCommit,
   mode: 'query-status' | 'check-same-primary',
   topology: Topology,
@@ -83,7 +86,7 @@ async function queryPrimary(
   if (connection !== checkedOut) await restoreListenChannels(connection, state.pins.channels);
   return mode === 'query-status'
     ? await queryXactStatus(commit.xid, connection)
-    : await queryOnSamePrimary(commit, connection, topology);
+    : await queryCommitStatusOnSamePrimary(commit, connection, topology);
 }
 
 /**
@@ -96,12 +99,12 @@ const SYNCHRONOUS_COMMIT_SQL = `SELECT pg_catalog.set_config('synchronous_commit
  * Queries the status when the primary has not changed: the server restarted, or only the connection was lost. Returns
  * null if the status is not known yet.
  */
-async function queryOnSamePrimary(
+async function queryCommitStatusOnSamePrimary(
   commit: InDoubtCommit,
   connection: BackendConnection,
   { restart }: Topology,
 ): Promise<CommitStatus | null> {
-  requestConnectionInfo(connection);
+  requestAddressAndServerRunId(connection);
   await connection.query('SELECT 1');
   const plan = planCommitStatusCheckOnSamePrimary(commit, connection.serverRunId, restart);
   if (plan.kind === 'rolled-back' || plan.kind === 'unknown') return plan;
@@ -115,7 +118,9 @@ async function queryOnSamePrimary(
   return status;
 }
 
-/** Returns the status that pg_xact_status() reports for the transaction, or null while the transaction is in progress. */
+/**
+ * Returns the status that pg_xact_status() reports for the transaction, or null while the transaction is in progress.
+ */
 async function queryXactStatus(xid: string, connection: BackendConnection): Promise<CommitStatus | null> {
   const [row] = await connection.query(`SELECT pg_catalog.pg_xact_status('${xid}')`);
   switch (row?.[0]) {

@@ -81,7 +81,7 @@ export function classifyLostRequests(
     currentStatus = predictTransactionStatus(request, currentStatus);
     const failure = isOutcomeUnknown
       ? commitOutcomeUnknownError(reason)
-      : inTransaction || currentStatus !== 'I' || !isRead(request)
+      : inTransaction || currentStatus !== 'I' || !isCompleteReplicaRead(request)
         ? primaryLostRollbackError(reason)
         : readInterruptedError();
     return { kind: 'failed', failure, status: currentStatus === 'I' ? 'I' : 'E' };
@@ -91,7 +91,7 @@ export function classifyLostRequests(
 /**
  * Returns true if the first request opens a transaction and no request ends it. This happens when a driver pipelines
  * BEGIN with the first statement. There is no recorded transaction to replay yet, so the requests are simply resent,
- * provided that they have no effects outside the database (see `SessionRecovery.verifyLostBegin`).
+ * provided that they have no effects outside the database (see `SessionRecovery.failIfLostTransactionNotRetryable`).
  */
 export function areAllInOneNewTransaction(lost: readonly LostRequest[]): boolean {
   const [first] = lost;
@@ -102,9 +102,12 @@ export function areAllInOneNewTransaction(lost: readonly LostRequest[]): boolean
   );
 }
 
-/** Returns true if a request that was sent outside a transaction can be repeated on another server. This holds for a read that was sent to a replica, and for a complete request that only reads, prepares statements or changes settings. */
+/**
+ * Returns true if a request that was sent outside a transaction can be repeated on another server. This holds for a
+ * read that was sent to a replica, and for a complete request that only reads, prepares statements or changes settings.
+ */
 function isSafeToRetry(request: ClientRequest, role: 'primary' | 'replica'): boolean {
-  if (role === 'replica' && isRead(request)) return true;
+  if (role === 'replica' && isCompleteReplicaRead(request)) return true;
   return (
     request.complete &&
     predictTransactionStatus(request, 'I') === 'I' &&
@@ -113,6 +116,6 @@ function isSafeToRetry(request: ClientRequest, role: 'primary' | 'replica'): boo
   );
 }
 
-function isRead(request: ClientRequest): boolean {
+function isCompleteReplicaRead(request: ClientRequest): boolean {
   return request.kind !== 'function' && request.destination === 'replica' && request.complete;
 }

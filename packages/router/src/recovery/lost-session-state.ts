@@ -1,4 +1,6 @@
-// Determines whether requests may have written data or changed session state on a server that was lost and can no longer be queried. The requests are classified again using the catalog of the next primary, which has the definitions of the functions and views that the requests use.
+// Determines whether requests may have written data or changed session state on a server that was lost and can no
+// longer be queried. The requests are classified again using the catalog of the next primary, which has the definitions
+// of the functions and views that the requests use.
 
 import { performance } from 'node:perf_hooks';
 import type { SessionComponents } from '../frontend/session-components.ts';

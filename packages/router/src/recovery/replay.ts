@@ -77,7 +77,10 @@ export async function replayTransaction(
     if (transaction.modes !== null) {
       prependBeginToNextRequest(transaction, connection);
       const mayChangeModes = recordedRequests.some(({ request }) => request.statements.some(setsTransactionModes));
-      // After a transaction's first query, PostgreSQL rejects changes to the transaction modes (such as the isolation level). The replay may skip that query, but later mode changes must still be rejected. So if the original transaction had run a query, read the isolation level with SELECT, which counts as a query, rather than with SHOW.
+      // After a transaction's first query, PostgreSQL rejects changes to the transaction modes (such as the isolation
+      // level). The replay may skip that query, but later mode changes must still be rejected. So if the original
+      // transaction had run a query, read the isolation level with SELECT, which counts as a query, rather than with
+      // SHOW.
       const hasRunQuery = !mayChangeModes && recordedRequests.some(({ request }) => request.destination === 'replica');
       const [isolation] = await connection.query(
         hasRunQuery ? `SELECT pg_catalog.current_setting('transaction_isolation')` : 'SHOW transaction_isolation',
@@ -92,9 +95,9 @@ export async function replayTransaction(
   const requests = recordedRequests.map(recordedRequest => rewritten.get(recordedRequest) ?? recordedRequest.request);
   // If the first request contains the BEGIN, send that request alone. Otherwise, if it failed before opening the
   // transaction, the requests pipelined behind it would run in autocommit mode.
-  const lastUnbatchedIndex = transaction.modes === null ? 1 : 0;
+  const lastForcedBatchStart = transaction.modes === null ? 1 : 0;
   const batchStarts = recordedRequests.flatMap(({ ranInFailedTransaction }, i) =>
-    i <= lastUnbatchedIndex || ranInFailedTransaction ? [i] : [],
+    i <= lastForcedBatchStart || ranInFailedTransaction ? [i] : [],
   );
   for (const [i, batchStart] of batchStarts.entries()) {
     const batchEnd = batchStarts[i + 1];
@@ -126,7 +129,10 @@ function setsTransactionModes(statement: Statement): boolean {
   );
 }
 
-/** Drops the plain reads before the first write, except reads whose portal the client may still fetch from. At READ COMMITTED, the dropped results were correct when they were returned, and no later statement shares their snapshot. */
+/**
+ * Drops the plain reads before the first write, except reads whose portal the client may still fetch from. At READ
+ * COMMITTED, the dropped results were correct when they were returned, and no later statement shares their snapshot.
+ */
 function dropLeadingReads(recorded: readonly RecordedRequest[]): readonly RecordedRequest[] {
   const firstWriteIndex = recorded.findIndex(({ request }) => mayWrite(request));
   return recorded.filter(

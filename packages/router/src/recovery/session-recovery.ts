@@ -45,7 +45,10 @@ export class SessionRecovery {
     this.#waiter = waiter;
   }
 
-  /** Fails the request if its backend crashed while running it, unless the request may have committed. Without this check, a query that exhausts memory, for example, would be retried and would crash one server after another. */
+  /**
+   * Fails the request if its backend crashed while running it, unless the request may have committed. Without this
+   * check, a query that exhausts memory, for example, would be retried and would crash one server after another.
+   */
   async failIfCausedCrash(
     request: ClientRequest,
     { server, atMs, primaryTerm }: NonNullable<ClientRequest['crashSuspicion']>,
@@ -108,7 +111,11 @@ export class SessionRecovery {
     primary.destroy(new Error('it listens on other channels than its session'));
   }
 
-  /** Finds out whether the transaction committed, allowing for writes outside the database. A write to a foreign table, for example, gets no local transaction ID, and the remote server commits it before the local transaction commits. If such a write is possible, a transaction that has no ID or was rolled back locally gets the status `unknown`. */
+  /**
+   * Finds out whether the transaction committed, allowing for writes outside the database. A write to a foreign table,
+   * for example, gets no local transaction ID, and the remote server commits it before the local transaction commits.
+   * If such a write is possible, a transaction that has no ID or was rolled back locally gets the status `unknown`.
+   */
   async #resolveStatus(request: ClientRequest, commit: LostCommit): Promise<CommitStatus> {
     const { state, catalog } = this.#components;
     const { transaction } = state;
@@ -128,14 +135,17 @@ export class SessionRecovery {
    * can no longer query that server for the new values. If settings may have changed, the client's next request fails,
    * so that it does not run with the wrong settings.
    */
-  async checkUnauditedRequests(): Promise<void> {
+  async checkForLostSettings(): Promise<void> {
     const { state } = this.#components;
     if (await mayHaveChangedSessionState(state.unauditedRequests.splice(0), this.#components))
       state.recordSettingsLost();
   }
 
-  /** Uses the next primary's catalog to check whether a lost request that looked like a read may have written. If so, the request fails with the error that its outcome is unknown. */
-  async verifyLostRead(request: ClientRequest): Promise<void> {
+  /**
+   * Uses the next primary's catalog to check whether a lost request that looked like a read may have written. If so,
+   * the request fails with the error that its outcome is unknown.
+   */
+  async failIfLostReadMayHaveWritten(request: ClientRequest): Promise<void> {
     const mayHaveWritten = await lostRequestMayHaveWritten(request, this.#components);
     request.isUnverifiedRead = false;
     if (mayHaveWritten)
@@ -146,7 +156,7 @@ export class SessionRecovery {
    * Handles a transaction whose requests, including its BEGIN, were all in flight when the primary was lost. The
    * requests are resent only if they have no effects outside the database. Otherwise the request with the BEGIN fails.
    */
-  async verifyLostBegin(begin: ClientRequest): Promise<void> {
+  async failIfLostTransactionNotRetryable(begin: ClientRequest): Promise<void> {
     const { context, queue } = this.#components;
     const sentRequests = [...queue]
       .filter(request => request === begin || request.attempts > 0)
@@ -182,7 +192,10 @@ export class SessionRecovery {
     );
   }
 
-  /** Returns why these requests may have had effects that a rollback does not undo, or null if all can be replayed. If the router's cached catalog is not loaded or is outdated, waits for a new load until the deadline. */
+  /**
+   * Returns why these requests may have had effects that a rollback does not undo, or null if all can be replayed. If
+   * the router's cached catalog is not loaded or is outdated, waits for a new load until the deadline.
+   */
   async #findExternalEffectReason(
     requests: readonly Pick<RecordedRequest, 'request'>[],
     deadlineAtMs: number,

@@ -3,7 +3,6 @@
 
 import type { ReadBarrier } from '@understudy/core/routing';
 import {
-  type CachedStatement,
   getTransactionEndCommand,
   predictStatusAfterStatements,
   type QueryDestination,
@@ -12,6 +11,7 @@ import {
   type SideEffectLevel,
   type SqlClassifier,
   type Statement,
+  type StatementCacheEntry,
   statementsMayCommitWrite,
   statementsMayWrite,
 } from '@understudy/core/sql';
@@ -58,7 +58,10 @@ export interface ClientRequest {
    * ReadyForQuery, because the client's own Sync is still to come.
    */
   endsInFlush: boolean;
-  /** The request that holds the preceding messages, if they were split off at a Flush. Reset to null once the outcome of that request is known. */
+  /**
+   * The request that holds the preceding messages, if they were split off at a Flush. Reset to null once the outcome of
+   * that request is known.
+   */
   previousPart: ClientRequest | null;
   /** Number of messages already sent to a backend. */
   sentMessageCount: number;
@@ -66,10 +69,13 @@ export interface ClientRequest {
    * The classified SQL texts that the request refers to, in order, whether it executes them or only prepares them. One
    * text may contain several statements.
    */
-  readonly texts: CachedStatement[];
+  readonly texts: StatementCacheEntry[];
   /** The subset of `texts` that the request executes. */
-  readonly executedTexts: CachedStatement[];
-  /** The classifier's `generation` (a counter of catalog changes) when the first text was classified. If the generation has changed since, the request must be classified again. */
+  readonly executedTexts: StatementCacheEntry[];
+  /**
+   * The classifier's `generation` (a counter of catalog changes) when the first text was classified. If the generation
+   * has changed since, the request must be classified again.
+   */
   classifierGeneration: number;
   /** The individual SQL statements in `executedTexts`. */
   readonly statements: Statement[];
@@ -89,7 +95,10 @@ export interface ClientRequest {
    * The read barrier, which defines the commits that a read must see. Null until the request is first routed as a read.
    */
   barrier: ReadBarrier | null;
-  /** The length of `messages` when `barrier` was last reset. A request that is sent in parts uses it to detect new messages, which need a new barrier. */
+  /**
+   * The length of `messages` when `barrier` was last reset. A request that is sent in parts uses it to detect new
+   * messages, which need a new barrier.
+   */
   barrierMessageCount: number;
   /** When the request began to wait for a fresh replica, on the monotonic clock. 0 before that. */
   replicaWaitStartMs: number;
@@ -132,7 +141,10 @@ export interface ClientRequest {
    * check that the transaction had no effects outside the database.
    */
   isUnverifiedBegin: boolean;
-  /** Given one of the request's statements, returns the SQL commands that the router itself runs right after that statement. Null if the request needs no such commands. */
+  /**
+   * Given one of the request's statements, returns the SQL commands that the router itself runs right after that
+   * statement. Null if the request needs no such commands.
+   */
   internalCommands: ((statement: Statement) => readonly string[]) | null;
   /** The request was sent inside a transaction, where a failed statement cannot be retried. */
   inTransaction: boolean;
@@ -164,7 +176,10 @@ export interface ClientRequest {
   hasWaitedForCatalog: boolean;
   /** The request cannot be replayed, because COPY data or part of a long batch was discarded after it was sent. */
   isTruncated: boolean;
-  /** The request is DDL, and has already waited once while the router protected the reads running on replicas. The router protects those reads by taking their locks on the primary. */
+  /**
+   * The request is DDL, and has already waited once while the router protected the reads running on replicas. The
+   * router protects those reads by taking their locks on the primary.
+   */
   hasWaitedForReplicaReads: boolean;
 }
 
@@ -258,8 +273,11 @@ export function stricterDestination(a: QueryDestination, b: QueryDestination): Q
   return DESTINATION_RANK[a] >= DESTINATION_RANK[b] ? a : b;
 }
 
-/** Adds a classified SQL text to the request, and updates the request's destination. `isExecuted` is false if the text is only prepared. In a large batch, a text that was executed recently is not added again. */
-export function addSqlTextToRequest(request: ClientRequest, text: CachedStatement, isExecuted: boolean): void {
+/**
+ * Adds a classified SQL text to the request, and updates the request's destination. `isExecuted` is false if the text
+ * is only prepared. In a large batch, a text that was executed recently is not added again.
+ */
+export function addSqlTextToRequest(request: ClientRequest, text: StatementCacheEntry, isExecuted: boolean): void {
   const parsed = text.parsed;
   if (request.executedTexts.length >= BATCH_THRESHOLD && wasRecentlyExecuted(request, text)) return;
   if (!request.runsUnknownSql)
@@ -273,16 +291,19 @@ export function addSqlTextToRequest(request: ClientRequest, text: CachedStatemen
   for (const effect of parsed.effects) request.effects.push(effect);
 }
 
-/** A request with this many executions counts as a batch. A batch may insert millions of rows, so its repeated SQL texts are not all recorded. */
+/**
+ * A request with this many executions counts as a batch. A batch may insert millions of rows, so its repeated SQL texts
+ * are not all recorded.
+ */
 const BATCH_THRESHOLD = 64;
 
 /**
  * Returns true if the request executed the same text recently, and nothing since then affected the session or the
  * transaction. Recording the text again would add no information.
  */
-function wasRecentlyExecuted({ executedTexts }: ClientRequest, text: CachedStatement): boolean {
+function wasRecentlyExecuted({ executedTexts }: ClientRequest, text: StatementCacheEntry): boolean {
   for (let i = executedTexts.length - 1; i >= executedTexts.length - BATCH_THRESHOLD; i--) {
-    const { effects, statements } = (executedTexts[i] as CachedStatement).parsed;
+    const { effects, statements } = (executedTexts[i] as StatementCacheEntry).parsed;
     if (effects.length > 0 || statements.some(({ kind }) => kind !== 'read' && kind !== 'write')) return false;
     if (executedTexts[i] === text) return true;
   }
@@ -293,7 +314,7 @@ function wasRecentlyExecuted({ executedTexts }: ClientRequest, text: CachedState
  * Frees the sent messages, except the first, of a batch that is too large to keep for replay. Call this only after the
  * client has seen part of the response, when a retry is impossible anyway.
  */
-export function truncateOversizedBatch(request: ClientRequest): void {
+export function freeSentMessagesOfOversizedBatch(request: ClientRequest): void {
   if (request.bytes <= MAX_RETAINED_BYTES) return;
   request.messages.splice(1, request.sentMessageCount - 1);
   request.sentMessageCount = 1;
@@ -323,7 +344,7 @@ function mergeDestinations(a: QueryDestination, b: QueryDestination): QueryDesti
 }
 
 /** Returns true if the text drops all prepared statements of the session (DEALLOCATE ALL, DISCARD ALL). */
-export function containsDeallocateAll(text: CachedStatement): boolean {
+export function containsDeallocateAll(text: StatementCacheEntry): boolean {
   return text.parsed.effects.some(isDeallocateAllEffect);
 }
 
@@ -472,7 +493,10 @@ export function referencedStatements({ texts }: ClientRequest): readonly Stateme
   return texts.flatMap(text => text.parsed.statements);
 }
 
-/** Returns true if the client may fetch from one of the request's portals later, because the portal is named or was not read to the end. A request that closes a portal also counts. */
+/**
+ * Returns true if the client may fetch from one of the request's portals later, because the portal is named or was not
+ * read to the end. A request that closes a portal also counts.
+ */
 export function mayFetchFromPortalLater({ messages }: ClientRequest): boolean {
   let hasUnexecutedBind = false;
   return messages.some(({ type, chunk, start, end, targetsPortal }) => {
@@ -502,7 +526,10 @@ export function mayHaveExternalEffects(request: ClientRequest): boolean {
   return mayWrite(request) && !isReplayable(request);
 }
 
-/** Returns true if the request starts with BEGIN, sets transaction modes or imports a snapshot. PostgreSQL rejects new modes and snapshot imports once the transaction has taken a snapshot, and even a DISCARD or a Parse takes one. */
+/**
+ * Returns true if the request starts with BEGIN, sets transaction modes or imports a snapshot. PostgreSQL rejects new
+ * modes and snapshot imports once the transaction has taken a snapshot, and even a DISCARD or a Parse takes one.
+ */
 export const mustRunBeforeFirstSnapshot = ({ effects, statements: [first] }: ClientRequest): boolean =>
   (first?.kind === 'transaction' && first.control.kind === 'begin') ||
   effects.some(({ kind }) => kind === 'import-snapshot' || kind === 'set-transaction');
@@ -520,8 +547,11 @@ export function isCommit(statement: Statement): boolean {
   return statement.kind === 'transaction' && statement.control.kind === 'commit';
 }
 
-/** Retains a message of a running COPY for replay. Marks the request as truncated instead if it exceeds `MAX_RETAINED_BYTES`, or is not a simple Query with a single statement. */
-export function recordCopyData(request: ClientRequest, message: ClientMessage): void {
+/**
+ * Retains a message of a running COPY for replay. Marks the request as truncated instead if it exceeds
+ * `MAX_RETAINED_BYTES`, or is not a simple Query with a single statement.
+ */
+export function retainCopyDataForReplay(request: ClientRequest, message: ClientMessage): void {
   request.bytes += message.end - message.start;
   request.isTruncated ||=
     request.kind !== 'query' || request.statements.length !== 1 || request.bytes > MAX_RETAINED_BYTES;
@@ -532,7 +562,10 @@ export function recordCopyData(request: ClientRequest, message: ClientMessage): 
 
 const MAX_RETAINED_BYTES = 1024 * 1024;
 
-/** Returns `commit` or `rollback` if the request consists of just that command, and null otherwise. Only such a request can end a transaction whose backend connection was lost. */
+/**
+ * Returns `commit` or `rollback` if the request consists of just that command, and null otherwise. Only such a request
+ * can end a transaction whose backend connection was lost.
+ */
 export function getCommitOrRollback(request: ClientRequest): 'commit' | 'rollback' | null {
   return getTransactionEndCommand(request.statements);
 }

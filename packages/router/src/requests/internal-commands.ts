@@ -5,14 +5,14 @@
 import { findStatementEnds } from '@understudy/core/sql';
 import { BackendMessageType, FRAME_HEADER_BYTES, frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
-import { PENDING_RESPONSE_BY_KIND, type PendingResponse } from '../backend/pending-responses.ts';
+import { type PendingResponse, SHARED_PENDING_RESPONSE_BY_KIND } from '../backend/pending-responses.ts';
 import { STATEMENT_NAME_PREFIX } from '../backend/query-text-cache.ts';
 import type { ClientMessage } from './client-request.ts';
 
 const INTERNAL_STATEMENT_NAME = `${STATEMENT_NAME_PREFIX}inserted`;
 const HIDDEN_RESPONSES: readonly PendingResponse[] = (['close', 'parse', 'bind', 'execute', 'close'] as const).map(
   kind => ({
-    ...PENDING_RESPONSE_BY_KIND[kind],
+    ...SHARED_PENDING_RESPONSE_BY_KIND[kind],
     isInternal: true,
   }),
 );
@@ -60,9 +60,9 @@ export function sendQueryWithInternalCommands(
   const rewrite = (frame: Buffer): Buffer | null => {
     if (frame[0] === BackendMessageType.errorResponse) return shiftErrorPosition(frame, addedCharacters);
     if (frame[0] !== BackendMessageType.commandComplete) return frame;
-    const characters = internalCommandLengths[completedCommands++] ?? 0;
-    addedCharacters += characters;
-    if (characters > 0) return null;
+    const internalCommandLength = internalCommandLengths[completedCommands++] ?? 0;
+    addedCharacters += internalCommandLength;
+    if (internalCommandLength > 0) return null;
     completedClientStatements += 1;
     return frame;
   };

@@ -29,7 +29,7 @@ export function encodeLocalResponse(
   if (request.kind !== 'extended') {
     for (const result of results) {
       if (result.columns.length > 0) out.push(backend.encodeRowDescription(result.columns));
-      pushRows(out, result);
+      pushRowsAndCommandComplete(out, result);
     }
     out.push(backend.READY_FOR_QUERY[status]);
     return out;
@@ -52,7 +52,7 @@ export function encodeLocalResponse(
         out.push(result.columns.length > 0 ? backend.encodeRowDescription(result.columns) : backend.NO_DATA);
         break;
       case FrontendMessageType.execute:
-        pushRows(out, result);
+        pushRowsAndCommandComplete(out, result);
         resultIndex += 1;
         break;
       case FrontendMessageType.sync:
@@ -63,7 +63,7 @@ export function encodeLocalResponse(
   return out;
 }
 
-function pushRows(out: Buffer[], result: LocalStatementResult): void {
+function pushRowsAndCommandComplete(out: Buffer[], result: LocalStatementResult): void {
   for (const row of result.rows) out.push(backend.encodeDataRow(row));
   out.push(backend.encodeCommandComplete(result.tag));
 }

@@ -10,7 +10,10 @@ export interface PendingCommit {
    * responded.
    */
   xid: string | null | undefined;
-  /** Says when the router queries the transaction ID: `before-commit` in an explicit transaction, and `after-statement` for an autocommit statement. With `after-statement`, the statement's result arrives before the ID. */
+  /**
+   * Says when the router queries the transaction ID: `before-commit` in an explicit transaction, and `after-statement`
+   * for an autocommit statement. With `after-statement`, the statement's result arrives before the ID.
+   */
   readonly idQueryTiming: 'before-commit' | 'after-statement';
   /** True if COMMIT will run the query of a WITH HOLD cursor. That query may be the transaction's first write. */
   readonly mayWriteAtCommit?: boolean;
@@ -24,7 +27,10 @@ export interface LostCommit extends PendingCommit {
   readonly xid: string | null;
   /** The withheld response to an autocommit statement, without ReadyForQuery. Null for an explicit COMMIT. */
   readonly response: readonly Buffer[] | null;
-  /** The start time of the server that received the commit, with which the router detects a later restart or crash; see `ServerRunId`. */
+  /**
+   * The start time of the server that received the commit, with which the router detects a later restart or crash; see
+   * `ServerRunId`.
+   */
   readonly serverRun: ServerRunId | null;
   /** True if the transaction is already known to have rolled back. */
   readonly isRolledBack: boolean;

@@ -10,13 +10,13 @@
 // the work.
 
 import { performance } from 'node:perf_hooks';
-import type { CachedStatement, Statement } from '@understudy/core/sql';
+import type { Statement, StatementCacheEntry } from '@understudy/core/sql';
 import { type ErrorFields, encodeErrorResponse, FrontendMessageType, frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { toQueryError } from '../backend/errors.ts';
 import {
-  PENDING_RESPONSE_BY_KIND,
   type PendingResponse,
+  SHARED_PENDING_RESPONSE_BY_KIND,
   SYNTHETIC_PARSE_COMPLETE,
 } from '../backend/pending-responses.ts';
 import type { ClientPreparedStatement, PrepareOutcome } from '../backend/prepared-statements.ts';
@@ -30,13 +30,13 @@ import { createPendingDescribeResponse, type StatementDescription } from '../bac
 import type { ClientMessage, ClientRequest } from './client-request.ts';
 
 /** A request and the connection on which it is being sent. */
-export interface SendTarget {
+export interface RequestOnConnection {
   readonly request: ClientRequest;
   readonly connection: BackendConnection;
   readonly textCache: QueryTextCache;
 }
 
-export const HIDDEN_CLOSE_RESPONSE: PendingResponse = { ...PENDING_RESPONSE_BY_KIND.close, isInternal: true };
+export const INTERNAL_CLOSE_RESPONSE: PendingResponse = { ...SHARED_PENDING_RESPONSE_BY_KIND.close, isInternal: true };
 
 /**
  * PostgreSQL's error for a statement whose result columns have changed since it was parsed. Drivers recognize it by the
@@ -73,7 +73,11 @@ const needsParseAnalysis = (statement: Statement): boolean =>
  * Sends the client's Parse to the backend. If the same text was parsed recently and cannot have changed its meaning
  * since, responds from the cache instead.
  */
-export function sendParse(message: ClientMessage, statement: ClientPreparedStatement, target: SendTarget): void {
+export function sendParse(
+  message: ClientMessage,
+  statement: ClientPreparedStatement,
+  target: RequestOnConnection,
+): void {
   const { request, connection, textCache } = target;
   const { text } = statement;
   const { statementCache } = connection;
@@ -82,7 +86,7 @@ export function sendParse(message: ClientMessage, statement: ClientPreparedState
   // After an error, the backend skips the remaining messages of a request, so any message but the first may be skipped.
   const mayBeSkipped = nameChange !== null && request.messages[0] !== message;
   const skipHandler = mayBeSkipped ? { onSkipped: () => nameChange.reportOutcome(false, 0) } : null;
-  const isShareable =
+  const canUseSharedCache =
     connection.status !== 'E' &&
     statementCache.canShareStatements &&
     !statementCache.mustSendNextParse &&
@@ -90,7 +94,7 @@ export function sendParse(message: ClientMessage, statement: ClientPreparedState
   statementCache.mustSendNextParse = false;
   const atMs = performance.now();
   if (
-    isShareable &&
+    canUseSharedCache &&
     statement.clientName === '' &&
     !request.mustReparse &&
     !connection.appliedSettings.receivesLogMessages
@@ -98,7 +102,7 @@ export function sendParse(message: ClientMessage, statement: ClientPreparedState
     const recentParse = textCache.findRecentParse(text, connection.nameResolutionKey, atMs);
     if (
       recentParse !== null &&
-      (isRetryable(request) || recentParse.description?.resultColumnsHash === '') &&
+      (canRetryTransparently(request) || recentParse.description?.resultColumnsHash === '') &&
       statementCache.has(recentParse)
     ) {
       statement.backendStatement = recentParse;
@@ -113,11 +117,13 @@ export function sendParse(message: ClientMessage, statement: ClientPreparedState
   }
   textCache.counts.sent += 1;
   const parseResponse =
-    skipHandler === null ? PENDING_RESPONSE_BY_KIND.parse : { ...PENDING_RESPONSE_BY_KIND.parse, ...skipHandler };
+    skipHandler === null
+      ? SHARED_PENDING_RESPONSE_BY_KIND.parse
+      : { ...SHARED_PENDING_RESPONSE_BY_KIND.parse, ...skipHandler };
   statement.parsedFromCache = false;
   statement.state = 'pending';
   const parserSettingsKey = connection.appliedSettings.parserSettingsKey;
-  const parseContext = isShareable
+  const parseContext = canUseSharedCache
     ? { nameResolutionKey: connection.nameResolutionKey, catalogVersion: textCache.catalogVersion, atMs }
     : null;
   const recordDescription = (description: StatementDescription): BackendPreparedStatement => {
@@ -125,7 +131,7 @@ export function sendParse(message: ClientMessage, statement: ClientPreparedState
     return (statement.backendStatement = textCache.recordParse(text, description, parserSettingsKey, parseContext));
   };
   const usesSharedStatement =
-    isShareable &&
+    canUseSharedCache &&
     (statement.clientName !== '' || (isWorthPreparing(text) && !connection.appliedSettings.receivesLogMessages));
   const predicted = usesSharedStatement
     ? textCache.predictStatement(text, parserSettingsKey, connection.nameResolutionKey)
@@ -137,19 +143,25 @@ export function sendParse(message: ClientMessage, statement: ClientPreparedState
     connection.writeBuffer.add(
       frontend.encodeParseWithName(predicted.backendStatementName, text.textAndParameterTypes),
     );
-    expectParseAndDescribe(text.classification, parseResponse, predicted.describeMessage, connection, description => {
-      if (description === null) markRejected(statement);
-      recordOutcome(
-        description === null ? 'absent' : recordDescription(description) === predicted ? 'prepared' : 'mismatched',
-      );
-    });
+    expectParseAndSendDescribe(
+      text.classification,
+      parseResponse,
+      predicted.describeMessage,
+      connection,
+      description => {
+        if (description === null) markRejected(statement);
+        recordOutcome(
+          description === null ? 'absent' : recordDescription(description) === predicted ? 'prepared' : 'mismatched',
+        );
+      },
+    );
     return;
   }
   const recordOutcome = statementCache.setUnnamed(statement);
   statement.backendStatement = null;
   if (statement.clientName === '') connection.writeBuffer.addRange(message.chunk, message.start, message.end);
   else connection.writeBuffer.add(frontend.encodeParseWithName('', text.textAndParameterTypes));
-  expectParseAndDescribe(text.classification, parseResponse, DESCRIBE_UNNAMED, connection, description => {
+  expectParseAndSendDescribe(text.classification, parseResponse, DESCRIBE_UNNAMED, connection, description => {
     if (description === null) markRejected(statement);
     else recordDescription(description);
     recordOutcome(description !== null);
@@ -160,11 +172,15 @@ export function sendParse(message: ClientMessage, statement: ClientPreparedState
  * Returns true if the request can be retried without the client noticing. Only such a request may rely on a cached
  * Parse result, because the result columns may turn out to have changed.
  */
-function isRetryable(request: ClientRequest): boolean {
+function canRetryTransparently(request: ClientRequest): boolean {
   return request.complete && !request.inTransaction;
 }
 
-/** Marks a failed request so that a retry sends its Parse messages to the backend instead of answering them from the cache. Returns true if this call marked the request. Returns false if the request was already marked, or if none of its Parse messages was answered from the cache. */
+/**
+ * Marks a failed request so that a retry sends its Parse messages to the backend instead of answering them from the
+ * cache. Returns true if this call marked the request. Returns false if the request was already marked, or if none of
+ * its Parse messages was answered from the cache.
+ */
 export function markForReparse(request: ClientRequest): boolean {
   if (
     request.mustReparse ||
@@ -187,8 +203,8 @@ function markRejected(statement: ClientPreparedStatement): void {
  * Registers the responses to a Parse that was just sent, and adds a hidden Describe where needed. `onDescription`
  * receives the statement's description, or null if the Parse failed.
  */
-function expectParseAndDescribe(
-  sql: CachedStatement,
+function expectParseAndSendDescribe(
+  sql: StatementCacheEntry,
   parseResponse: PendingResponse,
   describe: Buffer,
   connection: BackendConnection,
@@ -209,11 +225,11 @@ function expectParseAndDescribe(
  */
 function closeBackendStatement(statement: BackendPreparedStatement, connection: BackendConnection): void {
   connection.writeBuffer.add(statement.closeMessage);
-  connection.expectResponse(HIDDEN_CLOSE_RESPONSE);
+  connection.expectResponse(INTERNAL_CLOSE_RESPONSE);
 }
 
 /** Prepares the statement on the backend if necessary, and returns the backend's name for the statement. */
-export function ensurePrepared(statement: ClientPreparedStatement, target: SendTarget): string {
+export function ensurePrepared(statement: ClientPreparedStatement, target: RequestOnConnection): string {
   const { connection } = target;
   const { backendStatement } = statement;
   if (backendStatement !== null && connection.statementCache.has(backendStatement))
@@ -227,12 +243,12 @@ export function ensurePrepared(statement: ClientPreparedStatement, target: SendT
   return '';
 }
 
-export const HIDDEN_PARSE_RESPONSE: PendingResponse = { ...PENDING_RESPONSE_BY_KIND.parse, isInternal: true };
+export const HIDDEN_PARSE_RESPONSE: PendingResponse = { ...SHARED_PENDING_RESPONSE_BY_KIND.parse, isInternal: true };
 
 /** Like {@link ensurePrepared}, but always uses a named statement. */
 function ensurePreparedWithName(
   statement: ClientPreparedStatement,
-  { request, connection, textCache }: SendTarget,
+  { request, connection, textCache }: RequestOnConnection,
 ): BackendPreparedStatement {
   const backendStatement = resolveBackendStatement(statement, connection, textCache);
   if (connection.statementCache.has(backendStatement)) return backendStatement;
@@ -242,7 +258,10 @@ function ensurePreparedWithName(
   return backendStatement;
 }
 
-/** Returns the backend statement for a client's statement. If the client's statement has none yet, creates one that is not shared with other clients. */
+/**
+ * Returns the backend statement for a client's statement. If the client's statement has none yet, creates one that is
+ * not shared with other clients.
+ */
 export function getOrCreateBackendStatement(
   statement: ClientPreparedStatement,
   connection: BackendConnection,
@@ -255,7 +274,11 @@ export function getOrCreateBackendStatement(
   return statement.backendStatement;
 }
 
-/** Returns the backend statement to use on this connection. Creates one that is not shared with other clients if the client's statement has none yet, or if the connection's parser settings are unknown or differ from those of the original Parse. With other parser settings, PostgreSQL may read constants in the text (such as dates) differently. */
+/**
+ * Returns the backend statement to use on this connection. Creates one that is not shared with other clients if the
+ * client's statement has none yet, or if the connection's parser settings are unknown or differ from those of the
+ * original Parse. With other parser settings, PostgreSQL may read constants in the text (such as dates) differently.
+ */
 function resolveBackendStatement(
   statement: ClientPreparedStatement,
   connection: BackendConnection,
@@ -279,7 +302,10 @@ function resolveBackendStatement(
   return backendStatement;
 }
 
-/** Prepares a named statement on this backend. `onOutcome` receives `absent` if the Parse failed, `mismatched` if the result columns differ from those recorded earlier, and `prepared` otherwise. */
+/**
+ * Prepares a named statement on this backend. `onOutcome` receives `absent` if the Parse failed, `mismatched` if the
+ * result columns differ from those recorded earlier, and `prepared` otherwise.
+ */
 function prepareOnBackend(
   statement: BackendPreparedStatement,
   parseResponse: PendingResponse,
@@ -289,7 +315,7 @@ function prepareOnBackend(
   const recordOutcome = connection.statementCache.add(statement);
   closeBackendStatement(statement, connection);
   connection.writeBuffer.add(statement.parseMessage);
-  expectParseAndDescribe(
+  expectParseAndSendDescribe(
     statement.text.classification,
     parseResponse,
     statement.describeMessage,
@@ -309,10 +335,10 @@ function prepareOnBackend(
 }
 
 /** Sends the client's Parse of a DEALLOCATE, rewritten to use the backend's name for the statement. */
-export function sendDeallocateParse(
+export function sendParseForDeallocate(
   statement: ClientPreparedStatement,
   deallocated: ClientPreparedStatement,
-  target: SendTarget,
+  target: RequestOnConnection,
 ): void {
   const { connection, textCache } = target;
   const text = Buffer.from(
@@ -328,7 +354,7 @@ export function sendDeallocateParse(
     connection.appliedSettings.parserSettingsKey,
     EMPTY_DESCRIPTION,
   );
-  prepareOnBackend(statement.backendStatement, PENDING_RESPONSE_BY_KIND.parse, connection, outcome => {
+  prepareOnBackend(statement.backendStatement, SHARED_PENDING_RESPONSE_BY_KIND.parse, connection, outcome => {
     statement.state = outcome === 'prepared' ? 'accepted' : 'refused';
   });
 }
@@ -338,7 +364,7 @@ export function sendDeallocateParse(
  * described to the client. Before sending a request that may write, the caller must check that those columns are
  * unchanged.
  */
-export function findStatementsToValidate(
+export function findStatementsNeedingColumnCheck(
   { messages, invalidStatement }: ClientRequest,
   connection: BackendConnection,
 ): readonly ClientPreparedStatement[] {
@@ -367,7 +393,7 @@ const NO_STATEMENTS: readonly ClientPreparedStatement[] = [];
  * Prepares the statements on an idle connection. Returns the first statement that PostgreSQL would refuse to run, or
  * null if all are valid. Rejects with `StatementRefused` if preparing aborted the open transaction or was cancelled.
  */
-export async function validateStatements(
+export async function prepareAndFindInvalidStatement(
   statements: readonly ClientPreparedStatement[],
   connection: BackendConnection,
   textCache: QueryTextCache,
@@ -384,7 +410,7 @@ export async function validateStatements(
       });
     }
     const onDone = (ok: boolean): void => (ok ? resolve() : reject(new Error('the connection was lost')));
-    connection.expectResponse({ ...PENDING_RESPONSE_BY_KIND.sync, isInternal: true, onDone });
+    connection.expectResponse({ ...SHARED_PENDING_RESPONSE_BY_KIND.sync, isInternal: true, onDone });
     connection.statementCache.endSyncGroup();
     connection.writeBuffer.add(frontend.SYNC);
     connection.writeBuffer.flush();

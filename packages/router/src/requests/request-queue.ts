@@ -4,7 +4,10 @@
 import { Deque } from '../backend/deque.ts';
 import type { ClientRequest } from './client-request.ts';
 
-/** Holds a session's unsent requests in order, and counts the bytes that they occupy in the router. Messages already sent to a backend are not counted. */
+/**
+ * Holds a session's unsent requests in order, and counts the bytes that they occupy in the router. Messages already
+ * sent to a backend are not counted.
+ */
 export class RequestQueue {
   readonly #requests = new Deque<ClientRequest>();
   #bytes = 0;
@@ -29,7 +32,10 @@ export class RequestQueue {
     return this.#requests[Symbol.iterator]();
   }
 
-  /** Appends the request and counts its bytes. If the request is already last in the queue, only updates the byte count for its newly received messages. */
+  /**
+   * Appends the request and counts its bytes. If the request is already last in the queue, only updates the byte count
+   * for its newly received messages.
+   */
   enqueue(request: ClientRequest): void {
     if (this.#requests.last() !== request) this.#requests.push(request);
     this.#setQueuedBytes(request, request.bytes);

@@ -1,7 +1,7 @@
 // Groups a client's protocol messages into requests, classifies their SQL, and resolves the names of prepared
 // statements and portals. This is the first step for everything that a client sends.
 
-import { type CachedStatement, isEndOfTransaction, type SqlClassifier } from '@understudy/core/sql';
+import { isEndOfTransaction, type SqlClassifier, type StatementCacheEntry } from '@understudy/core/sql';
 import { FRAME_HEADER_BYTES, type FrameHandler, FrontendMessageType, frontend, ProtocolError } from '@understudy/wire';
 import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
 import type { CachedQueryText, QueryTextCache } from '../backend/query-text-cache.ts';
@@ -23,7 +23,7 @@ const MAX_PORTALS = 1_000;
 /** Maximum number of statement names with changes that the backend has not confirmed yet. */
 const MAX_PENDING_NAMES = 1_000;
 /** The most messages that one execution of a statement takes: Close, Parse, Describe, Bind, Describe, Execute. */
-const MESSAGES_PER_EXECUTION = 6;
+const MAX_MESSAGES_PER_EXECUTION = 6;
 
 /** The consumer of a client's requests, implemented by the session. */
 export interface RequestReceiver {
@@ -83,7 +83,10 @@ export class RequestReader implements FrameHandler {
   readonly #statementNames = new PreparedStatementNames();
   readonly #portals = new Map<string, ClientPreparedStatement | null>();
   #openRequest: ClientRequest | null = null;
-  /** The request that was opened when a Flush split a request in a replica transaction. Null if the last split did not leave such a transaction open. */
+  /**
+   * The request that was opened when a Flush split a request in a replica transaction. Null if the last split did not
+   * leave such a transaction open.
+   */
   #replicaContinuation: ClientRequest | null = null;
   /** Number of messages received since the current part reached `#maxPartBytes`. Zero while it is below that size. */
   #messagesPastPartLimit = 0;
@@ -140,7 +143,11 @@ export class RequestReader implements FrameHandler {
         this.#handleFlush(chunk, start, end);
         return true;
       case FrontendMessageType.functionCall:
-        this.#completeWithoutSync(this.#currentRequest('function'), createMessage(type, chunk, start, end, null), null);
+        this.#completeWithoutSync(
+          this.#getOrCreateOpenRequest('function'),
+          createMessage(type, chunk, start, end, null),
+          null,
+        );
         return true;
       case FrontendMessageType.copyData:
       case FrontendMessageType.copyDone:
@@ -170,7 +177,10 @@ export class RequestReader implements FrameHandler {
     else this.#receiver.onCopy(clientMessage);
   }
 
-  /** Returns true if an unfinished earlier request defines or removes the prepared statement with this name. If all earlier requests have completed, confirms their pending name changes and returns false. */
+  /**
+   * Returns true if an unfinished earlier request defines or removes the prepared statement with this name. If all
+   * earlier requests have completed, confirms their pending name changes and returns false.
+   */
   #mustWaitForName(name: string): boolean {
     if (!this.#statementNames.isPending(name, this.#openRequest)) return false;
     if (!this.#receiver.areEarlierRequestsDone(this.#openRequest)) return true;
@@ -187,7 +197,7 @@ export class RequestReader implements FrameHandler {
       : this.#classifier.classifyUnscannable(chunk, start + FRAME_HEADER_BYTES, end - 1);
     const name = getDeallocatedName(sql);
     if (name !== null && this.#mustWaitForName(name)) return false;
-    const request = this.#currentRequest('query');
+    const request = this.#getOrCreateOpenRequest('query');
     const target = name === null ? null : this.#statementNames.get(name);
     const change = this.#applyDeallocations(sql, target, request);
     if (this.#statementNames.get('') !== null) this.#statementNames.remove([''], request);
@@ -199,8 +209,11 @@ export class RequestReader implements FrameHandler {
     return true;
   }
 
-  /** Appends a Query or FunctionCall message, which ends a request without a Sync, and dispatches the request. Any extended-protocol messages since the last Sync belong to the same transaction. */
-  #completeWithoutSync(request: ClientRequest, clientMessage: ClientMessage, sql: CachedStatement | null): void {
+  /**
+   * Appends a Query or FunctionCall message, which ends a request without a Sync, and dispatches the request. Any
+   * extended-protocol messages since the last Sync belong to the same transaction.
+   */
+  #completeWithoutSync(request: ClientRequest, clientMessage: ClientMessage, sql: StatementCacheEntry | null): void {
     this.#openRequest = null;
     request.complete = true;
     if (sql === null) markRunsUnknownSql(request);
@@ -210,7 +223,7 @@ export class RequestReader implements FrameHandler {
 
   /** Removes the names of the prepared statements that `sql` deallocates when it is executed. */
   #applyDeallocations(
-    sql: CachedStatement,
+    sql: StatementCacheEntry,
     target: ClientPreparedStatement | null,
     request: ClientRequest,
   ): StatementNameChange | null {
@@ -241,7 +254,7 @@ export class RequestReader implements FrameHandler {
     const text = this.#textCache[cacheMethod](chunk, nameEnd + 1, textEnd, end);
     const deallocatedStatementName = getDeallocatedName(text.classification);
     if (deallocatedStatementName !== null && this.#mustWaitForName(deallocatedStatementName)) return false;
-    const request = this.#currentRequest();
+    const request = this.#getOrCreateOpenRequest();
     const { statement, change } = this.#registerStatement(name, text, deallocatedStatementName, request);
     addSqlTextToRequest(request, text.classification, false);
     this.#addMessage(request, createMessage(FrontendMessageType.parse, chunk, start, end, statement, change));
@@ -295,7 +308,7 @@ export class RequestReader implements FrameHandler {
     // A portal ends with its transaction, but this class does not see transactions end. To bound the map, evict the
     // oldest portal. Eviction is safe, because an Execute of an unknown portal goes to the primary.
     if (this.#portals.size > MAX_PORTALS) this.#portals.delete(this.#portals.keys().next().value as string);
-    const request = this.#currentRequest();
+    const request = this.#getOrCreateOpenRequest();
     if (statement !== null) this.#addPreparedText(request, statement, false);
     this.#addMessage(request, createMessage(FrontendMessageType.bind, chunk, start, end, statement));
     return true;
@@ -306,7 +319,7 @@ export class RequestReader implements FrameHandler {
     const targetsPortal = target.kind === 'portal';
     if (!targetsPortal && this.#mustWaitForName(target.name)) return false;
     const statement = (targetsPortal ? this.#portals.get(target.name) : this.#statementNames.get(target.name)) ?? null;
-    const request = this.#currentRequest();
+    const request = this.#getOrCreateOpenRequest();
     let nameChange: StatementNameChange | null = null;
     if (type === FrontendMessageType.close) {
       if (targetsPortal) this.#portals.delete(target.name);
@@ -319,7 +332,7 @@ export class RequestReader implements FrameHandler {
   #handleExecute(chunk: Buffer, start: number, end: number): void {
     const { portal } = frontend.readExecute(chunk, start, end);
     const statement = this.#portals.get(portal) ?? null;
-    const request = this.#currentRequest();
+    const request = this.#getOrCreateOpenRequest();
     const clientMessage = createMessage(FrontendMessageType.execute, chunk, start, end, statement);
     if (statement === null) {
       markRunsUnknownSql(request);
@@ -333,7 +346,7 @@ export class RequestReader implements FrameHandler {
   #handleSync(chunk: Buffer, start: number, end: number): void {
     const sync = createMessage(FrontendMessageType.sync, chunk, start, end, null);
     if (this.#openRequest === null && this.#receiver.consumeLoneSync(sync)) return;
-    const request = appendMessage(this.#currentRequest(), sync);
+    const request = appendMessage(this.#getOrCreateOpenRequest(), sync);
     request.complete = true;
     this.#openRequest = null;
     this.#receiver.onRequest(request);
@@ -349,7 +362,8 @@ export class RequestReader implements FrameHandler {
       request.sentMessageCount === 0 &&
       (request === this.#replicaContinuation || this.#receiver.isInReplicaTransaction(request)) &&
       canInsertSync(request);
-    // Also split a request that only prepares statements, but only if the Flush is the last message in the received chunk. If more messages follow, the client is not waiting for the responses.
+    // Also split a request that only prepares statements, but only if the Flush is the last message in the received
+    // chunk. If more messages follow, the client is not waiting for the responses.
     if (canSplitOnReplica || (onlyPreparesStatements(request) && end === chunk.length)) {
       request.endsInFlush = true;
       request.complete = true;
@@ -369,7 +383,7 @@ export class RequestReader implements FrameHandler {
     addSqlTextToRequest(request, classification, isExecuted);
   }
 
-  #currentRequest(kind: ClientRequest['kind'] = 'extended'): ClientRequest {
+  #getOrCreateOpenRequest(kind: ClientRequest['kind'] = 'extended'): ClientRequest {
     if (this.#openRequest === null) {
       if (this.#statementNames.pendingCount > 0 && this.#receiver.areEarlierRequestsDone(null))
         this.#statementNames.confirmPending(null);
@@ -385,7 +399,8 @@ export class RequestReader implements FrameHandler {
     if (this.#messagesPastPartLimit === 0 && request.bytes < (fullParts + 1) * this.#maxPartBytes) return;
     // The next part may go to another server, so keep a Bind together with its Execute.
     this.#messagesPastPartLimit += 1;
-    if (message.type !== FrontendMessageType.execute && this.#messagesPastPartLimit < MESSAGES_PER_EXECUTION) return;
+    if (message.type !== FrontendMessageType.execute && this.#messagesPastPartLimit < MAX_MESSAGES_PER_EXECUTION)
+      return;
     this.#messagesPastPartLimit = 0;
     this.#receiver.onRequest(request);
   }
@@ -406,7 +421,7 @@ function canInsertSync({ statements, messages }: ClientRequest): boolean {
  * Returns the statement name if the text is a single `DEALLOCATE name`, and null otherwise. The name must be
  * translated, because the statement may have a different name on the backend.
  */
-function getDeallocatedName({ parsed }: CachedStatement): string | null {
+function getDeallocatedName({ parsed }: StatementCacheEntry): string | null {
   const effect = parsed.statements.length === 1 ? parsed.effects[0] : undefined;
   return effect?.kind === 'deallocate' ? effect.name : null;
 }

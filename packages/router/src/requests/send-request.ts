@@ -5,13 +5,13 @@
 import {
   isParserSetting,
   isRoleSetting,
-  type LatestCatalogFacts,
+  type LatestCatalogLookup,
   type SessionEffect,
   type Statement,
 } from '@understudy/core/sql';
 import { FRAME_HEADER_BYTES, FrontendMessageType, frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
-import { PENDING_RESPONSE_BY_KIND, type PendingResponse } from '../backend/pending-responses.ts';
+import { type PendingResponse, SHARED_PENDING_RESPONSE_BY_KIND } from '../backend/pending-responses.ts';
 import {
   type ClientPreparedStatement,
   escapeReservedStatementName,
@@ -29,19 +29,19 @@ import { sendInternalExtendedCommand, sendQueryWithInternalCommands } from './in
 import {
   ensurePrepared,
   getOrCreateBackendStatement,
-  HIDDEN_CLOSE_RESPONSE,
   HIDDEN_PARSE_RESPONSE,
-  type SendTarget,
-  sendDeallocateParse,
+  INTERNAL_CLOSE_RESPONSE,
+  type RequestOnConnection,
   sendFailingParse,
   sendParse,
+  sendParseForDeallocate,
 } from './prepare.ts';
 
 /** The per-database state and limits that are needed to send a request. */
 export interface SendContext {
   readonly textCache: QueryTextCache;
   readonly maxServerStatements: number;
-  readonly databaseFacts: LatestCatalogFacts;
+  readonly catalogLookup: LatestCatalogLookup;
 }
 
 /**
@@ -62,9 +62,9 @@ export function sendRequest(
   if (request.sentMessageCount === 0) request.resultTypeChanged = false;
   if (request.invalidStatement?.connection !== connection) request.invalidStatement = null;
   applyEffectsToConnection(request, connection);
-  if (mayCacheClientSpecificPlans(request, context.databaseFacts)) connection.hasStalePlans = true;
+  if (mayCacheClientSpecificPlans(request, context.catalogLookup)) connection.hasStalePlans = true;
   if (getIndirectSessionEffects(request) !== 'nothing') connection.statementCache.forgetXidQuery();
-  const target: SendTarget = { request, connection, textCache: context.textCache };
+  const target: RequestOnConnection = { request, connection, textCache: context.textCache };
   if (beforeSync !== null && request.kind === 'query') {
     sendAsExtended(request.messages[0] as ClientMessage, connection, beforeSync);
     request.sentMessageCount = 1;
@@ -85,7 +85,7 @@ export function sendRequest(
  * Returns true if functions run by the request may cache plans that another client must not use, for example plans made
  * under a different role.
  */
-export function mayCacheClientSpecificPlans({ texts }: ClientRequest, { snapshot }: LatestCatalogFacts): boolean {
+export function mayCacheClientSpecificPlans({ texts }: ClientRequest, { snapshot }: LatestCatalogLookup): boolean {
   return texts.some(
     ({ parsed }) =>
       parsed.sideEffects !== 'nothing' &&
@@ -99,7 +99,10 @@ export function mayCacheClientSpecificPlans({ texts }: ClientRequest, { snapshot
  */
 const isDoBlock = ({ reason }: Statement): boolean => reason.code === 'do-block';
 
-/** Updates the connection's flags for any SQL in the request that may change how the backend parses and plans later statements. */
+/**
+ * Updates the connection's flags for any SQL in the request that may change how the backend parses and plans later
+ * statements.
+ */
 function applyEffectsToConnection({ effects, statements }: ClientRequest, connection: BackendConnection): void {
   const { statementCache } = connection;
   for (const effect of effects) {
@@ -156,22 +159,22 @@ function changesParsing(effect: SessionEffect): boolean {
   }
 }
 
-function sendMessage(message: ClientMessage, target: SendTarget): void {
+function sendMessage(message: ClientMessage, target: RequestOnConnection): void {
   const { connection } = target;
   switch (message.type) {
     case FrontendMessageType.query:
       return sendQuery(message, target);
     case FrontendMessageType.functionCall:
       connection.statementCache.endSyncGroup();
-      return forwardUnchanged(message, connection, PENDING_RESPONSE_BY_KIND.function);
+      return forwardUnchanged(message, connection, SHARED_PENDING_RESPONSE_BY_KIND.function);
     case FrontendMessageType.sync:
       connection.statementCache.endSyncGroup();
-      return forwardUnchanged(message, connection, PENDING_RESPONSE_BY_KIND.sync);
+      return forwardUnchanged(message, connection, SHARED_PENDING_RESPONSE_BY_KIND.sync);
     case FrontendMessageType.flush:
       if (!target.request.endsInFlush) return forwardUnchanged(message, connection, null);
       connection.statementCache.endSyncGroup();
       connection.writeBuffer.add(frontend.SYNC);
-      return connection.expectResponse(PENDING_RESPONSE_BY_KIND.sync);
+      return connection.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND.sync);
     case FrontendMessageType.execute:
       return sendExecute(message, target);
     case FrontendMessageType.parse:
@@ -200,13 +203,15 @@ function forwardUnchanged(
   if (expected !== null) connection.expectResponse(expected);
 }
 
-function sendExecute(message: ClientMessage, target: SendTarget): void {
+function sendExecute(message: ClientMessage, target: RequestOnConnection): void {
   const { statement } = message;
   const { request, connection } = target;
   if (statement !== null && statement.deallocates !== null) prepareForDeallocate(statement.deallocates, target);
-  // A row limit may suspend the portal. The portal's changes to rows then become visible only when the backend handles the next Parse (exec_parse_message in postgres.c). The router must therefore send the next Parse, even if the backend has already prepared that statement.
+  // A row limit may suspend the portal. The portal's changes to rows then become visible only when the backend handles
+  // the next Parse (exec_parse_message in postgres.c). The router must therefore send the next Parse, even if the
+  // backend has already prepared that statement.
   connection.statementCache.mustSendNextParse = hasRowLimit(message);
-  forwardUnchanged(message, connection, withNameChange(PENDING_RESPONSE_BY_KIND.execute, message));
+  forwardUnchanged(message, connection, withNameChangeCallback(SHARED_PENDING_RESPONSE_BY_KIND.execute, message));
   // DEALLOCATE ALL drops the backend's statements, so later messages of the same request must prepare their statements
   // again.
   if (statement !== null && containsDeallocateAll(statement.classification)) connection.statementCache.forgetAll();
@@ -218,21 +223,24 @@ function sendExecute(message: ClientMessage, target: SendTarget): void {
 /** The row limit is the last field of an Execute. Zero means all rows. */
 const hasRowLimit = ({ chunk, end }: ClientMessage): boolean => chunk.readInt32BE(end - 4) > 0;
 
-/** Returns `expected` with a callback that confirms or reverts the message's change to the client's prepared statement names. For example, a DEALLOCATE or Close that fails or is skipped must not remove the name. */
-function withNameChange(expected: PendingResponse, { nameChange }: ClientMessage): PendingResponse {
+/**
+ * Returns `expected` with a callback that confirms or reverts the message's change to the client's prepared statement
+ * names. For example, a DEALLOCATE or Close that fails or is skipped must not remove the name.
+ */
+function withNameChangeCallback(expected: PendingResponse, { nameChange }: ClientMessage): PendingResponse {
   return nameChange === null
     ? expected
     : { ...expected, onDone: (ok, completedCount = 0) => nameChange.reportOutcome(ok, completedCount) };
 }
 
-function sendParseMessage(message: ClientMessage, target: SendTarget): void {
+function sendParseMessage(message: ClientMessage, target: RequestOnConnection): void {
   const { statement } = message;
   const { connection } = target;
-  if (statement === null) return forwardUnchanged(message, connection, PENDING_RESPONSE_BY_KIND.parse);
+  if (statement === null) return forwardUnchanged(message, connection, SHARED_PENDING_RESPONSE_BY_KIND.parse);
   const { conflictsWith, deallocates } = statement;
   if (conflictsWith === null || conflictsWith.state === 'refused') {
     if (deallocates === null) sendParse(message, statement, target);
-    else sendDeallocateParse(statement, deallocates, target);
+    else sendParseForDeallocate(statement, deallocates, target);
     return;
   }
   // The client is preparing a statement under a name that is already in use. To get the duplicate-name error at the
@@ -248,7 +256,7 @@ function sendParseMessage(message: ClientMessage, target: SendTarget): void {
   connection.writeBuffer.add(
     frontend.encodeParseWithName(statement.backendStatement.backendStatementName, statement.text.textAndParameterTypes),
   );
-  connection.expectResponse({ ...PENDING_RESPONSE_BY_KIND.parse, onDone: () => (statement.state = 'refused') });
+  connection.expectResponse({ ...SHARED_PENDING_RESPONSE_BY_KIND.parse, onDone: () => (statement.state = 'refused') });
 }
 
 /**
@@ -265,14 +273,17 @@ function sendAsExtended(
   connection.writeBuffer.addRange(chunk, start + FRAME_HEADER_BYTES, end);
   connection.writeBuffer.add(RUN_UNNAMED_STATEMENT);
   for (const kind of ['parse', 'bind', 'describe', 'execute'] as const)
-    connection.expectResponse(PENDING_RESPONSE_BY_KIND[kind]);
+    connection.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND[kind]);
   beforeSync();
   connection.statementCache.endSyncGroup();
   connection.writeBuffer.add(frontend.SYNC);
-  connection.expectResponse(PENDING_RESPONSE_BY_KIND.sync);
+  connection.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND.sync);
 }
 
-/** The bytes that `sendAsExtended` writes after the query text: the Parse message's empty list of parameter types, then Bind, Describe and Execute. */
+/**
+ * The bytes that `sendAsExtended` writes after the query text: the Parse message's empty list of parameter types, then
+ * Bind, Describe and Execute.
+ */
 const RUN_UNNAMED_STATEMENT: Buffer = Buffer.concat([
   Buffer.alloc(2),
   frontend.encodeBind('', ''),
@@ -284,13 +295,13 @@ const RUN_UNNAMED_STATEMENT: Buffer = Buffer.concat([
  * Sends a simple Query. If the message refers to a prepared statement, the Query is a DEALLOCATE of that statement, and
  * is rewritten to use the backend's name for it.
  */
-function sendQuery(message: ClientMessage, target: SendTarget): void {
+function sendQuery(message: ClientMessage, target: RequestOnConnection): void {
   const { request, connection } = target;
-  const deallocates = message.statement;
+  const deallocatedStatement = message.statement;
   // A simple Query drops the unnamed statement.
   connection.statementCache.dropUnnamed();
   connection.statementCache.endSyncGroup();
-  const expected = withNameChange(PENDING_RESPONSE_BY_KIND.query, message);
+  const expected = withNameChangeCallback(SHARED_PENDING_RESPONSE_BY_KIND.query, message);
   if (request.internalCommands !== null) {
     // A Query is always the last message of its request, so the Query's text is the last of `executedTexts`. No
     // internal command is added after a lone DISCARD, because PostgreSQL rejects DISCARD ALL in a Query with several
@@ -301,8 +312,10 @@ function sendQuery(message: ClientMessage, target: SendTarget): void {
     if (commands.some(({ length }) => length > 0) && !isLoneDiscard)
       return sendQueryWithInternalCommands(message, commands, expected, connection);
   }
-  if (deallocates === null) return forwardUnchanged(message, connection, expected);
-  connection.writeBuffer.add(frontend.encodeQuery(`DEALLOCATE "${prepareForDeallocate(deallocates, target)}"`));
+  if (deallocatedStatement === null) return forwardUnchanged(message, connection, expected);
+  connection.writeBuffer.add(
+    frontend.encodeQuery(`DEALLOCATE "${prepareForDeallocate(deallocatedStatement, target)}"`),
+  );
   connection.expectResponse(expected);
 }
 
@@ -310,13 +323,16 @@ function sendQuery(message: ClientMessage, target: SendTarget): void {
  * Ensures that the statement that a DEALLOCATE is about to drop exists on the backend. Returns the backend's name for
  * the statement.
  */
-function prepareForDeallocate(statement: ClientPreparedStatement, { connection, textCache }: SendTarget): string {
+function prepareForDeallocate(
+  statement: ClientPreparedStatement,
+  { connection, textCache }: RequestOnConnection,
+): string {
   const dropped = getOrCreateBackendStatement(statement, connection, textCache);
   if (connection.status !== 'E' && !connection.statementCache.has(dropped)) {
     // Prepare an empty text under the statement's name. The real text could fail to parse if it refers to dropped
     // objects, and after that error the backend would skip the DEALLOCATE.
     connection.writeBuffer.add(dropped.closeMessage);
-    connection.expectResponse(HIDDEN_CLOSE_RESPONSE);
+    connection.expectResponse(INTERNAL_CLOSE_RESPONSE);
     connection.writeBuffer.add(frontend.encodeParse(dropped.backendStatementName, ''));
     connection.expectResponse(HIDDEN_PARSE_RESPONSE);
   }
@@ -331,21 +347,21 @@ function isMissingStatement(statement: ClientPreparedStatement | null): statemen
   return statement === null || statement.state === 'refused';
 }
 
-function sendBind(message: ClientMessage, target: SendTarget): void {
+function sendBind(message: ClientMessage, target: RequestOnConnection): void {
   const { statement } = message;
   const { connection } = target;
   if (isMissingStatement(statement)) {
     const { statement: name } = frontend.readBindNames(message.chunk, message.start, message.end);
     if (name === '') closeUnnamed(connection);
     if (name === '' || escapeReservedStatementName(name) === name)
-      return forwardUnchanged(message, connection, PENDING_RESPONSE_BY_KIND.bind);
+      return forwardUnchanged(message, connection, SHARED_PENDING_RESPONSE_BY_KIND.bind);
     sendRenamedBind(message, escapeReservedStatementName(name), connection);
     return;
   }
   if (statement === target.request.invalidStatement?.statement)
     return sendFailingParse(target.request.invalidStatement.error, connection);
   const name = ensurePrepared(statement, target);
-  if (name === statement.clientName) forwardUnchanged(message, connection, PENDING_RESPONSE_BY_KIND.bind);
+  if (name === statement.clientName) forwardUnchanged(message, connection, SHARED_PENDING_RESPONSE_BY_KIND.bind);
   else sendRenamedBind(message, name, connection);
 }
 
@@ -353,37 +369,42 @@ function sendRenamedBind(message: ClientMessage, name: string, connection: Backe
   const { chunk, start, end } = message;
   connection.writeBuffer.add(frontend.encodeRenamedBindPrefix(chunk, start, end, name));
   connection.writeBuffer.addRange(chunk, frontend.findBindParametersOffset(chunk, start, end), end);
-  connection.expectResponse(PENDING_RESPONSE_BY_KIND.bind);
+  connection.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND.bind);
 }
 
-function sendDescribe(message: ClientMessage, target: SendTarget): void {
+function sendDescribe(message: ClientMessage, target: RequestOnConnection): void {
   const { statement } = message;
   const { connection } = target;
-  if (message.targetsPortal) return forwardUnchanged(message, connection, PENDING_RESPONSE_BY_KIND.describe);
-  if (isMissingStatement(statement)) return sendForMissingStatement(message, connection);
+  if (message.targetsPortal) return forwardUnchanged(message, connection, SHARED_PENDING_RESPONSE_BY_KIND.describe);
+  if (isMissingStatement(statement)) return sendDescribeOrCloseOfMissingStatement(message, connection);
   if (statement === target.request.invalidStatement?.statement)
     return sendFailingParse(target.request.invalidStatement.error, connection);
   connection.writeBuffer.add(frontend.encodeDescribe({ kind: 'statement', name: ensurePrepared(statement, target) }));
-  connection.expectResponse(PENDING_RESPONSE_BY_KIND.describe);
+  connection.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND.describe);
 }
 
-/** Closes the backend's unnamed statement. Used when a client refers to the unnamed statement without having prepared it. The client must then get an error instead of running a statement that another client left on the backend. */
+/**
+ * Closes the backend's unnamed statement. Used when a client refers to the unnamed statement without having prepared
+ * it. The client must then get an error instead of running a statement that another client left on the backend.
+ */
 function closeUnnamed(connection: BackendConnection): void {
   connection.statementCache.dropUnnamed();
   connection.writeBuffer.add(CLOSE_UNNAMED);
-  connection.expectResponse(HIDDEN_CLOSE_RESPONSE);
+  connection.expectResponse(INTERNAL_CLOSE_RESPONSE);
 }
 
 const CLOSE_UNNAMED: Buffer = frontend.encodeClose({ kind: 'statement', name: '' });
 
-function sendForMissingStatement(message: ClientMessage, connection: BackendConnection): void {
+function sendDescribeOrCloseOfMissingStatement(message: ClientMessage, connection: BackendConnection): void {
   const { name } = frontend.readDescribeOrCloseTarget(message.chunk, message.start, message.end);
   if (name === '') closeUnnamed(connection);
   const target = { kind: 'statement', name: escapeReservedStatementName(name) } as const;
   if (message.type === FrontendMessageType.describe) connection.writeBuffer.add(frontend.encodeDescribe(target));
   else connection.writeBuffer.add(frontend.encodeClose(target));
   connection.expectResponse(
-    message.type === FrontendMessageType.describe ? PENDING_RESPONSE_BY_KIND.describe : PENDING_RESPONSE_BY_KIND.close,
+    message.type === FrontendMessageType.describe
+      ? SHARED_PENDING_RESPONSE_BY_KIND.describe
+      : SHARED_PENDING_RESPONSE_BY_KIND.close,
   );
 }
 
@@ -392,15 +413,15 @@ function sendForMissingStatement(message: ClientMessage, connection: BackendConn
  * backend gets a no-op Close instead, and keeps the statement until the statement cache evicts it.
  */
 function sendClose(message: ClientMessage, connection: BackendConnection): void {
-  if (message.targetsPortal) return forwardUnchanged(message, connection, PENDING_RESPONSE_BY_KIND.close);
-  if (message.statement === null) return sendForMissingStatement(message, connection);
+  if (message.targetsPortal) return forwardUnchanged(message, connection, SHARED_PENDING_RESPONSE_BY_KIND.close);
+  if (message.statement === null) return sendDescribeOrCloseOfMissingStatement(message, connection);
   connection.writeBuffer.add(NOOP_CLOSE_MESSAGE);
-  connection.expectResponse(withNameChange(PENDING_RESPONSE_BY_KIND.close, message));
+  connection.expectResponse(withNameChangeCallback(SHARED_PENDING_RESPONSE_BY_KIND.close, message));
 }
 
 function closeEvictedStatements(connection: BackendConnection, limit: number): void {
   for (const { closeMessage } of connection.statementCache.takeStatementsToClose(limit)) {
     connection.writeBuffer.add(closeMessage);
-    connection.expectResponse(HIDDEN_CLOSE_RESPONSE);
+    connection.expectResponse(INTERNAL_CLOSE_RESPONSE);
   }
 }

@@ -7,7 +7,10 @@ import type { ClientPreparedStatement } from '../backend/prepared-statements.ts'
 /** A client request, used only for comparison by reference. */
 type RequestIdentity = object;
 
-/** A change that one client message makes to the prepared statement names. The change is reverted if the message is reported as failed. */
+/**
+ * A change that one client message makes to the prepared statement names. The change is reverted if the message is
+ * reported as failed.
+ */
 export interface StatementNameChange {
   /** Reports whether the message succeeded, and how many statements of its text completed. */
   reportOutcome(ok: boolean, completedCount: number): void;

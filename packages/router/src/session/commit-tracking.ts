@@ -22,7 +22,7 @@ const DML_REASONS: ReadonlySet<string> = new Set(['insert', 'update', 'delete', 
  * Returns the record that tracks the request's commit, including when to query its transaction ID. Returns null if the
  * request commits nothing, or if its commit cannot be tracked.
  */
-export function trackCommit(
+export function createPendingCommit(
   { context, state, inFlight, catalog }: SessionComponents,
   request: ClientRequest,
   connection: BackendConnection,
@@ -54,15 +54,17 @@ export function trackCommit(
   // has not reported that yet.
   const isOutsideTransaction =
     connection.status === 'I' || (inFlight.last !== undefined && inFlight.last.commit !== null);
-  const isWrite =
+  const isAutocommitWrite =
     statusBefore === 'I' && isOutsideTransaction && request.statements.every(isQueryOrDml) && mayWrite(request);
-  // A simple Query is converted to the extended protocol only if the client cannot notice the difference. For example, a rewrite rule (CREATE RULE) can expand one statement into several, and the extended protocol returns only one result for them.
+  // A simple Query is converted to the extended protocol only if the client cannot notice the difference. For example,
+  // a rewrite rule (CREATE RULE) can expand one statement into several, and the extended protocol returns only one
+  // result for them.
   const canConvertToExtended =
     isSingleWriteWithoutParameters(request) &&
     !connection.appliedSettings.receivesLogMessages &&
     !catalog.mayHaveRules &&
-    !readsStatementTimestamp(request, catalog.facts.snapshot);
-  return isWrite && (request.kind === 'extended' || canConvertToExtended)
+    !mayCallStatementTimestamp(request, catalog.facts.snapshot);
+  return isAutocommitWrite && (request.kind === 'extended' || canConvertToExtended)
     ? { xid: undefined, idQueryTiming: 'after-statement', term, timeline }
     : null;
 }
@@ -71,9 +73,10 @@ export function trackCommit(
  * Sends the query for the transaction ID if that ID is needed and not yet known. There are two cases:
  *
  * - The request commits (`commit` is set). The backend is told to send the ID at once, before it commits.
- * - The open transaction has written. The ID query accompanies this request and costs no round trip, so the ID is known long before the commit.
+ * - The open transaction has written. The ID query accompanies this request and costs no round trip, so the ID is known
+ *   long before the commit.
  */
-export function trackTransactionId(
+export function requestTransactionIdIfNeeded(
   { state, inFlight }: SessionComponents,
   request: ClientRequest,
   connection: BackendConnection,
@@ -92,7 +95,8 @@ export function trackTransactionId(
   )
     return;
   if (connection.status !== 'T' || inFlight.size > 0) return;
-  // The ID query takes an MVCC snapshot. A transaction that has only run LOCK has no snapshot yet, and must not get one early. Therefore send the ID query only before a statement that takes a snapshot anyway.
+  // The ID query takes an MVCC snapshot. A transaction that has only run LOCK has no snapshot yet, and must not get one
+  // early. Therefore send the ID query only before a statement that takes a snapshot anyway.
   const [first] = request.statements;
   if (first === undefined || !isQueryOrDml(first)) return;
   transaction.isIdRequested = true;
@@ -124,7 +128,7 @@ const DOLLAR = 0x24;
  * function returns the transaction's start time. In the extended protocol it returns a later time, so the client could
  * notice the conversion.
  */
-function readsStatementTimestamp({ texts }: ClientRequest, catalog: CatalogSnapshot | null): boolean {
+function mayCallStatementTimestamp({ texts }: ClientRequest, catalog: CatalogSnapshot | null): boolean {
   return (
     catalog?.readsStatementTime !== false ||
     texts.some(({ parsed }) => parsed.functions.some(({ name }) => name === 'statement_timestamp'))

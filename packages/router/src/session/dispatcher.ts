@@ -47,7 +47,7 @@ import {
 } from '../requests/client-request.ts';
 import {
   defineMissingSettingNames,
-  hasOtherClientsSettingNames,
+  hasCustomSettingsFromOtherClients,
   mayReadCustomSettings,
 } from '../state/custom-setting-names.ts';
 import { mayLackPrivilegeToRestoreSettings, mayResetStartupSettingsIndirectly } from '../state/resets.ts';
@@ -59,10 +59,13 @@ import { type DispatchResult, RequestSender } from './request-sender.ts';
 import { decideRoute } from './route.ts';
 import { getPreSnapshotSetTransactionSql } from './transaction-modes.ts';
 
-const changesTables = ({ reason }: Statement): boolean =>
+const isDdlMaintenanceOrLock = ({ reason }: Statement): boolean =>
   reason.code === 'ddl' || reason.code === 'maintenance' || reason.code === 'lock-table';
 
-/** Dispatches the request at the head of a session's queue: checks out a connection to the server that should run the request, applies the session's state to that connection, and sends the request. */
+/**
+ * Dispatches the request at the head of a session's queue: checks out a connection to the server that should run the
+ * request, applies the session's state to that connection, and sends the request.
+ */
 export class RequestDispatcher {
   readonly #components: SessionComponents;
   readonly #waiter: RequestWaiter;
@@ -90,7 +93,7 @@ export class RequestDispatcher {
   }
 
   readonly #isSuitableConnection = (connection: BackendConnection): boolean =>
-    !hasOtherClientsSettingNames(connection, this.#components.state, null) &&
+    !hasCustomSettingsFromOtherClients(connection, this.#components.state, null) &&
     !this.#hasRowTypesFromOtherSearchPath(connection);
 
   dispatch(request: ClientRequest): DispatchResult {
@@ -106,7 +109,7 @@ export class RequestDispatcher {
       request.mustReparse ||= state.mustReparse(performance.now());
     }
     if (state.unauditedRequests.length > 0 && inFlight.size === 0)
-      return this.#waiter.blockOn(this.#recovery.checkUnauditedRequests());
+      return this.#waiter.blockOn(this.#recovery.checkForLostSettings());
     if (request.crashSuspicion !== null)
       return inFlight.size > 0
         ? 'blocked'
@@ -116,11 +119,13 @@ export class RequestDispatcher {
         ? 'blocked'
         : this.#waiter.blockOn(this.#recovery.resolveLostCommit(request, request.lostCommit));
     if (request.isUnverifiedRead)
-      return inFlight.size > 0 ? 'blocked' : this.#waiter.blockOn(this.#recovery.verifyLostRead(request));
+      return inFlight.size > 0 ? 'blocked' : this.#waiter.blockOn(this.#recovery.failIfLostReadMayHaveWritten(request));
     if (request.isUnverifiedBegin)
-      return inFlight.size > 0 ? 'blocked' : this.#waiter.blockOn(this.#recovery.verifyLostBegin(request));
+      return inFlight.size > 0
+        ? 'blocked'
+        : this.#waiter.blockOn(this.#recovery.failIfLostTransactionNotRetryable(request));
     const previous = inFlight.last;
-    if (request.sentMessageCount === 0 && previous?.connection.pendingResponses.isMidCopy === true)
+    if (request.sentMessageCount === 0 && previous?.connection.pendingResponses.needsInputToFinishCopy === true)
       return this.#sender.send(request, previous.connection, 'behind a COPY');
     if (request.sentMessageCount === 0 && this.#pipelineGate.mustWait(request, previous, state.settings))
       return 'blocked';
@@ -150,7 +155,7 @@ export class RequestDispatcher {
         return this.#respondLocally(request);
       default:
     }
-    const catalogWait = this.#awaitCatalog(request, connection);
+    const catalogWait = this.#loadCatalogNamesAndWaitIfRead(request, connection);
     if (catalogWait !== null) return this.#waiter.blockOnCancellable(request, catalogWait);
     switch (route.kind) {
       case 'transaction-replica':
@@ -174,13 +179,16 @@ export class RequestDispatcher {
     }
   }
 
-  /** Returns true if the request could observe state that other clients left on this connection: currval() and lastval() values, or a different set of custom setting names. That state can be cleaned up only while nothing is in flight. */
+  /**
+   * Returns true if the request could observe state that other clients left on this connection: currval() and lastval()
+   * values, or a different set of custom setting names. That state can be cleaned up only while nothing is in flight.
+   */
   #maySeeOtherClientsState(request: ClientRequest, connection: BackendConnection): boolean {
     const { backends, state } = this.#components;
     if (
       connection.role === 'primary' &&
       connection.sequenceOwner !== backends &&
-      (this.#readsSequenceState(request) || mayRunDynamicSql(request))
+      (this.#mayReadSequenceState(request) || mayRunDynamicSql(request))
     )
       return true;
     if (
@@ -190,12 +198,16 @@ export class RequestDispatcher {
       return false;
     return (
       (connection.customSettingNames.size < state.customSettingNames.size ||
-        hasOtherClientsSettingNames(connection, state, request)) &&
-      this.#readsSettings(request)
+        hasCustomSettingsFromOtherClients(connection, state, request)) &&
+      this.#mayReadCustomSettings(request)
     );
   }
 
-  /** If the request may run a RESET after which the router could not restore the client's startup settings, switches the session to connections that log in with those settings. RESET then restores the settings by itself, whereas on a shared connection it would leave the server's defaults in place (see resets.ts). */
+  /**
+   * If the request may run a RESET after which the router could not restore the client's startup settings, switches the
+   * session to connections that log in with those settings. RESET then restores the settings by itself, whereas on a
+   * shared connection it would leave the server's defaults in place (see resets.ts).
+   */
   #switchLoginSettingsIfRequestMayReset(request: ClientRequest): void {
     const { catalog, backends, state } = this.#components;
     const { startupSettings } = state.settings;
@@ -218,8 +230,12 @@ export class RequestDispatcher {
       backends.switchLoginSettings(startupSettings);
   }
 
-  /** Starts a catalog lookup for the function and relation names in the request that are not cached. A read waits up to `freshWaitMs` for that lookup, or for a catalog refresh after DDL. If the catalog is still not ready by then, the read goes to the primary. Returns null if there is nothing to wait for. */
-  #awaitCatalog(request: ClientRequest, connection: BackendConnection | null): Promise<void> | null {
+  /**
+   * Starts a catalog lookup for the function and relation names in the request that are not cached. A read waits up to
+   * `freshWaitMs` for that lookup, or for a catalog refresh after DDL. If the catalog is still not ready by then, the
+   * read goes to the primary. Returns null if there is nothing to wait for.
+   */
+  #loadCatalogNamesAndWaitIfRead(request: ClientRequest, connection: BackendConnection | null): Promise<void> | null {
     const { context, catalog, inFlight } = this.#components;
     const names = getUnresolvedCatalogNames(request);
     const isLoading = catalog.recordUse(names);
@@ -234,7 +250,7 @@ export class RequestDispatcher {
       return null;
     request.hasWaitedForCatalog = true;
     const { freshWaitMs } = context.options;
-    return catalog.mayLoadWithin(freshWaitMs) ? catalog.waitForLoad(freshWaitMs) : null;
+    return catalog.mayFinishLoadingWithin(freshWaitMs) ? catalog.waitForLoad(freshWaitMs) : null;
   }
 
   /**
@@ -243,7 +259,8 @@ export class RequestDispatcher {
    */
   #protectReplicaReadsFromDdl(request: ClientRequest): Promise<void> | null {
     const { context, inFlight } = this.#components;
-    if (request.hasWaitedForReplicaReads || inFlight.size > 0 || !request.statements.some(changesTables)) return null;
+    if (request.hasWaitedForReplicaReads || inFlight.size > 0 || !request.statements.some(isDdlMaintenanceOrLock))
+      return null;
     request.hasWaitedForReplicaReads = true;
     return context.longReads.protectReadsFromDdl();
   }
@@ -290,7 +307,7 @@ export class RequestDispatcher {
     if (isUsable && (primary.kind === 'open' || (primary.kind === 'draining' && hasOpenTransaction))) {
       const usableConnection = connection as BackendConnection;
       if (last === undefined) {
-        const preparation = this.#preparePrimary(request, usableConnection);
+        const preparation = this.#preparePrimaryConnection(request, usableConnection);
         if (preparation !== null)
           return this.#waiter.blockOn(preparation.catch(error => rethrowUnlessLost(usableConnection, error as Error)));
         if (!this.#sender.needsReplay(request)) client.syncParameters(usableConnection.parameters);
@@ -310,16 +327,17 @@ export class RequestDispatcher {
    * Starts the next preparation step that an idle connection needs before it can run the request. Returns null if the
    * connection is ready.
    */
-  #preparePrimary(request: ClientRequest, connection: BackendConnection): Promise<void> | null {
+  #preparePrimaryConnection(request: ClientRequest, connection: BackendConnection): Promise<void> | null {
     const { state, backends } = this.#components;
     const { settings } = state;
-    // Run DISCARD SEQUENCES if needed, so that currval() and lastval() cannot return values that another client generated.
+    // Run DISCARD SEQUENCES if needed, so that currval() and lastval() cannot return values that another client
+    // generated.
     const setTransactionSql =
       state.status !== 'E' && connection.sequenceOwner !== backends
         ? getPreSnapshotSetTransactionSql(request, state)
         : null;
     if (setTransactionSql !== null) {
-      const readsSequences = this.#readsSequenceState(request);
+      const readsSequences = this.#mayReadSequenceState(request);
       if (readsSequences) connection.pool?.enableSequenceAffinity();
       const sequenceOwner = connection.sequenceOwner;
       if (
@@ -336,7 +354,7 @@ export class RequestDispatcher {
     if (connection.mayHaveUntrackedSettings && isFirstUseBySession) return resetSettings(connection);
     if (!connection.appliedSettings.equals(settings.current)) return this.#applySessionSettings(connection);
     if (this.#hasRowTypesFromOtherSearchPath(connection) && !connection.isNew) {
-      backends.replaceWithNew(connection);
+      backends.releaseAndRequireNewConnection(connection);
       return Promise.resolve();
     }
     if (this.#hasOtherClientsPlans(connection)) return this.#discardPlans(connection);
@@ -347,10 +365,13 @@ export class RequestDispatcher {
       connection.isConfirmedAlive = true;
       return connection.query('').then(() => undefined);
     }
-    if (connection.customSettingNames.size + state.customSettingNames.size === 0 || !this.#readsSettings(request))
+    if (
+      connection.customSettingNames.size + state.customSettingNames.size === 0 ||
+      !this.#mayReadCustomSettings(request)
+    )
       return null;
-    if (!connection.isNew && !state.pins.isPinned && hasOtherClientsSettingNames(connection, state, request)) {
-      backends.replaceWithNew(connection);
+    if (!connection.isNew && !state.pins.isPinned && hasCustomSettingsFromOtherClients(connection, state, request)) {
+      backends.releaseAndRequireNewConnection(connection);
       return Promise.resolve();
     }
     return defineMissingSettingNames(connection, state);
@@ -376,22 +397,24 @@ export class RequestDispatcher {
    * PL/pgSQL resolves the table types of variables once per connection, so those types could refer to tables in the
    * wrong schema.
    */
-  #hasRowTypesFromOtherSearchPath({ functionSearchPath, lastSession, onlySession }: BackendConnection): boolean {
+  #hasRowTypesFromOtherSearchPath({ firstUsedSearchPath, lastSession, onlySession }: BackendConnection): boolean {
     const { catalog, backends, state } = this.#components;
     const isExclusiveToSession = onlySession === backends || (lastSession === backends && state.pins.isPinned);
     if (
-      functionSearchPath === null ||
+      firstUsedSearchPath === null ||
       isExclusiveToSession ||
       catalog.facts.snapshot?.hasAmbiguousDeclarations !== true
     )
       return false;
-    return functionSearchPath !== searchPathKey(state.settings.current);
+    return firstUsedSearchPath !== searchPathKey(state.settings.current);
   }
 
-  #readsSequenceState({ effects, statements }: ClientRequest): boolean {
+  #mayReadSequenceState({ effects, statements }: ClientRequest): boolean {
     if (effects.some(({ kind }) => kind === 'read-sequence-state')) return true;
     const codeReadsSequences = this.#components.catalog.facts.snapshot?.readsSequenceState ?? false;
-    // If functions in the database read sequence state, assume that any statement other than a session or transaction command calls them. Assume the same of any request that starts a transaction on the backend, because once the transaction is open it may be too late to run DISCARD SEQUENCES.
+    // If functions in the database read sequence state, assume that any statement other than a session or transaction
+    // command calls them. Assume the same of any request that starts a transaction on the backend, because once the
+    // transaction is open it may be too late to run DISCARD SEQUENCES.
     const { status, hasBackendTransaction } = this.#components.state;
     return (
       codeReadsSequences &&
@@ -400,12 +423,17 @@ export class RequestDispatcher {
     );
   }
 
-  #readsSettings(request: ClientRequest): boolean {
+  #mayReadCustomSettings(request: ClientRequest): boolean {
     const { catalog, state } = this.#components;
     return mayReadCustomSettings(request, state.status !== 'I', catalog.facts.snapshot?.readsSettings ?? false);
   }
 
-  /** Applies the session's settings to the connection. On a connection that still has another client's settings, this can fail, for example because the session's role may not reset those settings. The connection is then discarded and another one is used. The connection is also replaced if a library loaded on it has reserved the prefix of one of the session's custom settings (SQLSTATE 42602). */
+  /**
+   * Applies the session's settings to the connection. On a connection that still has another client's settings, this
+   * can fail, for example because the session's role may not reset those settings. The connection is then discarded and
+   * another one is used. The connection is also replaced if a library loaded on it has reserved the prefix of one of
+   * the session's custom settings (SQLSTATE 42602).
+   */
   async #applySessionSettings(connection: BackendConnection): Promise<void> {
     const { backends, state } = this.#components;
     const isPinnedToConnection = connection.lastSession === backends && state.pins.requiresReadsOnPrimary;
@@ -415,7 +443,7 @@ export class RequestDispatcher {
       if (connection.isLost) throw error;
       if (error instanceof StatementRefused && error.fields.code === '42602' && !connection.isNew) {
         state.pins.add('loaded libraries');
-        backends.replaceWithNew(connection);
+        backends.releaseAndRequireNewConnection(connection);
         return;
       }
       if (connection.appliedSettings === SettingsSet.EMPTY) throw error;
@@ -569,7 +597,7 @@ export class RequestDispatcher {
     if (!connection.appliedSettings.equals(state.settings.current))
       return this.#waiter.blockOn(this.#applyReplicaSettings(request, connection));
     if (this.#hasRowTypesFromOtherSearchPath(connection) && !connection.isNew) {
-      backends.replaceWithNew(connection);
+      backends.releaseAndRequireNewConnection(connection);
       return this.#waiter.blockOn(Promise.resolve());
     }
     if (this.#hasOtherClientsPlans(connection)) {
@@ -577,9 +605,12 @@ export class RequestDispatcher {
         this.#discardPlans(connection).catch(error => rethrowUnlessLost(connection, error as Error)),
       );
     }
-    if (connection.customSettingNames.size + state.customSettingNames.size > 0 && this.#readsSettings(request)) {
-      if (!connection.isNew && hasOtherClientsSettingNames(connection, state, request)) {
-        backends.replaceWithNew(connection);
+    if (
+      connection.customSettingNames.size + state.customSettingNames.size > 0 &&
+      this.#mayReadCustomSettings(request)
+    ) {
+      if (!connection.isNew && hasCustomSettingsFromOtherClients(connection, state, request)) {
+        backends.releaseAndRequireNewConnection(connection);
         return this.#waiter.blockOn(Promise.resolve());
       }
       const namesDefined = defineMissingSettingNames(connection, state);

@@ -10,14 +10,14 @@ import type { SessionComponents } from '../frontend/session-components.ts';
 import type { SessionContext } from '../frontend/session-context.ts';
 import type { InFlightRequest } from '../state/in-flight-request.ts';
 import {
-  buildShadowMessages,
-  getEffectiveTransactionSettings,
+  applyTransactionSearchPathAndRole,
+  buildShadowQueryMessages,
   ShadowQuery,
   shadowQuerySettings,
 } from './shadow-query.ts';
 
 /** The parts of a session that the monitor needs. */
-export interface MonitoredSession {
+export interface LongReadMonitorSession {
   readonly components: Pick<SessionComponents, 'inFlight' | 'backends' | 'state'>;
   cancel(): Promise<void>;
   fail(failure: RouterFailure): void;
@@ -40,14 +40,17 @@ interface ShadowedRead {
   started: Promise<void>;
 }
 
-/** Periodically starts a {@link ShadowQuery} for each long read on a replica, and ends the shadow queries of reads that have finished. Quick reads are unaffected. */
+/**
+ * Periodically starts a {@link ShadowQuery} for each long read on a replica, and ends the shadow queries of reads that
+ * have finished. Quick reads are unaffected.
+ */
 export class LongReadMonitor {
   readonly #context: SessionContext;
-  readonly #sessions: () => Iterable<MonitoredSession>;
+  readonly #sessions: () => Iterable<LongReadMonitorSession>;
   readonly #shadowedReads = new Map<InFlightRequest, ShadowedRead>();
   #timer: NodeJS.Timeout | null = null;
 
-  constructor(context: SessionContext, sessions: () => Iterable<MonitoredSession>) {
+  constructor(context: SessionContext, sessions: () => Iterable<LongReadMonitorSession>) {
     this.#context = context;
     this.#sessions = sessions;
   }
@@ -62,7 +65,11 @@ export class LongReadMonitor {
     this.#shadowedReads.clear();
   }
 
-  /** Starts shadow queries for the running replica reads, so that their tables are locked on the primary too. Call this before DDL. The promise resolves when the shadow queries have started, or after `DDL_WAIT_TIMEOUT_MS`. Returns null if no replica read has run for `MIN_READ_AGE_FOR_DDL_MS`. */
+  /**
+   * Starts shadow queries for the running replica reads, so that their tables are locked on the primary too. Call this
+   * before DDL. The promise resolves when the shadow queries have started, or after `DDL_WAIT_TIMEOUT_MS`. Returns null
+   * if no replica read has run for `MIN_READ_AGE_FOR_DDL_MS`.
+   */
   protectReadsFromDdl(): Promise<void> | null {
     const started = this.#shadowLongReads(MIN_READ_AGE_FOR_DDL_MS).map(
       entry => this.#shadowedReads.get(entry)?.started,
@@ -100,10 +107,14 @@ export class LongReadMonitor {
   }
 
   /** Resolves when the shadow query holds its locks and snapshot, or could not be started. */
-  async #startShadowQuery(session: MonitoredSession, entry: InFlightRequest, shadowed: ShadowedRead): Promise<void> {
+  async #startShadowQuery(
+    session: LongReadMonitorSession,
+    entry: InFlightRequest,
+    shadowed: ShadowedRead,
+  ): Promise<void> {
     const { pools, topologyTracker, options } = this.#context;
     const { primary, term } = topologyTracker.topology;
-    const messages = buildShadowMessages(entry.request);
+    const messages = buildShadowQueryMessages(entry.request);
     if (messages === null || primary.kind !== 'open') return;
     const pool = pools.getPool(primary.server, 'primary', term, session.components.backends.user);
     // Use a connection only if the pool has one to spare, because writers have priority.
@@ -115,7 +126,10 @@ export class LongReadMonitor {
     try {
       await applySettings(
         connection,
-        shadowQuerySettings(connection, getEffectiveTransactionSettings(transaction?.recordedRequests ?? [], settings)),
+        shadowQuerySettings(
+          connection,
+          applyTransactionSearchPathAndRole(transaction?.recordedRequests ?? [], settings),
+        ),
       );
     } catch (error) {
       connection.destroy(error as Error);

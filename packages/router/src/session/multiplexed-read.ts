@@ -19,14 +19,14 @@ import { canMultiplex, type MultiplexedLaneOpenResult, recordStatementRunStats }
 import type { ServerRole } from '../pool/open-connection.ts';
 import { type ClientRequest, recordConnectionLoss } from '../requests/client-request.ts';
 import { mayCacheClientSpecificPlans } from '../requests/send-request.ts';
-import { hasResetCustomSettings, mayReadCustomSettings } from '../state/custom-setting-names.ts';
+import { hasCustomSettingsNoLongerSet, mayReadCustomSettings } from '../state/custom-setting-names.ts';
 import { toStatementSample } from '../state/in-flight-request.ts';
-import { recordReplicaRefusal } from './replica-refusal.ts';
+import { rerouteAndRecordReplicaRefusal } from './replica-refusal.ts';
 
 /** After a client has pipelined a request, it is treated as a pipelining client for this many further requests. */
-const PIPELINING_WINDOW = 64;
+const PIPELINING_WINDOW_REQUESTS = 64;
 /** Size recorded for a response that was too large for a lane. The real size is unknown. */
-const TOO_LARGE_BYTES = 1024 * 1024;
+const ASSUMED_OVERSIZED_RESPONSE_BYTES = 1024 * 1024;
 
 /** Sends a session's quick reads on lanes, one at a time. */
 export class MultiplexedReader implements MultiplexedReadListener {
@@ -35,7 +35,10 @@ export class MultiplexedReader implements MultiplexedReadListener {
   readonly #loop: SessionLoop;
   #read: MultiplexedLaneRead | null = null;
   #speculativeRead: SpeculativeReplicaRead | null = null;
-  /** The number of further requests for which the client counts as pipelining. No lane is used while this is above zero, because a dedicated connection serves a pipeline better. */
+  /**
+   * The number of further requests for which the client counts as pipelining. No lane is used while this is above zero,
+   * because a dedicated connection serves a pipeline better.
+   */
   #pipeliningCountdown = 0;
 
   constructor(components: SessionComponents, waiter: RequestWaiter, loop: SessionLoop) {
@@ -52,8 +55,8 @@ export class MultiplexedReader implements MultiplexedReadListener {
   /**
    * Records the arrival of a request. `isPipelined` is true if the request arrived before the previous one completed.
    */
-  recordArrival(isPipelined: boolean): void {
-    if (isPipelined) this.#pipeliningCountdown = PIPELINING_WINDOW;
+  recordRequestArrival(isPipelined: boolean): void {
+    if (isPipelined) this.#pipeliningCountdown = PIPELINING_WINDOW_REQUESTS;
     else if (this.#pipeliningCountdown > 0) this.#pipeliningCountdown -= 1;
   }
 
@@ -71,12 +74,16 @@ export class MultiplexedReader implements MultiplexedReadListener {
     // A lane's connection defines only the custom setting names that currently have a value. On a lane, a setting that
     // this client has set and then reset would therefore read as NULL instead of ''.
     return (
-      !hasResetCustomSettings(state) ||
+      !hasCustomSettingsNoLongerSet(state) ||
       !mayReadCustomSettings(request, false, catalog.facts.snapshot?.readsSettings ?? false)
     );
   }
 
-  /** Sends the read on a lane, or returns `no-capacity` if no lane can take it. Returns a promise if a lane is still being opened; the caller must dispatch the request again when the promise resolves. With `speculativeRead`, the response is withheld until the replica is known to have been fresh enough. */
+  /**
+   * Sends the read on a lane, or returns `no-capacity` if no lane can take it. Returns a promise if a lane is still
+   * being opened; the caller must dispatch the request again when the promise resolves. With `speculativeRead`, the
+   * response is withheld until the replica is known to have been fresh enough.
+   */
   send(
     request: ClientRequest,
     server: RoutableServer,
@@ -101,7 +108,7 @@ export class MultiplexedReader implements MultiplexedReadListener {
     if (result instanceof Promise) return this.#awaitLane(request, server, result);
     this.#read = result;
     this.#speculativeRead = speculativeRead;
-    if (speculativeRead !== null) context.freshness.startValidation(speculativeRead);
+    if (speculativeRead !== null) context.freshness.requestValidationProbe(speculativeRead);
     context.freshness.onReadStarted(server.id);
     request.attempts += 1;
     recordRoute(request, { member: server.id, reason });
@@ -193,7 +200,7 @@ export class MultiplexedReader implements MultiplexedReadListener {
 
   onLaneRefusal(read: MultiplexedLaneRead, from: BackendConnection, cause: ErrorFields): void {
     this.#components.context.freshness.onReadAbandoned(from.member);
-    recordReplicaRefusal(this.#components, read.request, from, cause);
+    rerouteAndRecordReplicaRefusal(this.#components, read.request, from, cause);
     this.#retryOnDedicatedConnection(read);
   }
 
@@ -208,7 +215,8 @@ export class MultiplexedReader implements MultiplexedReadListener {
       read.request.attempts -= 1;
     }
     const [text] = read.request.texts;
-    if (reason === 'too-large' && text !== undefined) recordStatementRunStats(text, 0, TOO_LARGE_BYTES);
+    if (reason === 'too-large' && text !== undefined)
+      recordStatementRunStats(text, 0, ASSUMED_OVERSIZED_RESPONSE_BYTES);
     this.#retryOnDedicatedConnection(read);
   }
 

@@ -18,7 +18,7 @@ import { SettingsSet } from '../backend/settings-set.ts';
 import { noServerAvailableError } from '../errors.ts';
 import { type InFlightObserver, MAX_REQUEST_ATTEMPTS } from '../frontend/in-flight-queue.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
-import { auditSessionSettings, auditSessionState, refreshSettingsFromBackend } from '../frontend/session-backends.ts';
+import { auditSessionSettings, auditSessionState, readBackSessionSettings } from '../frontend/session-backends.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
 import { estimateDurationOnIdleServerMs, recordStatementRunStats } from '../lanes/lane-manager.ts';
 import { areAllInOneNewTransaction, classifyLostRequests } from '../recovery/lost-requests.ts';
@@ -43,12 +43,12 @@ import { getAttemptedSessionEffects, getCommittedDiscardEffects } from '../state
 import { customSettingNamesDefinedBy } from '../state/custom-setting-names.ts';
 import { type InFlightRequest, toStatementSample } from '../state/in-flight-request.ts';
 import {
-  findResetsStillInEffect,
+  findSettingResetsStillInEffect,
   findSettingsPossiblyAtServerDefault,
   findStartupSettingResets,
   type StartupSettingResets,
 } from '../state/resets.ts';
-import { recordReplicaRefusal } from './replica-refusal.ts';
+import { rerouteAndRecordReplicaRefusal } from './replica-refusal.ts';
 
 /**
  * Maximum number of unaudited requests that are remembered. If the connection is lost before the audit, these requests
@@ -56,7 +56,10 @@ import { recordReplicaRefusal } from './replica-refusal.ts';
  */
 const MAX_UNAUDITED_REQUESTS = 100;
 
-/** Applies the results of in-flight requests to the session and to the state that all sessions share, such as the statistics and the tracker of replica freshness. */
+/**
+ * Applies the results of in-flight requests to the session and to the state that all sessions share, such as the
+ * statistics and the tracker of replica freshness.
+ */
 export class RequestOutcomeHandler implements InFlightObserver {
   readonly #components: SessionComponents;
   readonly #waiter: RequestWaiter;
@@ -85,7 +88,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
    */
   lostConnectionCount = 0;
   /** True if the open transaction has run DDL. Other sessions see the change when the transaction commits. */
-  #hasChangedCatalog = false;
+  #transactionChangedCatalog = false;
 
   constructor(components: SessionComponents, waiter: RequestWaiter, loop: SessionLoop) {
     this.#components = components;
@@ -140,7 +143,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
   ): void {
     const { context, state } = this.#components;
     const { request, connection } = entry;
-    recordRequestExecution(entry, durationMs);
+    recordDurationAndResponseSize(entry, durationMs);
     context.freshness.recordReplicaRead(connection.member, state.consistencyState);
     const inTransaction =
       entry.statusBefore !== 'I' || status !== 'I' || (request.effects.length > 0 && isOnlySetOrShow(request));
@@ -160,9 +163,9 @@ export class RequestOutcomeHandler implements InFlightObserver {
     const { stats, freshness, databases, peers } = context;
     const { request } = entry;
     if (mayWrite(request)) stats.writes += 1;
-    else recordRequestExecution(entry, durationMs);
+    else recordDurationAndResponseSize(entry, durationMs);
     const changesCatalog = request.statements.some(mayChangeCatalog);
-    this.#hasChangedCatalog ||= changesCatalog;
+    this.#transactionChangedCatalog ||= changesCatalog;
     for (const statement of request.statements)
       if (statement.kind === 'transaction') this.#trackTwoPhaseCommit(statement.control, entry);
     if (sideEffects !== 'nothing') this.#addUnaudited(request);
@@ -170,9 +173,9 @@ export class RequestOutcomeHandler implements InFlightObserver {
       state.recordPossibleDdl(performance.now());
       sendContext.textCache.invalidateParseResults();
     }
-    if (this.#hasChangedCatalog && (status === 'I' || request.statements.some(isCommit))) {
+    if (this.#transactionChangedCatalog && (status === 'I' || request.statements.some(isCommit))) {
       // Statements after the COMMIT may have run DDL in the next transaction.
-      this.#hasChangedCatalog = status !== 'I' && changesCatalog;
+      this.#transactionChangedCatalog = status !== 'I' && changesCatalog;
       databases.onSchemaChange(database);
       peers.broadcast({ kind: 'definition-changed', database });
     }
@@ -187,12 +190,12 @@ export class RequestOutcomeHandler implements InFlightObserver {
   #trackTwoPhaseCommit(control: TransactionControl, { failed }: InFlightRequest): void {
     const { databases, peers } = this.#components.context;
     if (control.kind === 'commit-prepared')
-      this.#hasChangedCatalog ||= databases.preparedTransactionHasDdl(control.name);
+      this.#transactionChangedCatalog ||= databases.preparedTransactionHasDdl(control.name);
     // The name of a prepared transaction can be reused. If PREPARE TRANSACTION failed, the name may still belong to an
     // earlier transaction. Do not clear the record that the earlier transaction ran DDL.
-    if (control.kind !== 'prepare-transaction' || (failed && !this.#hasChangedCatalog)) return;
-    if (databases.recordPreparedTransaction(control.name, this.#hasChangedCatalog))
-      peers.broadcast({ kind: 'prepared', name: control.name, hasChangedCatalog: this.#hasChangedCatalog });
+    if (control.kind !== 'prepare-transaction' || (failed && !this.#transactionChangedCatalog)) return;
+    if (databases.recordPreparedTransaction(control.name, this.#transactionChangedCatalog))
+      peers.broadcast({ kind: 'prepared', name: control.name, hasChangedCatalog: this.#transactionChangedCatalog });
   }
 
   #addUnaudited(request: ClientRequest): void {
@@ -218,7 +221,10 @@ export class RequestOutcomeHandler implements InFlightObserver {
     this.#finishedUnauditedCount = 0;
   }
 
-  /** Audits the primary if the finished transaction may have changed session state. The session's request queue is blocked until the audit has ended. */
+  /**
+   * Audits the primary if the finished transaction may have changed session state. The session's request queue is
+   * blocked until the audit has ended.
+   */
   #afterPrimaryTransaction(primary: BackendConnection): void {
     const { state } = this.#components;
     primary.statementCache.onTransactionEnd();
@@ -232,14 +238,18 @@ export class RequestOutcomeHandler implements InFlightObserver {
       await this.#runAudit(() =>
         state.pins.needsAudit
           ? auditSessionState(primary, state, backends.user, catalog.customSettingNames)
-          : refreshSettingsFromBackend(primary, state),
+          : readBackSessionSettings(primary, state),
       );
     } finally {
       this.isAuditingPrimary = false;
     }
   }
 
-  /** Runs a query for the session state that a transaction left. If the server refuses the query, the session is pinned, because its settings are unknown. If the connection is lost, the settings count as lost, unless the transaction certainly changed nothing. */
+  /**
+   * Runs a query for the session state that a transaction left. If the server refuses the query, the session is pinned,
+   * because its settings are unknown. If the connection is lost, the settings count as lost, unless the transaction
+   * certainly changed nothing.
+   */
   async #runAudit(query: () => Promise<unknown>): Promise<void> {
     const { state } = this.#components;
     const unaudited = this.#unauditedRequests;
@@ -268,7 +278,10 @@ export class RequestOutcomeHandler implements InFlightObserver {
     this.#waiter.blockOn(work.catch((error: unknown) => connection.destroy(error as Error)));
   }
 
-  /** After a read-only transaction on a replica, reads back any session settings that the transaction may have changed. Then closes the connection if it may hold settings that the router does not track. */
+  /**
+   * After a read-only transaction on a replica, reads back any session settings that the transaction may have changed.
+   * Then closes the connection if it may hold settings that the router does not track.
+   */
   #afterReplicaTransaction(replica: BackendConnection): void {
     const { state, backends, catalog } = this.#components;
     const { settings } = state;
@@ -283,16 +296,20 @@ export class RequestOutcomeHandler implements InFlightObserver {
     const audit = this.#runAudit(() =>
       needsAudit
         ? auditSessionSettings(replica, state, backends.user, catalog.customSettingNames)
-        : refreshSettingsFromBackend(replica, state),
+        : readBackSessionSettings(replica, state),
     );
     this.#waiter.blockOn(audit.then(discardIfDirty));
   }
 
   onReplicaRefusal({ request, connection }: InFlightRequest, cause: ErrorFields): void {
-    recordReplicaRefusal(this.#components, request, connection, cause);
+    rerouteAndRecordReplicaRefusal(this.#components, request, connection, cause);
   }
 
-  /** Called when a request failed because another client had loaded a library on this connection, and the library reserved the prefix of one of this session's custom settings. The request is retried on a new connection, and the session is pinned to that connection. */
+  /**
+   * Called when a request failed because another client had loaded a library on this connection, and the library
+   * reserved the prefix of one of this session's custom settings. The request is retried on a new connection, and the
+   * session is pinned to that connection.
+   */
   onDirtyConnection(): void {
     this.#components.state.pins.add('loaded libraries');
     this.#needsNewConnection = true;
@@ -302,13 +319,14 @@ export class RequestOutcomeHandler implements InFlightObserver {
     const { context, state, queue, backends } = this.#components;
     for (let i = 0; i < requests.length; i++) context.freshness.onReadAbandoned(from.member);
     if (state.transaction?.connection === from) state.transaction.connection = null;
-    // Only the first request failed, so this attempt does not count against the later requests. The later requests are classified again, because they may use a statement that the failure has revealed to be a write.
+    // Only the first request failed, so this attempt does not count against the later requests. The later requests are
+    // classified again, because they may use a statement that the failure has revealed to be a write.
     for (const laterRequest of requests.slice(1)) {
       laterRequest.attempts -= 1;
       laterRequest.classifierGeneration = -1;
     }
     queue.requeue(requests);
-    if (this.#needsNewConnection) backends.replaceWithNew(from);
+    if (this.#needsNewConnection) backends.releaseAndRequireNewConnection(from);
     else if (this.#needsSettingsReadBack && from.status === 'I') this.#afterTransaction(from);
     this.#needsNewConnection = false;
     this.#loop.processQueue();
@@ -358,7 +376,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
       state.pins.revertUncommittedChannels();
     }
     if (noReplayReason === null) this.#requeueForReplay(lost, retrying);
-    else if (toResolve !== null) this.#requeueForResolution(from, toResolve, retrying);
+    else if (toResolve !== null) this.#requeueForCommitLookup(from, toResolve, retrying);
     else {
       if (state.transaction?.connection === from) context.stats.countRetry('given-up');
       state.recordConnectionLost(from, lost.length > 0, noReplayReason);
@@ -380,7 +398,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     );
     if (committingRequest !== undefined && !isRolledBack) return explainUnknownCommit(committingRequest, lost.length);
     if (transaction === null ? !areAllInOneNewTransaction(lost) : transaction.connection !== from)
-      return explainNoRetry(lost, routerSettings.continuity);
+      return explainNoReplayOutsideRecordedTransaction(lost, routerSettings.continuity);
     if (transaction !== null && transaction.replayDisabledReason !== null) return transaction.replayDisabledReason;
     if (lost.some(({ request, responseStarted, isSplit }) => !request.complete || responseStarted || isSplit))
       return 'a part of an answer had been sent';
@@ -397,7 +415,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     )
       return 'what was sent behind it may have done what reaches beyond the database';
     if (routerSettings.continuity !== 'on') return `understudy.continuity is ${routerSettings.continuity}`;
-    return pins.hasBackendState ? `the session held ${pins.description} there` : null;
+    return pins.hasPinsOtherThanListen ? `the session held ${pins.description} there` : null;
   }
 
   /**
@@ -405,7 +423,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
    * session state was lost with the backend, the client gets an error about the lost state after these requests have
    * completed.
    */
-  #requeueForResolution(
+  #requeueForCommitLookup(
     from: BackendConnection,
     toResolve: readonly RequestToResolve[],
     retrying: readonly ClientRequest[],
@@ -489,7 +507,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
   }
 
   hasCustomSetting(name: string): boolean {
-    return this.#components.state.settings.customNames.includes(name);
+    return this.#components.state.settings.customSettingNames.includes(name);
   }
 
   getSettingsResetByRequest(entry: InFlightRequest): StartupSettingResets {
@@ -504,7 +522,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     const forwardsParameterStatus =
       entry.request.internalCommands !== null &&
       entry.request.executedTexts.some(text => text.parsed.sideEffects !== 'nothing');
-    return findResetsStillInEffect(entry.request, forwardsParameterStatus ? SettingsSet.EMPTY : startupSettings);
+    return findSettingResetsStillInEffect(entry.request, forwardsParameterStatus ? SettingsSet.EMPTY : startupSettings);
   }
 
   flushClient(): void {
@@ -512,8 +530,11 @@ export class RequestOutcomeHandler implements InFlightObserver {
   }
 }
 
-/** Returns a human-readable reason why lost requests cannot be replayed. It applies to requests that do not belong to a transaction recorded for replay. The caller has already determined that replay is impossible. */
-function explainNoRetry(lost: readonly InFlightRequest[], continuity: string): string {
+/**
+ * Returns a human-readable reason why lost requests cannot be replayed. It applies to requests that do not belong to a
+ * transaction recorded for replay. The caller has already determined that replay is impossible.
+ */
+function explainNoReplayOutsideRecordedTransaction(lost: readonly InFlightRequest[], continuity: string): string {
   if (continuity !== 'on') return `understudy.continuity is ${continuity}`;
   if (lost.length > 1) return 'several statements had been sent at once';
   if (lost[0]?.request.complete === false) return 'its statement had been sent in pieces';
@@ -571,7 +592,10 @@ function planCommitResolution(lost: readonly InFlightRequest[]): readonly Reques
   return toResolve.some(({ request, lostCommit }) => lostCommit !== null || mayAutocommit(request)) ? toResolve : null;
 }
 
-/** Returns true if the request may commit a write when it runs outside a transaction block. That includes a read that was classified with an outdated catalog cache, because recent DDL may have turned the read into a write. */
+/**
+ * Returns true if the request may commit a write when it runs outside a transaction block. That includes a read that
+ * was classified with an outdated catalog cache, because recent DDL may have turned the read into a write.
+ */
 const mayAutocommit = (request: ClientRequest): boolean =>
   mayCommit(request, 'I', false) || (request.usedStaleCatalog && isSyntacticallyRead(request));
 
@@ -640,7 +664,7 @@ function mayChangeCatalog({ reason }: Statement): boolean {
  * Records the duration and response size of a single-statement request. These measurements decide whether the statement
  * may later be multiplexed with other clients' reads on one connection.
  */
-function recordRequestExecution({ request, connection, bytes }: InFlightRequest, durationMs: number): void {
+function recordDurationAndResponseSize({ request, connection, bytes }: InFlightRequest, durationMs: number): void {
   const [text] = request.texts;
   if (text !== undefined && request.statements.length === 1)
     recordStatementRunStats(text, estimateDurationOnIdleServerMs(durationMs, connection.pool?.busyCount ?? 1), bytes);

@@ -20,9 +20,13 @@ export class PipelineGate {
     this.#hasPendingSet =
       previous !== undefined && (this.#hasPendingSet || previous.request.effects.some(changesSessionSetting));
     if (previous === undefined) return false;
-    // Wait if the previous request will be retried, so that responses stay in order. A request whose Sync has not arrived yet also waits behind a replica read: if the read had to be retried on the primary, this request could not be resent with it.
+    // Wait if the previous request will be retried, so that responses stay in order. A request whose Sync has not
+    // arrived yet also waits behind a replica read: if the read had to be retried on the primary, this request could
+    // not be resent with it.
     if (previous.willRetry || (!request.complete && previous.connection.role === 'replica')) return true;
-    // Wait until the router has read the changed settings back from the backend, which it does only while no request is in flight. If this request were sent earlier and the server failed, the new values would be lost, and the request would be retried without them.
+    // Wait until the router has read the changed settings back from the backend, which it does only while no request is
+    // in flight. If this request were sent earlier and the server failed, the new values would be lost, and the request
+    // would be retried without them.
     if (previous.statusAfter === 'I' && (this.#hasPendingSet || settings.needsReadBack)) return true;
     return findStartupSettingResets(previous.request.effects, settings.startupSettings).size > 0;
   }

@@ -49,7 +49,8 @@ export class ReplicaTransactionDispatcher {
     if (!this.#takesNewSnapshot(request) || this.#isReplicaFreshEnough(request, connection))
       return this.#sender.send(request, connection, 'in a read-only transaction');
     if (inFlight.size > 0) return 'blocked';
-    // Wait briefly for the replica to catch up, and then move the transaction to the primary. Wait longer if the transaction's statements cannot be run again on the primary, because the move would then fail the transaction.
+    // Wait briefly for the replica to catch up, and then move the transaction to the primary. Wait longer if the
+    // transaction's statements cannot be run again on the primary, because the move would then fail the transaction.
     const { freshWaitMs, holdTimeoutMs } = context.options;
     const waitResult = this.#waitForWalReplay(
       request,
@@ -107,12 +108,15 @@ export class ReplicaTransactionDispatcher {
     return 'blocked';
   }
 
-  /** Rolls the transaction back on the replica, so that the next dispatch runs its statements again on the primary. Fails the request if they cannot be run again. */
+  /**
+   * Rolls the transaction back on the replica, so that the next dispatch runs its statements again on the primary.
+   * Fails the request if they cannot be run again.
+   */
   moveToPrimary(request: ClientRequest, from: BackendConnection, reason: string): DispatchResult {
     const { context, state, responder } = this.#components;
     const { transaction } = state;
     if (transaction === null || transaction.replayDisabledReason !== null) {
-      state.wasStuckOnReplica = true;
+      state.mustStartTransactionsOnPrimary = true;
       responder.fail(
         request,
         transactionReplayFailedError(`it began on a replica, which cannot take this statement (${reason})`),
@@ -150,14 +154,17 @@ export class ReplicaTransactionDispatcher {
     );
   }
 
-  /** Blocks the request until the replica has replayed more WAL. Returns null instead if the request has already waited for `timeoutMs`, or has no WAL position (`barrier`) to wait for. */
+  /**
+   * Blocks the request until the replica has replayed more WAL. Returns null instead if the request has already waited
+   * for `timeoutMs`, or has no WAL position (`barrier`) to wait for.
+   */
   #waitForWalReplay(request: ClientRequest, timeoutMs: number): DispatchResult | null {
     const now = performance.now();
     if (request.replicaWaitStartMs === 0) request.replicaWaitStartMs = now;
     if (request.barrier === null || now - request.replicaWaitStartMs >= timeoutMs) return null;
     return this.#waiter.blockOnCancellable(
       request,
-      this.#components.context.freshness.waitForProgress(request.barrier),
+      this.#components.context.freshness.waitForProbeOrReplay(request.barrier),
     );
   }
 }

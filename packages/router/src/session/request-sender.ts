@@ -9,7 +9,7 @@ import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
 import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
 import { searchPathKey } from '../backend/settings-set.ts';
-import { requestConnectionInfo, requestTransactionId } from '../backend/transaction-id.ts';
+import { requestAddressAndServerRunId, requestTransactionId } from '../backend/transaction-id.ts';
 import { RouterFailure, readInterruptedError } from '../errors.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
@@ -17,19 +17,19 @@ import { prependBeginToNextRequest } from '../recovery/replay.ts';
 import type { SessionRecovery } from '../recovery/session-recovery.ts';
 import {
   type ClientRequest,
+  freeSentMessagesOfOversizedBatch,
   mayWrite,
   mayWriteDespiteClassification,
   mustRunBeforeFirstSnapshot,
   predictTransactionStatus,
-  truncateOversizedBatch,
 } from '../requests/client-request.ts';
 import type { PendingCommit } from '../requests/pending-commit.ts';
-import { findStatementsToValidate, validateStatements } from '../requests/prepare.ts';
+import { findStatementsNeedingColumnCheck, prepareAndFindInvalidStatement } from '../requests/prepare.ts';
 import { sendRequest } from '../requests/send-request.ts';
 import { createInFlightRequest, type InFlightRequest } from '../state/in-flight-request.ts';
 import type { OpenTransaction } from '../state/open-transaction.ts';
 import { createStartupSettingsRestorer } from '../state/resets.ts';
-import { trackCommit, trackTransactionId } from './commit-tracking.ts';
+import { createPendingCommit, requestTransactionIdIfNeeded } from './commit-tracking.ts';
 import { describeDestinationReason } from './route.ts';
 import { getPreSnapshotSetTransactionSql } from './transaction-modes.ts';
 
@@ -58,7 +58,10 @@ export class RequestSender {
     return this.#components.inFlight.last?.statusAfter ?? this.#components.state.status;
   }
 
-  /** Returns true if the open transaction ran on a backend that it no longer has. The transaction must then be replayed before this request is sent. */
+  /**
+   * Returns true if the open transaction ran on a backend that it no longer has. The transaction must then be replayed
+   * before this request is sent.
+   */
   needsReplay(request: ClientRequest): boolean {
     const { transaction } = this.#components.state;
     return transaction?.connection === null && (transaction.recordedRequests.length > 0 || request.attempts > 0);
@@ -79,10 +82,10 @@ export class RequestSender {
       const statusBefore = this.predictedStatus;
       if (
         connection.status !== 'E' &&
-        !connection.pendingResponses.isMidCopy &&
-        (statusBefore !== 'I' || !isDiscardableRead(request))
+        !connection.pendingResponses.needsInputToFinishCopy &&
+        (statusBefore !== 'I' || !isReadWithoutPrepareOrClose(request))
       ) {
-        const toValidate = findStatementsToValidate(request, connection);
+        const toValidate = findStatementsNeedingColumnCheck(request, connection);
         if (toValidate.length > 0 && inFlight.size > 0) return 'blocked';
         if (toValidate.length > 0) {
           // If validation rejects a statement, the error must abort the client's transaction, so open the transaction
@@ -102,10 +105,10 @@ export class RequestSender {
           : transaction !== null && transaction.replayDisabledReason === null;
       const retry =
         isRetryable && request.complete && request.bytes <= context.options.maxRetryBytes ? 'may-retry' : 'no-retry';
-      commit = trackCommit(this.#components, request, connection, statusBefore);
-      if (commit !== null) requestConnectionInfo(connection);
+      commit = createPendingCommit(this.#components, request, connection, statusBefore);
+      if (commit !== null) requestAddressAndServerRunId(connection);
       if (statusBefore === 'T' && connection.role === 'primary')
-        trackTransactionId(this.#components, request, connection, commit);
+        requestTransactionIdIfNeeded(this.#components, request, connection, commit);
       inFlight.push(createInFlightRequest(request, connection, statusBefore, retry, performance.now(), reason, commit));
       context.freshness.onReadStarted(connection.member);
       request.attempts += 1;
@@ -118,13 +121,13 @@ export class RequestSender {
     }
     connection.lastSession = backends;
     connection.onlySession =
-      connection.functionSearchPath === null || connection.onlySession === backends ? backends : null;
-    connection.functionSearchPath ??= searchPathKey(state.settings.current);
+      connection.firstUsedSearchPath === null || connection.onlySession === backends ? backends : null;
+    connection.firstUsedSearchPath ??= searchPathKey(state.settings.current);
     if (
       this.#components.catalog.facts.snapshot?.hasAmbiguousDeclarations &&
-      connection.functionSearchPath !== searchPathKey(state.settings.current)
+      connection.firstUsedSearchPath !== searchPathKey(state.settings.current)
     )
-      connection.functionSearchPath = 'several';
+      connection.firstUsedSearchPath = 'several';
     if (
       connection.role === 'primary' &&
       (mayWrite(request) || mayWriteDespiteClassification(request)) &&
@@ -164,7 +167,7 @@ export class RequestSender {
       const setTransactionSql = getPreSnapshotSetTransactionSql(request, state);
       if (setTransactionSql !== null && setTransactionSql !== '') await connection.query(setTransactionSql);
       request.invalidStatement = await this.#waiter.awaitOrInterruptOnCancel(
-        validateStatements(statements, connection, sendContext.textCache),
+        prepareAndFindInvalidStatement(statements, connection, sendContext.textCache),
         () => void connection.cancel(context.options.connectTimeoutMs),
       );
       if (request.invalidStatement !== null)
@@ -197,12 +200,16 @@ export class RequestSender {
       !entry.failed
     )
       return this.splitRequest(request, entry, describeDestinationReason(request));
-    if (entry.responseStarted && entry.connection.role === 'primary') truncateOversizedBatch(request);
+    if (entry.responseStarted && entry.connection.role === 'primary') freeSentMessagesOfOversizedBatch(request);
     entry.statusAfter = predictTransactionStatus(request, entry.statusBefore);
     return this.send(request, entry.connection, '');
   }
 
-  /** Splits a request that began with reads on a replica and continues with work for the primary. The router ends the replica's part with a Sync of its own, which the client does not see. The two parts run in separate transactions, and the client receives their responses in order. */
+  /**
+   * Splits a request that began with reads on a replica and continues with work for the primary. The router ends the
+   * replica's part with a Sync of its own, which the client does not see. The two parts run in separate transactions,
+   * and the client receives their responses in order.
+   */
   splitRequest(request: ClientRequest, entry: InFlightRequest, reason: string): DispatchResult {
     entry.isSplit = true;
     for (const message of request.messages.splice(0, request.sentMessageCount))
@@ -230,7 +237,7 @@ export class RequestSender {
  * Returns true if the request only reads, and neither prepares nor closes a statement. Such a request needs no
  * validation in advance: if a result type has changed, its response can be replaced with an error.
  */
-const isDiscardableRead = ({ destination, messages }: ClientRequest): boolean =>
+const isReadWithoutPrepareOrClose = ({ destination, messages }: ClientRequest): boolean =>
   destination === 'replica' && messages.every(({ nameChange }) => nameChange === null);
 
 function beginTransactionOn(transaction: OpenTransaction, connection: BackendConnection): void {

@@ -60,14 +60,14 @@ export function decideRoute(request: ClientRequest, state: SessionState, context
   if (transactionServerRole === null && state.isDeferredTransactionControl(request))
     return { kind: hasInFlight ? 'await' : 'router' };
   if (status !== 'I') return routeInTransaction(request, state, context);
-  const reason = state.findPrimaryReason(request);
+  const reason = state.findReasonToUsePrimary(request);
   if (reason !== null) return { kind: 'primary', reason };
   // The request is incomplete, and its later messages may need the primary. Start the request on the primary if the
   // later messages would have to share state with the earlier ones: settings changed by functions, or a
   // transaction-wide snapshot.
   if (
     !request.complete &&
-    (state.usesTransactionSnapshot || request.texts.some(text => text.parsed.sideEffects !== 'nothing'))
+    (state.defaultsToTransactionSnapshot || request.texts.some(text => text.parsed.sideEffects !== 'nothing'))
   )
     return { kind: 'primary', reason: 'more may follow in its transaction' };
   if (request.destination === 'replica') return { kind: 'read', level: null };
@@ -96,7 +96,8 @@ function routeInTransaction(
     willBeRejected ||
     (request.primaryReason === null && !mayGetStuckOnReplica && canRunInReplicaTransaction(request));
   if (transactionServerRole === 'replica') {
-    // Move a transaction that is open on a replica but may not run there. This happens when AND CHAIN starts it from a read-only transaction, and the new transaction is not read-only.
+    // Move a transaction that is open on a replica but may not run there. This happens when AND CHAIN starts it from a
+    // read-only transaction, and the new transaction is not read-only.
     if (
       status === 'T' &&
       transaction !== null &&
@@ -115,7 +116,7 @@ function routeInTransaction(
     transaction.recordedRequests.every(({ request: recordedRequest }) => canRunInReplicaTransaction(recordedRequest)) &&
     state.mayRunOnReplica(transaction, clusterMode);
   if (!canRunOnReplica || !mayBeginOnReplica) return { kind: 'primary', reason: 'in a transaction' };
-  const reason = state.findPrimaryReason(request);
+  const reason = state.findReasonToUsePrimary(request);
   return reason === null ? { kind: 'read', level: null } : { kind: 'primary', reason };
 }
 

@@ -20,14 +20,14 @@ import type { RouteListener, SessionComponents, SessionLoop } from '../frontend/
 import type { SessionContext } from '../frontend/session-context.ts';
 import { getInitialParameterStatus } from '../frontend/session-startup.ts';
 import type { PoolUser } from '../pool/pool-users.ts';
-import { type ClientMessage, type ClientRequest, recordCopyData } from '../requests/client-request.ts';
+import { type ClientMessage, type ClientRequest, retainCopyDataForReplay } from '../requests/client-request.ts';
 import { RequestQueue } from '../requests/request-queue.ts';
 import { RequestReader, type RequestReceiver } from '../requests/request-reader.ts';
 import type { RouterSettings } from '../state/router-settings.ts';
 import { SessionSettings } from '../state/session-settings.ts';
 import { SessionState } from '../state/session-state.ts';
 import { RequestDispatcher } from './dispatcher.ts';
-import type { MonitoredSession } from './long-reads.ts';
+import type { LongReadMonitorSession } from './long-reads.ts';
 import { MultiplexedReader } from './multiplexed-read.ts';
 import { RequestOutcomeHandler } from './outcome-handler.ts';
 
@@ -64,7 +64,7 @@ export interface SessionOptions {
  * only on the connection that is running the previous request. Every event that may unblock the queue calls {@link
  * processQueue}, which decides from the current state.
  */
-export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts, MonitoredSession {
+export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts, LongReadMonitorSession {
   readonly #socket: ClientSocket;
   readonly #components: SessionComponents;
   readonly #scanner: FrameScanner;
@@ -102,7 +102,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
       sendContext: {
         textCache: queryTexts,
         maxServerStatements: options.maxServerStatements,
-        databaseFacts: catalog.facts,
+        catalogLookup: catalog.facts,
       },
       client,
       state,
@@ -183,7 +183,10 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     this.#updateBackpressure();
   }
 
-  /** Ends this session with a protocol violation or an internal error. The error is not rethrown, so that a bug in the router cannot end the other sessions. */
+  /**
+   * Ends this session with a protocol violation or an internal error. The error is not rethrown, so that a bug in the
+   * router cannot end the other sessions.
+   */
   #failOnUnexpectedError(error: unknown): void {
     if (error instanceof ProtocolError) return this.fail(protocolViolationError(error.message));
     this.#components.context.onEvent({
@@ -194,7 +197,9 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   }
 
   onRequest(request: ClientRequest): void {
-    this.#multiplexedReader.recordArrival(this.#multiplexedReader.isInFlight || this.#components.inFlight.size > 0);
+    this.#multiplexedReader.recordRequestArrival(
+      this.#multiplexedReader.isInFlight || this.#components.inFlight.size > 0,
+    );
     this.#requestCount += 1;
     this.#components.queue.enqueue(request);
     this.processQueue();
@@ -213,7 +218,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     } else if (entry !== undefined && !entry.connection.isLost) {
       if (message.type !== FrontendMessageType.copyData) entry.connection.pendingResponses.recordCopyEnd();
       entry.connection.writeBuffer.addRange(message.chunk, message.start, message.end);
-      if (entry.statusBefore !== 'I') recordCopyData(entry.request, message);
+      if (entry.statusBefore !== 'I') retainCopyDataForReplay(entry.request, message);
     }
     // Otherwise nothing is running. Like PostgreSQL, ignore the rest of a failed COPY.
   }
@@ -302,7 +307,11 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     return request.complete;
   }
 
-  /** Returns true if the pipeline must pause, so that the in-flight requests can complete and the connection can go to a waiting client. If nothing is in flight, releases the idle connections when one of them is needed, and returns false. */
+  /**
+   * Returns true if the pipeline must pause, so that the in-flight requests can complete and the connection can go to a
+   * waiting client. If nothing is in flight, releases the idle connections when one of them is needed, and returns
+   * false.
+   */
   #mustYieldConnection(): boolean {
     const { inFlight, backends } = this.#components;
     const last = inFlight.last;
@@ -314,7 +323,10 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     return false;
   }
 
-  /** Releases the connections that have nothing in flight and hold no session state. If a connection is in a transaction that the session no longer uses, starts a rollback on that connection instead. */
+  /**
+   * Releases the connections that have nothing in flight and hold no session state. If a connection is in a transaction
+   * that the session no longer uses, starts a rollback on that connection instead.
+   */
   #releaseIdleConnections(): void {
     const { inFlight, backends, state } = this.#components;
     if (inFlight.size > 0 || this.#waiter.isWaiting || this.#ended) return;
@@ -357,7 +369,10 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
 
   // ---- External events
 
-  /** Handles a topology change. Drops connections to a former primary (one from an earlier election term) and to members that are no longer replicas. Reconnects the session if it is idle and has lost its connection for LISTEN. */
+  /**
+   * Handles a topology change. Drops connections to a former primary (one from an earlier election term) and to members
+   * that are no longer replicas. Reconnects the session if it is idle and has lost its connection for LISTEN.
+   */
   onTopology(): void {
     const { context, backends } = this.#components;
     const { topology } = context.topologyTracker;
@@ -393,7 +408,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     // already arrived, and then close the connection.
     if (isFormerLost && primary.kind === 'open' && connection.closeReason.networkPath !== 'same-machine')
       setImmediate(() => setImmediate(() => connection.isLost || connection.destroy(cause)));
-    connection.abandonWithin(
+    connection.destroyAfterGracePeriod(
       cause,
       TRANSACTION_ID_TIMEOUT_MS,
       () =>
@@ -406,7 +421,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
    * True while a transaction, a statement or an audit (the query for session state after a transaction) is in progress
    * on the primary. Interrupting the audit would lose the session's state.
    */
-  get busyOnPrimary(): boolean {
+  get isBusyOnPrimary(): boolean {
     const { state, inFlight } = this.#components;
     const hasOpenTransaction = state.hasBackendTransaction && !state.isTransactionOnReplica;
     return hasOpenTransaction || this.#outcomeHandler.isAuditingPrimary || inFlight.head?.connection.role === 'primary';
@@ -427,7 +442,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
    */
   get hasSessionState(): boolean {
     const { status, pins, routerSettingScopes } = this.#components.state;
-    return status !== 'I' || pins.isPinned || !routerSettingScopes.isUnchanged;
+    return status !== 'I' || pins.isPinned || !routerSettingScopes.hasInitialSettings;
   }
 
   get activity(): ClientActivity {
@@ -440,8 +455,8 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
    * Replaces the record of the WAL positions that the session has written and read. The session's next reads must see
    * at least those positions. Used when one connection serves several logical sessions.
    */
-  setCausality(causality: SessionConsistencyState): void {
-    this.#components.state.consistencyState = causality;
+  setConsistencyState(consistencyState: SessionConsistencyState): void {
+    this.#components.state.consistencyState = consistencyState;
   }
 
   /**

@@ -25,7 +25,12 @@ export interface ShadowQueryObserver {
   onTerminate(cause: ErrorFields): void;
 }
 
-/** The sleeping copy of a replica read. It runs on the primary, as the same user as the read. An operator who connects through the router finds the shadow query in pg_stat_activity, and can cancel or terminate it by process ID. The shadow query holds the locks and MVCC snapshot that the read would hold on the primary, so neither DDL nor vacuum forces the replica to cancel the read. */
+/**
+ * The sleeping copy of a replica read. It runs on the primary, as the same user as the read. An operator who connects
+ * through the router finds the shadow query in pg_stat_activity, and can cancel or terminate it by process ID. The
+ * shadow query holds the locks and MVCC snapshot that the read would hold on the primary, so neither DDL nor vacuum
+ * forces the replica to cancel the read.
+ */
 export class ShadowQuery implements BackendConnectionOwner {
   readonly isSession = true;
   readonly #connection: BackendConnection;
@@ -129,7 +134,7 @@ export function shadowQuerySettings({ parameters }: BackendConnection, clientSet
  * Returns the session's settings, overlaid with any search path and role that the open transaction has set. Those two
  * settings determine which tables a query refers to.
  */
-export function getEffectiveTransactionSettings(
+export function applyTransactionSearchPathAndRole(
   recorded: readonly RecordedRequest[],
   { startupSettings, current }: SessionSettings,
 ): SettingsSet {
@@ -170,14 +175,14 @@ function nameResolutionChanges(
 }
 
 /** Builds the protocol messages of the shadow query. Returns null if the request is not a single read or COPY TO. */
-export function buildShadowMessages(request: ClientRequest): readonly Buffer[] | null {
+export function buildShadowQueryMessages(request: ClientRequest): readonly Buffer[] | null {
   const [statement] = request.statements;
   if (request.statements.length !== 1 || (statement?.kind !== 'read' && statement?.reason.code !== 'copy-out'))
     return null;
   if (request.kind === 'query') {
     const [{ chunk, start, end }] = request.messages as [ClientMessage];
     return [
-      buildSleepingParse(chunk.subarray(start + FRAME_HEADER_BYTES, end - 1), ZERO_BYTES.subarray(1)),
+      encodeParseWithSleepClause(chunk.subarray(start + FRAME_HEADER_BYTES, end - 1), ZERO_BYTES.subarray(1)),
       frontend.encodeBind('', ''),
       frontend.FLUSH,
       frontend.encodeExecute(),
@@ -190,7 +195,7 @@ export function buildShadowMessages(request: ClientRequest): readonly Buffer[] |
   const textEnd = textAndParameterTypes.indexOf(0);
   const { portal } = frontend.readBindNames(bind.chunk, bind.start, bind.end);
   return [
-    buildSleepingParse(textAndParameterTypes.subarray(0, textEnd), textAndParameterTypes.subarray(textEnd + 1)),
+    encodeParseWithSleepClause(textAndParameterTypes.subarray(0, textEnd), textAndParameterTypes.subarray(textEnd + 1)),
     frontend.encodeRenamedBindPrefix(bind.chunk, bind.start, bind.end, ''),
     bind.chunk.subarray(frontend.findBindParametersOffset(bind.chunk, bind.start, bind.end), bind.end),
     frontend.FLUSH,
@@ -199,7 +204,7 @@ export function buildShadowMessages(request: ClientRequest): readonly Buffer[] |
   ];
 }
 
-function buildSleepingParse(text: Buffer, types: Buffer): Buffer {
+function encodeParseWithSleepClause(text: Buffer, types: Buffer): Buffer {
   return frontend.encodeParseWithName(
     '',
     Buffer.concat([...rewriteToAcceptOffset(text), SLEEP_CLAUSE, ZERO_BYTES.subarray(0, 1), types]),

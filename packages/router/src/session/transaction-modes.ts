@@ -9,7 +9,8 @@ import type { SessionState } from '../state/session-state.ts';
 /**
  * Returns the SQL to run before an internal query that takes a snapshot. The result is one of:
  *
- * - A SET TRANSACTION with the modes that the request sets. The client's own SET TRANSACTION then changes nothing, so PostgreSQL accepts it even after the snapshot.
+ * - A SET TRANSACTION with the modes that the request sets. The client's own SET TRANSACTION then changes nothing, so
+ *   PostgreSQL accepts it even after the snapshot.
  * - '' if no such SQL is needed.
  * - null if setting the modes in advance would not help.
  */

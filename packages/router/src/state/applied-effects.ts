@@ -25,9 +25,11 @@ const NON_TRANSACTIONAL_EFFECTS: ReadonlySet<SessionEffect['kind']> = new Set<Se
 export function getAppliedSessionEffects(entry: InFlightRequest): readonly SessionEffect[] {
   const { statements, effects } = entry.request;
   if (!entry.failed || effects.length === 0) return effects;
-  // The request may have committed some effects before the error, and committed effects persist. Assume that all effects were committed. The router later queries the backend for the actual session state.
+  // The request may have committed some effects before the error, and committed effects persist. Assume that all
+  // effects were committed. The router later queries the backend for the actual session state.
   if (statements.some(({ kind }) => kind === 'transaction') || mayCommitInternally(entry.request)) {
-    // Leave out any DISCARD that did not run. If the router treated that DISCARD as applied, the router would forget session state that it cannot rediscover by querying the backend.
+    // Leave out any DISCARD that did not run. If the router treated that DISCARD as applied, the router would forget
+    // session state that it cannot rediscover by querying the backend.
     const notExecuted = new Set(
       statements
         .slice(entry.commandCompleteCount)
@@ -57,7 +59,7 @@ export function getCommittedDiscardEffects({
 }
 
 /** Returns true for ROLLBACK and ROLLBACK TO SAVEPOINT. */
-export function isRollback(statement: Statement): boolean {
+export function isRollbackOrRollbackTo(statement: Statement): boolean {
   return (
     statement.kind === 'transaction' &&
     (statement.control.kind === 'rollback' || statement.control.kind === 'rollback-to')

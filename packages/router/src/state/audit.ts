@@ -1,4 +1,6 @@
-// The session audit: one query that asks a backend which session state it holds. SQL text can only suggest that a session has created temporary tables, locks or settings. The audit, run after the transaction, gives the definite answer. The result includes the `pins`: the kinds of state that force the session to stay on this backend.
+// The session audit: one query that asks a backend which session state it holds. SQL text can only suggest that a
+// session has created temporary tables, locks or settings. The audit, run after the transaction, gives the definite
+// answer. The result includes the `pins`: the kinds of state that force the session to stay on this backend.
 
 import { decodeHexText, hexEncodeSqlExpression, quoteAsciiLiteral } from '../backend/settings-set.ts';
 import type { BackendPinReason, SessionAuditResult } from './pins.ts';
@@ -28,7 +30,10 @@ export const buildSessionAuditQuery = (user: string, customNames: readonly strin
   pg_catalog.bool_or(NOT from_sql)
   FROM pg_catalog.pg_prepared_statement()`;
 
-/** Settings that apply only to the current transaction. transaction_timeout is not listed, because it is a session setting despite its name. */
+/**
+ * Settings that apply only to the current transaction. transaction_timeout is not listed, because it is a session
+ * setting despite its name.
+ */
 const TRANSACTION_SETTINGS: ReadonlySet<string> = new Set([
   'transaction_isolation',
   'transaction_read_only',
@@ -48,24 +53,25 @@ export function parseSessionAuditRow(row: readonly (string | null)[] | undefined
   if (locks === 't') pins.push('advisory locks');
   if (cursors === 't') pins.push('cursors with hold');
   if (prepared === 't') pins.push('statements prepared with SQL');
-  const listedSettings = parseValues(settings);
-  const sessionSettings = toMap(listedSettings, name => !TRANSACTION_SETTINGS.has(name));
+  const listedSettings = parseSettingValues(settings);
+  const sessionSettings = toSettingsMap(listedSettings, name => !TRANSACTION_SETTINGS.has(name));
   if (role !== null && role !== undefined && role !== 'none') sessionSettings.set('role', role);
   if (user !== null && user !== undefined) sessionSettings.set('session_authorization', user);
   return {
     pins,
     channels: JSON.parse(channels ?? '[]') as string[],
     settings: sessionSettings,
-    customSettings: toMap(parseValues(custom), name => !(name in listedSettings)),
+    customSettings: toSettingsMap(parseSettingValues(custom), name => !(name in listedSettings)),
     hasPreparedStatements: row.at(-1) === 't',
   };
 }
 
 type SettingValues = Readonly<Record<string, string | null>>;
 
-const parseValues = (json: string | null | undefined): SettingValues => JSON.parse(json ?? '{}') as SettingValues;
+const parseSettingValues = (json: string | null | undefined): SettingValues =>
+  JSON.parse(json ?? '{}') as SettingValues;
 
-const toMap = (values: SettingValues, include: (name: string) => boolean): Map<string, string> =>
+const toSettingsMap = (values: SettingValues, include: (name: string) => boolean): Map<string, string> =>
   new Map(
     Object.entries(values).flatMap(([name, value]) =>
       value !== null && include(name) ? [[name, value] as const] : [],

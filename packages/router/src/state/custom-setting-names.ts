@@ -50,13 +50,13 @@ export function mayReadCustomSettings(
 }
 
 /** Returns true if the client has used custom settings that are no longer set. */
-export function hasResetCustomSettings({ settings, customSettingNames }: SessionState): boolean {
+export function hasCustomSettingsNoLongerSet({ settings, customSettingNames }: SessionState): boolean {
   for (const name of customSettingNames) if (!settings.current.values.has(name)) return true;
   return false;
 }
 
 /** Returns true if the connection defines a custom name that the client has never used and the request does not set. */
-export function hasOtherClientsSettingNames(
+export function hasCustomSettingsFromOtherClients(
   { customSettingNames }: BackendConnection,
   { settings, customSettingNames: sessionNames }: SessionState,
   request: ClientRequest | null,

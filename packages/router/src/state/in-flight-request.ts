@@ -59,7 +59,10 @@ export interface InFlightRequest {
   withheldCommandComplete: Buffer | null;
   /** True if the backend sent a FATAL error before any statement of the request could have committed. */
   abortedByFatal: boolean;
-  /** True if the request began with reads on a replica and its remaining messages go to the primary. The router ends the replica's part with a Sync of its own. */
+  /**
+   * True if the request began with reads on a replica and its remaining messages go to the primary. The router ends the
+   * replica's part with a Sync of its own.
+   */
   isSplit: boolean;
   /**
    * Set if the request ends in a commit whose outcome the router can look up if the connection is lost. In that case

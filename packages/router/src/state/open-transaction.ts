@@ -17,10 +17,13 @@ import type { ClientRequest } from '../requests/client-request.ts';
 /** Limits on the record of a transaction. A larger transaction cannot be replayed. */
 const MAX_RECORDED_REQUESTS = 1_000;
 const MAX_RECORDED_BYTES = 1024 * 1024;
-/** Size limit for a response that gets a digest. A transaction with a longer response cannot be replayed, because fetching that response again would take longer than a client is willing to wait. */
+/**
+ * Size limit for a response that gets a digest. A transaction with a longer response cannot be replayed, because
+ * fetching that response again would take longer than a client is willing to wait.
+ */
 export const MAX_DIGESTED_RESPONSE_BYTES: number = 4 * 1024 * 1024;
 /** Maximum size of the rows kept from an INSERT … RETURNING. */
-export const MAX_RETURNED_ROWS_BYTES: number = 16 * 1024;
+export const MAX_INSERT_RETURNING_BYTES: number = 16 * 1024;
 
 /** A completed request of the transaction, with a summary of the response that the client received. */
 export interface RecordedRequest {
@@ -43,11 +46,17 @@ export interface RecordedRequest {
  * recorded.
  */
 export class OpenTransaction {
-  /** The modes that the client declared. Null if BEGIN arrived in the same request as other statements; that request is then the first recorded request. */
+  /**
+   * The modes that the client declared. Null if BEGIN arrived in the same request as other statements; that request is
+   * then the first recorded request.
+   */
   #modes: TransactionModes | null;
   /** Routing hints from the SQL text that began the transaction. */
   readonly hints: RoutingHints;
-  /** Modes inherited through AND CHAIN from the previous transaction, or null if they are unknown. PostgreSQL reverts the modes set by BEGIN or SET TRANSACTION when the transaction fails, but keeps the inherited modes. */
+  /**
+   * Modes inherited through AND CHAIN from the previous transaction, or null if they are unknown. PostgreSQL reverts
+   * the modes set by BEGIN or SET TRANSACTION when the transaction fails, but keeps the inherited modes.
+   */
   readonly inheritedModes: TransactionModes | null;
   #connection: BackendConnection | null = null;
   #hasBeenOnPrimary = false;
@@ -105,7 +114,7 @@ export class OpenTransaction {
   }
 
   /** Applies a SET TRANSACTION that precedes all other statements. */
-  setModes(modes: TransactionModes): void {
+  applySetTransaction(modes: TransactionModes): void {
     if (this.#modes !== null) this.#modes = mergeTransactionModes(this.#modes, modes);
   }
 
@@ -120,7 +129,9 @@ export class OpenTransaction {
     return this.#recordedRequests;
   }
 
-  /** True if the transaction has run a query, and so has taken a snapshot. SET, SHOW and similar commands do not count. */
+  /**
+   * True if the transaction has run a query, and so has taken a snapshot. SET, SHOW and similar commands do not count.
+   */
   get hasRunQuery(): boolean {
     return this.#hasRunQuery;
   }
@@ -155,7 +166,7 @@ export class OpenTransaction {
    * that the transaction has no fixed snapshot. That is safe, because the router then checks before each read that the
    * replica is fresh enough.
    */
-  trackSnapshot(statements: readonly Statement[], outcome: 'done' | 'failed'): void {
+  trackSnapshotAndIsolation(statements: readonly Statement[], outcome: 'done' | 'failed'): void {
     // If the statements include the end of a transaction, a read among them may have belonged to the transaction that
     // ended.
     this.#hasRunQuery ||= outcome === 'done' && statements.some(takesSnapshot) && !statements.some(isEndOfTransaction);

@@ -4,7 +4,11 @@
 
 import type { SessionEffect } from '@understudy/core/sql';
 
-/** A kind of session state that lives on the session's backend and cannot be recreated elsewhere. Such state is lost when the primary fails. These strings are shown to the client in error messages. The last one, `what ends with its connection`, covers a replication origin, a running backup and a temporary replication slot. */
+/**
+ * A kind of session state that lives on the session's backend and cannot be recreated elsewhere. Such state is lost
+ * when the primary fails. These strings are shown to the client in error messages. The last one, `what ends with its
+ * connection`, covers a replication origin, a running backup and a temporary replication slot.
+ */
 export type BackendPinReason =
   | 'temporary objects'
   | 'advisory locks'
@@ -141,7 +145,7 @@ export class BackendPins {
   }
 
   /** True if the backend holds session state other than LISTEN channels. */
-  get hasBackendState(): boolean {
+  get hasPinsOtherThanListen(): boolean {
     return this.#pins.size > 0;
   }
 

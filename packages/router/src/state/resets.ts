@@ -13,7 +13,7 @@ import {
   isCommit,
   predictTransactionStatus,
 } from '../requests/client-request.ts';
-import { getAppliedSessionEffects, isRollback } from './applied-effects.ts';
+import { getAppliedSessionEffects, isRollbackOrRollbackTo } from './applied-effects.ts';
 import type { InFlightRequest } from './in-flight-request.ts';
 import type { SessionSettings } from './session-settings.ts';
 
@@ -52,8 +52,11 @@ export function findStartupSettingResets(
   return resets;
 }
 
-/** Returns the startup settings that a successful request has reset. Leaves out a reset if a later statement of the request undid it: a rollback or, for a transaction-scoped reset, a commit. */
-export function findResetsStillInEffect(
+/**
+ * Returns the startup settings that a successful request has reset. Leaves out a reset if a later statement of the
+ * request undid it: a rollback or, for a transaction-scoped reset, a commit.
+ */
+export function findSettingResetsStillInEffect(
   { effects, statements }: ClientRequest,
   startupSettings: SettingsSet,
 ): StartupSettingResets {
@@ -68,7 +71,9 @@ export function findResetsStillInEffect(
     );
   return new Map(
     [...allResets].filter(([name, scope]) =>
-      resetsAfterLast(statement => isRollback(statement) || (scope === 'transaction' && isCommit(statement))).has(name),
+      resetsAfterLast(
+        statement => isRollbackOrRollbackTo(statement) || (scope === 'transaction' && isCommit(statement)),
+      ).has(name),
     ),
   );
 }
@@ -77,7 +82,7 @@ export function findResetsStillInEffect(
  * Returns true if the request resets a startup setting and may do further work after that RESET, including work in
  * messages that have not arrived yet.
  */
-function continuesAfterReset(
+function mayContinueAfterReset(
   { statements, texts, executedTexts, complete }: ClientRequest,
   startupSettings: SettingsSet,
 ): boolean {
@@ -85,22 +90,28 @@ function continuesAfterReset(
     statement => statement.kind === 'session' && namesResetBy(statement.effect, startupSettings).length > 0,
   );
   if (resetIndex === -1) return false;
-  // If the last text differs from the last executed text, a statement may be parsed after the RESET without being executed. A write counts as further work even if it precedes the RESET, because its deferred triggers run at the commit.
+  // If the last text differs from the last executed text, a statement may be parsed after the RESET without being
+  // executed. A write counts as further work even if it precedes the RESET, because its deferred triggers run at the
+  // commit.
   return (
     !complete ||
     texts.at(-1) !== executedTexts.at(-1) ||
-    statements.some((statement, i) => statement.kind === 'write' || (i > resetIndex && usesSettings(statement)))
+    statements.some((statement, i) => statement.kind === 'write' || (i > resetIndex && mayDependOnSettings(statement)))
   );
 }
 
-function usesSettings(statement: Statement): boolean {
+function mayDependOnSettings(statement: Statement): boolean {
   return (
     statement.kind !== 'session' ||
     ['prepare', 'execute', 'declare-cursor', 'fetch-cursor', 'temporary-object'].includes(statement.effect.kind)
   );
 }
 
-/** Returns true if a function or DO block may reset one of the startup settings during the request or its transaction. Ignores `PER_PROCESS_SETTINGS`. `namesResetByFunctions` lists the settings that are reset by any function in the database; the entry `all` stands for every setting. */
+/**
+ * Returns true if a function or DO block may reset one of the startup settings during the request or its transaction.
+ * Ignores `PER_PROCESS_SETTINGS`. `namesResetByFunctions` lists the settings that are reset by any function in the
+ * database; the entry `all` stands for every setting.
+ */
 export function mayResetStartupSettingsIndirectly(
   request: ClientRequest,
   status: TransactionStatus,
@@ -188,7 +199,7 @@ export function createStartupSettingsRestorer(
   statusAfter: TransactionStatus,
   startupSettings: SettingsSet,
 ): ClientRequest['internalCommands'] {
-  if (request.effects.length === 0 || (statusAfter === 'I' && !continuesAfterReset(request, startupSettings)))
+  if (request.effects.length === 0 || (statusAfter === 'I' && !mayContinueAfterReset(request, startupSettings)))
     return null;
   return statement => {
     if (statement.kind !== 'session') return [];

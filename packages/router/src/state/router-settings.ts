@@ -144,7 +144,7 @@ export function resolveLoginSettings(
       routerSettings = applyRouterSetting(routerSettings, command.setting, routerSettings);
   }
   let token: string | null = null;
-  for (const [name, value] of routerParameters(parameters)) {
+  for (const [name, value] of extractRouterStartupParameters(parameters)) {
     const command = parseRouterSet(name, [value], 'session');
     if (command.kind === 'invalid') return { ok: false, message: command.message };
     if (command.kind !== 'set') continue;
@@ -159,7 +159,7 @@ function getOwnProperty<T>(map: Readonly<Record<string, T>>, name: string): T | 
   return Object.hasOwn(map, name) ? map[name] : undefined;
 }
 
-function routerParameters(parameters: ReadonlyMap<string, string>): ReadonlyMap<string, string> {
+function extractRouterStartupParameters(parameters: ReadonlyMap<string, string>): ReadonlyMap<string, string> {
   const found = new Map<string, string>();
   for (const [, name, quoted, plain] of (parameters.get('options') ?? '').matchAll(ROUTER_OPTION_PATTERN))
     found.set(name as string, (quoted ?? plain) as string);

@@ -14,7 +14,7 @@ import {
 } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
-import { PENDING_RESPONSE_BY_KIND } from '../backend/pending-responses.ts';
+import { SHARED_PENDING_RESPONSE_BY_KIND } from '../backend/pending-responses.ts';
 import type { CachedQueryText } from '../backend/query-text-cache.ts';
 import { quoteAsciiLiteral } from '../backend/settings-set.ts';
 import type { ClientMessage, ClientRequest } from '../requests/client-request.ts';
@@ -103,9 +103,12 @@ async function rewriteInsert(
 }
 
 /**
- * Advances the sequence so that it cannot hand out `values` to another session, and returns true if that succeeded. Usually the sequence is already past these values. If the new primary never received the sequence's latest position, this function calls nextval() until the sequence reaches the highest of `values`.
+ * Advances the sequence so that it cannot hand out `values` to another session, and returns true if that succeeded.
+ * Usually the sequence is already past these values. If the new primary never received the sequence's latest position,
+ * this function calls nextval() until the sequence reaches the highest of `values`.
  *
- * An advisory lock serializes the sessions that call this function. An earlier session may advance the sequence past a later session's values. That is safe, because the earlier session discards the values that it did not need.
+ * An advisory lock serializes the sessions that call this function. An earlier session may advance the sequence past a
+ * later session's values. That is safe, because the earlier session discards the values that it did not need.
  */
 async function reserveSequenceValues(
   values: readonly string[],
@@ -157,7 +160,7 @@ function getParseBody({
   return { textAndParameterTypes: Buffer.concat([text, NO_PARAMETER_TYPES]), textBytes: text.length };
 }
 
-interface Column {
+interface ResultColumnSource {
   readonly table: number;
   readonly attribute: number;
 }
@@ -166,31 +169,31 @@ interface Column {
 function describeColumns(
   { textAndParameterTypes }: Pick<CachedQueryText, 'textAndParameterTypes'>,
   connection: BackendConnection,
-): Promise<readonly Column[]> {
+): Promise<readonly ResultColumnSource[]> {
   return new Promise((resolve, reject) => {
-    let columns: readonly Column[] = [];
+    let columns: readonly ResultColumnSource[] = [];
     const onError = (): void => undefined;
     connection.statementCache.dropUnnamed();
     connection.writeBuffer.add(frontend.encodeParseWithName('', textAndParameterTypes));
     connection.expectResponse({ ...HIDDEN_PARSE_RESPONSE, onError });
     connection.writeBuffer.add(frontend.encodeDescribe({ kind: 'statement', name: '' }));
     connection.expectResponse({
-      ...PENDING_RESPONSE_BY_KIND.describe,
+      ...SHARED_PENDING_RESPONSE_BY_KIND.describe,
       isInternal: true,
       onError,
       onMessage: (type, chunk, start, end) => {
-        if (type === BackendMessageType.rowDescription) columns = readColumns(chunk, start, end);
+        if (type === BackendMessageType.rowDescription) columns = readColumnSources(chunk, start, end);
       },
     });
     const onDone = (ok: boolean): void => (ok ? resolve(columns) : reject(new Error('the connection was lost')));
-    connection.expectResponse({ ...PENDING_RESPONSE_BY_KIND.sync, isInternal: true, onDone });
+    connection.expectResponse({ ...SHARED_PENDING_RESPONSE_BY_KIND.sync, isInternal: true, onDone });
     connection.statementCache.endSyncGroup();
     connection.writeBuffer.add(frontend.SYNC);
     connection.writeBuffer.flush();
   });
 }
 
-function readColumns(chunk: Buffer, start: number, end: number): readonly Column[] {
+function readColumnSources(chunk: Buffer, start: number, end: number): readonly ResultColumnSource[] {
   const reader = new MessageReader(chunk, start + FRAME_HEADER_BYTES, end);
   return Array.from({ length: reader.int16() }, () => {
     reader.cstring();

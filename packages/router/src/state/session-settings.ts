@@ -12,7 +12,7 @@ const SESSION_CHARACTERISTICS = [
 ];
 
 /** A setting as a backend reports it. `isSetInSession` is false if the session never set it, or has reset it. */
-export interface BackendSetting {
+export interface BackendReportedSetting {
   readonly name: string;
   readonly value: string | null;
   readonly isSetInSession: boolean;
@@ -77,7 +77,7 @@ export class SessionSettings {
   takeReadBackQuery(): { readonly names: readonly string[]; readonly sql: string } | null {
     if (this.#changedNames === null) return null;
     const names = [...this.#changedNames];
-    const sql = this.#mayBeReset ? buildSettingsAndSourcesQuery(names, this.#user) : buildSettingsQuery(names);
+    const sql = this.#mayBeReset ? buildSettingsAndSourcesQuery(names, this.#user) : buildSettingValuesQuery(names);
     this.clearChangedNames();
     return { names, sql };
   }
@@ -167,14 +167,14 @@ export class SessionSettings {
    * differs from the session's settings if a RESET restored the server's default instead of the client's startup value.
    */
   applyReadBack(
-    reported: readonly BackendSetting[],
+    reported: readonly BackendReportedSetting[],
     backendSettings: SettingsSet,
-    loginDefaults: ReadonlySet<string>,
+    namesWithDefault: ReadonlySet<string>,
   ): SettingsSet {
     const { startupSettings } = this;
     const changes = reported.map(
       ({ name, value, isSetInSession }) =>
-        [name, isSetInSession || this.#isExplicitlyCleared(name, value, loginDefaults) ? value : null] as const,
+        [name, isSetInSession || this.#isExplicitlyCleared(name, value, namesWithDefault) ? value : null] as const,
     );
     this.#namesPossiblyAtServerDefault = null;
     this.#current = this.#current.with(
@@ -187,7 +187,7 @@ export class SessionSettings {
    * The names of the custom settings that the session has set or may have set. They must be queried by name, because
    * pg_settings does not list them.
    */
-  get customNames(): readonly string[] {
+  get customSettingNames(): readonly string[] {
     return [
       ...new Set([
         ...this.startupSettings.values.keys(),
@@ -198,17 +198,20 @@ export class SessionSettings {
   }
 
   /**
-   * Replaces all settings with the result of an audit (the query for all session state on a backend), and returns the settings now in effect on that backend. `sessionValues` holds the settings that pg_settings shows as set in the session. `customValues` holds the values of the custom settings.
+   * Replaces all settings with the result of an audit (the query for all session state on a backend), and returns the
+   * settings now in effect on that backend. `sessionValues` holds the settings that pg_settings shows as set in the
+   * session. `customValues` holds the values of the custom settings.
    *
-   * A custom setting is also empty after a reset. An empty value is therefore kept only if the settings recorded so far show that the session set it on purpose.
+   * A custom setting is also empty after a reset. An empty value is therefore kept only if the settings recorded so far
+   * show that the session set it on purpose.
    */
   applyAudit(
     sessionValues: ReadonlyMap<string, string>,
     customValues: ReadonlyMap<string, string>,
-    loginDefaults: ReadonlySet<string>,
+    namesWithDefault: ReadonlySet<string>,
   ): SettingsSet {
     const isDeliberateValue = (name: string, value: string): boolean =>
-      this.#isExplicitlyCleared(name, value, loginDefaults) ||
+      this.#isExplicitlyCleared(name, value, namesWithDefault) ||
       (!this.#startupSettings.values.has(name) && this.#current.values.get(name) === value);
     const customValuesInEffect = [...customValues].filter(
       ([name, value]) => value !== '' || isDeliberateValue(name, value),
@@ -230,7 +233,10 @@ const DATESTYLE_PARTS = [
   /\b(?:ymd|dmy|mdy|euro|noneuro|us|german|default)/i,
 ] as const;
 
-/** Merges two sets of settings. Values in `overrides` take precedence over `defaults`. If an overriding DateStyle gives only the output format or only the field order, the other part comes from the default. */
+/**
+ * Merges two sets of settings. Values in `overrides` take precedence over `defaults`. If an overriding DateStyle gives
+ * only the output format or only the field order, the other part comes from the default.
+ */
 function mergeWithDefaults(defaults: SettingsSet, overrides: SettingsSet): SettingsSet {
   const values = new Map([...defaults.values, ...overrides.values]);
   const style = overrides.values.get('datestyle');
@@ -247,7 +253,7 @@ function mergeWithDefaults(defaults: SettingsSet, overrides: SettingsSet): Setti
  * Builds the query for the values of settings that are assumed to be set in the session. An unknown name is not an
  * error.
  */
-export function buildSettingsQuery(names: readonly string[]): string {
+export function buildSettingValuesQuery(names: readonly string[]): string {
   return `SELECT ${names.map(name => `${hexEncodeSqlExpression(valueSql(name))}, true`).join(', ')}`;
 }
 
@@ -266,7 +272,7 @@ function isSetInSessionSql(name: string, user: string): string {
   if (name === 'role') return `${valueSql(name)} OPERATOR(pg_catalog.<>) 'none'`;
   if (name === 'session_authorization') return `${valueSql(name)} OPERATOR(pg_catalog.<>) ${quoteAsciiLiteral(user)}`;
   if (isCustom(name))
-    return `${hasSessionSourceSql(name)} OR (NOT ${isListedSql(name)} AND ${valueSql(name)} OPERATOR(pg_catalog.<>) '')`;
+    return `${hasSessionSourceSql(name)} OR (NOT ${isInPgSettingsSql(name)} AND ${valueSql(name)} OPERATOR(pg_catalog.<>) '')`;
   return hasSessionSourceSql(name);
 }
 
@@ -278,7 +284,7 @@ const isCustom = (name: string): boolean => name.includes('.');
 
 const pgSettingsRowSql = (name: string): string =>
   `SELECT 1 FROM pg_catalog.pg_settings s WHERE pg_catalog.lower(s.name) OPERATOR(pg_catalog.=) ${quoteAsciiLiteral(name)}`;
-const isListedSql = (name: string): string => `EXISTS (${pgSettingsRowSql(name)})`;
+const isInPgSettingsSql = (name: string): string => `EXISTS (${pgSettingsRowSql(name)})`;
 const hasSessionSourceSql = (name: string): string =>
   `EXISTS (${pgSettingsRowSql(name)} AND s.source OPERATOR(pg_catalog.=) 'session')`;
 
@@ -286,7 +292,7 @@ const hasSessionSourceSql = (name: string): string =>
 export function parseSettingsRow(
   names: readonly string[],
   row: readonly (string | null)[] | undefined,
-): BackendSetting[] {
+): BackendReportedSetting[] {
   return names.map((name, i) => {
     const value = decodeHexText(row?.[2 * i]);
     return { name, value, isSetInSession: value !== null && row?.[2 * i + 1] === 't' };

@@ -46,7 +46,7 @@ import {
   opensTransaction,
   runsUserCode,
 } from '../requests/client-request.ts';
-import { getAppliedSessionEffects, isRollback } from './applied-effects.ts';
+import { getAppliedSessionEffects, isRollbackOrRollbackTo } from './applied-effects.ts';
 import type { InFlightRequest } from './in-flight-request.ts';
 import { OpenTransaction } from './open-transaction.ts';
 import { BackendPins } from './pins.ts';
@@ -85,15 +85,21 @@ export class SessionState {
    * stay defined for the rest of the session.
    */
   readonly customSettingNames: Set<string> = new Set();
-  /** Completed requests that may have changed session state, and whose server was lost before the router could query that state (the session audit). */
+  /**
+   * Completed requests that may have changed session state, and whose server was lost before the router could query
+   * that state (the session audit).
+   */
   readonly unauditedRequests: ClientRequest[] = [];
   consistencyState: SessionConsistencyState = createSessionConsistencyState();
   readonly routerSettingScopes: RouterSettingScopes;
   lastRoute: LastRoute | null = null;
   /** Settings that a replica rejected. Reads stay on the primary as long as the session has exactly these settings. */
   settingsRejectedByReplicas: SettingsSet | null = null;
-  /** Set when a read-only transaction needed the primary but could not leave its replica. Later transactions then start on the primary, so that the client's retry succeeds. */
-  wasStuckOnReplica = false;
+  /**
+   * Set when a read-only transaction needed the primary but could not leave its replica. Later transactions then start
+   * on the primary, so that the client's retry succeeds.
+   */
+  mustStartTransactionsOnPrimary = false;
   /** The transaction status last reported to the client. */
   status: TransactionStatus = 'I';
   /** The open transaction. Null if there is none, or if it was lost. */
@@ -143,7 +149,7 @@ export class SessionState {
   }
 
   /** Returns why a request must go to the primary, or null if a replica may run it. */
-  findPrimaryReason(request: ClientRequest): string | null {
+  findReasonToUsePrimary(request: ClientRequest): string | null {
     if (request.primaryReason !== null) return request.primaryReason;
     if (this.routerSettings.route === 'primary') return FORCED_PRIMARY_ROUTE_DESCRIPTION;
     if (this.settingsRejectedByReplicas === this.settings.current)
@@ -155,15 +161,19 @@ export class SessionState {
     return null;
   }
 
-  /** Returns true if the open transaction may run on a replica. The transaction must be read-only, not SERIALIZABLE, and not sent to the primary by a hint. In a standby cluster, a transaction is read-only by default. In a read-write cluster, the session must also have no state on the primary, and `wasStuckOnReplica` must be false. */
+  /**
+   * Returns true if the open transaction may run on a replica. The transaction must be read-only, not SERIALIZABLE, and
+   * not sent to the primary by a hint. In a standby cluster, a transaction is read-only by default. In a read-write
+   * cluster, the session must also have no state on the primary, and `mustStartTransactionsOnPrimary` must be false.
+   */
   mayRunOnReplica({ modes, hints }: OpenTransaction, clusterMode: 'read-write' | 'standby'): boolean {
     if (modes === null || hints.route === 'primary') return false;
     const { readOnly, ...defaults } = getDefaultTransactionModes(this.settings.current.values);
     if (clusterMode === 'standby')
       return canRunTransactionOnReplica(modes, { ...defaults, readOnly: readOnly ?? true });
     return (
-      !this.pins.hasBackendState &&
-      !this.wasStuckOnReplica &&
+      !this.pins.hasPinsOtherThanListen &&
+      !this.mustStartTransactionsOnPrimary &&
       canRunTransactionOnReplica(modes, { ...defaults, readOnly })
     );
   }
@@ -188,7 +198,7 @@ export class SessionState {
   }
 
   /** True if the default isolation level uses one snapshot per transaction (REPEATABLE READ or SERIALIZABLE). */
-  get usesTransactionSnapshot(): boolean {
+  get defaultsToTransactionSnapshot(): boolean {
     return (this.settings.current.values.get('default_transaction_isolation') ?? 'read committed') !== 'read committed';
   }
 
@@ -260,7 +270,7 @@ export class SessionState {
   /** Updates the session after a request has completed on any server. Returns the request's effects on the session. */
   #applyCompletedRequest(inFlight: InFlightRequest, status: TransactionStatus): readonly SessionEffect[] {
     const { request, failed } = inFlight;
-    const mayHaveRolledBack = failed || this.status === 'E' || request.statements.some(isRollback);
+    const mayHaveRolledBack = failed || this.status === 'E' || request.statements.some(isRollbackOrRollbackTo);
     this.#updateTransaction(inFlight, status);
     this.status = status;
     // If the request failed, first apply the statements that completed before the error.
@@ -306,7 +316,7 @@ export class SessionState {
     }
     this.transaction.connection = connection;
     this.transaction.record(request, digest?.value ?? null, returnedRows ?? [], this.status === 'E');
-    this.transaction.trackSnapshot(request.statements, failed ? 'failed' : 'done');
+    this.transaction.trackSnapshotAndIsolation(request.statements, failed ? 'failed' : 'done');
   }
 
   /**
@@ -366,7 +376,7 @@ export class SessionState {
       return false;
     return request.texts.every(
       text =>
-        TRANSACTION_ENDS.has(getSoleTransactionControl(text.parsed)?.kind ?? '') ||
+        TRANSACTION_END_KINDS.has(getSoleTransactionControl(text.parsed)?.kind ?? '') ||
         getSoleSetTransactionModes(text.parsed) !== null,
     );
   }
@@ -378,7 +388,7 @@ export class SessionState {
     if (control?.kind === 'begin') {
       this.transaction = new OpenTransaction(control.modes, getHints(request));
       this.status = 'T';
-    } else if (modes !== null) this.transaction?.setModes(modes);
+    } else if (modes !== null) this.transaction?.applySetTransaction(modes);
     else if (request.statements.some(isChained)) {
       const { modes: inherited, hints } =
         this.transaction ?? new OpenTransaction(UNSPECIFIED_TRANSACTION_MODES, getHints(request));
@@ -392,7 +402,11 @@ export class SessionState {
     return control?.kind === 'begin' ? control.tag : control?.kind === 'rollback' ? 'ROLLBACK' : 'COMMIT';
   }
 
-  /** Records the loss of a connection and of the transaction open on it. Pass `hadInFlight` if requests were in flight; the loss of the transaction is then reported through the errors of those requests. `reason` explains why the transaction is not replayed. */
+  /**
+   * Records the loss of a connection and of the transaction open on it. Pass `hadInFlight` if requests were in flight;
+   * the loss of the transaction is then reported through the errors of those requests. `reason` explains why the
+   * transaction is not replayed.
+   */
   recordConnectionLost(lostConnection: BackendConnection, hadInFlight: boolean, reason: string = ''): void {
     this.#noReplayReason = reason;
     if (lostConnection.role === 'primary')
@@ -427,7 +441,7 @@ export class SessionState {
     const isFullyCommitted =
       transaction === null ||
       (transaction.replayDisabledReason === null &&
-        !transaction.recordedRequests.some(({ request }) => request.statements.some(isRollback)));
+        !transaction.recordedRequests.some(({ request }) => request.statements.some(isRollbackOrRollbackTo)));
     this.pins.recordTransactionEnd(isFullyCommitted ? 'committed' : 'unknown');
     this.#unreportedLostState = [this.#unreportedLostState, this.pins.clearAndDescribeLostState()]
       .filter(Boolean)
@@ -455,7 +469,8 @@ export class SessionState {
   markLossReported(status: TransactionStatus): void {
     this.status = status;
     this.#lostTransaction = status === 'I' ? null : 'reported';
-    // A lost transaction is treated like a failed one: the modes set by BEGIN are reverted, and only the modes inherited through AND CHAIN remain.
+    // A lost transaction is treated like a failed one: the modes set by BEGIN are reverted, and only the modes
+    // inherited through AND CHAIN remain.
     if (this.transaction !== null)
       this.#modesAfterLostTransaction = this.transaction.inheritedModes ?? UNSPECIFIED_TRANSACTION_MODES;
     this.transaction = null;
@@ -488,7 +503,8 @@ export class SessionState {
     }
     const wasReported = this.#lostTransaction === 'reported';
     const endKind = getCommitOrRollback(request);
-    // Choose the modes that AND CHAIN passes on. A client that has not yet received the error expects the lost transaction's modes to be still in effect.
+    // Choose the modes that AND CHAIN passes on. A client that has not yet received the error expects the lost
+    // transaction's modes to be still in effect.
     const modes = wasReported
       ? this.#modesAfterLostTransaction
       : (this.transaction?.modes ?? UNSPECIFIED_TRANSACTION_MODES);
@@ -508,7 +524,7 @@ export class SessionState {
   }
 }
 
-const TRANSACTION_ENDS: ReadonlySet<string> = new Set(['commit', 'rollback']);
+const TRANSACTION_END_KINDS: ReadonlySet<string> = new Set(['commit', 'rollback']);
 
 const isChained = (statement: Statement): boolean =>
   statement.kind === 'transaction' &&
@@ -517,7 +533,10 @@ const isChained = (statement: Statement): boolean =>
 
 const getHints = (request: ClientRequest): RoutingHints => request.texts[0]?.parsed.hints ?? NO_HINTS;
 
-/** Returns true if the message cannot fail because of a missing or duplicate statement name, and is not a DEALLOCATE. If it returns false, the message must go to a backend, which produces the right response. */
+/**
+ * Returns true if the message cannot fail because of a missing or duplicate statement name, and is not a DEALLOCATE. If
+ * it returns false, the message must go to a backend, which produces the right response.
+ */
 function hasValidStatementName({ type, statement, targetsPortal }: ClientMessage): boolean {
   if (statement === null)
     return type !== FrontendMessageType.bind && (type !== FrontendMessageType.describe || targetsPortal);

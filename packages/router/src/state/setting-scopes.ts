@@ -26,7 +26,7 @@ export class RouterSettingScopes {
    * `#sessionValues` keeps the values from before the transaction.
    */
   #transactionScope: TransactionScope | null = null;
-  #failed = false;
+  #hasTransactionFailed = false;
   #savepoints: { readonly name: string; readonly scope: TransactionScope }[] = [];
 
   constructor(defaults: RouterSettings) {
@@ -35,7 +35,7 @@ export class RouterSettingScopes {
   }
 
   /** True if the session still has its initial router settings. */
-  get isUnchanged(): boolean {
+  get hasInitialSettings(): boolean {
     return this.current === this.#defaults;
   }
 
@@ -61,24 +61,29 @@ export class RouterSettingScopes {
     };
   }
 
-  /** Updates the router settings after statements have run. The statements may end a transaction, use savepoints or reset settings. `failed` is true if one of the statements failed. `isInTransaction` is true if a transaction block is open afterwards. */
+  /**
+   * Updates the router settings after statements have run. The statements may end a transaction, use savepoints or
+   * reset settings. `failed` is true if one of the statements failed. `isInTransaction` is true if a transaction block
+   * is open afterwards.
+   */
   applyStatements(statements: readonly Statement[], failed: boolean, isInTransaction: boolean): void {
-    if (failed) this.#failed = true;
+    if (failed) this.#hasTransactionFailed = true;
     else {
       for (const statement of statements) {
         if (statement.kind === 'transaction') this.#applyTransactionControl(statement.control);
         else if (statement.kind === 'session') this.#applyReset(statement.effect);
       }
     }
-    // If no transaction block is open now, the transaction has ended. An implicit transaction or a failure can end it without a COMMIT or ROLLBACK statement.
-    if (!isInTransaction) this.#endTransaction(this.#failed ? 'rollback' : 'commit');
+    // If no transaction block is open now, the transaction has ended. An implicit transaction or a failure can end it
+    // without a COMMIT or ROLLBACK statement.
+    if (!isInTransaction) this.#endTransaction(this.#hasTransactionFailed ? 'rollback' : 'commit');
   }
 
   #applyTransactionControl(control: Extract<Statement, { readonly kind: 'transaction' }>['control']): void {
     switch (control.kind) {
       case 'commit':
         // COMMIT of a failed transaction rolls it back.
-        return this.#endTransaction(this.#failed ? 'rollback' : 'commit');
+        return this.#endTransaction(this.#hasTransactionFailed ? 'rollback' : 'commit');
       case 'rollback':
         return this.#endTransaction('rollback');
       case 'prepare-transaction':
@@ -96,7 +101,7 @@ export class RouterSettingScopes {
       }
       case 'rollback-to': {
         const index = this.#savepoints.findLastIndex(({ name }) => name === control.name);
-        this.#failed = false;
+        this.#hasTransactionFailed = false;
         const savepoint = this.#savepoints[index];
         if (savepoint === undefined) return;
         this.#transactionScope = savepoint.scope;
@@ -111,7 +116,7 @@ export class RouterSettingScopes {
   #endTransaction(outcome: 'commit' | 'rollback'): void {
     if (outcome === 'commit' && this.#transactionScope !== null) this.#sessionValues = this.#transactionScope.session;
     this.#transactionScope = null;
-    this.#failed = false;
+    this.#hasTransactionFailed = false;
     this.#savepoints = [];
   }
 

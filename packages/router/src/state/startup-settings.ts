@@ -49,7 +49,10 @@ export function parseStartupSettings(parameters: ReadonlyMap<string, string>): S
   return { settings: SettingsSet.of(settings), startupOnly };
 }
 
-/** Moves each setting into `startupOnly` that would have a different effect if it were applied with SET after login instead of being passed at login. */
+/**
+ * Moves each setting into `startupOnly` that would have a different effect if it were applied with SET after login
+ * instead of being passed at login.
+ */
 export function markLoginSensitiveSettingsStartupOnly(
   { settings, startupOnly }: StartupSettings,
   { hasLoginTrigger, hasDateStyle }: LoginProfile,

@@ -27,14 +27,14 @@ const REPORT_DELAYS_MS = [3_000, 30_000];
  * Reports the outcomes of interrupted work some time after each change of primary. Each report covers the time since
  * the previous report, and is skipped if no work was interrupted.
  */
-export class FailoverOutcomeReporter {
-  readonly #retries: ReadonlyMap<string, number>;
+export class InterruptedWorkReporter {
+  readonly #retryCountsByCause: ReadonlyMap<string, number>;
   readonly #onReport: (term: number, counts: FailoverOutcomeCounts) => void;
   #reportedTotals: FailoverOutcomeCounts = {};
   #timers: readonly NodeJS.Timeout[] = [];
 
   constructor(retries: ReadonlyMap<string, number>, onReport: (term: number, counts: FailoverOutcomeCounts) => void) {
-    this.#retries = retries;
+    this.#retryCountsByCause = retries;
     this.#onReport = onReport;
   }
 
@@ -52,7 +52,7 @@ export class FailoverOutcomeReporter {
 
   #report(term: number): void {
     const current = Object.fromEntries(
-      Object.keys(OUTCOME_LABELS).map(outcome => [outcome, this.#retries.get(outcome) ?? 0]),
+      Object.keys(OUTCOME_LABELS).map(outcome => [outcome, this.#retryCountsByCause.get(outcome) ?? 0]),
     ) as FailoverOutcomeCounts;
     const counts = diffFailoverOutcomeCounts(this.#reportedTotals, current);
     this.#reportedTotals = current;

@@ -9,7 +9,7 @@ import {
 } from '@understudy/core/routing';
 import type { RouterOptions } from '../options.ts';
 import { PatroniPoller } from './patroni-poller.ts';
-import { type RolePollerOwner, ServerRolePoller } from './role-poller.ts';
+import { type RolePollerListener, ServerRolePoller } from './role-poller.ts';
 import type { ProxyTopologySource } from './source.ts';
 
 /** Specifies how to find the servers of an unmanaged cluster: from a list of addresses, or from Patroni's REST API. */
@@ -33,7 +33,7 @@ export function createPolledTopology(options: RouterOptions, discovery: ServerDi
 }
 
 /** Runs one {@link ServerRolePoller} per server and combines the pollers' reports into a topology. */
-export class PolledTopology implements ProxyTopologySource, RolePollerOwner {
+export class PolledTopology implements ProxyTopologySource, RolePollerListener {
   /** Always null: an unmanaged cluster does not announce switchovers. */
   readonly drainingSwitchoverId: null = null;
   readonly #options: RouterOptions;

@@ -13,11 +13,14 @@ import type { BackendConnection, BackendConnectionOwner } from '../backend/conne
 import type { RouterOptions } from '../options.ts';
 import { connectAsRouterRole } from '../pool/internal-connection.ts';
 
-/** The polling interval while a primary is known. While there is no primary, the shorter interval below applies, so that a promotion is noticed quickly. */
+/**
+ * The polling interval while a primary is known. While there is no primary, the shorter interval below applies, so that
+ * a promotion is noticed quickly.
+ */
 const POLL_INTERVAL_MS = 250;
 const NO_PRIMARY_POLL_INTERVAL_MS = 50;
 
-export interface RolePollerOwner {
+export interface RolePollerListener {
   /** True while there is no primary. */
   readonly isPrimaryMissing: boolean;
   /** Called with the result of each poll, or with null if the server is unreachable. */
@@ -32,7 +35,7 @@ export class ServerRolePoller implements BackendConnectionOwner {
   readonly address: Address;
   readonly id: string;
   readonly #options: RouterOptions;
-  readonly #owner: RolePollerOwner;
+  readonly #owner: RolePollerListener;
   #connection: BackendConnection | null = null;
   #systemIdentifier: string | null = null;
   #timeline = 0;
@@ -42,7 +45,7 @@ export class ServerRolePoller implements BackendConnectionOwner {
   #timer: NodeJS.Timeout | null = null;
   #ended = false;
 
-  constructor(address: Address, options: RouterOptions, owner: RolePollerOwner) {
+  constructor(address: Address, options: RouterOptions, owner: RolePollerListener) {
     this.address = address;
     this.id = formatAddress(address);
     this.#options = options;

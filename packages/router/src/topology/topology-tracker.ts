@@ -37,7 +37,7 @@ export class TopologyTracker {
     this.#onEvent = onEvent;
     this.#topology = source.current();
     this.xidBoundaries.record(this.#topology);
-    this.#detectPrimaryChange(this.#topology);
+    this.#emitIfPrimaryChanged(this.#topology);
     this.#unsubscribe = source.subscribe(topology => this.#onTopology(topology));
   }
 
@@ -99,7 +99,7 @@ export class TopologyTracker {
   #onTopology(topology: Topology): void {
     this.#topology = topology;
     this.xidBoundaries.record(topology);
-    this.#detectPrimaryChange(topology);
+    this.#emitIfPrimaryChanged(topology);
     if (topology.primary.kind === 'open' && this.#heldSinceMs !== null) {
       this.#onEvent({ kind: 'released', heldMs: performance.now() - this.#heldSinceMs });
       this.#heldSinceMs = null;
@@ -112,7 +112,7 @@ export class TopologyTracker {
    * Emits `switched` when the primary of a new term starts to accept writes. That can be later than when the server
    * first appears as the primary in the topology. No event is emitted for the first primary that the router sees.
    */
-  #detectPrimaryChange({ primary, term }: Topology): void {
+  #emitIfPrimaryChanged({ primary, term }: Topology): void {
     if (primary.kind !== 'open' || term <= this.#lastWritableTerm) return;
     if (this.#lastWritableTerm > 0) this.#onEvent({ kind: 'switched', term, primary: primary.server.id });
     this.#lastWritableTerm = term;

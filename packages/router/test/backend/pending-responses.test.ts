@@ -1,11 +1,15 @@
 import { ProtocolError } from '@understudy/wire';
 import fc from 'fast-check';
 import { describe, expect, it } from 'vitest';
-import { PENDING_RESPONSE_BY_KIND, PendingResponses, type ResponseKind } from '../../src/backend/pending-responses.ts';
+import {
+  PendingResponses,
+  type ResponseKind,
+  SHARED_PENDING_RESPONSE_BY_KIND,
+} from '../../src/backend/pending-responses.ts';
 
 function expecting(...kinds: readonly ResponseKind[]): PendingResponses {
   const pending = new PendingResponses();
-  for (const kind of kinds) pending.expectResponse(PENDING_RESPONSE_BY_KIND[kind]);
+  for (const kind of kinds) pending.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND[kind]);
   return pending;
 }
 
@@ -32,10 +36,10 @@ describe('PendingResponses', () => {
     const settled: [string, boolean][] = [];
     const pending = new PendingResponses();
     for (const kind of ['parse', 'bind', 'execute'] as const)
-      pending.expectResponse({ ...PENDING_RESPONSE_BY_KIND[kind], onDone: ok => settled.push([kind, ok]) });
-    pending.expectResponse(PENDING_RESPONSE_BY_KIND.sync);
-    pending.expectResponse(PENDING_RESPONSE_BY_KIND.bind);
-    pending.expectResponse(PENDING_RESPONSE_BY_KIND.sync);
+      pending.expectResponse({ ...SHARED_PENDING_RESPONSE_BY_KIND[kind], onDone: ok => settled.push([kind, ok]) });
+    pending.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND.sync);
+    pending.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND.bind);
+    pending.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND.sync);
     expect(take(pending, '1EZ')).toEqual(['completed', 'failed', 'ready']);
     expect(settled).toEqual([
       ['parse', true],
@@ -50,10 +54,10 @@ describe('PendingResponses', () => {
     const pending = expecting('parse');
     expect(take(pending, 'E')).toEqual(['failed']);
     for (const kind of ['bind', 'query', 'execute'] as const)
-      pending.expectResponse({ ...PENDING_RESPONSE_BY_KIND[kind], onDone: ok => settled.push(ok) });
+      pending.expectResponse({ ...SHARED_PENDING_RESPONSE_BY_KIND[kind], onDone: ok => settled.push(ok) });
     expect([pending.size, settled]).toEqual([0, [false, false, false]]);
-    pending.expectResponse(PENDING_RESPONSE_BY_KIND.sync);
-    pending.expectResponse(PENDING_RESPONSE_BY_KIND.parse);
+    pending.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND.sync);
+    pending.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND.parse);
     expect(take(pending, 'Z1')).toEqual(['ready', 'completed']);
   });
 
@@ -81,7 +85,7 @@ describe('PendingResponses', () => {
     const pending = expecting('query');
     take(pending, 'G');
     expect(pending.isCopyingIn).toBe(true);
-    pending.expectResponse(PENDING_RESPONSE_BY_KIND.sync);
+    pending.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND.sync);
     expect(pending.size).toBe(1);
     take(pending, 'CZ');
     expect([pending.size, pending.isCopyingIn]).toEqual([0, false]);
@@ -93,7 +97,7 @@ describe('PendingResponses', () => {
       const pending = expecting('execute', 'sync');
       take(pending, 'G');
       pending.recordCopyEnd();
-      pending.expectResponse(PENDING_RESPONSE_BY_KIND.sync);
+      pending.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND.sync);
       take(pending, `${letter}Z`);
       expect(pending.size).toBe(0);
     },
@@ -103,7 +107,7 @@ describe('PendingResponses', () => {
     const pending = expecting('execute', 'sync');
     take(pending, 'GE');
     expect(pending.size).toBe(0);
-    pending.expectResponse(PENDING_RESPONSE_BY_KIND.sync);
+    pending.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND.sync);
     expect(take(pending, 'Z')).toEqual(['ready']);
   });
 
@@ -137,7 +141,7 @@ describe('PendingResponses', () => {
   ] as const)('%s', (_name, first, begin, later, end, ignored) => {
     const pending = new PendingResponses();
     const send = (kind: ResponseKind): void =>
-      kind === 'copy-end' ? pending.recordCopyEnd() : pending.expectResponse(PENDING_RESPONSE_BY_KIND[kind]);
+      kind === 'copy-end' ? pending.recordCopyEnd() : pending.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND[kind]);
     first.forEach(send);
     take(pending, begin);
     later.forEach(send);

@@ -1,6 +1,10 @@
 import { expect, test } from 'vitest';
 import type { RouterFailure } from '../../src/errors.ts';
-import { type ClientActivity, ClientTimeouts, type ClientWithTimeouts } from '../../src/frontend/client-timeouts.ts';
+import {
+  type ClientActivity,
+  ClientTimeoutEnforcer,
+  type ClientWithTimeouts,
+} from '../../src/frontend/client-timeouts.ts';
 import { DEFAULT_ROUTER_OPTIONS } from '../../src/options.ts';
 
 class Client implements ClientWithTimeouts {
@@ -18,7 +22,7 @@ class Client implements ClientWithTimeouts {
 function clientWithTimeouts(change: object): { client: Client; sweep: (nowMs: number) => void } {
   const client = new Client();
   const options = { ...DEFAULT_ROUTER_OPTIONS, router: { user: '', password: '', database: '' }, ...change };
-  const timeouts = new ClientTimeouts(options, () => [client]);
+  const timeouts = new ClientTimeoutEnforcer(options, () => [client]);
   return { client, sweep: nowMs => timeouts.sweep(nowMs) };
 }
 

@@ -126,10 +126,10 @@ describe('sessions through the proxy', () => {
 
     test('an idle client receives notifications after LISTEN', async () => {
       const [a, b] = [await connectClient(fixture), await connectClient(fixture)];
-      await a.query('LISTEN door');
+      await a.query('LISTEN orders');
       const notified = once(a, 'notification');
-      await b.query("NOTIFY door, 'knock'");
-      expect((await notified)[0]).toMatchObject({ channel: 'door', payload: 'knock' });
+      await b.query("NOTIFY orders, 'created'");
+      expect((await notified)[0]).toMatchObject({ channel: 'orders', payload: 'created' });
     });
 
     test('sequences', async () => {

@@ -1,4 +1,4 @@
-import { EMPTY_CATALOG_FACTS, NO_EFFECTS, SqlClassifier, type TransitiveEffects } from '@understudy/core/sql';
+import { EMPTY_CATALOG_LOOKUP, NO_EFFECTS, SqlClassifier, type TransitiveEffects } from '@understudy/core/sql';
 import { describe, expect, it } from 'vitest';
 import { loadSqlParser } from '../../src/catalog/sql-parser.ts';
 import {
@@ -38,7 +38,7 @@ describe('a request whose catalog has changed since it arrived', () => {
     let f: TransitiveEffects = NO_EFFECTS;
     const classifier = new SqlClassifier({
       parser: await loadSqlParser(),
-      facts: { ...EMPTY_CATALOG_FACTS, getFunctionEffects: () => f },
+      facts: { ...EMPTY_CATALOG_LOOKUP, getFunctionEffects: () => f },
     });
     const request = createRequest('extended', 0);
     const [text, change] = [classifier.classifyText('select f()'), classifier.classifyText('insert into t values (1)')];

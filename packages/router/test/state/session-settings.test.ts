@@ -66,7 +66,7 @@ describe('SessionSettings', () => {
     );
     settings.markPossiblyAtServerDefault(['app.start']);
     for (const effect of requestFromSql("set app.new = 'z'").effects) settings.applyEffect(effect);
-    expect([...settings.customNames].sort()).toEqual(['app.emptied', 'app.new', 'app.set', 'app.start']);
+    expect([...settings.customSettingNames].sort()).toEqual(['app.emptied', 'app.new', 'app.set', 'app.start']);
     const values = { 'app.set': 'y', 'app.emptied': '', 'app.new': 'z', 'app.start': '' };
     const after = settings.applyAudit(new Map([['work_mem', '1MB']]), new Map(Object.entries(values)), new Set());
     const own = { 'app.set': 'y', 'app.emptied': '', 'app.new': 'z', work_mem: '1MB' };

@@ -32,12 +32,12 @@ describe('SessionState', () => {
   it('sends reads to the primary at isolation level serializable', () => {
     const state = new SessionState(ROUTER_SETTINGS, new SessionSettings(SettingsSet.EMPTY, 'ann'));
     const read = requestFromSql('select 1');
-    expect(state.findPrimaryReason(read)).toBeNull();
+    expect(state.findReasonToUsePrimary(read)).toBeNull();
     state.settings.applyReadBack(
       [{ name: 'default_transaction_isolation', value: 'serializable', isSetInSession: true }],
       SettingsSet.EMPTY,
       new Set(),
     );
-    expect(state.findPrimaryReason(read)).toContain('serializable');
+    expect(state.findReasonToUsePrimary(read)).toContain('serializable');
   });
 });

@@ -21,7 +21,7 @@ import {
   computePeerProbeTimings,
   decideNextActions,
   getLsnIfClusterIdle,
-  getPrimaryReportDeadlineMs,
+  getPrimaryReportOverdueAtMs,
   selectPeersToProbe,
 } from '@understudy/core/failover';
 import { PostgresError, type PostgresServer } from '../postgres/index.ts';
@@ -43,8 +43,11 @@ import type { PromotionMarker } from './state/promotion-marker.ts';
 import { AgentStoreClient } from './store-client.ts';
 import { TransitionEventEmitter } from './transition-events.ts';
 
-/** Observation interval while the agent waits for its server to change (as in an election or a promotion), or for the standbys to flush a certain LSN. */
-const URGENT_INTERVAL_MS = 20;
+/**
+ * Observation interval while the agent waits for its server to change (as in an election or a promotion), or for the
+ * standbys to flush a certain LSN.
+ */
+const AWAITING_CHANGE_INTERVAL_MS = 20;
 /**
  * Observation interval right after a promotion. The replicas connect within a few milliseconds, and all writes wait
  * until the agent has observed their connections.
@@ -55,7 +58,7 @@ const POST_PROMOTION_WINDOW_MS = 100;
  * Observation interval while the postmaster is stopped by a signal (SIGSTOP). The interval is short so that the agent
  * quickly declares the server hung.
  */
-const STOPPED_INTERVAL_MS = 50;
+const SUSPENDED_INTERVAL_MS = 50;
 /** The primary's agent keeps the short observation interval for this long after an action or a state change. */
 const RECENT_CHANGE_WINDOW_MS = 1000;
 
@@ -192,8 +195,8 @@ export class Agent {
     const remainingMs = (): number => {
       const view = this.#buildView();
       const overdueAtMs =
-        view !== null && getPrimaryReportDeadlineMs(view) > iterationAtMs
-          ? getPrimaryReportDeadlineMs(view)
+        view !== null && getPrimaryReportOverdueAtMs(view) > iterationAtMs
+          ? getPrimaryReportOverdueAtMs(view)
           : Number.POSITIVE_INFINITY;
       return Math.min(this.#monitor.observedAtMs + this.#observeIntervalMs(), overdueAtMs) - monotonicMs();
     };
@@ -239,7 +242,10 @@ export class Agent {
     await this.#deps.server.stop(timeoutMs);
   }
 
-  /** Handles the postmaster's exit: discards what was known about the running server, records a failed start if there was one, and wakes the loop. Must be called as soon as the postmaster has exited. */
+  /**
+   * Handles the postmaster's exit: discards what was known about the running server, records a failed start if there
+   * was one, and wakes the loop. Must be called as soon as the postmaster has exited.
+   */
   onPostmasterExit(cause: string): void {
     if (!this.#stopping && !this.#executor.busy)
       this.#emit('server-exited', `PostgreSQL of ${this.#options.member} ended: ${cause}.`);
@@ -257,22 +263,32 @@ export class Agent {
    */
   async #recordFailedStart(): Promise<void> {
     const failure = await this.#deps.server.describeStartFailure();
-    this.#localState.recordRepair('failed', monotonicMs(), failure.code === 'start-failed' ? 'unknown' : 'environment');
+    this.#localState.recordRepairOutcome(
+      'failed',
+      monotonicMs(),
+      failure.code === 'start-failed' ? 'unknown' : 'environment',
+    );
     this.#emit('decision', `${this.#options.member} did not start: ${failure.message}.`, { failed: failure.code });
   }
 
-  /** Records that the routers have no open transaction left on the primary, which the switchover with this intent ID waits for. */
+  /**
+   * Records that the routers have no open transaction left on the primary, which the switchover with this intent ID
+   * waits for.
+   */
   onRoutersDrained(intentId: string): void {
     this.#localState.recordRoutersDrained(intentId);
     this.#wakeup.notify();
   }
 
   /**
-   * Starts an observation if the interval has passed, if the last observation is out of date, or if the server's state is unknown. Waits for the result only for a limited time. If the server hangs, the observation continues in the background.
+   * Starts an observation if the interval has passed, if the last observation is out of date, or if the server's state
+   * is unknown. Waits for the result only for a limited time. If the server hangs, the observation continues in the
+   * background.
    *
    * As long as the server's state is known:
    *
-   * - A change in the store starts no observation. The loop handles the change at once, using the last completed observation.
+   * - A change in the store starts no observation. The loop handles the change at once, using the last completed
+   *   observation.
    * - No observation starts while an action runs. The executor observes the server when the action ends.
    */
   async #observeIfDue(): Promise<void> {
@@ -458,19 +474,21 @@ export class Agent {
   /**
    * Returns the time between observations.
    *
-   * Observations add load to a busy machine, so a member uses a short interval only while it waits for its own server to change. That is the case for:
+   * Observations add load to a busy machine, so a member uses a short interval only while it waits for its own server
+   * to change. That is the case for:
    *
    * - a starting or suspended server;
    * - a new primary that routers may not use yet;
    * - a primary whose agent has just started an action or submitted a state change;
    * - a replica that has not yet found the end of its WAL.
    *
-   * Unless the server is suspended, the short interval grows with the duration of the last observation, up to `heartbeatMs`, so that the agent itself does not overload the machine.
+   * Unless the server is suspended, the short interval grows with the duration of the last observation, up to
+   * `heartbeatMs`, so that the agent itself does not overload the machine.
    */
   #observeIntervalMs(): number {
     const { failover } = this.#options;
     const { heartbeatMs } = failover;
-    if (this.#monitor.isSuspended) return STOPPED_INTERVAL_MS;
+    if (this.#monitor.isSuspended) return SUSPENDED_INTERVAL_MS;
     if (this.#idleMode.isIdle) return heartbeatMs + this.#extraIdleWaitMs();
     if (!this.#isWaitingForServerChange()) {
       // Observe again at the moment when the primary's next replication message would be overdue. Only a new
@@ -483,7 +501,10 @@ export class Agent {
       this.#storeClient.state?.rule?.established === false &&
       monotonicMs() - this.#executor.lastActionEndedAtMs < POST_PROMOTION_WINDOW_MS;
     return Math.min(
-      Math.max(wasJustPromoted ? POST_PROMOTION_INTERVAL_MS : URGENT_INTERVAL_MS, this.#monitor.observeDurationMs),
+      Math.max(
+        wasJustPromoted ? POST_PROMOTION_INTERVAL_MS : AWAITING_CHANGE_INTERVAL_MS,
+        this.#monitor.observeDurationMs,
+      ),
       heartbeatMs,
     );
   }

@@ -2,12 +2,12 @@
 // and the next agent attaches to the running postmaster.
 
 import {
-  type Account,
-  chooseAccount,
+  choosePostgresOsAccount,
   createEmbeddedProvider,
   createSystemProvider,
   embeddedPackageJsonPath,
   installTlsFiles,
+  type OsAccount,
   type PostgresProvider,
   PostgresServer,
   readAdoptionRecord,
@@ -79,7 +79,7 @@ async function startAgent(
   store: RemoteStore,
   send: (message: MessageFromAgent) => void,
 ): Promise<Agent> {
-  const account = await chooseAccount();
+  const account = await choosePostgresOsAccount();
   const { provider: providerOption, directory } = options;
   const findProvider = (): Promise<PostgresProvider> =>
     providerOption.kind === 'embedded'
@@ -115,7 +115,7 @@ async function startAgent(
  * continue, and new connections get the new certificate.
  */
 function watchCertificate(
-  account: Account | null,
+  account: OsAccount | null,
   tlsFiles: TlsFilePaths,
   directory: string,
   server: PostgresServer,

@@ -15,7 +15,11 @@ export interface AgentOptions {
   readonly binaryCopyDirectory: string;
   readonly credentials: Credentials;
   readonly failover: FailoverConfig;
-  /** Milliseconds added to the interval between the agent's iterations while the cluster is idle, for a primary and for a replica. The extra time also delays the member's reports. Both values must therefore be 0 if missing reports are the only way for other members to detect that this machine has failed. */
+  /**
+   * Milliseconds added to the interval between the agent's iterations while the cluster is idle, for a primary and for
+   * a replica. The extra time also delays the member's reports. Both values must therefore be 0 if missing reports are
+   * the only way for other members to detect that this machine has failed.
+   */
   readonly extraIdleIntervalMs: { readonly primary: number; readonly replica: number };
   /** The PostgreSQL settings that the operator has configured. */
   readonly postgres: PostgresSettings;
@@ -39,7 +43,10 @@ export type MessageToAgent =
   | { readonly kind: 'credentials'; readonly credentials: Credentials }
   /** Stop making decisions and leave PostgreSQL running, because the whole cluster is about to stop. */
   | { readonly kind: 'retire' }
-  /** Stop making decisions, shut PostgreSQL down cleanly, and exit. PostgreSQL is killed if it has not shut down within `timeoutMs`. */
+  /**
+   * Stop making decisions, shut PostgreSQL down cleanly, and exit. PostgreSQL is killed if it has not shut down within
+   * `timeoutMs`.
+   */
   | { readonly kind: 'stop'; readonly timeoutMs: number };
 
 export type MessageFromAgent =

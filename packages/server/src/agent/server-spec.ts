@@ -3,16 +3,16 @@
 import { mkdir } from 'node:fs/promises';
 import { join } from 'node:path';
 import {
-  type Account,
   type AdoptionRecord,
   chownToAccount,
   computeWalLimits,
   DEFAULT_SETTINGS,
+  getAdoptedServerPaths,
   getDiskSizeBytes,
   getPreAdoptionSettings,
-  getServerLocation,
   installTlsFiles,
   memberPaths,
+  type OsAccount,
   type PostgresProvider,
   restrictPermissions,
   type ServerSpec,
@@ -27,7 +27,7 @@ import type { AgentOptions } from './messages.ts';
 export async function prepareServerSpec(
   options: AgentOptions,
   provider: PostgresProvider,
-  account: Account | null,
+  account: OsAccount | null,
   adoption: AdoptionRecord | null,
 ): Promise<ServerSpec> {
   const { directory, port, host, applyDelayMs, postgres, credentials } = options;
@@ -35,7 +35,7 @@ export async function prepareServerSpec(
   await chownToAccount(account, directory);
   const tlsDirectory = options.tls ? join(directory, 'tls') : null;
   if (options.tls && tlsDirectory) await installTlsFiles(account, options.tls, tlsDirectory);
-  const paths = memberPaths(directory, adoption && getServerLocation(adoption));
+  const paths = memberPaths(directory, adoption && getAdoptedServerPaths(adoption));
   await restrictPermissions(paths.dataDirectory, 0o750);
   const settings = {
     ...DEFAULT_SETTINGS,

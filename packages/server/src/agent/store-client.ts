@@ -41,7 +41,7 @@ export class AgentStoreClient {
   #versionedState: VersionedState | null = null;
   #confirmedAtMs = monotonicMs();
   #reconnectedAtMs = monotonicMs();
-  #sequence = 0;
+  #lastPublishedSequence = 0;
   #lastPublished = { signature: '', atMs: Number.NEGATIVE_INFINITY, idleExtensionMs: 0 };
   #isSubmittingChange = false;
   /**
@@ -81,7 +81,7 @@ export class AgentStoreClient {
   }
 
   get nextSequence(): number {
-    return this.#sequence + 1;
+    return this.#lastPublishedSequence + 1;
   }
 
   get isSubmittingChange(): boolean {
@@ -149,7 +149,7 @@ export class AgentStoreClient {
     )
       return;
     this.#lastPublished = { signature, atMs: now, idleExtensionMs };
-    this.#sequence = report.sequence;
+    this.#lastPublishedSequence = report.sequence;
     this.#deps.store.publishReport(idleExtensionMs === 0 ? report : { ...report, restMs: idleExtensionMs }).then(
       () => {
         this.#deps.localState.recordLeaseRenewal(now);
@@ -159,7 +159,9 @@ export class AgentStoreClient {
         // store was reachable at the send time. Using the later time would overstate how long other members have been
         // silent.
         this.#confirmedAtMs = Math.max(this.#confirmedAtMs, now);
-        // A report has `sight` (the results of probing the other members) only while some replica has lost contact with the primary. Each confirmed report then proves that the primary has been silent for longer, which may change the agent's decision.
+        // A report has `sight` (the results of probing the other members) only while some replica has lost contact with
+        // the primary. Each confirmed report then proves that the primary has been silent for longer, which may change
+        // the agent's decision.
         if (report.sight) this.#deps.onChange();
       },
       () => undefined,
@@ -171,7 +173,7 @@ export class AgentStoreClient {
    * request has failed. A skipped change is not lost, because the agent's next call of `decide` returns it again.
    */
   async submitChange(nextState: ClusterState, reason: string, inputs: AgentDecision['inputs']): Promise<void> {
-    await this.#runChange(async current => {
+    await this.#runChangeIfIdle(async current => {
       this.#changeSubmittedAtMs = monotonicMs();
       try {
         const result = await this.#deps.store.compareAndSwap(current.revision, nextState);
@@ -201,14 +203,17 @@ export class AgentStoreClient {
    * later. The agent must rule that out before it sets `synchronous_standby_names` from the cached cluster state.
    */
   async invalidateInDoubtChanges(): Promise<void> {
-    await this.#runChange(async ({ revision, state }) => {
+    await this.#runChangeIfIdle(async ({ revision, state }) => {
       this.#onState((await this.#deps.store.compareAndSwap(revision, state)).current);
       this.#hasChangeInDoubt = false;
     });
   }
 
-  /** Runs `attempt`, unless no cluster state has arrived yet, another change is in flight, or an attempt failed within the last `STORE_RETRY_MS`. A skipped attempt is not queued. */
-  async #runChange(attempt: (current: VersionedState) => Promise<void>): Promise<void> {
+  /**
+   * Runs `attempt`, unless no cluster state has arrived yet, another change is in flight, or an attempt failed within
+   * the last `STORE_RETRY_MS`. A skipped attempt is not queued.
+   */
+  async #runChangeIfIdle(attempt: (current: VersionedState) => Promise<void>): Promise<void> {
     if (!this.#versionedState || this.#isSubmittingChange || monotonicMs() < this.#retryAtMs) return;
     this.#isSubmittingChange = true;
     await attempt(this.#versionedState)

@@ -23,7 +23,11 @@ export class TransitionEventEmitter {
     return this.#alarms;
   }
 
-  /** Emits an event when the server's disk starts to fail, when the server stops responding, or when it has finished starting. Other components report the remaining changes. `hasResponded` is true once PostgreSQL has answered the agent's status query. */
+  /**
+   * Emits an event when the server's disk starts to fail, when the server stops responding, or when it has finished
+   * starting. Other components report the remaining changes. `hasResponded` is true once PostgreSQL has answered the
+   * agent's status query.
+   */
   updateServerState(server: ServerReport, hasResponded: boolean): void {
     const previousKind = this.#serverKind;
     this.#serverKind = server.kind;

@@ -110,7 +110,7 @@ function parseLagParameter(c: Context): number | null {
 const KEEP_ALIVE_MS = 15_000;
 
 function addReadRoutes(app: Hono, facade: ClusterFacade, options: ApiOptions): void {
-  app.get('/status', c => c.json(publicStatus(facade.status())));
+  app.get('/status', c => c.json(withoutRouterPassword(facade.status())));
   // Requires the token, because SQL statements reveal what an application does, even with the literals removed.
   app.get('/statements', rejectCrossSiteRequests(), requireToken(facade), c =>
     c.body(createStatementSampleStream(facade, options.keepAliveMs ?? KEEP_ALIVE_MS), 200, STREAM_HEADERS),
@@ -123,7 +123,8 @@ function addReadRoutes(app: Hono, facade: ClusterFacade, options: ApiOptions): v
   app.get('/events', c => respondWithEvents(c, facade, options.keepAliveMs ?? KEEP_ALIVE_MS));
   app.get('/plan', async c => {
     const query = validateRequest(planQuerySchema, c.req.query());
-    // When planning to move a member, do not require that member to exist. A repeated request may name a member that has already been moved and removed.
+    // When planning to move a member, do not require that member to exist. A repeated request may name a member that
+    // has already been moved and removed.
     const member = query.kind === 'move' ? (query.member ?? null) : resolveMemberId(facade, query.member);
     const request = toOperationRequest(member, query);
     const plan = planOperation(facade, request);
@@ -160,7 +161,7 @@ function addReadRoutes(app: Hono, facade: ClusterFacade, options: ApiOptions): v
   app.get('/openapi.json', c => c.json(buildOpenApiDocument(options.version)));
 }
 
-function publicStatus(status: StatusDocument): StatusDocument {
+function withoutRouterPassword(status: StatusDocument): StatusDocument {
   return { ...status, endpoints: { ...status.endpoints, router: removeUrlPassword(status.endpoints.router) } };
 }
 

@@ -12,10 +12,10 @@ export function addDashboardRoutes(app: Hono, facade: ClusterFacade, dashboardDi
     app.use('/*', serveStatic({ root: dashboardDirectory }));
     return;
   }
-  app.get('/', c => c.html(plainPage(facade.status())));
+  app.get('/', c => c.html(renderPlainStatusPage(facade.status())));
 }
 
-function plainPage(status: StatusDocument): string {
+function renderPlainStatusPage(status: StatusDocument): string {
   const rows = status.members.map(
     ({ id, role, state, lagBytes }) =>
       `<tr><td>${id}<td>${role}<td>${state}<td>${lagBytes === null ? '' : `${lagBytes} bytes behind`}`,

@@ -114,9 +114,15 @@ export interface ClusterFacade {
   readonly tour: TourController;
   /** The bearer token that operations require. */
   readonly token: string;
-  /** Returns a connection URL with the superuser's stored password. The URL for `router` points to the proxy. The URLs for `primary` and `replica` point directly to a server. */
+  /**
+   * Returns a connection URL with the superuser's stored password. The URL for `router` points to the proxy. The URLs
+   * for `primary` and `replica` point directly to a server.
+   */
   url(role: 'router' | 'primary' | 'replica'): string;
-  /** Like `url`, but omits the stored password if the superuser's password has been changed on the server. If `role` is `agent`, returns instead the URL with which the agent logs in to the primary. */
+  /**
+   * Like `url`, but omits the stored password if the superuser's password has been changed on the server. If `role` is
+   * `agent`, returns instead the URL with which the agent logs in to the primary.
+   */
   verifiedUrl(role: ConnectionUrlRole): Promise<string>;
   /** Returns the current resource usage, possibly from a short-lived cache. */
   resourceUsage(): Promise<ClusterResourceUsage>;

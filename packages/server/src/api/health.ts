@@ -62,7 +62,7 @@ function passesCheck(
   const isWritable = isWritablePrimary(status, member);
   // A delayed replica is behind on purpose, so it does not qualify as a replica to read from.
   const isReadableReplica =
-    member.role === 'replica' && member.applyDelayMs === undefined && withinLag(member, maxLagBytes);
+    member.role === 'replica' && member.applyDelayMs === undefined && isWithinLagLimit(member, maxLagBytes);
   switch (kind) {
     case 'primary':
       return isWritable;
@@ -84,12 +84,15 @@ function passesCheck(
   }
 }
 
-/** True if the member is the primary and accepts writes. A newly promoted primary accepts no writes until enough standbys have caught up. During that time, the cluster's overall health (`verdict`) is `no-primary`. */
+/**
+ * True if the member is the primary and accepts writes. A newly promoted primary accepts no writes until enough
+ * standbys have caught up. During that time, the cluster's overall health (`verdict`) is `no-primary`.
+ */
 function isWritablePrimary(status: StatusDocument, member: MemberStatus): boolean {
   return status.verdict !== 'no-primary' && member.role === 'primary' && member.id === status.primary;
 }
 
-function withinLag(member: MemberStatus, maxLagBytes: number | null): boolean {
+function isWithinLagLimit(member: MemberStatus, maxLagBytes: number | null): boolean {
   return maxLagBytes === null || (member.lagBytes !== null && member.lagBytes <= maxLagBytes);
 }
 

@@ -12,7 +12,7 @@ import type { ClusterPromotionOptions, RestartStep } from '@understudy/core/fail
 import { toErrorResponse } from './errors.ts';
 import type { ClusterFacade, OperationRequest } from './facade.ts';
 import { formatLagBehindSource, formatPromotionWarnings } from './promotion-messages.ts';
-import type { MemberStatus, PlanResponse, StatusDocument } from './types.ts';
+import type { MemberStatus, OperationPlanResponse, StatusDocument } from './types.ts';
 
 /**
  * Operations that are refused in a standby cluster. Such a cluster replicates from another cluster and has no primary
@@ -29,7 +29,7 @@ export const OPERATIONS_REQUIRING_PRIMARY: ReadonlySet<OperationRequest['kind']>
 /**
  * Returns what the operation would do to the cluster in its current state, or why it would be refused. Changes nothing.
  */
-export function planOperation(facade: PlanFacade, request: OperationRequest): PlanResponse {
+export function planOperation(facade: PlanFacade, request: OperationRequest): OperationPlanResponse {
   try {
     const { member, steps } = buildPlan(facade, request);
     return { allowed: true, member, steps, refusal: null };
@@ -39,7 +39,10 @@ export function planOperation(facade: PlanFacade, request: OperationRequest): Pl
   }
 }
 
-/** True if the operation makes another member the primary. The caller then adds warnings to the plan, because data that exists only on the current primary would be lost. */
+/**
+ * True if the operation makes another member the primary. The caller then adds warnings to the plan, because data that
+ * exists only on the current primary would be lost.
+ */
 export function operationChangesPrimary(
   facade: Pick<ClusterFacade, 'planRestart' | 'status'>,
   request: OperationRequest,
@@ -137,7 +140,7 @@ function planSwitchover(status: StatusDocument, memberSpecs: ClusterState['membe
 
 function planFailover(status: StatusDocument, to: MemberId | null, acceptDataLoss: boolean): Plan {
   if (status.paused) throw new UnderstudyError('cluster-paused');
-  const candidates = eligibleReplicas(status);
+  const candidates = listRunningUndelayedReplicas(status);
   const target = to === null ? predictFailoverTarget(candidates) : requireMember(status, to);
   if (target === null)
     throw new UnderstudyError('no-primary', { why: 'no replica is running that could become the primary' });
@@ -174,7 +177,7 @@ function planRemoveReplica(status: StatusDocument, id: MemberId): Plan {
   const member = requireMember(status, id);
   if (member.id === status.primary) throw new UnderstudyError('remove-primary', { id });
   if (status.paused) throw new UnderstudyError('cluster-paused');
-  const remaining = eligibleReplicas(status).filter(replica => replica.id !== id);
+  const remaining = listRunningUndelayedReplicas(status).filter(replica => replica.id !== id);
   const enoughReplicasRemain = remaining.length >= Math.max(1, status.durability.acks);
   return {
     member: id,
@@ -290,7 +293,10 @@ function planPromotion(facade: PlanFacade, options: ClusterPromotionOptions): Pl
   };
 }
 
-/** Plans the demotion of this cluster to a standby of `standbyOf`. Throws `demotion-refused` if the demotion is not allowed. */
+/**
+ * Plans the demotion of this cluster to a standby of `standbyOf`. Throws `demotion-refused` if the demotion is not
+ * allowed.
+ */
 function planDemotion(facade: PlanFacade, standbyOf: string): Plan {
   facade.checkDemotion(standbyOf);
   const { primary } = facade.status();
@@ -337,15 +343,19 @@ function requireMember(status: StatusDocument, id: MemberId): MemberStatus {
   return member;
 }
 
-function eligibleReplicas(status: StatusDocument): readonly MemberStatus[] {
+function listRunningUndelayedReplicas(status: StatusDocument): readonly MemberStatus[] {
   return status.members.filter(
     ({ role, state, applyDelayMs }) => role === 'replica' && state === 'running' && applyDelayMs === undefined,
   );
 }
 
-/** Predicts the target of a switchover if the operator named none. Lag does not matter, because the old primary shuts down cleanly and sends all its WAL first. The highest priority wins, then the alphabetically first name. With synchronous replication, only synchronous standbys qualify. Mirrors `chooseSwitchoverTarget` in core. */
+/**
+ * Predicts the target of a switchover if the operator named none. Lag does not matter, because the old primary shuts
+ * down cleanly and sends all its WAL first. The highest priority wins, then the alphabetically first name. With
+ * synchronous replication, only synchronous standbys qualify. Mirrors `chooseSwitchoverTarget` in core.
+ */
 function predictSwitchoverTarget(status: StatusDocument, memberSpecs: ClusterState['members']): MemberStatus | null {
-  const eligible = eligibleReplicas(status).filter(
+  const eligible = listRunningUndelayedReplicas(status).filter(
     ({ id, inCohort }) => memberSpecs[id]?.nofailover !== true && (inCohort || status.durability.acks === 0),
   );
   const priority = ({ id }: MemberStatus): number => memberSpecs[id]?.priority ?? 0;

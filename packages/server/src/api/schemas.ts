@@ -165,7 +165,7 @@ export const termHistoryResponseSchema: z.ZodType<types.TermHistoryResponse> = z
 
 const sampledLag = z.strictObject({ bytes: count.nullable(), ms: milliseconds.nullable() });
 
-export const samplesResponseSchema: z.ZodType<types.StatusSamplesResponse> = z.strictObject({
+export const statusSamplesResponseSchema: z.ZodType<types.StatusSamplesResponse> = z.strictObject({
   samples: z.array(
     z.strictObject({
       atMs: z.number(),
@@ -211,7 +211,7 @@ export const topologyResponseSchema: z.ZodType<types.TopologyResponse> = z.stric
     history: z.array(z.strictObject({ timeline: count, endLsn: z.string() })),
   }),
 });
-export const urlResponseSchema: z.ZodType<types.ConnectionUrlResponse> = z.strictObject({ url: z.string() });
+export const connectionUrlResponseSchema: z.ZodType<types.ConnectionUrlResponse> = z.strictObject({ url: z.string() });
 
 const errorBody = z.strictObject({
   code: z.enum(Object.keys(ERROR_CATALOG) as ErrorCode[]),
@@ -222,7 +222,7 @@ const errorBody = z.strictObject({
 
 export const errorResponseSchema: z.ZodType<types.ErrorResponse> = z.strictObject({ error: errorBody });
 
-export const planResponseSchema: z.ZodType<types.PlanResponse> = z.strictObject({
+export const operationPlanResponseSchema: z.ZodType<types.OperationPlanResponse> = z.strictObject({
   allowed: z.boolean(),
   member: memberIdSchema.nullable(),
   steps: z.array(z.string()),

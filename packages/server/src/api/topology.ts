@@ -11,7 +11,10 @@ import type { TopologyResponse } from './types.ts';
 const POLL_INTERVAL_MS = 20;
 const MAX_WAIT_MS = 30_000;
 
-/** Registers GET /topology. A request may pass `after` (the version that the client has) and `wait` (in milliseconds). The response is then delayed until the topology differs from that version, or the wait is over. */
+/**
+ * Registers GET /topology. A request may pass `after` (the version that the client has) and `wait` (in milliseconds).
+ * The response is then delayed until the topology differs from that version, or the wait is over.
+ */
 export function addTopologyRoute(app: Hono, facade: ClusterFacade): void {
   const poller = new TopologyPoller(() => facade.topology());
   app.get('/topology', async c => {

@@ -230,7 +230,7 @@ export interface ConnectionUrlResponse {
 }
 
 /** GET /plan: what an operation would do now, or why it would be refused. */
-export interface PlanResponse {
+export interface OperationPlanResponse {
   readonly allowed: boolean;
   /** The member that would become the primary or be removed. Null if that is not known in advance. */
   readonly member: MemberId | null;
@@ -249,7 +249,7 @@ export interface PlanResponse {
 export interface ErrorBody {
   readonly code: ErrorCode;
   readonly message: string;
-  /** What the user can do about the error. */
+  /** Advice for the user on how to resolve the error. */
   readonly action: string;
   readonly details: Readonly<Record<string, string | number>>;
 }

@@ -10,14 +10,14 @@ import {
   type ArchivedPosition,
   type ArchiveListing,
   findContiguousWalRanges,
-  type InPlaceRestore,
+  type InPlaceRestoreRecord,
   parseWalObjectName,
   planRecovery,
   type RecoveryPlanResult,
   type RecoverySegment,
   type RecoveryTarget,
   timelineHistoryFileName,
-  type WalObject,
+  type WalArchiveObject,
   walArchivePrefix,
   walObjectName,
   walSegmentStart,
@@ -33,7 +33,10 @@ import { ArchiveError, type ArchiveStorage } from './storage/storage.ts';
  */
 export interface ArchiveOwner {
   readonly schema: 1;
-  /** The cluster's ID. It distinguishes a cluster from its copies, which have the same system identifier but write different WAL on the same timelines. */
+  /**
+   * The cluster's ID. It distinguishes a cluster from its copies, which have the same system identifier but write
+   * different WAL on the same timelines.
+   */
   readonly id: string;
   readonly cluster: string;
   /** PostgreSQL's system identifier, in decimal. */
@@ -134,20 +137,20 @@ export class Archive {
    * unmounted, the preceding writes may have gone into the empty mount point. In that case this method throws
    * `archive-unreachable`, so that the same WAL is archived again when the disk is back.
    */
-  async setPosition(position: ArchivedPosition): Promise<void> {
+  async writePosition(position: ArchivedPosition): Promise<void> {
     if ((await this.storage.read(OWNER_FILE)) === null) throw archiveMissingError(this.storage);
     await this.storage.replace(POSITION_FILE, toJson(positionToJson(position)));
   }
 
   /** Stores a range of WAL. Throws `archive-damaged` if an object with the same name has different content. */
-  async putWal(range: Omit<WalObject, 'name'>, content: Buffer): Promise<WalObject> {
+  async putWal(range: Omit<WalArchiveObject, 'name'>, content: Buffer): Promise<WalArchiveObject> {
     const compressed = await compressArchiveObject(content);
     const name = `${walObjectName(range, this.owner.segmentBytes)}${compressed.extension}`;
     if (!(await this.storage.create(name, compressed.content))) await this.#assertSameContent(name, content);
     return { name, ...range };
   }
 
-  async readWal({ name }: Pick<WalObject, 'name'>): Promise<Buffer> {
+  async readWal({ name }: Pick<WalArchiveObject, 'name'>): Promise<Buffer> {
     return await decompressArchiveObject(name, await this.#readRequired(name));
   }
 
@@ -175,7 +178,7 @@ export class Archive {
   }
 
   /** Reads the parts into a zero-padded segment. Returns null if a part no longer exists. */
-  async #assembleSegment(startLsn: Lsn, parts: readonly WalObject[]): Promise<Buffer | null> {
+  async #assembleSegment(startLsn: Lsn, parts: readonly WalArchiveObject[]): Promise<Buffer | null> {
     const compressed = await Promise.all(parts.map(({ name }) => this.storage.read(name)));
     const segment = Buffer.alloc(this.owner.segmentBytes);
     for (const [i, content] of compressed.entries()) {
@@ -191,7 +194,7 @@ export class Archive {
   }
 
   /** Lists the complete and partial segments of one timeline, or of all timelines if `timeline` is null. */
-  async listWal(timeline: number | null): Promise<readonly WalObject[]> {
+  async listWal(timeline: number | null): Promise<readonly WalArchiveObject[]> {
     const names = await this.storage.list(timeline === null ? 'wal/' : walArchivePrefix(timeline));
     return names.flatMap(name => parseWalObjectName(name, this.owner.segmentBytes) ?? []);
   }
@@ -212,7 +215,7 @@ export class Archive {
     return await this.#readRequired(`history/${name}`);
   }
 
-  async putChunk(
+  async putBackupChunk(
     backupId: string,
     chunkNumber: number,
     content: Buffer,
@@ -223,7 +226,7 @@ export class Archive {
     return { name, bytes: compressed.content.length };
   }
 
-  async readChunk(name: string): Promise<Buffer> {
+  async readBackupChunk(name: string): Promise<Buffer> {
     return await decompressArchiveObject(name, await this.#readRequired(name));
   }
 
@@ -231,7 +234,7 @@ export class Archive {
    * Completes a backup by writing its manifest and its record. Throws `archive-missing` if a chunk of the backup is
    * missing.
    */
-  async putBackup(record: BackupRecord, manifest: Buffer): Promise<void> {
+  async completeBackup(record: BackupRecord, manifest: Buffer): Promise<void> {
     const listed = new Set(await this.storage.list(`base/${record.id}/`));
     const missing = record.pieces.find(name => !listed.has(name));
     if (missing !== undefined)
@@ -277,7 +280,7 @@ export class Archive {
     return content === null ? null : readJson<{ readonly atMs: number }>(VERIFICATION_FILE, content).atMs;
   }
 
-  async recordVerification(atMs: number): Promise<void> {
+  async recordTestRestore(atMs: number): Promise<void> {
     await this.storage.replace(VERIFICATION_FILE, toJson({ atMs }));
   }
 
@@ -290,7 +293,7 @@ export class Archive {
    * Records that the cluster was restored onto a new timeline. If a failed attempt left a record for the same timeline,
    * that record is overwritten; the failed attempt never used the timeline.
    */
-  async recordRestore(restore: InPlaceRestore): Promise<void> {
+  async recordRestore(restore: InPlaceRestoreRecord): Promise<void> {
     await this.storage.replace(`set-back/${restore.timeline}.json`, toJson(restore));
   }
 
@@ -308,7 +311,7 @@ export class Archive {
         'history/',
         (name, content) => [Number.parseInt(name.slice('history/'.length), 16), parseHistory(name, content)] as const,
       ),
-      read('set-back/', readJson<InPlaceRestore>),
+      read('set-back/', readJson<InPlaceRestoreRecord>),
     ]);
     return {
       segmentBytes: this.owner.segmentBytes,

@@ -6,7 +6,7 @@ import type { ArchivedPosition, ArchiveStatus } from '@understudy/core/archive';
 import { type EventKind, formatLsn, type Lsn, lagBytes, type MemberId } from '@understudy/core/cluster';
 import { ARCHIVE_SLOT } from '@understudy/core/failover';
 import { type Endpoint, withConnection } from '../postgres/client/connection.ts';
-import { superuserLogin } from '../postgres/client/credentials.ts';
+import { superuserLoginWithFallbacks } from '../postgres/client/credentials.ts';
 import { REPLICATION_ROLE } from '../postgres/config/settings.ts';
 import { advanceSlot } from '../postgres/instance/slots.ts';
 import { Archive } from './archive.ts';
@@ -14,7 +14,7 @@ import { BackupScheduler } from './backup-scheduler.ts';
 import type { ArchiverOptions, ArchiverServerAddress, ArchiverTopology, MessageFromArchiver } from './messages.ts';
 import { ArchiveError, type ArchiveStorage } from './storage/storage.ts';
 import { verifyRestore } from './verify-restore.ts';
-import { abortableSleep, archiveWal, queryWalInfo } from './wal-session.ts';
+import { abortableSleep, archiveWal, queryIdentityAndWalPosition } from './wal-session.ts';
 
 /** How often the archive slots are advanced. */
 const SLOTS_INTERVAL_MS = 10_000;
@@ -51,7 +51,7 @@ export class Archiver {
   #mayCreate: boolean;
   #position: ArchivedPosition | null = null;
   #positionSavedAtMs = Number.NEGATIVE_INFINITY;
-  #savedState: ArchiverTopology['state'];
+  #lastSavedClusterState: ArchiverTopology['state'];
   #lagBytes: number | null = null;
   #failure: { readonly why: string; readonly sinceMs: number; readonly isReported: boolean } | null = null;
 
@@ -87,7 +87,7 @@ export class Archiver {
 
   /** Runs until `stop` is called. */
   async run(): Promise<void> {
-    this.#running = Promise.all([this.#archiveLoop(), this.#slotLoop()]);
+    this.#running = Promise.all([this.#archiveLoop(), this.#advanceSlotsLoop()]);
     await this.#running;
   }
 
@@ -127,7 +127,11 @@ export class Archiver {
 
   async #archiveFromPrimary(primary: ArchiverServerAddress, signal: AbortSignal): Promise<void> {
     const endpoint = this.#endpoint(primary);
-    const serverWal = await withConnection(endpoint, { timeoutMs: SERVER_TIMEOUT_MS, signal }, queryWalInfo);
+    const serverWal = await withConnection(
+      endpoint,
+      { timeoutMs: SERVER_TIMEOUT_MS, signal },
+      queryIdentityAndWalPosition,
+    );
     const { archiveId: id, clusterName } = this.#options;
     const owner = {
       schema: 1,
@@ -160,7 +164,7 @@ export class Archiver {
    */
   async #restartAfterGap(
     archive: Archive,
-    { timeline, lsn, history }: Awaited<ReturnType<typeof queryWalInfo>>,
+    { timeline, lsn, history }: Awaited<ReturnType<typeof queryIdentityAndWalPosition>>,
   ): Promise<void> {
     this.#emit(
       'archive-gap',
@@ -168,22 +172,26 @@ export class Archiver {
       `WAL was removed before it was archived. You cannot go back to moments between ${this.#formatNewestPosition()} and the next base backup.`,
     );
     this.#position = { timeline, lsn, history, atMs: this.#position?.atMs ?? 0, sinceLsn: lsn };
-    await archive.setPosition(this.#position);
+    await archive.writePosition(this.#position);
   }
 
-  /** Saves the position of newly archived WAL and any new cluster state in the archive, starts a backup if one is due, and reports the status. The status shows only a position that has been saved, so users are never offered a recovery target beyond it. */
+  /**
+   * Saves the position of newly archived WAL and any new cluster state in the archive, starts a backup if one is due,
+   * and reports the status. The status shows only a position that has been saved, so users are never offered a recovery
+   * target beyond it.
+   */
   async #recordProgress(archive: Archive, position: ArchivedPosition, serverLsn: Lsn): Promise<void> {
     const hasAdvanced = position.lsn !== this.#position?.lsn || position.timeline !== this.#position.timeline;
     const now = performance.now();
     this.#lagBytes = lagBytes(serverLsn, position.lsn);
     if (hasAdvanced || now - this.#positionSavedAtMs >= IDLE_POSITION_INTERVAL_MS) {
-      await archive.setPosition(position);
+      await archive.writePosition(position);
       this.#position = position;
       this.#positionSavedAtMs = now;
     }
     const { state } = this.#topology;
-    if (state && state !== this.#savedState) await archive.saveStateCopy(state);
-    this.#savedState = state;
+    if (state && state !== this.#lastSavedClusterState) await archive.saveStateCopy(state);
+    this.#lastSavedClusterState = state;
     this.#recordSuccess();
     this.#backupScheduler.runIfDue(archive, position, this.#topology);
     this.#sendStatus();
@@ -193,7 +201,7 @@ export class Archiver {
    * Periodically advances the local archive slots to the archived position, even if another machine does the archiving.
    * The agents create these slots, and drop them when archiving is turned off.
    */
-  async #slotLoop(): Promise<void> {
+  async #advanceSlotsLoop(): Promise<void> {
     while (!this.#stopController.signal.aborted) {
       await abortableSleep(SLOTS_INTERVAL_MS, this.#stopController.signal).catch(() => undefined);
       if (this.#stopController.signal.aborted) return;
@@ -202,7 +210,10 @@ export class Archiver {
     }
   }
 
-  /** Reads the archived position and the list of backups from the archive, and reports the status. Used while the primary is not on this machine. */
+  /**
+   * Reads the archived position and the list of backups from the archive, and reports the status. Used while the
+   * primary is not on this machine.
+   */
   async #refreshFromArchive(): Promise<void> {
     try {
       const archive = await Archive.openIfExists(this.#storage);
@@ -272,7 +283,7 @@ export class Archiver {
   #endpoint({ host, port, isLocal }: ArchiverServerAddress): Endpoint {
     const { credentials, tls } = this.#options;
     return isLocal
-      ? { host, port, ...superuserLogin(credentials) }
+      ? { host, port, ...superuserLoginWithFallbacks(credentials) }
       : { host, port, user: REPLICATION_ROLE, password: credentials.replication, tls };
   }
 

@@ -11,7 +11,7 @@ import { type EventKind, formatBytes, type MemberId } from '@understudy/core/clu
 import type { Endpoint } from '../postgres/client/connection.ts';
 import { formatErrorWithDetail } from '../postgres/os/errors.ts';
 import { type Archive, type BackupRecord, toArchivedBackup } from './archive.ts';
-import { takeBaseBackup } from './base-backup.ts';
+import { takeBackupToArchive } from './base-backup.ts';
 import type { ArchiverServerAddress, ArchiverTopology } from './messages.ts';
 
 /** How often the schedule is checked, and thus how soon a failed backup is retried. */
@@ -86,7 +86,7 @@ export class BackupScheduler {
   async freeSpace(archive: Archive): Promise<void> {
     if (this.#running !== null || performance.now() - this.#cleanedAtMs < CLEANUP_INTERVAL_WHEN_FULL_MS) return;
     await this.refresh(archive);
-    await this.#cleanUp(archive);
+    await this.#removeExpiredAndUnfinishedObjects(archive);
   }
 
   /** Reloads the list of backups and the time of the last test restore. */
@@ -108,24 +108,25 @@ export class BackupScheduler {
       isBackupDue(this.#backups.map(toArchivedBackup), position, this.#options.backupIntervalMs, Date.now());
     // Clean up before a backup to free space for it. Clean up again afterwards, because the new backup may allow older
     // ones to expire.
-    if (needsBackup || performance.now() - this.#cleanedAtMs >= CLEANUP_INTERVAL_MS) await this.#cleanUp(archive);
+    if (needsBackup || performance.now() - this.#cleanedAtMs >= CLEANUP_INTERVAL_MS)
+      await this.#removeExpiredAndUnfinishedObjects(archive);
     if (needsBackup) {
       await this.#takeBackup(archive, position, topology);
-      await this.#cleanUp(archive);
+      await this.#removeExpiredAndUnfinishedObjects(archive);
     }
     // Skip the test restore if a backup was just taken. Otherwise a new cluster would run its first backup and its
     // first test restore back to back, while the machine is already busy with the setup.
     const isVerifyDue =
       Date.now() - (this.#verifiedAtMs ?? 0) >= this.#options.verifyIntervalMs &&
       performance.now() >= this.#nextVerifyAtMs;
-    if (!needsBackup && isVerifyDue) await this.#verify(archive);
+    if (!needsBackup && isVerifyDue) await this.#runTestRestore(archive);
   }
 
-  async #verify(archive: Archive): Promise<void> {
+  async #runTestRestore(archive: Archive): Promise<void> {
     const { emit, verify } = this.#options;
     try {
       await verify(archive);
-      await archive.recordVerification(Date.now());
+      await archive.recordTestRestore(Date.now());
       this.#verifiedAtMs = Date.now();
       this.#hasFailedVerification = false;
       emit(
@@ -163,7 +164,7 @@ export class BackupScheduler {
     const attempts = [...new Set([baseBackupId, null])].flatMap(base => servers.map(server => ({ server, base })));
     for (const [i, { server, base }] of attempts.entries()) {
       try {
-        const record = await takeBaseBackup(
+        const record = await takeBackupToArchive(
           archive,
           { id: server.id, endpoint: this.#options.endpointOf(server) },
           this.#stopController.signal,
@@ -195,7 +196,7 @@ export class BackupScheduler {
     this.#options.emit('backup-failed', null, message);
   }
 
-  async #cleanUp(archive: Archive): Promise<void> {
+  async #removeExpiredAndUnfinishedObjects(archive: Archive): Promise<void> {
     this.#cleanedAtMs = performance.now();
     const backups = this.#backups.map(toArchivedBackup);
     const wal = await archive.listWal(null);

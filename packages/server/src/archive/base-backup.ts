@@ -31,7 +31,7 @@ const MAX_PENDING_CHUNKS = 4;
  *   since that backup.
  * @throws `clone-unverified`, `ArchiveError`, and the errors of `withConnection`.
  */
-export async function takeBaseBackup(
+export async function takeBackupToArchive(
   archive: Archive,
   server: { readonly id: string; readonly endpoint: Endpoint },
   signal: AbortSignal,
@@ -47,7 +47,7 @@ export async function takeBaseBackup(
       const basedOn = fullBackupId !== null && (await supportsIncrementalBackup(connection)) ? fullBackupId : null;
       const baseManifest = basedOn === null ? undefined : await archive.readManifest(basedOn);
       const id = new Date().toISOString().replaceAll(/[-:]/g, '');
-      const sink = new ChunkSink(archive, id);
+      const sink = new ChunkUploadSink(archive, id);
       try {
         await streamBaseBackup(connection, Math.floor(Number(version?.[0]?.['number']) / 10_000), sink, baseManifest);
         const metadata = {
@@ -77,7 +77,7 @@ async function verifyAndRecordBackup(
   connection: Connection,
   metadata: Pick<BackupRecord, 'id' | 'from' | 'serverVersion' | 'basedOn'>,
   archive: Archive,
-  sink: ChunkSink,
+  sink: ChunkUploadSink,
 ): Promise<BackupRecord> {
   const { digests, pieces, storedBytes } = await sink.end();
   const manifest = Buffer.concat(sink.manifest);
@@ -99,7 +99,7 @@ async function verifyAndRecordBackup(
     pieces,
     ...(sink.tablespaces.length > 0 && { tablespaces: sink.tablespaces }),
   };
-  await archive.putBackup(record, manifest);
+  await archive.completeBackup(record, manifest);
   return record;
 }
 
@@ -119,7 +119,7 @@ export function parseManifestWalRange(manifest: Buffer): { timeline: number; sta
  * Splits the tar stream into chunks and uploads them. The sink also parses the stream as a restore would, to compute
  * the files' checksums.
  */
-class ChunkSink implements BackupSink {
+class ChunkUploadSink implements BackupSink {
   /** The uncompressed size of the tar stream received so far. */
   bytes = 0;
   /**
@@ -206,7 +206,7 @@ class ChunkSink implements BackupSink {
   }
 
   #uploadChunk(buffer: Buffer): void {
-    const chunk = this.#archive.putChunk(
+    const chunk = this.#archive.putBackupChunk(
       this.#backupId,
       this.#chunkUploads.length,
       buffer.subarray(0, this.#currentChunkBytes),

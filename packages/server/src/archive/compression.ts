@@ -7,13 +7,13 @@ import { ArchiveError } from './storage/storage.ts';
 type Codec = (content: Buffer, options: { readonly chunkSize: number; readonly level?: number }) => Promise<Buffer>;
 
 /** Node.js supports Zstandard from version 22.15. */
-type MaybeZstd = Partial<
+type OptionalZstdFunctions = Partial<
   Record<
     'zstdCompress' | 'zstdDecompress',
     (content: Buffer, options: object, done: (error: Error | null, result: Buffer) => void) => void
   >
 >;
-const { zstdCompress, zstdDecompress } = zlib as MaybeZstd;
+const { zstdCompress, zstdDecompress } = zlib as OptionalZstdFunctions;
 
 /** The asynchronous functions run in the thread pool and do not block the event loop. */
 const gzip = promisify(zlib.gzip) as Codec;
@@ -24,7 +24,10 @@ const unzstd = zstdDecompress ? (promisify(zstdDecompress) as Codec) : null;
 /** The fastest level. WAL is mostly zeros and repetitions, so higher levels gain little. */
 const GZIP_LEVEL = 1;
 
-/** zlib assembles its output from buffers of at least this size. With zlib's default of 16 KB, the work takes three times as long. */
+/**
+ * zlib assembles its output from buffers of at least this size. With zlib's default of 16 KB, the work takes three
+ * times as long.
+ */
 const MIN_OUTPUT_BUFFER_BYTES = 1024 * 1024;
 /** Large enough for one chunk of a base backup. */
 const MAX_OUTPUT_BUFFER_BYTES = 16 * 1024 * 1024 + 1;

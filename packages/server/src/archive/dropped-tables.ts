@@ -22,15 +22,15 @@ export async function* findTableDropsNewestFirst(
   archive: Archive,
   listing: ArchiveListing,
 ): AsyncGenerator<RelationDrop> {
-  let scannedFromLsn: bigint | null = null;
+  let oldestScannedLsn: bigint | null = null;
   for (const backup of listing.backups.toSorted((a, b) => b.endedAtMs - a.endedAtMs)) {
     const result = planRecovery({ ...listing, backups: [backup] }, { kind: 'newest' });
     if (!result.ok) continue;
-    const endLsn = scannedFromLsn;
+    const endLsn = oldestScannedLsn;
     const segments = result.plan.segments.filter(({ startLsn }) => endLsn === null || startLsn <= endLsn);
     const drops = await scanSegments(archive, segments);
     yield* drops.filter(({ lsn }) => lsn >= backup.endLsn && (endLsn === null || lsn < endLsn)).toReversed();
-    scannedFromLsn = backup.endLsn;
+    oldestScannedLsn = backup.endLsn;
   }
 }
 

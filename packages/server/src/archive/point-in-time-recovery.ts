@@ -10,9 +10,13 @@ import { formatRecoveryTargetTime, type RecoveryPlan, type RecoveryTarget } from
 import { formatLsn, type Lsn } from '@understudy/core/cluster';
 import { computeRecoverySettings } from '../postgres/config/recovery-settings.ts';
 import type { ServerSpec } from '../postgres/config/spec.ts';
-import { createDataDirectoryAtomically, writeSettingsWithoutReplication } from '../postgres/datadir/create.ts';
+import { createDataDirectoryAtomically, writeIsolatedServerSettings } from '../postgres/datadir/create.ts';
 import { restoreAsNewClusterStatements } from '../postgres/datadir/restore.ts';
-import { listHistoryFiles, readTimelineHistory, reservePromotionTimeline } from '../postgres/formats/timeline-files.ts';
+import {
+  readTimelineHistory,
+  reservePromotionTimeline,
+  summarizeHistoryFiles,
+} from '../postgres/formats/timeline-files.ts';
 import { runSingleUser } from '../postgres/instance/single-user.ts';
 import { chownToAccount } from '../postgres/os/account.ts';
 import { PostgresError } from '../postgres/os/errors.ts';
@@ -38,7 +42,7 @@ export interface PointInTimeRestoreOptions {
 }
 
 /** Where a recovery ended, as PostgreSQL reported it. */
-export interface RecoveryOutcome {
+export interface RecoveryStopPoint {
   /** The LSN at which the new timeline begins. */
   readonly lsn: Lsn;
   readonly timeline: number;
@@ -47,7 +51,10 @@ export interface RecoveryOutcome {
    * backup.
    */
   readonly lastCommit: string | null;
-  /** The first transaction that was not replayed: `transaction` is its ID, and `committed` is the time of its commit or abort. Null if PostgreSQL's log names no such transaction. */
+  /**
+   * The first transaction that was not replayed: `transaction` is its ID, and `committed` is the time of its commit or
+   * abort. Null if PostgreSQL's log names no such transaction.
+   */
   readonly stoppedBefore: { readonly transaction: string; readonly committed: string } | null;
 }
 
@@ -62,10 +69,10 @@ export async function restoreToPointInTime(
   spec: ServerSpec,
   archive: Archive,
   options: PointInTimeRestoreOptions,
-): Promise<RecoveryOutcome> {
+): Promise<RecoveryStopPoint> {
   const { account, credentials, paths, provider } = spec;
   const { plan, recoveryTarget, statements = restoreAsNewClusterStatements(credentials), onProgress, signal } = options;
-  const populateDirectory = async (tempPath: string): Promise<RecoveryOutcome> => {
+  const populateDirectory = async (tempPath: string): Promise<RecoveryStopPoint> => {
     await makePrivateDirectory(account, tempPath);
     await unpackBackup(archive, plan.backup, { tempPath, account, onProgress, signal });
     for (const name of plan.historyFiles) {
@@ -77,7 +84,7 @@ export async function restoreToPointInTime(
       await reservePromotionTimeline(account, tempPath, plan.timeline, options.minTimeline);
     // A backup that was taken from a replica contains standby.signal, which would keep the server in standby mode.
     await rm(join(tempPath, 'standby.signal'), { force: true });
-    await writeSettingsWithoutReplication(spec, tempPath);
+    await writeIsolatedServerSettings(spec, tempPath);
     await writeFileAtomically(account, join(tempPath, 'recovery.signal'), '');
     const feeder = new RecoveryWalFeeder(archive, plan.segments, paths.memberDirectory, account);
     const requiredSettings = await computeRecoverySettings(spec, tempPath);
@@ -120,7 +127,7 @@ export async function restoreToPointInTime(
         return await recoverToEndOfWal();
       }
     });
-    const { newestTimeline } = await listHistoryFiles(tempPath);
+    const { newestTimeline } = await summarizeHistoryFiles(tempPath);
     const lsn = (await readTimelineHistory(tempPath, newestTimeline)).at(-1)?.endLsn ?? 0n;
     return { lsn, timeline: newestTimeline, ...parseRecoveryLog(log) };
   };
@@ -144,7 +151,7 @@ function endedBeforeTarget(error: unknown): boolean {
  * Extracts where the recovery stopped from PostgreSQL's log (the messages of xlogrecovery.c). The server must have been
  * started with English messages.
  */
-export function parseRecoveryLog(log: string): Pick<RecoveryOutcome, 'lastCommit' | 'stoppedBefore'> {
+export function parseRecoveryLog(log: string): Pick<RecoveryStopPoint, 'lastCommit' | 'stoppedBefore'> {
   const stopMatch = /recovery stopping before (?:commit|abort) of transaction (\d+), time ([^\n]+)/.exec(log);
   const lastCommitMatch = /last completed transaction was at log time ([^\n]+)/.exec(log);
   return {

@@ -9,7 +9,7 @@ import { combineBackups } from '../postgres/datadir/incremental-files.ts';
 import { rewriteWalForInPlaceTablespaces } from '../postgres/datadir/restore.ts';
 import { unpackArchiveStream, unpackInPlaceTablespace } from '../postgres/datadir/unpack.ts';
 import { type FileDigest, findManifestMismatches, parseManifest } from '../postgres/formats/backup-manifest.ts';
-import type { Account } from '../postgres/os/account.ts';
+import type { OsAccount } from '../postgres/os/account.ts';
 import { markBufferFreeable } from '../postgres/os/buffer-release.ts';
 import { PostgresError } from '../postgres/os/errors.ts';
 import { makePrivateDirectory } from '../postgres/os/files.ts';
@@ -21,7 +21,7 @@ const PREFETCH_CHUNKS = 4;
 interface UnpackOptions {
   /** An empty directory to unpack into. */
   readonly tempPath: string;
-  readonly account: Account | null;
+  readonly account: OsAccount | null;
   readonly onProgress: (bytesDone: number, bytesTotal: number) => void;
   readonly signal: AbortSignal | undefined;
 }
@@ -64,12 +64,14 @@ function requireRecord(records: readonly BackupRecord[], id: string): BackupReco
   return record;
 }
 
-/** Unpacks one full or incremental backup and checks it against its manifest. Returns the paths of the unpacked files. */
+/**
+ * Unpacks one full or incremental backup and checks it against its manifest. Returns the paths of the unpacked files.
+ */
 async function unpackSingleBackup(
   archive: Archive,
   record: BackupRecord,
   tempPath: string,
-  account: Account | null,
+  account: OsAccount | null,
   onBytes: (bytes: number) => void,
 ): Promise<Iterable<string>> {
   const { tablespaces = [] } = record;
@@ -128,7 +130,7 @@ async function* fetchChunks(
   onBytes: (bytes: number) => void,
 ): AsyncGenerator<Buffer> {
   const fetch = (name: string): Promise<Buffer> => {
-    const chunk = archive.readChunk(name);
+    const chunk = archive.readBackupChunk(name);
     // Avoid an unhandled rejection. The error surfaces when the chunk is awaited.
     chunk.catch(() => undefined);
     return chunk;

@@ -8,7 +8,7 @@ import { DEFAULT_SETTINGS } from '../postgres/config/settings.ts';
 import { memberPaths } from '../postgres/formats/layout.ts';
 import { createEmbeddedProvider, createSystemProvider, type PostgresProvider } from '../postgres/install/provider.ts';
 import { removeMemberDirectory } from '../postgres/instance/fence.ts';
-import { chooseAccount, chownToAccount } from '../postgres/os/account.ts';
+import { choosePostgresOsAccount, chownToAccount } from '../postgres/os/account.ts';
 import { makePrivateDirectory } from '../postgres/os/files.ts';
 import type { Archive } from './archive.ts';
 import { restoreToPointInTime } from './point-in-time-recovery.ts';
@@ -47,7 +47,7 @@ export async function verifyRestore(
   const { plan } = result;
   if (plan.endsAtGap) throw new Error(formatWalGapError(plan));
   const requiredBytes = (await estimateRestoreBytes(archive, plan)) * DISK_SPACE_FACTOR;
-  const account = await chooseAccount();
+  const account = await choosePostgresOsAccount();
   const memberDirectory = join(options.directory, 'member');
   // Remove what a killed archiver may have left behind.
   await removeMemberDirectory(memberDirectory);
@@ -77,7 +77,7 @@ export async function verifyRestore(
 
 async function resolveProvider(
   { provider, binaryCopyDirectory }: VerifyRestoreOptions,
-  account: Awaited<ReturnType<typeof chooseAccount>>,
+  account: Awaited<ReturnType<typeof choosePostgresOsAccount>>,
 ): Promise<PostgresProvider> {
   return provider.kind === 'embedded'
     ? await createEmbeddedProvider({ account, copyDirectory: binaryCopyDirectory })

@@ -7,7 +7,7 @@ import { mkdir, readdir, rename, rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { RecoverySegment } from '@understudy/core/archive';
 import { clearTablespaceLocations } from '../postgres/formats/tablespace-records.ts';
-import { type Account, chownToAccount } from '../postgres/os/account.ts';
+import { chownToAccount, type OsAccount } from '../postgres/os/account.ts';
 import { exists, makePrivateDirectory } from '../postgres/os/files.ts';
 import type { Archive } from './archive.ts';
 import { ArchiveError } from './storage/storage.ts';
@@ -53,14 +53,14 @@ export class RecoveryWalFeeder {
    * still be waiting for a segment, and would steal that segment if the directory were shared.
    */
   readonly #spoolDirectory: string;
-  readonly #account: Account | null;
+  readonly #account: OsAccount | null;
 
   /** @param parentDirectory Directory in which segments are spooled until they are replayed. */
   constructor(
     archive: Archive,
     segments: readonly RecoverySegment[],
     parentDirectory: string,
-    account: Account | null,
+    account: OsAccount | null,
   ) {
     this.#archive = archive;
     this.#segments = segments;

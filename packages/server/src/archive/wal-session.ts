@@ -29,7 +29,7 @@ const QUERY_TIMEOUT_MS = 5000;
 const MAX_PENDING_SAMPLES = 1000;
 
 /** A server's identity and current WAL position. */
-export interface ServerWalInfo extends WalPosition {
+export interface ServerIdentityAndWalPosition extends WalPosition {
   readonly systemId: string;
   readonly segmentBytes: number;
   /** Content of the timeline history file, or null on timeline 1, which has none. */
@@ -39,7 +39,7 @@ export interface ServerWalInfo extends WalPosition {
 /**
  * Queries a server's system identifier, segment size, timeline and WAL position. Throws the errors of `withConnection`.
  */
-export async function queryWalInfo(connection: Connection): Promise<ServerWalInfo> {
+export async function queryIdentityAndWalPosition(connection: Connection): Promise<ServerIdentityAndWalPosition> {
   const [system] = await connection.query('IDENTIFY_SYSTEM');
   const [size] = await connection.query("SELECT setting FROM pg_catalog.pg_settings WHERE name = 'wal_segment_size'");
   const { timeline: timelineText, systemid, xlogpos } = system?.[0] ?? {};
@@ -59,7 +59,7 @@ export async function queryWalInfo(connection: Connection): Promise<ServerWalInf
 export interface ArchiveWalOptions {
   readonly archive: Archive;
   readonly endpoint: Endpoint;
-  readonly serverWal: ServerWalInfo;
+  readonly serverWal: ServerIdentityAndWalPosition;
   /** The position up to which the archive is complete, or null for a new archive. */
   readonly archivedPosition: ArchivedPosition | null;
   readonly signal: AbortSignal;
@@ -102,7 +102,7 @@ async function archiveTimeline(
 ): Promise<{ timeline: number; lsn: Lsn }> {
   const { serverWal, onPosition } = options;
   const history = serverWal.history.filter(({ timeline }) => timeline < writer.timeline);
-  const samples = new PositionSamples();
+  const samples = new ClockAndLsnSamples();
   const flushAndReport = async (): Promise<void> => {
     writer.flush();
     await writer.waitForUploads();
@@ -128,7 +128,7 @@ async function archiveTimeline(
 }
 
 /** Samples of the server's clock and flush LSN, used to convert an archived LSN into a time. */
-class PositionSamples {
+class ClockAndLsnSamples {
   readonly #pending: { readonly atMs: number; readonly lsn: Lsn }[] = [];
   #archivedUpToMs: number | null = null;
   newestLsn: Lsn = 0n;
@@ -178,7 +178,7 @@ function isWalRemovedError({ cause }: Error): boolean {
 /** Periodically samples the server's position and flushes the received WAL to the archive. */
 async function sampleAndFlush(
   { archive, endpoint }: ArchiveWalOptions,
-  samples: PositionSamples,
+  samples: ClockAndLsnSamples,
   flushAndReport: () => Promise<void>,
   signal: AbortSignal,
 ): Promise<never> {

@@ -44,7 +44,7 @@ export async function streamWal(
   };
   await connection.query("SET wal_sender_timeout = '30s'");
   let receivedLsn = from.lsn;
-  const sendStatus = (): void => protocol.sendCopyFromChunk(statusMessage(receivedLsn));
+  const sendStatus = (): void => protocol.sendCopyFromChunk(encodeStandbyStatusUpdate(receivedLsn));
   let timer: NodeJS.Timeout | null = null;
   try {
     return await new Promise<WalStreamOutcome>((resolve, reject) => {
@@ -101,7 +101,7 @@ const WAL_DATA = 'w'.charCodeAt(0);
 /**
  * Builds a standby status update that reports WAL as written and flushed up to `receivedLsn`, and requests no reply.
  */
-function statusMessage(receivedLsn: Lsn): Buffer {
+function encodeStandbyStatusUpdate(receivedLsn: Lsn): Buffer {
   const message = Buffer.alloc(34);
   message.write('r', 0, 'latin1');
   message.writeBigUInt64BE(receivedLsn, 1);

@@ -1,7 +1,7 @@
 // Buffers streamed WAL into segments and uploads them to the archive. A segment that is not full yet is uploaded in
 // parts: objects that each hold a byte range of the segment. The parts are deleted once the whole segment is archived.
 
-import { planPartialSegmentUpload, type WalObject } from '@understudy/core/archive';
+import { planPartialSegmentUpload, type WalArchiveObject } from '@understudy/core/archive';
 import type { Lsn } from '@understudy/core/cluster';
 import type { Archive } from './archive.ts';
 
@@ -13,7 +13,7 @@ export interface WalWriterStartPosition {
   /** The LSN at which writing starts. It must be the start of a segment. */
   readonly lsn: Lsn;
   /** The already archived parts of the segment that starts at `lsn`, in order and contiguous. */
-  readonly parts: readonly WalObject[];
+  readonly parts: readonly WalArchiveObject[];
 }
 
 /** The segment that is being filled. */
@@ -22,7 +22,7 @@ interface Segment {
   readonly content: Buffer;
   filledBytes: number;
   /** The parts of this segment that are already archived, in order and contiguous. */
-  parts: readonly WalObject[];
+  parts: readonly WalArchiveObject[];
 }
 
 /**
@@ -49,7 +49,7 @@ export class WalArchiveWriter {
     this.timeline = timeline;
     this.#archive = archive;
     this.#segmentBytes = archive.owner.segmentBytes;
-    const isPartialSegment = ({ startLsn, endLsn }: WalObject): boolean =>
+    const isPartialSegment = ({ startLsn, endLsn }: WalArchiveObject): boolean =>
       endLsn - startLsn < BigInt(this.#segmentBytes);
     this.#segment = {
       startLsn: lsn,
@@ -125,9 +125,9 @@ export class WalArchiveWriter {
    * callback returns the parts that are now obsolete, which are then deleted.
    */
   #upload(
-    range: Omit<WalObject, 'name'>,
+    range: Omit<WalArchiveObject, 'name'>,
     content: Buffer,
-    onUploaded: (object: WalObject) => readonly WalObject[],
+    onUploaded: (object: WalArchiveObject) => readonly WalArchiveObject[],
   ): void {
     const upload = this.#archive.putWal(range, content);
     const previousUpload = this.#lastUpload;

@@ -29,7 +29,7 @@ export async function runCommandLine(
     if (error instanceof CommanderError && error.exitCode === 0) return EXIT_CODES.ok;
     // No command was given, and commander has already printed the help.
     if (error instanceof CommanderError && error.code === 'commander.help') return EXIT_CODES.usage;
-    const failure = error instanceof CommanderError ? usageError(error, argv, program) : error;
+    const failure = error instanceof CommanderError ? toUsageError(error, argv, program) : error;
     return reportFailure(failure, context.terminal, wantsJson(argv));
   }
 }
@@ -47,7 +47,7 @@ function redirectOutput(command: Command, context: CommandContext): void {
   for (const child of command.commands) redirectOutput(child, context);
 }
 
-function usageError(error: CommanderError, argv: readonly string[], program: Command): UnderstudyError {
+function toUsageError(error: CommanderError, argv: readonly string[], program: Command): UnderstudyError {
   const why = error.message
     .replace(/^error: /, '')
     .replace(/\n\((.*)\)$/s, ' ($1)')

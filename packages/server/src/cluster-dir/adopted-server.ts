@@ -24,7 +24,7 @@ const schema = z.object({ member: z.string(), dataDirectory: z.string(), setting
  * Reads the record of the adopted server. The record remains on disk even after `understudy release`. Returns null if
  * Understudy created all servers of this cluster. Throws `state-corrupt`.
  */
-export function readAdoptedServer({ adoptedServerFile: path }: ClusterPaths): AdoptedServer | null {
+export function readAdoptedServerFile({ adoptedServerFile: path }: ClusterPaths): AdoptedServer | null {
   if (!existsSync(path)) return null;
   try {
     return schema.parse(JSON.parse(readFileSync(path, 'utf8')));
@@ -34,7 +34,7 @@ export function readAdoptedServer({ adoptedServerFile: path }: ClusterPaths): Ad
 }
 
 /** Writes the record with mode 0600, because a setting such as archive_command may contain a password. */
-export function writeAdoptedServer(paths: ClusterPaths, server: AdoptedServer): void {
+export function writeAdoptedServerFile(paths: ClusterPaths, server: AdoptedServer): void {
   writeFileDurably(paths.adoptedServerFile, `${JSON.stringify(server, null, 2)}\n`, 0o600);
 }
 
@@ -52,7 +52,7 @@ export function isAdoptedServerStillManaged(paths: ClusterPaths, { member }: Ado
  * standbys and thus block commits on the adopted server.
  */
 export function requireNoManagedAdoptedServer(paths: ClusterPaths, command: string): void {
-  const server = readAdoptedServer(paths);
+  const server = readAdoptedServerFile(paths);
   if (server !== null && isAdoptedServerStillManaged(paths, server))
     throw new UnderstudyError('adopted-server', { command, id: server.member, path: server.dataDirectory });
 }
@@ -61,8 +61,8 @@ export function requireNoManagedAdoptedServer(paths: ClusterPaths, command: stri
  * Checks that a cluster with an adopted server may start. Throws `adoption-unfinished` if the adoption is incomplete,
  * and `server-returned` if `understudy release` has handed the server back to the user.
  */
-export function requireCompleteAdoption(paths: ClusterPaths): void {
-  const server = readAdoptedServer(paths);
+export function requireAdoptedServerStartable(paths: ClusterPaths): void {
+  const server = readAdoptedServerFile(paths);
   if (server === null) return;
   if (!existsSync(paths.state)) throw new UnderstudyError('adoption-unfinished', { path: server.dataDirectory });
   if (!isAdoptedServerStillManaged(paths, server))

@@ -3,7 +3,7 @@
 import { chmodSync, readdirSync, statSync } from 'node:fs';
 import { dirname } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
-import { type Account, canAccess } from '../postgres/os/account.ts';
+import { canAccessDirectory, type OsAccount } from '../postgres/os/account.ts';
 
 /**
  * The parent of a cluster directory counts as Understudy's if all its entries match this pattern. The pattern matches
@@ -13,12 +13,17 @@ const MANAGED_ENTRY_PATTERN = /^([enp]\d+|bin|lost\+found)$/;
 /** Execute permission for all: the directory can be traversed but not listed. */
 const TRAVERSE_BITS = 0o111;
 
-/** Lets PostgreSQL's account traverse the path to the cluster directory `root`, by adding execute permission for all users. Only `root` and its parent are ever changed; etcd may have created the parent with private permissions. Returns the directories whose mode was changed. Throws `data-unreachable` if a directory that is not Understudy's blocks the path. */
-export async function ensureDirectoryTraversable(account: Account | null, root: string): Promise<readonly string[]> {
+/**
+ * Lets PostgreSQL's account traverse the path to the cluster directory `root`, by adding execute permission for all
+ * users. Only `root` and its parent are ever changed; etcd may have created the parent with private permissions.
+ * Returns the directories whose mode was changed. Throws `data-unreachable` if a directory that is not Understudy's
+ * blocks the path.
+ */
+export async function ensureDirectoryTraversable(account: OsAccount | null, root: string): Promise<readonly string[]> {
   if (account === null) return [];
   const changedDirectories: string[] = [];
   for (const directory of listPathAndAncestors(root)) {
-    if (await canAccess(account, directory, 'enter')) continue;
+    if (await canAccessDirectory(account, directory, 'enter')) continue;
     const isManaged =
       directory === root ||
       (directory === dirname(root) && readdirSync(directory).every(name => MANAGED_ENTRY_PATTERN.test(name)));

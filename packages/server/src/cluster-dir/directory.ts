@@ -10,7 +10,7 @@ import { writeFileDurably } from '../store/durable-file.ts';
 import type { ClusterPaths } from './paths.ts';
 
 /** The content of the marker file, whose presence identifies a directory as Understudy's. */
-export interface DirectoryMarker {
+export interface MarkerFileContent {
   readonly schema: 1;
   readonly cluster: string;
   readonly createdAtMs: number;
@@ -24,7 +24,7 @@ export interface DirectoryMarker {
   readonly httpPort: number;
 }
 
-const schema: z.ZodType<DirectoryMarker> = z.strictObject({
+const schema: z.ZodType<MarkerFileContent> = z.strictObject({
   schema: z.literal(1),
   cluster: z.string(),
   createdAtMs: z.number(),
@@ -40,7 +40,7 @@ const NEW_MEMBER_DISK_BYTES = 150 * 1024 * 1024;
 
 export type ClusterDirectoryStatus =
   | { readonly kind: 'new' }
-  | { readonly kind: 'ours'; readonly marker: DirectoryMarker };
+  | { readonly kind: 'ours'; readonly marker: MarkerFileContent };
 
 /**
  * Returns `new` if the directory is missing or unused, and `ours` if it holds an Understudy cluster. Modifies nothing.
@@ -62,7 +62,7 @@ export function inspectClusterDirectory(paths: ClusterPaths): ClusterDirectorySt
   return { kind: 'ours', marker: readMarker(paths.marker) };
 }
 
-function readMarker(path: string): DirectoryMarker {
+function readMarker(path: string): MarkerFileContent {
   try {
     const value = JSON.parse(readFileSync(path, 'utf8')) as { schema?: unknown };
     if (typeof value.schema === 'number' && value.schema > 1)
@@ -97,14 +97,14 @@ function formatMegabytes(bytes: number): string {
  * Creates a directory and its missing parents with mode 0711, regardless of the umask, so that PostgreSQL's account can
  * traverse but not list them.
  */
-export function ensureDirectory(path: string): void {
+export function ensureTraversableDirectory(path: string): void {
   if (existsSync(path)) return;
-  ensureDirectory(dirname(path));
+  ensureTraversableDirectory(dirname(path));
   mkdirSync(path, { recursive: true });
   chmodSync(path, 0o711);
 }
 
-export function writeDirectoryMarker(paths: ClusterPaths, marker: DirectoryMarker): void {
+export function writeDirectoryMarker(paths: ClusterPaths, marker: MarkerFileContent): void {
   writeFileDurably(paths.marker, `${JSON.stringify(marker, null, 2)}\n`, 0o644);
 }
 
@@ -119,14 +119,17 @@ export function hasMemberDataDirectory(paths: ClusterPaths): boolean {
   );
 }
 
-/** Returns true if the directory holds a cluster with data, or a cluster built around an adopted server. The leftovers of an interrupted copy or restore do not count. */
+/**
+ * Returns true if the directory holds a cluster with data, or a cluster built around an adopted server. The leftovers
+ * of an interrupted copy or restore do not count.
+ */
 export function hasClusterData(paths: ClusterPaths): boolean {
   if (existsSync(paths.adoptedServerFile)) return true;
   return hasMemberDataDirectory(paths) && (existsSync(paths.state) || !existsSync(paths.copyMarker));
 }
 
 /** Throws `wrong-pg-version` if a member's data directory has a different major version than the binaries. */
-export function requireMajorVersion(paths: ClusterPaths, major: number, binariesVersion: string): void {
+export function requireMatchingMajorVersion(paths: ClusterPaths, major: number, binariesVersion: string): void {
   if (!existsSync(paths.members)) return;
   for (const id of readdirSync(paths.members)) {
     const file = join(paths.members, id, 'data', 'PG_VERSION');

@@ -51,7 +51,8 @@ function takeOverStaleLock(path: string, tempPath: string): boolean {
   for (let deadHolder = staleContent; claimPaths.length < MAX_ATTEMPTS; ) {
     const claimPath = `${path}.after.${deadHolder.trim().replace(/\D+/g, '-')}`;
     claimPaths.push(claimPath);
-    if (tryLink(tempPath, claimPath)) return replaceIfStale(path, staleContent, tempPath, claimPaths);
+    if (tryLink(tempPath, claimPath))
+      return replaceLockIfStaleAndRemoveClaims(path, staleContent, tempPath, claimPaths);
     const claimant = readOrNull(claimPath);
     if (claimant === null || parseLivePid(claimant) !== null) return false;
     deadHolder = claimant;
@@ -59,7 +60,12 @@ function takeOverStaleLock(path: string, tempPath: string): boolean {
   return false;
 }
 
-function replaceIfStale(path: string, staleContent: string, tempPath: string, claimPaths: readonly string[]): boolean {
+function replaceLockIfStaleAndRemoveClaims(
+  path: string,
+  staleContent: string,
+  tempPath: string,
+  claimPaths: readonly string[],
+): boolean {
   const isStale = readOrNull(path) === staleContent;
   if (isStale) {
     const replacementPath = `${tempPath}.next`;

@@ -43,8 +43,8 @@ export async function stopServersInDirectories(
     for (const { pid, parentPid } of processes) if (!pids.has(parentPid)) postmasters.push(pid);
   }
   for (const pid of postmasters) requestFastShutdown(pid);
-  const deadlineMs = performance.now() + timeoutMs;
-  while (postmasters.some(isProcessAlive) && performance.now() < deadlineMs) await sleep(POLL_MS);
+  const deadlineAtMs = performance.now() + timeoutMs;
+  while (postmasters.some(isProcessAlive) && performance.now() < deadlineAtMs) await sleep(POLL_MS);
   return postmasters.length;
 }
 

@@ -6,7 +6,10 @@ import { UnderstudyError } from '@understudy/core/cluster';
 /** How many ports above the requested one are tried. */
 const MAX_PORT_SEARCH = 200;
 
-/** A requested port. If the user chose the port (`explicit`), it must be free. Otherwise the next free port may be used instead. */
+/**
+ * A requested port. If the user chose the port (`explicit`), it must be free. Otherwise the next free port may be used
+ * instead.
+ */
 export interface PortRequest {
   readonly port: number;
   readonly explicit: boolean;

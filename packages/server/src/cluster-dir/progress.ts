@@ -6,7 +6,16 @@ import type { MemberId } from '@understudy/core/cluster';
  * The slow steps of `up`, in the order in which a new cluster goes through them. In the `follow` step, an import
  * replicates from its source server until the cutover.
  */
-export type ProgressStep = 'install' | 'restore' | 'follow' | 'initdb' | 'start' | 'clone' | 'ready' | 'router' | 'api';
+export type ClusterStartupStep =
+  | 'install'
+  | 'restore'
+  | 'follow'
+  | 'initdb'
+  | 'start'
+  | 'clone'
+  | 'ready'
+  | 'router'
+  | 'api';
 
 /**
  * A progress update for the command that is waiting for the cluster. It holds only plain data, because it may be sent
@@ -15,7 +24,7 @@ export type ProgressStep = 'install' | 'restore' | 'follow' | 'initdb' | 'start'
 export interface ProgressEvent {
   readonly kind: 'step';
   readonly member?: MemberId;
-  readonly step: ProgressStep;
+  readonly step: ClusterStartupStep;
   readonly state: 'begin' | 'progress' | 'done' | 'failed';
   readonly bytesDone?: number;
   /** Absent until PostgreSQL has reported the total size. */

@@ -35,8 +35,8 @@ export function clearRestartRequest({ restartRequest }: Paths): void {
  */
 export async function waitForRequestedRestart(paths: Paths, signal: AbortSignal): Promise<boolean> {
   if (!existsSync(paths.restartRequest)) return false;
-  const deadlineMs = performance.now() + SWAP_TIMEOUT_MS;
-  while (findLockHolderPid(paths.restoreLock) !== null && !signal.aborted && performance.now() < deadlineMs)
+  const deadlineAtMs = performance.now() + SWAP_TIMEOUT_MS;
+  while (findLockHolderPid(paths.restoreLock) !== null && !signal.aborted && performance.now() < deadlineAtMs)
     await sleep(POLL_MS);
   clearRestartRequest(paths);
   return !signal.aborted;

@@ -4,8 +4,8 @@
 import { existsSync, readFileSync, rmSync } from 'node:fs';
 import { writeFileDurably } from '../store/durable-file.ts';
 
-/** What a CLI command needs to reach the running supervisor or member service. */
-export interface RuntimeInfo {
+/** The information that a CLI command needs to reach the running supervisor or member service. */
+export interface RuntimeFileContents {
   readonly pid: number;
   readonly http: {
     readonly host: string;
@@ -18,15 +18,15 @@ export interface RuntimeInfo {
   readonly startedAtMs: number;
 }
 
-export function writeRuntimeFile(path: string, info: RuntimeInfo): void {
+export function writeRuntimeFile(path: string, info: RuntimeFileContents): void {
   writeFileDurably(path, `${JSON.stringify(info, null, 2)}\n`, 0o600);
 }
 
 /** Returns null if the file is missing or unreadable. */
-export function readRuntimeFile(path: string): RuntimeInfo | null {
+export function readRuntimeFile(path: string): RuntimeFileContents | null {
   if (!existsSync(path)) return null;
   try {
-    return JSON.parse(readFileSync(path, 'utf8')) as RuntimeInfo;
+    return JSON.parse(readFileSync(path, 'utf8')) as RuntimeFileContents;
   } catch {
     return null;
   }

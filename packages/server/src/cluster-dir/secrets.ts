@@ -40,7 +40,7 @@ const generationSchema = z.strictObject({
   router: z.string().min(1),
   token: z.string().min(1),
 });
-const schema = generationSchema.extend({
+const secretsFileSchema = generationSchema.extend({
   generation: z.number().int().nonnegative().default(0),
   earlier: z.array(generationSchema).max(MAX_EARLIER_GENERATIONS).default([]),
 });
@@ -118,7 +118,7 @@ export function readSecrets(path: string): ClusterSecrets {
 export function readSecretGenerations(path: string): SecretGenerations {
   try {
     if (!existsSync(path)) throw new Error('it is missing');
-    const { generation, earlier, ...newest } = schema.parse(JSON.parse(readFileSync(path, 'utf8')));
+    const { generation, earlier, ...newest } = secretsFileSchema.parse(JSON.parse(readFileSync(path, 'utf8')));
     return { generation, newest, earlier };
   } catch (error) {
     // Do not pass on a JSON.parse error message, because it quotes the file and would leak secrets.

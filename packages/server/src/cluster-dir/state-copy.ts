@@ -32,8 +32,12 @@ export function mirrorStateToDisk(paths: ClusterPaths, store: EtcdStore, log: Lo
   });
 }
 
-/** Reads two things from the member's disk: its copy of the cluster state, and `promisedTerm`, the highest election term in which the member has voted. An unreadable state copy is returned as null, because the other members have copies too. Throws `state-corrupt` if the file that holds `promisedTerm` is unreadable. */
-export function readPersistedState(paths: ClusterPaths, id: MemberId): PersistedMemberState {
+/**
+ * Reads two things from the member's disk: its copy of the cluster state, and `promisedTerm`, the highest election term
+ * in which the member has voted. An unreadable state copy is returned as null, because the other members have copies
+ * too. Throws `state-corrupt` if the file that holds `promisedTerm` is unreadable.
+ */
+export function readPersistedMemberState(paths: ClusterPaths, id: MemberId): PersistedMemberState {
   const promisedTerm = new PromisedTermFile(memberDirectory(paths, id)).term;
   try {
     return { savedState: parseClusterState(JSON.parse(readFileSync(stateCopyPath(paths), 'utf8'))), promisedTerm };

@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import type { MemberId } from '@understudy/core/cluster';
 import { syncDirectory } from '../postgres/os/files.ts';
 import { writeFileDurably } from '../store/durable-file.ts';
-import { ensureDirectory } from './directory.ts';
+import { ensureTraversableDirectory } from './directory.ts';
 import type { ClusterPaths } from './paths.ts';
 
 type SwapPaths = Pick<ClusterPaths, 'swapMarker' | 'members' | 'state'>;
@@ -27,11 +27,11 @@ export function beginDataSwap(
   replacement: RestoredMemberDirectory,
   previousDataDirectory: string,
 ): void {
-  ensureDirectory(previousDataDirectory);
+  ensureTraversableDirectory(previousDataDirectory);
   writeFileDurably(join(previousDataDirectory, 'state.json'), readFileSync(state, 'utf8'));
   writeFileDurably(swapMarker, previousDataDirectory);
   renameSync(members, join(previousDataDirectory, 'members'));
-  ensureDirectory(members);
+  ensureTraversableDirectory(members);
   renameSync(replacement.directory, join(members, replacement.id));
 }
 

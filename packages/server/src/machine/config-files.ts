@@ -29,9 +29,9 @@ export function generateConfigFiles(layout: ClusterLayout, address: string): Rea
   const etcdIndex = layout.etcd.indexOf(address);
   const memberIndex = layout.members.indexOf(address);
   const proxyIndex = layout.proxies.indexOf(address);
-  if (etcdIndex !== -1) files.set('etcd.yaml', etcdFile(layout, address, `e${etcdIndex + 1}`));
-  if (memberIndex !== -1) files.set('member.yaml', memberFile(layout, address, `n${memberIndex + 1}`));
-  if (proxyIndex !== -1) files.set('proxy.yaml', proxyFile(layout, address, `p${proxyIndex + 1}`));
+  if (etcdIndex !== -1) files.set('etcd.yaml', generateEtcdConfig(layout, address, `e${etcdIndex + 1}`));
+  if (memberIndex !== -1) files.set('member.yaml', generateMemberConfig(layout, address, `n${memberIndex + 1}`));
+  if (proxyIndex !== -1) files.set('proxy.yaml', generateProxyConfig(layout, address, `p${proxyIndex + 1}`));
   return files;
 }
 
@@ -40,7 +40,7 @@ export function listMachineAddresses({ etcd, members, proxies }: ClusterLayout):
   return [...new Set([...etcd, ...members, ...proxies])];
 }
 
-function etcdFile(layout: ClusterLayout, address: string, name: string): string {
+function generateEtcdConfig(layout: ClusterLayout, address: string, name: string): string {
   // etcd can only listen on IP addresses. A host name may resolve to loopback on the machine itself, so for a host name
   // etcd listens on all interfaces.
   const listenHost = isIP(address) === 0 ? '0.0.0.0' : address;
@@ -81,7 +81,7 @@ function etcdFile(layout: ClusterLayout, address: string, name: string): string 
   });
 }
 
-function memberFile(layout: ClusterLayout, address: string, name: string): string {
+function generateMemberConfig(layout: ClusterLayout, address: string, name: string): string {
   return toYamlWithHeader(`member ${name}; run it with: understudy member --config member.yaml`, {
     ...commonSettings(layout, address, name),
     memberPort: 5433,
@@ -93,7 +93,7 @@ function memberFile(layout: ClusterLayout, address: string, name: string): strin
   });
 }
 
-function proxyFile(layout: ClusterLayout, address: string, name: string): string {
+function generateProxyConfig(layout: ClusterLayout, address: string, name: string): string {
   return toYamlWithHeader(`proxy ${name}; run it with: understudy proxy --config proxy.yaml`, {
     ...commonSettings(layout, address, name),
     port: 5432,

@@ -10,7 +10,7 @@ export interface LocalEtcdNode {
 }
 
 /**
- * What this machine's etcd node must do to join the etcd cluster.
+ * The step that this machine's etcd node must take to join the etcd cluster.
  *
  * - `no-change`: nothing. The node is already a member, or all nodes bootstrap together from their configuration files.
  * - `join-existing`: join a running etcd cluster. First `nodeToRemove`, if any, is removed from the membership. It is

@@ -6,7 +6,7 @@ import { parseDocument } from 'yaml';
 import { EtcdError, type EtcdTls } from '../store/etcd/gateway.ts';
 import { callEtcd, type EtcdMember, listEtcdMembers } from '../store/etcd/nodes.ts';
 import { type EtcdJoinPlan, formatInitialCluster, planEtcdJoin } from './etcd-join-plan.ts';
-import type { EtcdNode, MachineConfig } from './files.ts';
+import type { EtcdNodeConfig, MachineConfig } from './files.ts';
 
 /**
  * How long a membership change is retried. Retries are needed after the leader has been removed: the remaining nodes
@@ -32,7 +32,7 @@ export async function planEtcdJoinFromLiveMembership(
  */
 export async function joinEtcd(
   { etcdEndpoints, tls }: MachineConfig,
-  node: EtcdNode,
+  node: EtcdNodeConfig,
   { nodeToRemove, mustAdd }: Extract<EtcdJoinPlan, { kind: 'join-existing' }>,
 ): Promise<void> {
   const otherEndpoints = etcdEndpoints.filter(endpoint => endpoint !== node.clientUrl);
@@ -79,7 +79,7 @@ async function applyMembershipChange(
   tls: EtcdTls,
   { path, body, isDone }: MembershipChange,
 ): Promise<void> {
-  const deadlineMs = performance.now() + CHANGE_TIMEOUT_MS;
+  const deadlineAtMs = performance.now() + CHANGE_TIMEOUT_MS;
   for (;;) {
     try {
       await callEtcd(endpoints, tls, path, body);
@@ -88,7 +88,7 @@ async function applyMembershipChange(
       if (!(error instanceof EtcdError)) throw error;
       const members = await listEtcdMembers(endpoints, tls);
       if (members !== null && isDone(members)) return;
-      if (performance.now() > deadlineMs)
+      if (performance.now() > deadlineAtMs)
         throw new UnderstudyError('store-unreachable', { why: error.message }, { cause: error });
       await new Promise(resolve => setTimeout(resolve, RETRY_MS));
     }

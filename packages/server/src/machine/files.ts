@@ -22,18 +22,18 @@ export interface MachineConfig {
   readonly components: readonly MachineComponent[];
   readonly tls: EtcdTls;
   /** Null if etcd does not run on this machine. */
-  readonly etcdNode: EtcdNode | null;
+  readonly etcdNode: EtcdNodeConfig | null;
   /** The client URLs (`https://host:2379`) of all etcd nodes named in the files. */
   readonly etcdEndpoints: readonly string[];
 }
 
-export interface EtcdNode extends LocalEtcdNode {
+export interface EtcdNodeConfig extends LocalEtcdNode {
   readonly file: string;
   readonly dataDirectory: string;
   readonly clientUrl: string;
 }
 
-interface EtcdFile {
+interface EtcdYaml {
   readonly name: string;
   readonly 'data-dir': string;
   readonly 'advertise-client-urls': string;
@@ -41,7 +41,7 @@ interface EtcdFile {
   readonly 'initial-cluster': string;
 }
 
-interface ServiceFile {
+interface MemberOrProxyYaml {
   readonly etcd: { readonly endpoints: readonly string[] };
 }
 
@@ -52,7 +52,7 @@ export function readMachineConfig(directory: string): MachineConfig {
   const etcdNode = components.includes('etcd') ? readEtcdNode(join(directory, 'etcd.yaml')) : null;
   const service = components.find(component => component !== 'etcd');
   const etcdEndpoints = service
-    ? readYaml<ServiceFile>(join(directory, `${service}.yaml`)).etcd.endpoints
+    ? readYaml<MemberOrProxyYaml>(join(directory, `${service}.yaml`)).etcd.endpoints
     : deriveClientUrls(etcdNode!);
   const readText = (name: string): string => readReferencedFile(join(directory, name));
   return {
@@ -64,8 +64,8 @@ export function readMachineConfig(directory: string): MachineConfig {
   };
 }
 
-function readEtcdNode(file: string): EtcdNode {
-  const content = readYaml<EtcdFile>(file);
+function readEtcdNode(file: string): EtcdNodeConfig {
+  const content = readYaml<EtcdYaml>(file);
   const dataDirectory = content['data-dir'];
   return {
     file,
@@ -82,9 +82,9 @@ function readEtcdNode(file: string): EtcdNode {
  * configuration file lists only the nodes' peer URLs. Every node is assumed to use the same client port as the local
  * node.
  */
-function deriveClientUrls({ file, clientUrl }: EtcdNode): readonly string[] {
+function deriveClientUrls({ file, clientUrl }: EtcdNodeConfig): readonly string[] {
   const { port } = new URL(clientUrl);
-  const { 'initial-cluster': nodes } = readYaml<EtcdFile>(file);
+  const { 'initial-cluster': nodes } = readYaml<EtcdYaml>(file);
   return nodes
     .split(',')
     .map(entry => new URL(entry.slice(entry.indexOf('=') + 1)))

@@ -6,14 +6,14 @@ import { dirname, join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import type { EtcdJoinPlan } from './etcd-join-plan.ts';
 import { joinEtcd, planEtcdJoinFromLiveMembership } from './etcd-nodes.ts';
-import type { EtcdNode, MachineConfig } from './files.ts';
+import type { EtcdNodeConfig, MachineConfig } from './files.ts';
 import {
   checkUnitFiles,
+  enableAndStartServices,
   findStoppedOrDisabledServices,
+  getSystemdServiceNames,
   hasSystemd,
   installUnits,
-  serviceNames,
-  startServices,
 } from './systemd.ts';
 
 /** A pending change to the machine. */
@@ -31,7 +31,11 @@ export interface MachineJoinPlan {
 
 const TRAVERSABLE_MODE = 0o711;
 
-/** Returns the steps that remain for this machine to join its cluster. Joining is idempotent: a completed step is not planned again. `mayReplace` allows replacing a permanently lost machine. Throws `node-taken` if this machine's name conflicts with an existing etcd node. */
+/**
+ * Returns the steps that remain for this machine to join its cluster. Joining is idempotent: a completed step is not
+ * planned again. `mayReplace` allows replacing a permanently lost machine. Throws `node-taken` if this machine's name
+ * conflicts with an existing etcd node.
+ */
 export async function planMachineJoin(machine: MachineConfig, mayReplace: boolean): Promise<MachineJoinPlan> {
   const { components, etcdNode } = machine;
   const etcdPlan = await planEtcdJoinFromLiveMembership(machine, mayReplace);
@@ -48,11 +52,11 @@ export async function planMachineJoin(machine: MachineConfig, mayReplace: boolea
     return {
       steps: preparationSteps,
       operatorNotes: components.map(
-        component => `There is no systemd here. In ${machine.directory}: ${startCommand(component)}`,
+        component => `There is no systemd here. In ${machine.directory}: ${formatStartCommand(component)}`,
       ),
     };
   const { missing, modified } = checkUnitFiles(components);
-  const inactive = findStoppedOrDisabledServices(serviceNames(components));
+  const inactive = findStoppedOrDisabledServices(getSystemdServiceNames(components));
   return {
     steps: [
       ...preparationSteps,
@@ -60,7 +64,12 @@ export async function planMachineJoin(machine: MachineConfig, mayReplace: boolea
         ? [{ description: `Put ${missing.join(', ')} into /etc/systemd/system.`, run: () => installUnits(missing) }]
         : []),
       ...(inactive.length > 0
-        ? [{ description: `Start ${inactive.join(', ')}, now and at boot.`, run: () => startServices(inactive) }]
+        ? [
+            {
+              description: `Start ${inactive.join(', ')}, now and at boot.`,
+              run: () => enableAndStartServices(inactive),
+            },
+          ]
         : []),
     ],
     operatorNotes: modified.map(
@@ -90,19 +99,19 @@ function filePermissionSteps({ directory, etcdNode }: MachineConfig): readonly M
         ]
       : []),
     ...(dataParentDirectory !== null && !existsSync(dataParentDirectory)
-      ? [{ description: `Make ${dataParentDirectory}.`, run: () => makeDirectory(dataParentDirectory) }]
+      ? [{ description: `Make ${dataParentDirectory}.`, run: () => makeTraversableDirectory(dataParentDirectory) }]
       : []),
   ];
 }
 
-function makeDirectory(path: string): void {
+function makeTraversableDirectory(path: string): void {
   mkdirSync(path, { recursive: true });
   chmodSync(path, TRAVERSABLE_MODE);
 }
 
 function etcdJoinStep(
   machine: MachineConfig,
-  node: EtcdNode,
+  node: EtcdNodeConfig,
   etcdPlan: Extract<EtcdJoinPlan, { kind: 'join-existing' }>,
 ): MachineSetupStep {
   const { nodeToRemove, mustAdd } = etcdPlan;
@@ -115,6 +124,6 @@ function etcdJoinStep(
   return { description, run: () => joinEtcd(machine, node, etcdPlan) };
 }
 
-function startCommand(component: MachineConfig['components'][number]): string {
+function formatStartCommand(component: MachineConfig['components'][number]): string {
   return component === 'etcd' ? 'etcd --config-file etcd.yaml' : `understudy ${component} --config ${component}.yaml`;
 }

@@ -6,7 +6,7 @@ import { listEtcdMembers } from '../store/etcd/nodes.ts';
 import { removeEtcdNode } from './etcd-nodes.ts';
 import type { MachineConfig } from './files.ts';
 import type { MachineSetupStep } from './join.ts';
-import { findRunningOrEnabledUnits, hasSystemd, stopServices } from './systemd.ts';
+import { disableAndStopUnits, findRunningOrEnabledUnits, hasSystemd } from './systemd.ts';
 
 /**
  * Removes this machine's member from the cluster and deletes the member's data. If the member is the primary, a
@@ -49,7 +49,7 @@ export async function planMachineLeave(
         ]
       : []),
     ...(hasSystemd() && findRunningOrEnabledUnits(components).length > 0
-      ? [{ description: `Stop ${components.join(', ')} permanently.`, run: () => stopServices(components) }]
+      ? [{ description: `Stop ${components.join(', ')} permanently.`, run: () => disableAndStopUnits(components) }]
       : []),
     ...(etcdNode?.hasData
       ? [

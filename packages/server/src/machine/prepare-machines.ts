@@ -55,7 +55,7 @@ export async function generateMachineDirectories(
   if (mode === 'rotate') rotateSecrets(secretsPath, 'except-superuser');
   if (mode === 'rotate-all') rotateSecrets(secretsPath, 'all');
   const addresses = listMachineAddresses(layout);
-  const files = new GeneratedFiles(directory);
+  const files = new EditPreservingFileWriter(directory);
   for (const address of addresses) {
     const machineDirectory = join(directory, address);
     makePrivateDirectory(machineDirectory);
@@ -87,7 +87,7 @@ export function readSavedClusterLayout(directory: string): ClusterLayout | null 
  * Writes generated files without overwriting an operator's edits. The hash of each written file is recorded, so that a
  * later run can detect whether the file was edited.
  */
-class GeneratedFiles {
+class EditPreservingFileWriter {
   readonly #directory: string;
   readonly #hashFilePath: string;
   readonly #hashes: Record<string, string>;

@@ -30,11 +30,11 @@ export function hasSystemd(): boolean {
   return existsSync('/run/systemd/system');
 }
 
-export function serviceNames(components: readonly MachineComponent[]): readonly string[] {
+export function getSystemdServiceNames(components: readonly MachineComponent[]): readonly string[] {
   return components.map(component => UNITS_BY_COMPONENT[component][0]!);
 }
 
-export interface UnitFileCheck {
+export interface UnitFileCheckResult {
   readonly missing: readonly string[];
   /**
    * Installed unit files that differ from the ones shipped with this version of Understudy, because they were edited or
@@ -43,7 +43,7 @@ export interface UnitFileCheck {
   readonly modified: readonly string[];
 }
 
-export function checkUnitFiles(components: readonly MachineComponent[]): UnitFileCheck {
+export function checkUnitFiles(components: readonly MachineComponent[]): UnitFileCheckResult {
   const names = components.flatMap(component => UNITS_BY_COMPONENT[component]);
   const present = names.filter(name => existsSync(join(SYSTEM_UNIT_DIRECTORY, name)));
   const read = (directory: string, name: string): string => readFileSync(join(directory, name), 'utf8');
@@ -74,7 +74,7 @@ export function findRunningOrEnabledUnits(components: readonly MachineComponent[
     .filter(unit => unitIs('is-active', unit) || unitIs('is-enabled', unit));
 }
 
-export function startServices(services: readonly string[]): void {
+export function enableAndStartServices(services: readonly string[]): void {
   systemctl('enable', '--now', ...services);
 }
 
@@ -82,7 +82,7 @@ export function startServices(services: readonly string[]): void {
  * Stops and disables the components' units. This includes the proxy's socket unit, which would otherwise start the
  * proxy again.
  */
-export function stopServices(components: readonly MachineComponent[]): void {
+export function disableAndStopUnits(components: readonly MachineComponent[]): void {
   const names = components
     .flatMap(component => UNITS_BY_COMPONENT[component])
     .filter(name => existsSync(join(SYSTEM_UNIT_DIRECTORY, name)));

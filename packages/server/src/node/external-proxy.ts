@@ -16,12 +16,12 @@ import { WorkerHub, workerThreadUrl } from '../proxy/workers/hub.ts';
 import { createMessagePortLink } from '../proxy/workers/port-link.ts';
 import { runProxyWorker } from '../proxy/workers/serve.ts';
 import { createSingleWorkerContext } from '../proxy/workers/worker-context.ts';
-import { watchForReload } from '../settings/reloads.ts';
+import { reloadOnSignalOrFileChange } from '../settings/reloads.ts';
 import { openChannel } from '../store/link.ts';
 import { sleep } from '../waiting.ts';
 import type { ServiceContext } from './member-service.ts';
 import { buildProxyOptions } from './proxy-options.ts';
-import { checkExternalServer, evaluateServerChecks } from './server-check.ts';
+import { checkExternalServer, requireProxyReadiness } from './server-check.ts';
 
 const RETRY_MS = 500;
 /**
@@ -76,8 +76,8 @@ export async function runProxyForExternalServers(
       code === 0 ? resolve() : reject(new UnderstudyError('internal-error', { why: 'the proxy has ended' })),
     );
   });
-  watchForReload(config.file, stopSignal, () => {
-    void reloadOptions(config, readConfig, secrets).then(
+  reloadOnSignalOrFileChange(config.file, stopSignal, () => {
+    void readUpdatedProxyOptions(config, readConfig, secrets).then(
       options => send({ kind: 'reload', options }),
       (error: Error) => info(`The proxy keeps its current settings: ${error.message}`),
     );
@@ -147,7 +147,7 @@ function loadTls({ settings }: ExternalProxyConfig): Promise<ClientTlsOptions | 
   return loadRouterTls(settings, clusterPaths(settings.data).tls, Date.now());
 }
 
-async function reloadOptions(
+async function readUpdatedProxyOptions(
   initialConfig: ExternalProxyConfig,
   readConfig: () => ExternalProxyConfig,
   secrets: VerifierSource,
@@ -171,10 +171,10 @@ async function waitForServers(
   const options = toProxyOptions(config, null, { kind: 'function' });
   let lastMessage = '';
   while (!stop.aborted) {
-    const servers = await resolveServers(config.source);
+    const servers = await discoverServerAddresses(config.source);
     if (typeof servers !== 'string') {
       const checks = await Promise.all(servers.map(address => checkExternalServer(address, options)));
-      const result = evaluateServerChecks(checks, config.router.user, config.passwords);
+      const result = requireProxyReadiness(checks, config.router.user, config.passwords);
       if (result.kind === 'ready') {
         for (const reason of result.unreachable) info(`No answer yet from ${reason}`);
         return result.secrets;
@@ -192,7 +192,7 @@ function logIfChanged(message: string, previousMessage: string, info: (message: 
 }
 
 /** Returns the servers' addresses, or an error message if Patroni cannot be queried. */
-async function resolveServers(discovery: ServerDiscoveryConfig): Promise<readonly Address[] | string> {
+async function discoverServerAddresses(discovery: ServerDiscoveryConfig): Promise<readonly Address[] | string> {
   return discovery.kind === 'addresses'
     ? discovery.addresses
     : await fetchPatroniMembers(discovery.apis).catch((error: Error) => error.message);

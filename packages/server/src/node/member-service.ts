@@ -21,18 +21,18 @@ import type { StatusDocument } from '../api/types.ts';
 import { type ClusterPaths, clusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
 import { formatHostPort } from '../cluster-dir/ports.ts';
 import { writeRuntimeFile } from '../cluster-dir/runtime-file.ts';
-import { mirrorStateToDisk, readPersistedState } from '../cluster-dir/state-copy.ts';
+import { mirrorStateToDisk, readPersistedMemberState } from '../cluster-dir/state-copy.ts';
 import { isWildcardAddress } from '../cluster-dir/tls.ts';
 import type { Logger } from '../log/log.ts';
 import { ClusterOperator } from '../operations/operator.ts';
-import { agentLogin } from '../postgres/client/credentials.ts';
+import { deriveAgentLogin } from '../postgres/client/credentials.ts';
 import { type PostgresProvider } from '../postgres/index.ts';
 import { buildAgentOptions } from '../provision/agent-options.ts';
 import { buildArchiverOptions, selectServersToArchiveFrom } from '../provision/archive-config.ts';
-import { currentEtcdOptions } from '../provision/etcd-certificate.ts';
+import { etcdOptionsWithCurrentCertificates } from '../provision/etcd-certificate.ts';
 import { buildMemberSpec, joinCluster } from '../provision/membership.ts';
-import { initialStandbyState } from '../provision/standby-source.ts';
-import { watchForReload } from '../settings/reloads.ts';
+import { initialStandbyClusterState } from '../provision/standby-source.ts';
+import { reloadOnSignalOrFileChange } from '../settings/reloads.ts';
 import type { ServiceSettings, TlsFiles } from '../settings/service.ts';
 import { ClusterView } from '../status/cluster-view.ts';
 import { EventLog } from '../status/event-log.ts';
@@ -56,7 +56,10 @@ const SHUTDOWN_TIMEOUT_MS = 20_000;
 /** How long the switchover at shutdown may take before the primary is stopped anyway. */
 const SWITCHOVER_TIMEOUT_MS = 15_000;
 
-/** During `understudy release`, the longest time that this service waits for the other members to stop managing their servers. The API stays up during the wait, and for `RELEASE_GRACE_MS` afterwards. */
+/**
+ * During `understudy release`, the longest time that this service waits for the other members to stop managing their
+ * servers. The API stays up during the wait, and for `RELEASE_GRACE_MS` afterwards.
+ */
 const RELEASE_WAIT_MS = 60_000;
 const RELEASE_POLL_MS = 50;
 const RELEASE_GRACE_MS = 200;
@@ -145,7 +148,7 @@ export class MemberService {
           [config.machineTls, config.etcdTls]
             .flatMap(files => (files === null ? [] : [files.ca, files.cert]))
             .filter(file => file !== null),
-        etcd: () => fetchEtcdNodeStatus(config.etcd.endpoints, currentEtcdOptions(config).tls),
+        etcd: () => fetchEtcdNodeStatus(config.etcd.endpoints, etcdOptionsWithCurrentCertificates(config).tls),
       },
       routerAddress: () => this.#routers.address ?? config.settings,
       memberPlacement: { where: 'elsewhere' },
@@ -170,7 +173,7 @@ export class MemberService {
       store,
       this.#config,
       this.#configuredStandbySource,
-      readPersistedState(paths, name),
+      readPersistedMemberState(paths, name),
       stopSignal,
     );
     this.#logIfStandbySettingIgnored(store.current.state);
@@ -181,9 +184,9 @@ export class MemberService {
     ];
     const api = await this.#startApi();
     this.#agentProcess = this.#startAgent();
-    this.#updateArchiver();
-    stopWatchers.push(this.#watchSecrets(api.port), mirrorStateToDisk(paths, store, log));
-    watchForReload(
+    this.#startOrUpdateArchiver();
+    stopWatchers.push(this.#startSecretRotationAndWatch(api.port), mirrorStateToDisk(paths, store, log));
+    reloadOnSignalOrFileChange(
       this.#config.configPath,
       stopSignal,
       () => void this.#postgresReloader.reload(() => this.#deps.readConfig().settings),
@@ -208,7 +211,7 @@ export class MemberService {
   }
 
   get #configuredStandbySource(): SourceConnectionSpec | null {
-    return initialStandbyState(this.#config.settings).standby?.source ?? null;
+    return initialStandbyClusterState(this.#config.settings).standby?.source ?? null;
   }
 
   /**
@@ -229,9 +232,9 @@ export class MemberService {
    */
   async #waitUntilAllMembersUnmanaged(): Promise<void> {
     const { store } = this.#deps;
-    const deadlineMs = monotonicMs() + RELEASE_WAIT_MS;
+    const deadlineAtMs = monotonicMs() + RELEASE_WAIT_MS;
     while (
-      monotonicMs() < deadlineMs &&
+      monotonicMs() < deadlineAtMs &&
       !haveMembersStoppedManagingServers(store.current.state, Object.keys(store.current.state.members))
     )
       await sleep(RELEASE_POLL_MS, this.#context.stopSignal);
@@ -262,11 +265,11 @@ export class MemberService {
       onState: ({ state }) => {
         if (this.#isRemovedFromCluster) this.#requestStop();
         this.#notifyAgentIfRoutersDrained(state);
-        this.#updateArchiver();
+        this.#startOrUpdateArchiver();
       },
       onReport: report => {
         this.#view.recordReport(report);
-        this.#updateArchiver();
+        this.#startOrUpdateArchiver();
       },
     };
   }
@@ -288,7 +291,7 @@ export class MemberService {
     if (
       operation === null ||
       operation.id === this.#lastDrainedSwitchoverId ||
-      !this.#routers.haveDrained(operation.id)
+      !this.#routers.haveAllDrained(operation.id)
     )
       return;
     this.#lastDrainedSwitchoverId = operation.id;
@@ -309,7 +312,7 @@ export class MemberService {
    * Starts this member's part in secret rotation, and passes new secrets to the agent and the archiver. Returns a
    * function that stops both activities.
    */
-  #watchSecrets(apiPort: number): () => void {
+  #startSecretRotationAndWatch(apiPort: number): () => void {
     const { store, secrets } = this.#deps;
     const abortController = new AbortController();
     const onEvent = (event: UnsavedEvent): void => void this.#events.append(event);
@@ -334,10 +337,10 @@ export class MemberService {
     const options = buildAgentOptions(this.#config, { ...this.#deps, secrets: current });
     const credentials = {
       ...options.credentials,
-      otherAgentPasswords: otherGenerations.map(other => agentLogin(other).password),
+      otherAgentPasswords: otherGenerations.map(other => deriveAgentLogin(other).password),
       agentPasswordsBeforeSuperuserRotation: olderGenerations
         .filter(old => old.superuser !== current.superuser)
-        .map(old => agentLogin(old).password),
+        .map(old => deriveAgentLogin(old).password),
     };
     return { ...options, credentials };
   }
@@ -380,7 +383,7 @@ export class MemberService {
    * Starts the archiver once the cluster state names an archive, and sends the archiver the current primary and
    * replicas. An archive may be added to the state at any time, by any member that has one in its configuration file.
    */
-  #updateArchiver(): void {
+  #startOrUpdateArchiver(): void {
     if (this.#agentProcess !== null) this.#archiver ??= this.#startArchiver();
     const { state } = this.#deps.store.current;
     this.#archiver?.setServers({

@@ -1,12 +1,12 @@
 // Converts the members' reports into the progress events that `understudy up` displays.
 
 import type { MemberId, MemberReport } from '@understudy/core/cluster';
-import type { ProgressEvent, ProgressListener, ProgressStep } from '../cluster-dir/progress.ts';
+import type { ClusterStartupStep, ProgressEvent, ProgressListener } from '../cluster-dir/progress.ts';
 
 /** Tracks each member's current startup step, and emits an event when a step begins, advances or ends. */
 export class ProgressReporter {
   readonly #listener: ProgressListener;
-  readonly #activeSteps = new Map<MemberId, ProgressStep>();
+  readonly #activeSteps = new Map<MemberId, ClusterStartupStep>();
 
   constructor(listener: ProgressListener) {
     this.#listener = listener;
@@ -55,19 +55,22 @@ export class ProgressReporter {
   }
 }
 
-function currentStep({ operation, server }: MemberReport): ProgressStep | null {
+function currentStep({ operation, server }: MemberReport): ClusterStartupStep | null {
   if (operation?.kind === 'initdb') return 'initdb';
   if (operation?.kind === 'cloning') return 'clone';
   if (operation?.kind === 'starting' || server.kind === 'starting') return 'start';
   return null;
 }
 
-/** Returns true if no operation is running any more and the step did not achieve its result. That is the case if the member has no data directory, or if the step is `start` and the server is stopped. */
-function hasStepFailed(step: ProgressStep, { operation, server }: MemberReport): boolean {
+/**
+ * Returns true if no operation is running any more and the step did not achieve its result. That is the case if the
+ * member has no data directory, or if the step is `start` and the server is stopped.
+ */
+function hasStepFailed(step: ClusterStartupStep, { operation, server }: MemberReport): boolean {
   return operation === null && (server.kind === 'absent' || (server.kind === 'stopped' && step === 'start'));
 }
 
-const RUNNING_TEXT: Record<ProgressStep, string> = {
+const RUNNING_TEXT: Record<ClusterStartupStep, string> = {
   install: 'installing PostgreSQL',
   restore: 'restoring data',
   follow: 'following another server',
@@ -79,7 +82,7 @@ const RUNNING_TEXT: Record<ProgressStep, string> = {
   api: 'starting the API',
 };
 
-const DONE_TEXT: Record<ProgressStep, string> = {
+const DONE_TEXT: Record<ClusterStartupStep, string> = {
   install: 'PostgreSQL installed',
   restore: 'data restored',
   follow: 'the other server was taken over',

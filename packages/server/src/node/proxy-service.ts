@@ -3,14 +3,14 @@
 
 import type { UnsavedEvent } from '@understudy/core/cluster';
 import type { BackendTlsCredentials } from '@understudy/router';
-import { ensureDirectory } from '../cluster-dir/directory.ts';
+import { ensureTraversableDirectory } from '../cluster-dir/directory.ts';
 import { lockDirectory } from '../cluster-dir/lock.ts';
 import { type ClusterPaths, clusterPaths } from '../cluster-dir/paths.ts';
 import { readSecrets } from '../cluster-dir/secrets.ts';
 import { loadRouterTls } from '../cluster-dir/tls.ts';
 import { watchEtcdCertificate } from '../provision/etcd-certificate.ts';
-import { formatStoreWaitMessage, waitForStore } from '../provision/open-store.ts';
-import { watchForReload } from '../settings/reloads.ts';
+import { formatStoreWaitMessage, openStoreWithRetry } from '../provision/open-store.ts';
+import { reloadOnSignalOrFileChange } from '../settings/reloads.ts';
 import { readTlsFiles, type ServiceSettings } from '../settings/service.ts';
 import type { EtcdStore } from '../store/etcd/store.ts';
 import { sleep } from '../waiting.ts';
@@ -43,10 +43,10 @@ export async function runProxy(
   const paths = clusterPaths(config.settings.data);
   // Fail on unreadable secrets before creating directories or waiting for the store.
   readSecrets(config.secretsPath);
-  for (const folder of [paths.root, paths.run, paths.log]) ensureDirectory(folder);
+  for (const folder of [paths.root, paths.run, paths.log]) ensureTraversableDirectory(folder);
   const lock = lockDirectory(paths.lock);
   try {
-    const store = await waitForStore(
+    const store = await openStoreWithRetry(
       config,
       { kind: 'wait', reason: 'there is no cluster in it yet' },
       context.stopSignal,
@@ -108,7 +108,7 @@ async function superviseProxy(
       secretsGeneration: secrets.newestGeneration,
     };
     await store.publishTopicMessage(ROUTERS_TOPIC, name, report).catch(() => undefined);
-    proxy.confirmClusterView(performance.now() - store.syncedAtMs);
+    proxy.confirmClusterStateCurrent(performance.now() - store.syncedAtMs);
   };
   const routerReloader = new RouterSettingsReloader({
     settings,
@@ -118,7 +118,7 @@ async function superviseProxy(
     serverTls,
     onEvent,
   });
-  watchForReload(
+  reloadOnSignalOrFileChange(
     configPath,
     stopSignal,
     cause => void routerReloader.reload(proxy, () => withActivatedSocketAddress(readConfig().settings, socket), cause),
@@ -139,7 +139,8 @@ async function superviseProxy(
     info('Stopping…');
   } finally {
     stopWatching();
-    // Keep publishing the report while clients drain, because each report also confirms the router's copy of the cluster state. If that copy expired, the clients could not finish their work.
+    // Keep publishing the report while clients drain, because each report also confirms the router's copy of the
+    // cluster state. If that copy expired, the clients could not finish their work.
     const reportTimer = setInterval(() => void publishReport(), REPORT_INTERVAL_MS);
     await proxy.stop(settings.proxy.drainTimeoutMs).finally(() => clearInterval(reportTimer));
   }

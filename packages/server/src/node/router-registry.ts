@@ -40,7 +40,7 @@ export class RouterRegistry {
   }
 
   /** Returns true if every router has drained for this switchover, or if there are no routers. */
-  haveDrained(switchoverId: string): boolean {
+  haveAllDrained(switchoverId: string): boolean {
     return [...this.#reports.values()].every(({ drained }) => drained === switchoverId);
   }
 

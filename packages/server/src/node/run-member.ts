@@ -6,8 +6,8 @@ import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import {
   createMultiMachineDirectoryMarker,
-  ensureDirectory,
-  requireMajorVersion,
+  ensureTraversableDirectory,
+  requireMatchingMajorVersion,
   writeDirectoryMarker,
 } from '../cluster-dir/directory.ts';
 import { ensureDirectoryTraversable } from '../cluster-dir/directory-access.ts';
@@ -18,10 +18,10 @@ import { removeRuntimeFile } from '../cluster-dir/runtime-file.ts';
 import { readSecrets } from '../cluster-dir/secrets.ts';
 import { readAdoptionRecord } from '../postgres/index.ts';
 import { buildAgentOptions } from '../provision/agent-options.ts';
-import { findPostgresInstallation } from '../provision/binaries.ts';
+import { findOrInstallPostgres } from '../provision/binaries.ts';
 import { planBootstrap } from '../provision/bootstrap.ts';
 import { watchEtcdCertificate } from '../provision/etcd-certificate.ts';
-import { type BootstrapPlan, formatStoreWaitMessage, waitForStore } from '../provision/open-store.ts';
+import { type BootstrapPlan, formatStoreWaitMessage, openStoreWithRetry } from '../provision/open-store.ts';
 import { requireValidPostgresSettings } from '../provision/prepare-cluster.ts';
 import type { ServiceSettings } from '../settings/service.ts';
 import type { EtcdStore } from '../store/etcd/store.ts';
@@ -41,11 +41,11 @@ export async function runMemberService(
   const secrets = readSecrets(config.secretsPath);
   // Validate the API's certificate before changing anything, so that a misconfigured member does not join the cluster.
   if (config.httpTls === 'machine' && config.machineTls) loadApiTls(config.machineTls);
-  const installation = await findPostgresInstallation(config.settings);
+  const installation = await findOrInstallPostgres(config.settings);
   const { provider, account } = installation;
   await requireValidPostgresSettings(installation, config.settings, config.configPath);
-  requireMajorVersion(paths, provider.version.major, provider.version.text);
-  for (const folder of [paths.root, paths.run, paths.log, paths.members]) ensureDirectory(folder);
+  requireMatchingMajorVersion(paths, provider.version.major, provider.version.text);
+  for (const folder of [paths.root, paths.run, paths.log, paths.members]) ensureTraversableDirectory(folder);
   for (const changedDirectory of await ensureDirectoryTraversable(account, paths.root))
     context.info(
       `${changedDirectory} was closed to the account ${account?.name}, which runs PostgreSQL: that account can now traverse it.`,
@@ -66,7 +66,7 @@ export async function runMemberService(
       rmSync(paths.copyMarker, { force: true });
       if (haveMembersStoppedManagingServers(store.current.state, [config.name]))
         throw new UnderstudyError('cluster-released', { cluster: config.settings.cluster });
-      await requireFreePort(paths, config);
+      await requireFreePortIfNoData(paths, config);
       await new MemberService(config, context, {
         paths,
         secrets: new MachineSecrets(config.secretsPath, store),
@@ -92,7 +92,7 @@ export async function runMemberService(
  */
 async function connectToStore(
   config: ServiceSettings,
-  bootstrap: (onProgress: (activity: string) => void) => BootstrapPlan,
+  createBootstrapPlan: (onProgress: (activity: string) => void) => BootstrapPlan,
   { stopSignal, info }: ServiceContext,
 ): Promise<EtcdStore | null> {
   const api = await serveStartupApi(config);
@@ -101,7 +101,7 @@ async function connectToStore(
     info(`${config.name}: ${activity}.`);
   };
   try {
-    return await waitForStore(config, bootstrap(onProgress), stopSignal, reason => {
+    return await openStoreWithRetry(config, createBootstrapPlan(onProgress), stopSignal, reason => {
       api.setReason(reason);
       info(formatStoreWaitMessage(config, reason));
     });
@@ -114,7 +114,7 @@ async function connectToStore(
  * Throws `port-taken` if the member has no data yet and its port is in use. A member without data would clone the
  * primary, whereas the user may have intended to adopt the server that already runs on that port.
  */
-async function requireFreePort(
+async function requireFreePortIfNoData(
   paths: ClusterPaths,
   { name, settings: { host, memberPort: port } }: ServiceSettings,
 ): Promise<void> {

@@ -31,7 +31,10 @@ export type ExternalServerCheckResult =
       readonly version: string;
       /** The server's system identifier, or null if the server refused the query for it. */
       readonly systemIdentifier: string | null;
-      /** How the role can look up password verifiers: by calling understudy.user_secret (`function`) or by reading pg_authid (`catalog`). Null if it can do neither. */
+      /**
+       * How the role can look up password verifiers: by calling understudy.user_secret (`function`) or by reading
+       * pg_authid (`catalog`). Null if it can do neither.
+       */
       readonly verifierSource: 'function' | 'catalog' | null;
     };
 
@@ -77,13 +80,20 @@ async function querySystemIdentifier(connection: BackendConnection): Promise<str
   }
 }
 
-/** Whether the proxy can start or must wait. `secrets` is the source of password verifiers, and `unreachable` has one message for each server that did not respond. */
+/**
+ * Whether the proxy can start or must wait. `secrets` is the source of password verifiers, and `unreachable` has one
+ * message for each server that did not respond.
+ */
 export type ProxyReadiness =
   | { readonly kind: 'ready'; readonly secrets: VerifierSource; readonly unreachable: readonly string[] }
   | { readonly kind: 'wait'; readonly reason: string };
 
-/** Decides from the checks whether the proxy can start. One responding server is enough, provided that no server rejected the login. `passwords` is the content of the --users file, or null. Throws `router-refused`, `no-user-secrets`, `different-clusters` or `server-too-old`. */
-export function evaluateServerChecks(
+/**
+ * Decides from the checks whether the proxy can start. One responding server is enough, provided that no server
+ * rejected the login. `passwords` is the content of the --users file, or null. Throws `router-refused`,
+ * `no-user-secrets`, `different-clusters` or `server-too-old`.
+ */
+export function requireProxyReadiness(
   checks: readonly ExternalServerCheckResult[],
   role: string,
   passwords: Readonly<Record<string, string>> | null,

@@ -1,6 +1,6 @@
 // Starts a single-machine cluster in this process. `understudy up` calls it.
 
-import { type PrepareClusterOptions, prepareCluster } from '../provision/prepare-cluster.ts';
+import { type PrepareClusterOptions, prepareNewOrExistingCluster } from '../provision/prepare-cluster.ts';
 import type { LoadedSettings } from '../settings/load.ts';
 import { dashboardDirectory } from './dashboard-directory.ts';
 import { Supervisor } from './supervisor.ts';
@@ -15,7 +15,7 @@ export async function startSupervisor(
   version: string,
   options: PrepareClusterOptions,
 ): Promise<Supervisor> {
-  const cluster = await prepareCluster(loadedSettings, directory, options);
+  const cluster = await prepareNewOrExistingCluster(loadedSettings, directory, options);
   const supervisor = new Supervisor(
     cluster,
     { settings: loadedSettings.settings, version, dashboardDirectory: dashboardDirectory() },

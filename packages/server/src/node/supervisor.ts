@@ -13,7 +13,7 @@ import {
 } from '@understudy/core/cluster';
 import { type ApiServer, createApi, serveApi } from '../api/index.ts';
 import type { StatusDocument } from '../api/types.ts';
-import { type AdoptedServer, readAdoptedServer } from '../cluster-dir/adopted-server.ts';
+import { type AdoptedServer, readAdoptedServerFile } from '../cluster-dir/adopted-server.ts';
 import { stopOrphanedServers, stopServersInDirectories } from '../cluster-dir/orphans.ts';
 import { COPIED_BINARIES_DIRECTORY, memberDirectory } from '../cluster-dir/paths.ts';
 import { formatHostPort } from '../cluster-dir/ports.ts';
@@ -49,10 +49,18 @@ const FIRST_MEMBER_HEAD_START_MS = 2000;
 
 /** How often `whenHealthy` emits a progress event with the current status while it waits. */
 const WAIT_REPORT_INTERVAL_MS = 5000;
-/** Time added to the agents' polling interval while the cluster is idle, by role. The interval can be long, because the supervisor notices an agent's exit directly, without waiting for missed heartbeats. With these values a primary that hangs while idle is still replaced within three seconds (guarantee G5). A replica's interval does not delay a failover, because its agent wakes early when an election begins or the primary's report is overdue. */
-const IDLE_INTERVAL_MS = { primary: 1000, replica: 2000 };
+/**
+ * Time added to the agents' polling interval while the cluster is idle, by role. The interval can be long, because the
+ * supervisor notices an agent's exit directly, without waiting for missed heartbeats. With these values a primary that
+ * hangs while idle is still replaced within three seconds (guarantee G5). A replica's interval does not delay a
+ * failover, because its agent wakes early when an election begins or the primary's report is overdue.
+ */
+const EXTRA_IDLE_INTERVAL_MS = { primary: 1000, replica: 2000 };
 
-/** How long the supervisor keeps running after `understudy release` has handed an adopted server back to the user. The delay lets the API respond to the release request. */
+/**
+ * How long the supervisor keeps running after `understudy release` has handed an adopted server back to the user. The
+ * delay lets the API respond to the release request.
+ */
 const STOP_DELAY_AFTER_RELEASE_MS = 1000;
 
 const monotonicMs = (): number => performance.now();
@@ -91,7 +99,7 @@ export class Supervisor {
   constructor(cluster: PreparedCluster, options: SupervisorOptions, progress: ProgressListener) {
     this.#cluster = cluster;
     this.#options = options;
-    this.#adoptedServer = readAdoptedServer(cluster.paths);
+    this.#adoptedServer = readAdoptedServerFile(cluster.paths);
     this.#events = new EventLog(cluster.paths.events);
     this.#view = new ClusterView(cluster.store, options.settings);
     this.#progress = new ProgressReporter(progress);
@@ -289,13 +297,13 @@ export class Supervisor {
     return {
       onState: ({ state }) => {
         this.#reconcileMembers(state);
-        this.#updateArchiver();
+        this.#updateServersToArchiveFrom();
       },
       onReport: report => {
         this.#view.recordReport(report);
         this.#startRemainingMembers();
         this.#progress.onMemberReport(report);
-        this.#updateArchiver();
+        this.#updateServersToArchiveFrom();
       },
     };
   }
@@ -349,7 +357,7 @@ export class Supervisor {
             ...readStandbySourcePassword(this.#options.settings),
           },
           failover: this.#options.settings.failover,
-          extraIdleIntervalMs: IDLE_INTERVAL_MS,
+          extraIdleIntervalMs: EXTRA_IDLE_INTERVAL_MS,
           postgres: this.#postgresReloader.current,
           repository: this.#options.settings.repository,
           applyDelayMs: spec.applyDelayMs,
@@ -419,10 +427,10 @@ export class Supervisor {
       logDirectory: paths.log,
       onEvent: event => this.#emit(event),
     });
-    this.#updateArchiver();
+    this.#updateServersToArchiveFrom();
   }
 
-  #updateArchiver(): void {
+  #updateServersToArchiveFrom(): void {
     this.#archiver?.setServers(
       selectServersToArchiveFrom(this.#cluster.store.current.state, this.#view.reports(), null),
     );

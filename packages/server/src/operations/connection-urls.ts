@@ -7,7 +7,7 @@ import type { MemberStatus, StatusDocument } from '../api/types.ts';
 import { formatHostPort } from '../cluster-dir/ports.ts';
 import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
 import { type Endpoint, withConnection } from '../postgres/client/connection.ts';
-import { AGENT_DATABASE, agentLogin, superuserLogin } from '../postgres/client/credentials.ts';
+import { AGENT_DATABASE, deriveAgentLogin, superuserLoginWithFallbacks } from '../postgres/client/credentials.ts';
 import type { TlsFilePaths } from '../postgres/client/tls-files.ts';
 import { passwordMatchesVerifier } from '../postgres/instance/managed-roles.ts';
 
@@ -15,7 +15,9 @@ const QUERY_TIMEOUT_MS = 2000;
 
 interface ConnectionUrlsDeps {
   readonly secrets: () => ClusterSecrets;
-  /** This machine's TLS files, for connecting to servers on other machines. Null if those connections are not encrypted. */
+  /**
+   * This machine's TLS files, for connecting to servers on other machines. Null if those connections are not encrypted.
+   */
   readonly machineTls: TlsFilePaths | null;
   /** Returns the address that clients connect to. */
   readonly routerAddress: () => { readonly host: string; readonly port: number };
@@ -46,7 +48,7 @@ export class ConnectionUrls {
    */
   async verifiedUrl(role: ConnectionUrlRole): Promise<string> {
     if (role === 'agent') {
-      const { user, password } = agentLogin(this.#deps.secrets());
+      const { user, password } = deriveAgentLogin(this.#deps.secrets());
       const { host, port } = this.#findMember('primary');
       return `postgres://${user}:${password}@${formatHostPort(host, port)}/${AGENT_DATABASE}`;
     }
@@ -61,7 +63,7 @@ export class ConnectionUrls {
   }
 
   memberEndpoint({ host, port }: MemberStatus): Endpoint {
-    return { host, port, ...superuserLogin(this.#deps.secrets()), tls: this.#deps.machineTls };
+    return { host, port, ...superuserLoginWithFallbacks(this.#deps.secrets()), tls: this.#deps.machineTls };
   }
 
   #findMember(role: 'primary' | 'replica'): MemberStatus {

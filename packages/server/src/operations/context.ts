@@ -76,9 +76,9 @@ export class OperationContext {
     timeoutMs: number,
     onTimeout?: () => Promise<void>,
   ): Promise<void> {
-    const deadlineMs = performance.now() + timeoutMs;
+    const deadlineAtMs = performance.now() + timeoutMs;
     while (!condition()) {
-      if (performance.now() > deadlineMs) {
+      if (performance.now() > deadlineAtMs) {
         await onTimeout?.();
         throw new UnderstudyError('timed-out', { what: description, limitMs: timeoutMs });
       }

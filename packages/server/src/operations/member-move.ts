@@ -18,10 +18,10 @@ export async function moveMember(
   move: MemberMoveRequest,
   timeoutMs: number,
 ): Promise<OperationResult> {
-  const deadlineMs = performance.now() + timeoutMs;
+  const deadlineAtMs = performance.now() + timeoutMs;
   for (;;) {
-    const step = await waitForNextStep(context, move, deadlineMs);
-    const remainingMs = Math.max(1, deadlineMs - performance.now());
+    const step = await waitForNextStep(context, move, deadlineAtMs);
+    const remainingMs = Math.max(1, deadlineAtMs - performance.now());
     switch (step.kind) {
       case 'switchover':
         await primaryChanger.run({ kind: 'switchover', to: step.to }, remainingMs);
@@ -47,10 +47,10 @@ export async function moveMember(
 async function waitForNextStep(
   context: OperationContext,
   move: MemberMoveRequest,
-  deadlineMs: number,
+  deadlineAtMs: number,
 ): Promise<MemberMoveStep> {
   let step = nextMemberMoveStep(context.state, context.reports, move);
   const isReady = (): boolean => (step = nextMemberMoveStep(context.state, context.reports, move)).kind !== 'wait';
-  await context.waitUntil(isReady, '', Math.max(1, deadlineMs - performance.now())).catch(() => undefined);
+  await context.waitUntil(isReady, '', Math.max(1, deadlineAtMs - performance.now())).catch(() => undefined);
   return step;
 }

@@ -27,7 +27,11 @@ import type {
 import { OPERATIONS_REQUIRING_PRIMARY } from '../api/plan.ts';
 import { StatusSampler } from '../api/status-samples.ts';
 import type { StatusDocument, StatusSample } from '../api/types.ts';
-import { type AdoptedServer, readAdoptedServer, requireNoManagedAdoptedServer } from '../cluster-dir/adopted-server.ts';
+import {
+  type AdoptedServer,
+  readAdoptedServerFile,
+  requireNoManagedAdoptedServer,
+} from '../cluster-dir/adopted-server.ts';
 import { type ClusterPaths, clusterPaths } from '../cluster-dir/paths.ts';
 import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
 import type { TlsFilePaths } from '../postgres/client/tls-files.ts';
@@ -39,7 +43,7 @@ import { ConnectionUrls } from './connection-urls.ts';
 import { OperationContext, type OperationContextDeps } from './context.ts';
 import { moveMember } from './member-move.ts';
 import { PrimaryChanger } from './primary-change.ts';
-import { findStopManagingError, stopManagingAdoptedServer, stopManagingAllMembers } from './release.ts';
+import { findReleaseError, stopManagingAdoptedServer, stopManagingAllMembers } from './release.ts';
 import { addReplica, type MemberPlacement, removeReplica } from './replica-operations.ts';
 import { RollingRestart } from './rolling-restart.ts';
 import {
@@ -56,9 +60,14 @@ export interface ClusterOperatorDeps extends OperationContextDeps {
   readonly major: number;
   /** The cluster directory on this machine. */
   readonly directory: string;
-  /** This machine's certificate, used to connect to servers on other machines. Null if those connections are not encrypted. */
+  /**
+   * This machine's certificate, used to connect to servers on other machines. Null if those connections are not
+   * encrypted.
+   */
   readonly machineTls: TlsFilePaths | null;
-  /** Reads the state of the certificate files and of etcd. Both are reported together with the servers' resource usage. */
+  /**
+   * Reads the state of the certificate files and of etcd. Both are reported together with the servers' resource usage.
+   */
   readonly infrastructureProbes: InfrastructureProbes;
   /** Returns the address that clients connect to. */
   readonly routerAddress: () => { readonly host: string; readonly port: number };
@@ -82,18 +91,18 @@ export class ClusterOperator implements ClusterFacade {
   readonly #primaryChanger: PrimaryChanger;
   readonly #statusSampler: StatusSampler;
   readonly #rollingRestart: RollingRestart;
-  readonly #loadCache: ResourceUsageCache;
+  readonly #resourceUsageCache: ResourceUsageCache;
 
   constructor(deps: ClusterOperatorDeps) {
     this.#deps = deps;
     this.#paths = clusterPaths(deps.directory);
-    this.adoptedServer = readAdoptedServer(this.#paths);
+    this.adoptedServer = readAdoptedServerFile(this.#paths);
     this.#statusSampler = new StatusSampler(deps.status);
     this.#context = new OperationContext(deps);
     this.#urls = new ConnectionUrls(deps);
     this.#primaryChanger = new PrimaryChanger(this.#context, deps.events, () => this.#urls.primaryEndpoint());
     this.#rollingRestart = new RollingRestart(this.#context, this.#primaryChanger);
-    this.#loadCache = new ResourceUsageCache({
+    this.#resourceUsageCache = new ResourceUsageCache({
       servers: () =>
         this.status().members.flatMap(member =>
           member.state === 'running' ? [[member.id, this.#urls.memberEndpoint(member)] as const] : [],
@@ -155,7 +164,7 @@ export class ClusterOperator implements ClusterFacade {
   }
 
   resourceUsage(): Promise<ClusterResourceUsage> {
-    return this.#loadCache.read(performance.now());
+    return this.#resourceUsageCache.read(performance.now());
   }
 
   async describeUnreplicatedData(): Promise<readonly string[]> {
@@ -272,7 +281,7 @@ export class ClusterOperator implements ClusterFacade {
 
   findReleaseRefusal(): UnderstudyError | null {
     if (this.newMemberLocation === 'here' && !this.adoptedServer) return new UnderstudyError('release-here');
-    return findStopManagingError(this.#context, this.state(), this.adoptedServer?.member ?? null);
+    return findReleaseError(this.#context, this.state(), this.adoptedServer?.member ?? null);
   }
 }
 

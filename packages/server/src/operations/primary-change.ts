@@ -108,7 +108,10 @@ export class PrimaryChanger {
     );
   }
 
-  /** Removes a timed-out intent (the operator's request) from the cluster state, unless the election of a new primary has already begun. */
+  /**
+   * Removes a timed-out intent (the operator's request) from the cluster state, unless the election of a new primary
+   * has already begun.
+   */
   async withdrawIntent(id: string): Promise<void> {
     await this.#context.updateState(state => {
       const hasElectionBegun = state.proposal !== null && state.proposal.term > (state.rule?.term ?? 0);

@@ -1,4 +1,5 @@
-// Implements `understudy release`: stops managing the servers and leaves them running as plain PostgreSQL. The command sets `state.released`, whose `done` field lists the members that are no longer managed.
+// Implements `understudy release`: stops managing the servers and leaves them running as plain PostgreSQL. The command
+// sets `state.released`, whose `done` field lists the members that are no longer managed.
 
 import { type ClusterState, type MemberId, UnderstudyError } from '@understudy/core/cluster';
 import { findReleaseCommandBlocker } from '@understudy/core/failover';
@@ -8,8 +9,11 @@ import type { ClusterPaths } from '../cluster-dir/paths.ts';
 import type { OperationContext } from './context.ts';
 import { removeReplica } from './replica-operations.ts';
 
-/** Returns the error that prevents `understudy release` in this state, or null. `remainingMember` is the ID of the adopted server if the release keeps only that server, and null if the release keeps all servers. */
-export function findStopManagingError(
+/**
+ * Returns the error that prevents `understudy release` in this state, or null. `remainingMember` is the ID of the
+ * adopted server if the release keeps only that server, and null if the release keeps all servers.
+ */
+export function findReleaseError(
   context: OperationContext,
   state: ClusterState,
   remainingMember: MemberId | null,
@@ -25,12 +29,12 @@ export function findStopManagingError(
 
 /**
  * Turns every member into a plain PostgreSQL server. If that is already in progress, only waits for the remaining
- * members. Throws the error from `findStopManagingError`, or `timed-out`.
+ * members. Throws the error from `findReleaseError`, or `timed-out`.
  */
 export async function stopManagingAllMembers(context: OperationContext, timeoutMs: number): Promise<OperationResult> {
   await context.updateState(state => {
     if (state.released) return state;
-    const refusal = findStopManagingError(context, state, null);
+    const refusal = findReleaseError(context, state, null);
     if (refusal) throw refusal;
     return { ...state, released: { atMs: Date.now(), done: [] } };
   }, 'An operator asked to release the cluster.');
@@ -61,7 +65,7 @@ export async function stopManagingAdoptedServer(
 ): Promise<OperationResult> {
   await context.updateState(state => {
     if (state.released) return state;
-    const refusal = findStopManagingError(context, state, server.member);
+    const refusal = findReleaseError(context, state, server.member);
     if (refusal) throw refusal;
     return { ...state, durability: { ...state.durability, whenAlone: 'continue' } };
   }, 'An operator asked to release the cluster: writes must continue without replicas.');

@@ -103,12 +103,12 @@ export class RollingRestart {
   }
 
   async #runSteps(scope: RollingRestartScope, timeoutMs: number): Promise<readonly MemberId[]> {
-    const deadlineMs = performance.now() + timeoutMs;
+    const deadlineAtMs = performance.now() + timeoutMs;
     const context = this.#context;
     const restarted: MemberId[] = [];
     for (;;) {
-      const step = await this.#waitForNextStep(scope, deadlineMs);
-      const remainingMs = Math.max(1, deadlineMs - performance.now());
+      const step = await this.#waitForNextStep(scope, deadlineAtMs);
+      const remainingMs = Math.max(1, deadlineAtMs - performance.now());
       switch (step.kind) {
         case 'restart':
         case 'switchover': {
@@ -135,13 +135,13 @@ export class RollingRestart {
   }
 
   /** Waits for a step that can be executed. Returns a `wait` step only when the deadline has passed. */
-  async #waitForNextStep(scope: RollingRestartScope, deadlineMs: number): Promise<RestartStep> {
+  async #waitForNextStep(scope: RollingRestartScope, deadlineAtMs: number): Promise<RestartStep> {
     const context = this.#context;
     const computeStep = (): RestartStep =>
       nextRestartStep(buildRollingRestartView(context.state, context.reports, scope));
     let step = computeStep();
     const isReady = (): boolean => (step = computeStep()).kind !== 'wait';
-    await context.waitUntil(isReady, '', Math.max(1, deadlineMs - performance.now())).catch(() => undefined);
+    await context.waitUntil(isReady, '', Math.max(1, deadlineAtMs - performance.now())).catch(() => undefined);
     return step;
   }
 
@@ -154,7 +154,11 @@ export class RollingRestart {
     );
   }
 
-  /** Asks the member's agent to restart its server, by writing an intent to the cluster state, and waits for the outcome. Throws `restart-refused` if the agent refuses, unless a new primary was elected in the meantime. In that case the caller computes the next step from the new state. */
+  /**
+   * Asks the member's agent to restart its server, by writing an intent to the cluster state, and waits for the
+   * outcome. Throws `restart-refused` if the agent refuses, unless a new primary was elected in the meantime. In that
+   * case the caller computes the next step from the new state.
+   */
   async #restartMember(member: MemberId, timeoutMs: number): Promise<void> {
     const context = this.#context;
     const startedAtMs = context.reports.get(member)?.startedAtMs ?? null;

@@ -27,7 +27,10 @@ import { formatLagBehindSource, formatPromotionWarnings } from '../api/promotion
 import type { StatusDocument } from '../api/types.ts';
 import type { OperationContext } from './context.ts';
 
-/** How long to wait for the check that decides whether the cluster can be promoted. To verify that no WAL is missing, the agents may have to query the source, run a restartpoint and receive WAL that is still in transit. */
+/**
+ * How long to wait for the check that decides whether the cluster can be promoted. To verify that no WAL is missing,
+ * the agents may have to query the source, run a restartpoint and receive WAL that is still in transit.
+ */
 const CHECK_TIMEOUT_MS = 15_000;
 
 type ReadyToPromote = Extract<ClusterPromotionCheck, { kind: 'ready' }>;

@@ -18,7 +18,7 @@ import type { OperationContext } from './context.ts';
  * that is far behind would be refused, so the switchover waits (up to a timeout) until a replica's lag is below this
  * value.
  */
-const CAUGHT_UP_BYTES = 1024 ** 2;
+const MAX_CAUGHT_UP_LAG_BYTES = 1024 ** 2;
 const CATCH_UP_TIMEOUT_MS = 30_000;
 
 /** Makes unlogged tables logged, where possible, for the duration of a planned change of the primary. */
@@ -34,7 +34,11 @@ export class UnloggedTablePreserver {
     this.#primaryEndpoint = primaryEndpoint;
   }
 
-  /** Runs `change` with the unlogged tables temporarily logged. If some tables cannot be made logged, an event names them and `change` runs anyway. Those tables lose their rows. `targetMember` is the replica that must catch up before `change` runs, or null for any replica. */
+  /**
+   * Runs `change` with the unlogged tables temporarily logged. If some tables cannot be made logged, an event names
+   * them and `change` runs anyway. Those tables lose their rows. `targetMember` is the replica that must catch up
+   * before `change` runs, or null for any replica.
+   */
   async preserveDuring<T>(targetMember: MemberId | null, change: () => Promise<T>): Promise<T> {
     const logged = await this.#makeLogged(targetMember);
     try {
@@ -60,7 +64,7 @@ export class UnloggedTablePreserver {
       role === 'replica' &&
       (targetMember === null || id === targetMember) &&
       lagBytes !== null &&
-      lagBytes < CAUGHT_UP_BYTES;
+      lagBytes < MAX_CAUGHT_UP_LAG_BYTES;
     const isReady = (): boolean => this.#context.status.members.some(isCaughtUp);
     await this.#context.waitUntil(isReady, 'A replica that has the tables', CATCH_UP_TIMEOUT_MS).catch(() => undefined);
     return logged;

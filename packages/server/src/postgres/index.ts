@@ -1,7 +1,7 @@
 // Everything that operates on one PostgreSQL server: binaries, initdb, start, stop, fencing, observation, promotion,
 // replication, clone and rewind. This folder provides mechanisms only; core and the agent decide what to do.
 
-export { getPreAdoptionSettings, getServerLocation } from './adoption/take-over.ts';
+export { getAdoptedServerPaths, getPreAdoptionSettings } from './adoption/take-over.ts';
 export { type Connection, withConnection } from './client/connection.ts';
 export { ConnectionCache } from './client/connection-cache.ts';
 export type { Credentials } from './client/credentials.ts';
@@ -17,7 +17,7 @@ export {
 } from './config/settings.ts';
 export type { ServerSpec } from './config/spec.ts';
 export type { SynchronousStandbyNames } from './config/synchronous-names.ts';
-export { type BackupInfo, readBackupInfo, takeBackup, verifyBackup } from './datadir/backup.ts';
+export { type BackupMetadata, readBackupMetadata, takeBackupToDirectory, verifyBackup } from './datadir/backup.ts';
 export { cloneServer } from './datadir/clone.ts';
 export { cloneFromRepository } from './datadir/clone-from-repository.ts';
 export { archiveDivergedWal } from './datadir/diverged-wal.ts';
@@ -32,17 +32,17 @@ export {
   type PostgresProvider,
   toServerVersionNum,
 } from './install/provider.ts';
-export { ChecksumScan } from './instance/corruption.ts';
+export { CorruptionScan } from './instance/corruption.ts';
 export type { ServerObservation } from './instance/observe.ts';
 export type { PostmasterExit } from './instance/postmaster.ts';
 export { PostgresServer } from './instance/server.ts';
 export { dropSlot, ensureSlot } from './instance/slots.ts';
 export {
-  classifySourceError,
   maintainSlotOnSourceServer,
   observeSourceServer,
   type SourceServerRequirements,
   sourceServerEndpoint,
+  toSourceServerFault,
 } from './instance/standby-source.ts';
 export type { ServerStartRole } from './instance/start.ts';
 export {
@@ -53,14 +53,14 @@ export {
   type Tablespace,
   type TablespaceRelocation,
 } from './instance/tablespaces.ts';
-export { type Account, chooseAccount, chownToAccount } from './os/account.ts';
-export { type DiskReport, getDiskSizeBytes, isDiskFullError } from './os/disk.ts';
+export { choosePostgresOsAccount, chownToAccount, type OsAccount } from './os/account.ts';
+export { type DiskProbeResult, getDiskSizeBytes, isDiskFullError } from './os/disk.ts';
 export { PostgresError } from './os/errors.ts';
 export { exists, restrictPermissions } from './os/files.ts';
 export {
-  cpuWaitBetweenMs,
+  cpuWaitMsBetweenSamples,
   findWalFileBeingReplayed,
-  isProcessStopped,
+  isProcessSuspended,
   readServerProcessStats,
   type ServerProcessStats,
 } from './os/process-stats.ts';

@@ -10,10 +10,10 @@ import {
 } from '@understudy/core/adoption';
 import { type ClusterState, type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { prepareServerSpec } from '../agent/server-spec.ts';
-import { type AdoptedServer, writeAdoptedServer } from '../cluster-dir/adopted-server.ts';
+import { type AdoptedServer, writeAdoptedServerFile } from '../cluster-dir/adopted-server.ts';
 import {
   createMultiMachineDirectoryMarker,
-  ensureDirectory,
+  ensureTraversableDirectory,
   inspectClusterDirectory,
   requireDiskSpace,
   writeDirectoryMarker,
@@ -33,14 +33,14 @@ import {
   ADOPTION_TIMEOUT_MS,
   type AdoptionReport,
   type AdoptRequest,
-  buildAdoptionOptions,
+  buildPlannedServerSetup,
   resolveAdoptionEndpoint,
   resolveDataDirectoryToAdopt,
   toAdoptionError,
 } from './adopt.ts';
 import { adoptPrimary, disableDebianAutostart } from './adoption-steps.ts';
-import { buildAgentOptions, type MemberConfig } from './agent-options.ts';
-import { findPostgresInstallation, type PostgresInstallation } from './binaries.ts';
+import { buildAgentOptions, type MemberServerConfig } from './agent-options.ts';
+import { findOrInstallPostgres, type PostgresInstallation } from './binaries.ts';
 import {
   chooseClusterPorts,
   createSingleMachineState,
@@ -57,9 +57,9 @@ const SUPERUSER_ROLE = 'understudy';
 const NO_SECRETS = { superuser: '', superuserRole: SUPERUSER_ROLE, replication: '', router: '' };
 const TOTAL_SIZE_SQL = 'SELECT sum(pg_catalog.pg_database_size(oid)) AS bytes FROM pg_catalog.pg_database';
 
-interface LocalAdoption extends PostgresInstallation {
+interface LocalAdoptionContext extends PostgresInstallation {
   readonly loadedSettings: LoadedSettings;
-  readonly config: MemberConfig;
+  readonly config: MemberServerConfig;
   readonly paths: ClusterPaths;
   readonly request: AdoptRequest;
   readonly dataDirectory: string;
@@ -85,8 +85,8 @@ export async function adoptAsSingleMachineCluster(
     throw adoptionRefusedError(`${paths.root} is inside its data directory. Choose another directory with --data`);
   if (existingRecord === null && existsSync(`${dataDirectory}/understudy.conf`))
     throw adoptionRefusedError('it already belongs to an Understudy cluster. Release it there first');
-  const settings = await settingsForServer(loadedSettings.settings, dataDirectory);
-  const installation = await findPostgresInstallation(settings);
+  const settings = await adaptSettingsToServer(loadedSettings.settings, dataDirectory);
+  const installation = await findOrInstallPostgres(settings);
   await requireValidPostgresSettings(installation, settings, loadedSettings.configPath);
   const config = { name: ADOPTED_MEMBER_ID, settings, applyDelayMs: 0, machineTls: null };
   const endpoint = await resolveAdoptionEndpoint(dataDirectory, installation.account, config, request);
@@ -122,13 +122,13 @@ function requireNoCluster(paths: ClusterPaths): void {
     );
 }
 
-async function settingsForServer(settings: Settings, dataDirectory: string): Promise<Settings> {
+async function adaptSettingsToServer(settings: Settings, dataDirectory: string): Promise<Settings> {
   const binDir = settings.binDir ?? (await findServerBinDirectory(dataDirectory));
   const memberPort = (await readPostmasterPidFile(dataDirectory))?.port ?? settings.memberPort;
   return { ...settings, provider: 'system', binDir, memberPort };
 }
 
-async function checkAndAdopt(adoption: LocalAdoption): Promise<AdoptionReport> {
+async function checkAndAdopt(adoption: LocalAdoptionContext): Promise<AdoptionReport> {
   const { config, connection, dataDirectory, paths } = adoption;
   const { host, memberPort: port, replicas } = config.settings;
   const secrets = existsSync(paths.secrets) ? readSecrets(paths.secrets) : NO_SECRETS;
@@ -142,7 +142,7 @@ async function checkAndAdopt(adoption: LocalAdoption): Promise<AdoptionReport> {
   const inheritedConfig = await readInheritedConfig(connection, record);
   const findings = checkSingleMachineAdoption(
     inspectedServer,
-    await buildAdoptionOptions(config, { ...adoption, secrets }, inspectedServer),
+    await buildPlannedServerSetup(config, { ...adoption, secrets }, inspectedServer),
     inheritedConfig,
   );
   const ports = await chooseClusterPorts(adoption.loadedSettings, null);
@@ -177,10 +177,10 @@ interface AdoptionPlan {
 }
 
 async function applyPlan(
-  { config, paths, provider, account, connection, request }: LocalAdoption,
+  { config, paths, provider, account, connection, request }: LocalAdoptionContext,
   { record, server, ports, state }: AdoptionPlan,
 ): Promise<void> {
-  for (const folder of [paths.root, paths.run, paths.log]) ensureDirectory(folder);
+  for (const folder of [paths.root, paths.run, paths.log]) ensureTraversableDirectory(folder);
   const lock = lockDirectory(paths.lock);
   try {
     // Another command may have created a cluster before the lock was taken.
@@ -191,8 +191,8 @@ async function applyPlan(
       port: ports.router,
       httpPort: ports.http,
     });
-    writeAdoptedServer(paths, server);
-    ensureDirectory(paths.members);
+    writeAdoptedServerFile(paths, server);
+    ensureTraversableDirectory(paths.members);
     const secrets = existsSync(paths.secrets)
       ? readSecrets(paths.secrets)
       : createSecrets(paths.secrets, SUPERUSER_ROLE);
@@ -213,7 +213,7 @@ async function applyPlan(
  * is the first of them.
  */
 async function buildInitialState(
-  { loadedSettings, config }: LocalAdoption,
+  { loadedSettings, config }: LocalAdoptionContext,
   { systemId, replication }: InspectedServer,
   ports: AdoptionPlan['ports'],
 ): Promise<ClusterState> {
@@ -232,7 +232,7 @@ async function buildInitialState(
 }
 
 function describeSteps(
-  { config: { settings }, paths }: LocalAdoption,
+  { config: { settings }, paths }: LocalAdoptionContext,
   record: AdoptionRecord,
   routerPort: number,
 ): readonly string[] {

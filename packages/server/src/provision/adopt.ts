@@ -5,16 +5,20 @@ import { realpath } from 'node:fs/promises';
 import { userInfo } from 'node:os';
 import {
   type AdoptionCheckResult,
-  type AdoptionOptions,
   checkAdoption,
   createAdoptedState,
   type InspectedServer,
+  type PlannedServerSetup,
   type PrimaryProbeResult,
 } from '@understudy/core/adoption';
 import { type ClusterState, UnderstudyError } from '@understudy/core/cluster';
 import { prepareServerSpec } from '../agent/server-spec.ts';
 import { PromisedTermFile } from '../agent/state/promise-file.ts';
-import { createMultiMachineDirectoryMarker, ensureDirectory, writeDirectoryMarker } from '../cluster-dir/directory.ts';
+import {
+  createMultiMachineDirectoryMarker,
+  ensureTraversableDirectory,
+  writeDirectoryMarker,
+} from '../cluster-dir/directory.ts';
 import { lockDirectory } from '../cluster-dir/lock.ts';
 import { durabilityFromSettings } from '../cluster-dir/members.ts';
 import { type ClusterPaths, clusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
@@ -25,17 +29,17 @@ import { type Connection, type Endpoint, withConnection } from '../postgres/clie
 import { type AdoptionRecord, writeAdoptionRecord } from '../postgres/config/adoption-record.ts';
 import { validateCompressionSupport } from '../postgres/config/validate.ts';
 import { readPostmasterPidFile } from '../postgres/formats/postmaster-pid.ts';
-import { type Account, PostgresError, type PostgresProvider, readAdoptionRecord } from '../postgres/index.ts';
+import { type OsAccount, PostgresError, type PostgresProvider, readAdoptionRecord } from '../postgres/index.ts';
 import { inspectServerForAdoption } from '../postgres/instance/adoption-inspection.ts';
 import { findPostmaster } from '../postgres/instance/postmaster.ts';
-import { canAccess } from '../postgres/os/account.ts';
+import { canAccessDirectory } from '../postgres/os/account.ts';
 import type { ServiceSettings } from '../settings/service.ts';
 import { EventLog } from '../status/event-log.ts';
 import { EtcdError } from '../store/etcd/gateway.ts';
 import { EtcdStore } from '../store/etcd/store.ts';
 import { type AdoptionContext, adoptPrimary, adoptReplica, disableDebianAutostart } from './adoption-steps.ts';
-import { buildAgentOptions, type MemberConfig } from './agent-options.ts';
-import { findPostgresInstallation } from './binaries.ts';
+import { buildAgentOptions, type MemberServerConfig } from './agent-options.ts';
+import { findOrInstallPostgres } from './binaries.ts';
 import { buildMemberSpec } from './membership.ts';
 import { requireValidPostgresSettings } from './prepare-cluster.ts';
 
@@ -43,7 +47,10 @@ import { requireValidPostgresSettings } from './prepare-cluster.ts';
 export const ADOPTION_TIMEOUT_MS = 300_000;
 
 export interface AdoptRequest {
-  /** The data directory of the running server. If null, an interrupted adoption is resumed with the directory that it recorded. */
+  /**
+   * The data directory of the running server. If null, an interrupted adoption is resumed with the directory that it
+   * recorded.
+   */
   readonly dataDirectory: string | null;
   /** The superuser role to log in as. If null, the name of PostgreSQL's operating system account is used. */
   readonly role: string | null;
@@ -72,7 +79,7 @@ export interface AdoptionReport {
 export async function adoptAsClusterMember(config: ServiceSettings, request: AdoptRequest): Promise<AdoptionReport> {
   const paths = clusterPaths(config.settings.data);
   const secrets = readSecrets(config.secretsPath);
-  const installation = await findPostgresInstallation(config.settings);
+  const installation = await findOrInstallPostgres(config.settings);
   await requireValidPostgresSettings(installation, config.settings, config.configPath);
   const directory = memberDirectory(paths, config.name);
   const existingRecord = await readAdoptionRecord(directory);
@@ -103,7 +110,7 @@ interface AdoptionInputs {
   readonly paths: ClusterPaths;
   readonly secrets: ClusterSecrets;
   readonly provider: PostgresProvider;
-  readonly account: Account | null;
+  readonly account: OsAccount | null;
   readonly existingRecord: AdoptionRecord | null;
   readonly dataDirectory: string;
   readonly connection: Connection;
@@ -134,7 +141,7 @@ class Adoption {
     const clusterPrimary = inspectedServer.replication.kind === 'replica' ? await this.#queryPrimary(state) : null;
     const findings = checkAdoption({
       server: inspectedServer,
-      options: await buildAdoptionOptions(this.#config, this.#inputs, inspectedServer),
+      options: await buildPlannedServerSetup(this.#config, this.#inputs, inspectedServer),
       state,
       clusterPrimary,
     });
@@ -154,7 +161,7 @@ class Adoption {
   async #apply(inspectedServer: InspectedServer, record: AdoptionRecord, state: ClusterState | null): Promise<void> {
     const { paths, secrets, provider, account, connection } = this.#inputs;
     const config = this.#config;
-    for (const folder of [paths.root, paths.run, paths.log, paths.members]) ensureDirectory(folder);
+    for (const folder of [paths.root, paths.run, paths.log, paths.members]) ensureTraversableDirectory(folder);
     const lock = lockDirectory(paths.lock);
     try {
       writeDirectoryMarker(paths, createMultiMachineDirectoryMarker(config.settings, provider));
@@ -231,8 +238,8 @@ class Adoption {
 }
 
 /** Describes how Understudy would run the server, for comparison with how it runs now. */
-export async function buildAdoptionOptions(
-  { name, settings, machineTls, applyDelayMs }: MemberConfig,
+export async function buildPlannedServerSetup(
+  { name, settings, machineTls, applyDelayMs }: MemberServerConfig,
   {
     provider,
     account,
@@ -242,7 +249,7 @@ export async function buildAdoptionOptions(
     readonly secrets: Pick<ClusterSecrets, 'superuserRole'>;
   },
   inspectedServer: InspectedServer,
-): Promise<AdoptionOptions> {
+): Promise<PlannedServerSetup> {
   const directory = memberDirectory(paths, name);
   return {
     member: name,
@@ -258,7 +265,7 @@ export async function buildAdoptionOptions(
     },
     directory,
     // The member's directory will be owned by PostgreSQL's account, so only the directories above it need checking.
-    canEnterDirectory: await canAccess(account, paths.members, 'enter'),
+    canEnterDirectory: await canAccessDirectory(account, paths.members, 'enter'),
     hasTls: machineTls !== null,
     isDelayedReplica: applyDelayMs > 0,
     promisedTerm: new PromisedTermFile(directory).term,
@@ -307,8 +314,8 @@ export async function resolveDataDirectoryToAdopt(
 /** Returns the endpoint for logging in to the server before it has Understudy's roles. Throws `adoption-refused`. */
 export async function resolveAdoptionEndpoint(
   dataDirectory: string,
-  account: Account | null,
-  { settings }: MemberConfig,
+  account: OsAccount | null,
+  { settings }: MemberServerConfig,
   { role, password }: AdoptRequest,
 ): Promise<Endpoint> {
   const user = role ?? account?.name ?? userInfo().username;

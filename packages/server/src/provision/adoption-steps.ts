@@ -8,9 +8,9 @@ import { memberSlotName } from '@understudy/core/failover';
 import { ensureManagedRoles } from '../postgres/adoption/roles.ts';
 import { takeOverConfigFiles } from '../postgres/adoption/take-over.ts';
 import { type Connection, type Endpoint, withConnection } from '../postgres/client/connection.ts';
-import { superuserLogin } from '../postgres/client/credentials.ts';
+import { superuserLoginWithFallbacks } from '../postgres/client/credentials.ts';
 import type { AdoptionRecord } from '../postgres/config/adoption-record.ts';
-import { rewriteFile } from '../postgres/config/rewrite-file.ts';
+import { rewriteFileAtomically } from '../postgres/config/rewrite-file.ts';
 import { memberTlsFiles, REPLICATION_ROLE } from '../postgres/config/settings.ts';
 import type { ServerSpec } from '../postgres/index.ts';
 import { dropSlot, ensureSlot, listSlots } from '../postgres/instance/slots.ts';
@@ -51,7 +51,7 @@ export async function adoptPrimary({
     { synchronousNames: { kind: 'none' }, upstream: null },
     connection,
   );
-  await withRollback(undo, () => waitForLogin(memberEndpoint(spec)));
+  await withRollback(undo, () => waitForLogin(agentLoginEndpoint(spec)));
 }
 
 /**
@@ -77,7 +77,7 @@ export async function adoptReplica(
   const upstream = { host, port, applicationName, slotName: slot };
   const undo = await takeOverConfigFiles(spec, record, { synchronousNames: { kind: 'blocked' }, upstream }, connection);
   await withRollback(undo, async () => {
-    await waitForLogin(memberEndpoint(spec));
+    await waitForLogin(agentLoginEndpoint(spec));
     onProgress(`Waiting until it streams from ${rule.primary}.`);
     await waitForStreaming(connection, slot, rule.primary, ensureMemberSlot);
   });
@@ -137,8 +137,8 @@ async function waitForStreaming(
 }
 
 /** Returns the endpoint that the member's agent will connect to. */
-function memberEndpoint({ settings, credentials }: AdoptionContext['spec']): Endpoint {
-  return { host: settings.listenAddress, port: settings.port, ...superuserLogin(credentials) };
+function agentLoginEndpoint({ settings, credentials }: AdoptionContext['spec']): Endpoint {
+  return { host: settings.listenAddress, port: settings.port, ...superuserLoginWithFallbacks(credentials) };
 }
 
 /**
@@ -169,5 +169,5 @@ async function waitForLogin(endpoint: Endpoint): Promise<void> {
 export async function disableDebianAutostart({ startFile }: AdoptionRecord): Promise<void> {
   if (startFile === null) return;
   const text = await readFile(startFile, 'utf8');
-  await rewriteFile(startFile, text.replace(/^(\s*)auto\b/m, '$1disabled'));
+  await rewriteFileAtomically(startFile, text.replace(/^(\s*)auto\b/m, '$1disabled'));
 }

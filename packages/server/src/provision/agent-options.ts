@@ -8,7 +8,7 @@ import type { ServiceSettings } from '../settings/service.ts';
 import { readStandbySourcePassword } from './standby-source.ts';
 
 /** The part of a member's configuration that concerns its PostgreSQL server. */
-export type MemberConfig = Pick<ServiceSettings, 'name' | 'settings' | 'applyDelayMs' | 'machineTls'>;
+export type MemberServerConfig = Pick<ServiceSettings, 'name' | 'settings' | 'applyDelayMs' | 'machineTls'>;
 
 interface MachineResources {
   readonly paths: ClusterPaths;
@@ -20,7 +20,7 @@ interface MachineResources {
 
 /** Combines the member's configuration file and secrets into the agent's options. */
 export function buildAgentOptions(
-  { name, settings, applyDelayMs, machineTls }: MemberConfig,
+  { name, settings, applyDelayMs, machineTls }: MemberServerConfig,
   { paths, secrets, provider, listenHost }: MachineResources,
 ): AgentOptions {
   const { superuser, superuserRole, replication, router } = secrets;

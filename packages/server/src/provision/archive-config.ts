@@ -54,7 +54,7 @@ export async function markArchiveNonEmpty(store: Store, { to }: ArchiveStatus): 
  * Throws `archive-foreign` if the archive belongs to another cluster. If the storage is unreachable, the check passes,
  * and the archiver reports the problem later.
  */
-export async function rejectForeignArchive(archive: ArchiveSpec | undefined): Promise<void> {
+export async function assertArchiveNotOwnedByOtherCluster(archive: ArchiveSpec | undefined): Promise<void> {
   if (!archive?.to) return;
   const existingArchive = await openArchiveStorage(archive.to)
     .then(storage => Archive.openIfExists(storage))

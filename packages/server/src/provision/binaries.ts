@@ -3,18 +3,18 @@
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import type { Settings } from '@understudy/core/cluster';
-import type { DirectoryMarker } from '../cluster-dir/directory.ts';
+import type { MarkerFileContent } from '../cluster-dir/directory.ts';
 import { COPIED_BINARIES_DIRECTORY } from '../cluster-dir/paths.ts';
 import type { ProgressListener } from '../cluster-dir/progress.ts';
 import { toUserError } from '../cluster-dir/user-errors.ts';
 import { condaEnvironmentPath, ensureCondaBinaries, findCondaInstaller } from '../postgres/install/conda.ts';
 import { createEmbeddedProvider, createSystemProvider, type PostgresProvider } from '../postgres/install/provider.ts';
-import { type Account, chooseAccount } from '../postgres/os/account.ts';
+import { choosePostgresOsAccount, type OsAccount } from '../postgres/os/account.ts';
 import type { LoadedSettings } from '../settings/load.ts';
 
 /** The binaries and the operating system account that PostgreSQL runs with. */
 export interface PostgresInstallation {
-  readonly account: Account | null;
+  readonly account: OsAccount | null;
   readonly provider: PostgresProvider;
 }
 
@@ -31,7 +31,7 @@ const DEFAULT_MAJOR = 18;
  * Returns the settings that select the binaries with which the cluster was created, as recorded in the cluster
  * directory's marker file.
  */
-export function recordedBinarySettings({ provider, binDir, major }: DirectoryMarker): BinarySettings {
+export function binarySettingsFromMarker({ provider, binDir, major }: MarkerFileContent): BinarySettings {
   return { provider, binDir: binDir ?? null, postgresMajor: major };
 }
 
@@ -39,8 +39,8 @@ export function recordedBinarySettings({ provider, binDir, major }: DirectoryMar
  * Returns the loaded settings, changed to select the binaries that the cluster was created with. Binaries that the user
  * has configured explicitly take precedence.
  */
-export function withRecordedBinaries({ settings, sources }: LoadedSettings, marker: DirectoryMarker): Settings {
-  const recorded = recordedBinarySettings(marker);
+export function withRecordedBinaries({ settings, sources }: LoadedSettings, marker: MarkerFileContent): Settings {
+  const recorded = binarySettingsFromMarker(marker);
   const isExplicit = sources.has('provider') || sources.has('binDir');
   return {
     ...settings,
@@ -53,13 +53,13 @@ export function withRecordedBinaries({ settings, sources }: LoadedSettings, mark
  * Finds the account and the binaries. If the binaries must be installed first, installs them and reports the progress.
  * Throws UnderstudyError.
  */
-export async function findPostgresInstallation(
+export async function findOrInstallPostgres(
   settings: BinarySettings,
   progress: ProgressListener = () => undefined,
 ): Promise<PostgresInstallation> {
   let progressTimer: NodeJS.Timeout | null = null;
   try {
-    const account = await chooseAccount();
+    const account = await choosePostgresOsAccount();
     const condaInstall = planCondaInstall(settings, account);
     const report = (state: 'begin' | 'progress' | 'done', message: string): void =>
       progress({ kind: 'step', step: 'install', state, message });
@@ -71,7 +71,7 @@ export async function findPostgresInstallation(
         PROGRESS_INTERVAL_MS,
       );
     }
-    const provider = await findProvider(settings, account);
+    const provider = await findOrInstallBinaries(settings, account);
     if (condaInstall !== null) report('done', `${packageDescription} is installed`);
     return { account, provider };
   } catch (error) {
@@ -87,16 +87,16 @@ export async function findPostgresInstallation(
  */
 export function planCondaInstall(
   { provider, postgresMajor }: BinarySettings,
-  account: Account | null,
+  account: OsAccount | null,
 ): { major: number; installer: string | null } | null {
   const major = postgresMajor ?? DEFAULT_MAJOR;
   if (provider !== 'conda' || existsSync(condaEnvironmentPath(major, account))) return null;
   return { major, installer: findCondaInstaller() };
 }
 
-async function findProvider(
+async function findOrInstallBinaries(
   { provider, binDir, postgresMajor }: BinarySettings,
-  account: Account | null,
+  account: OsAccount | null,
 ): Promise<PostgresProvider> {
   switch (provider) {
     case 'embedded':

@@ -12,24 +12,27 @@ import { createInitialState, durabilityFromSettings } from '../cluster-dir/membe
 import type { ClusterPaths } from '../cluster-dir/paths.ts';
 import type { ProgressListener } from '../cluster-dir/progress.ts';
 import { readSecretGenerations } from '../cluster-dir/secrets.ts';
-import { readPersistedState } from '../cluster-dir/state-copy.ts';
+import { readPersistedMemberState } from '../cluster-dir/state-copy.ts';
 import { readControlFile } from '../postgres/formats/control-file.ts';
 import { removeMemberDirectory } from '../postgres/instance/fence.ts';
 import type { ServiceSettings } from '../settings/service.ts';
 import { writeFileDurably } from '../store/durable-file.ts';
-import { rejectForeignArchive, resolveArchiveSpec } from './archive-config.ts';
+import { assertArchiveNotOwnedByOtherCluster, resolveArchiveSpec } from './archive-config.ts';
 import type { PostgresInstallation } from './binaries.ts';
 import { buildMemberSpec, withMemberUpserted } from './membership.ts';
 import type { BootstrapPlan } from './open-store.ts';
 import { formatDataOrigin, resolveDataOrigin, restoreFromOrigin } from './origin.ts';
-import { initialStandbyState } from './standby-source.ts';
+import { initialStandbyClusterState } from './standby-source.ts';
 
 interface MemberResources extends PostgresInstallation {
   readonly paths: ClusterPaths;
   readonly agent: AgentOptions;
 }
 
-/** Decides whether this member creates the cluster or waits, for the case that etcd has no cluster state. `onProgress` receives descriptions of slow steps. */
+/**
+ * Decides whether this member creates the cluster or waits, for the case that etcd has no cluster state. `onProgress`
+ * receives descriptions of slow steps.
+ */
 export function planBootstrap(
   config: ServiceSettings,
   resources: MemberResources,
@@ -40,7 +43,7 @@ export function planBootstrap(
   // A member belonged to a cluster before if it has taken part in an election (`promisedTerm` > 0) or has a saved copy
   // of the cluster state. Such a member must not create a new cluster, because that would lose data that only the other
   // members have.
-  const { savedState, promisedTerm } = readPersistedState(resources.paths, name);
+  const { savedState, promisedTerm } = readPersistedMemberState(resources.paths, name);
   if (promisedTerm > 0 || (savedState?.rule && existsSync(resources.agent.directory)))
     return {
       kind: 'wait',
@@ -51,7 +54,7 @@ export function planBootstrap(
   const buildInitialState = async (): Promise<ClusterState> => {
     const empty = {
       ...createInitialState(settings.cluster, [], durabilityFromSettings(settings)),
-      ...initialStandbyState(settings),
+      ...initialStandbyClusterState(settings),
     };
     // Restored data already has a system identifier. Recording it in the state prevents any member from running initdb.
     const systemId = restore && (await restoreData(config, restore, resources, onProgress, signal));
@@ -74,7 +77,7 @@ async function restoreData(
   onProgress: (activity: string) => void,
   signal: AbortSignal,
 ): Promise<string> {
-  await rejectForeignArchive(resolveArchiveSpec(undefined, settings));
+  await assertArchiveNotOwnedByOtherCluster(resolveArchiveSpec(undefined, settings));
   const origin = await resolveDataOrigin({ kind: 'archive', from, target: at });
   // Data left by an earlier attempt may have been restored to another recovery target. No cluster has used that data,
   // so it is safe to remove.

@@ -7,8 +7,11 @@ import type { EtcdStore, EtcdStoreOptions } from '../store/etcd/store.ts';
 
 type EtcdSettings = Pick<ServiceSettings, 'etcd' | 'etcdTls'>;
 
-/** Returns the etcd options with the current contents of the certificate files. If the files cannot be read, the options keep the certificates that were read when the settings were loaded. */
-export function currentEtcdOptions({ etcd, etcdTls }: EtcdSettings): EtcdStoreOptions {
+/**
+ * Returns the etcd options with the current contents of the certificate files. If the files cannot be read, the options
+ * keep the certificates that were read when the settings were loaded.
+ */
+export function etcdOptionsWithCurrentCertificates({ etcd, etcdTls }: EtcdSettings): EtcdStoreOptions {
   if (etcdTls === null) return etcd;
   try {
     return { ...etcd, tls: readEtcdTlsFiles(etcdTls) };

@@ -15,7 +15,11 @@ import type { ServerSpec } from '../postgres/config/spec.ts';
 import type { CloneProgress } from '../postgres/datadir/clone.ts';
 import type { ImportStreamingOptions } from '../postgres/datadir/import-streaming.ts';
 import { findPgDumpDirectory } from '../postgres/import/logical/dump-programs.ts';
-import { assertCanPublish, assertDatabasesReadable, runLogicalImport } from '../postgres/import/logical/import.ts';
+import {
+  assertCanConnectToAllDatabases,
+  assertReadyForLogicalReplication,
+  runLogicalImport,
+} from '../postgres/import/logical/import.ts';
 import {
   assertCanTakeBaseBackup,
   type ExternalServerInfo,
@@ -82,8 +86,8 @@ export async function chooseImportMethod(
         );
   if (physicalCopyError === null) return server;
   try {
-    await assertDatabasesReadable(endpoint);
-    if (followsSource) await assertCanPublish(endpoint);
+    await assertCanConnectToAllDatabases(endpoint);
+    if (followsSource) await assertReadyForLogicalReplication(endpoint);
     return {
       ...server,
       logicalCopy: { reason: physicalCopyError, dumpPrograms: await findPgDumpDirectory(major, provider, account) },
@@ -115,39 +119,39 @@ export async function importExternalServer(
   const { endpoint, logicalCopy, maxPreparedTransactions, displayAddress } = server;
   const { progress, paths, followsSource, signal = new AbortController().signal } = context;
   let step: Pick<ProgressEvent, 'step' | 'message'> = { step: 'restore', message: `copying ${displayAddress}` };
-  const report = (state: ProgressEvent['state'], extraFields: Partial<ProgressEvent> = {}): void =>
+  const reportStep = (state: ProgressEvent['state'], extraFields: Partial<ProgressEvent> = {}): void =>
     progress({ kind: 'step', ...step, state, ...extraFields });
   const beginFollowing = (refusal = ''): void => {
     writeImportCutoverFile(paths, displayAddress, refusal);
     step = { step: 'follow', message: `following ${displayAddress}` };
-    report('begin');
+    reportStep('begin');
   };
-  const following: ImportStreamingOptions = {
+  const followOptions: ImportStreamingOptions = {
     onBegin: () => {
-      report('done', {
+      reportStep('done', {
         message: `${displayAddress} is copied. When no application writes there any more, run \`understudy switch\``,
       });
       beginFollowing();
     },
     onLag: lagBytes =>
-      report('progress', {
+      reportStep('progress', {
         message: `${step.message}: ${lagBytes === null ? 'no WAL arrives' : `${formatBytes(lagBytes)} behind`}`,
       }),
     getCommand: () => readImportCutoverRequest(paths),
     onCutoverRefused: refusalReason => {
-      report('failed', { message: `there was no switch: ${displayAddress} ${refusalReason}` });
+      reportStep('failed', { message: `there was no switch: ${displayAddress} ${refusalReason}` });
       beginFollowing(refusalReason);
     },
     signal,
   };
   const onProgress = ({ bytesDone, bytesTotal }: CloneProgress): void =>
-    report('progress', { bytesDone, ...(bytesTotal !== null && { bytesTotal: Math.max(bytesTotal, bytesDone) }) });
+    reportStep('progress', { bytesDone, ...(bytesTotal !== null && { bytesTotal: Math.max(bytesTotal, bytesDone) }) });
   const onNote = (message: string): void => {
-    report('done', { message });
-    report('begin');
+    reportStep('done', { message });
+    reportStep('begin');
   };
   const copy = (): Promise<number | null> => {
-    const common = { followOptions: followsSource ? following : null, signal };
+    const common = { followOptions: followsSource ? followOptions : null, signal };
     if (!logicalCopy) return runPhysicalImport(spec, endpoint, { ...common, onProgress, maxPreparedTransactions });
     onNote(`${displayAddress} is copied logically: ${logicalCopy.reason}`);
     const onCopySize = (bytesDone: number): void => onProgress({ bytesDone, bytesTotal: server.bytes });
@@ -158,20 +162,20 @@ export async function importExternalServer(
       onNote,
     });
   };
-  report('begin');
+  reportStep('begin');
   // Report progress periodically, so that the waiting command sees activity even during a long fsync.
-  const progressTimer = setInterval(() => report('progress'), PROGRESS_INTERVAL_MS);
+  const progressTimer = setInterval(() => reportStep('progress'), PROGRESS_INTERVAL_MS);
   try {
     const remainingSessions = await withImportErrors(displayAddress, copy);
     // A logical copy rebuilds its indexes on this machine, so different collation rules cannot corrupt them.
     const collationWarning = logicalCopy ? null : describeCollationRisk(server, await readLibcVersion());
-    report('done', {
+    reportStep('done', {
       message: [describeImportResult(displayAddress, remainingSessions), collationWarning]
         .filter(text => text !== null)
         .join('. '),
     });
   } catch (error) {
-    report('failed');
+    reportStep('failed');
     throw error;
   } finally {
     clearInterval(progressTimer);

@@ -65,7 +65,7 @@ export function withMemberUpserted(state: ClusterState, spec: MemberSpec): Clust
  * For a standby cluster, returns the state with new connection settings for the source cluster (the cluster that it
  * replicates from). The state of any other cluster is returned unchanged.
  */
-export function withSourceCluster(state: ClusterState, source: SourceConnectionSpec | null): ClusterState {
+export function withSourceConnectionSpec(state: ClusterState, source: SourceConnectionSpec | null): ClusterState {
   const { standby } = state;
   if (!standby || source === null || JSON.stringify(standby.source) === JSON.stringify(source)) return state;
   return { ...state, standby: { ...standby, source } };
@@ -78,9 +78,12 @@ export function withArchiveLocation(state: ClusterState, settings: Settings): Cl
 }
 
 /**
- * Adds or updates this member in the store, retrying while the store is unreachable. Also stores the archive location and, for a standby cluster, the source's connection settings. If the cluster state came from a recovery, merges `persistedState` (the state saved on this member's disk) into it.
+ * Adds or updates this member in the store, retrying while the store is unreachable. Also stores the archive location
+ * and, for a standby cluster, the source's connection settings. If the cluster state came from a recovery, merges
+ * `persistedState` (the state saved on this member's disk) into it.
  *
- * Returns the states before and after, or null if nothing changed or the service was stopped. Throws `store-behind` if the store contradicts `persistedState`.
+ * Returns the states before and after, or null if nothing changed or the service was stopped. Throws `store-behind` if
+ * the store contradicts `persistedState`.
  */
 export async function joinCluster(
   store: EtcdStore,
@@ -93,7 +96,7 @@ export async function joinCluster(
     try {
       const { revision, state } = await store.read();
       const nextState = withArchiveLocation(
-        withSourceCluster(
+        withSourceConnectionSpec(
           withMemberUpserted(mergeIntoRecoveredState(state, persistedState), buildMemberSpec(config)),
           source,
         ),

@@ -5,11 +5,11 @@ import type { ServiceSettings } from '../settings/service.ts';
 import { EtcdError } from '../store/etcd/gateway.ts';
 import { EtcdStore } from '../store/etcd/store.ts';
 import { sleep } from '../waiting.ts';
-import { currentEtcdOptions } from './etcd-certificate.ts';
+import { etcdOptionsWithCurrentCertificates } from './etcd-certificate.ts';
 
 const RETRY_MS = 500;
 
-/** What to do while etcd has no cluster: create its initial state, or wait. */
+/** The action to take while etcd has no cluster: create its initial state, or wait. */
 export type BootstrapPlan =
   | { readonly kind: 'create'; readonly createState: () => Promise<ClusterState> }
   | { readonly kind: 'wait'; readonly reason: string };
@@ -18,7 +18,7 @@ export type BootstrapPlan =
  * Opens the store, retrying because a machine may boot before etcd does. `onWait` is called with the reason for waiting
  * whenever that reason changes. Returns null if `signal` is aborted first.
  */
-export async function waitForStore(
+export async function openStoreWithRetry(
   config: Pick<ServiceSettings, 'etcd' | 'etcdTls'>,
   bootstrap: BootstrapPlan,
   signal: AbortSignal,
@@ -27,7 +27,7 @@ export async function waitForStore(
   let lastMessage = '';
   while (!signal.aborted) {
     const storeOrReason = await EtcdStore.open(
-      currentEtcdOptions(config),
+      etcdOptionsWithCurrentCertificates(config),
       bootstrap.kind === 'create' ? bootstrap.createState : null,
     ).catch((error: unknown) => {
       if (error instanceof EtcdError) return error.message;

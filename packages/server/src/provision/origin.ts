@@ -10,7 +10,7 @@ import {
 } from '@understudy/core/archive';
 import { formatLsn, UnderstudyError } from '@understudy/core/cluster';
 import { Archive } from '../archive/archive.ts';
-import { type RecoveryOutcome, restoreToPointInTime } from '../archive/point-in-time-recovery.ts';
+import { type RecoveryStopPoint, restoreToPointInTime } from '../archive/point-in-time-recovery.ts';
 import { formatWalGapError } from '../archive/recovery-plan.ts';
 import { openArchiveStorage } from '../archive/storage/open.ts';
 import { ArchiveError } from '../archive/storage/storage.ts';
@@ -19,7 +19,7 @@ import type { ProgressListener } from '../cluster-dir/progress.ts';
 import { toBackupError } from '../cluster-dir/user-errors.ts';
 import type { Endpoint } from '../postgres/client/connection.ts';
 import type { ServerSpec } from '../postgres/config/spec.ts';
-import { readBackupInfo } from '../postgres/datadir/backup.ts';
+import { readBackupMetadata } from '../postgres/datadir/backup.ts';
 import { restoreBackup } from '../postgres/datadir/restore.ts';
 import { PostgresError } from '../postgres/os/errors.ts';
 import { sleep } from '../waiting.ts';
@@ -62,17 +62,17 @@ export type ResolvedDataOrigin =
 export async function resolveDataOrigin(origin: DataOrigin): Promise<ResolvedDataOrigin> {
   if (origin.kind === 'server') return { ...origin, server: await inspectImportSource(origin.endpoint) };
   if (origin.kind === 'backup') {
-    await readBackupInfo(origin.directory).catch((error: unknown) => {
+    await readBackupMetadata(origin.directory).catch((error: unknown) => {
       throw toBackupError(error, origin.directory);
     });
     return origin;
   }
   const { from, target } = origin;
-  return await withArchiveErrors(from, async () => {
+  return await translateArchiveErrors(from, async () => {
     const archive = await Archive.openIfExists(await openArchiveStorage(from));
     if (archive === null)
       throw new UnderstudyError('archive-unusable', { path: from, why: 'it does not contain an Understudy archive' });
-    const result = await planWhenArchived(archive, target);
+    const result = await planRecoveryWaitingForWal(archive, target);
     if (!result.ok)
       throw new UnderstudyError('moment-unreachable', {
         moment: describeRecoveryTarget(target),
@@ -92,8 +92,8 @@ export async function resolveDataOrigin(origin: DataOrigin): Promise<ResolvedDat
  * Plans the recovery. If the target is only seconds old and lies beyond the end of the archive, waits for the running
  * cluster to archive the missing WAL.
  */
-async function planWhenArchived(archive: Archive, target: RecoveryTarget): Promise<RecoveryPlanResult> {
-  for (const deadlineMs = performance.now() + ARCHIVE_WAIT_MS; ; ) {
+async function planRecoveryWaitingForWal(archive: Archive, target: RecoveryTarget): Promise<RecoveryPlanResult> {
+  for (const deadlineAtMs = performance.now() + ARCHIVE_WAIT_MS; ; ) {
     const result = await archive.planRecovery(target);
     const targetAgeMs = target.kind === 'time' ? Date.now() - target.atMs : Number.POSITIVE_INFINITY;
     if (
@@ -101,7 +101,7 @@ async function planWhenArchived(archive: Archive, target: RecoveryTarget): Promi
       result.error.kind !== 'after-last' ||
       targetAgeMs < 0 ||
       targetAgeMs > 2 * ARCHIVE_WAIT_MS ||
-      performance.now() > deadlineMs
+      performance.now() > deadlineAtMs
     )
       return result;
     await sleep(POLL_INTERVAL_MS);
@@ -143,7 +143,7 @@ export async function restoreFromOrigin(
   spec: ServerSpec,
   origin: ResolvedDataOrigin,
   context: RestoreContext,
-): Promise<RecoveryOutcome | null> {
+): Promise<RecoveryStopPoint | null> {
   const { progress, minTimeline, postRestoreSql, signal } = context;
   if (origin.kind === 'backup') {
     await restoreBackup(spec, origin.directory).catch((error: unknown) => {
@@ -169,7 +169,7 @@ export async function restoreFromOrigin(
       ...(postRestoreSql && { statements: postRestoreSql }),
       ...(signal && { signal }),
     };
-    const recovered = await withArchiveErrors(archive.storage.displayName, () =>
+    const recovered = await translateArchiveErrors(archive.storage.displayName, () =>
       restoreToPointInTime(spec, archive, options),
     );
     progress({
@@ -185,7 +185,7 @@ export async function restoreFromOrigin(
   }
 }
 
-async function withArchiveErrors<T>(path: string, work: () => Promise<T>): Promise<T> {
+async function translateArchiveErrors<T>(path: string, work: () => Promise<T>): Promise<T> {
   try {
     return await work();
   } catch (error) {
@@ -225,8 +225,11 @@ function describePlanError(error: RecoveryPlanError): string {
   }
 }
 
-/** Describes the last transaction that recovery replayed and, if known, the first that it left out. The result is a sentence without the final period. */
-export function describeRecoveredData({ lastCommit, stoppedBefore }: RecoveryOutcome): string {
+/**
+ * Describes the last transaction that recovery replayed and, if known, the first that it left out. The result is a
+ * sentence without the final period.
+ */
+export function describeRecoveredData({ lastCommit, stoppedBefore }: RecoveryStopPoint): string {
   const lastCommitText =
     lastCommit === null
       ? 'nothing was committed after the base backup'

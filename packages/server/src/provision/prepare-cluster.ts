@@ -4,17 +4,17 @@
 import { existsSync, readdirSync, readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { type ClusterState, type MemberSpec, type Settings, UnderstudyError } from '@understudy/core/cluster';
-import type { RecoveryOutcome } from '../archive/point-in-time-recovery.ts';
+import type { RecoveryStopPoint } from '../archive/point-in-time-recovery.ts';
 import { estimateRestoreBytes } from '../archive/recovery-plan.ts';
-import { requireCompleteAdoption } from '../cluster-dir/adopted-server.ts';
+import { requireAdoptedServerStartable } from '../cluster-dir/adopted-server.ts';
 import {
-  type DirectoryMarker,
-  ensureDirectory,
+  ensureTraversableDirectory,
   hasClusterData,
   hasMemberDataDirectory,
   inspectClusterDirectory,
+  type MarkerFileContent,
   requireDiskSpace,
-  requireMajorVersion,
+  requireMatchingMajorVersion,
   writeDirectoryMarker,
 } from '../cluster-dir/directory.ts';
 import { removeImportCutoverFiles } from '../cluster-dir/import-cutover-file.ts';
@@ -33,12 +33,12 @@ import { validateSettings } from '../postgres/config/validate.ts';
 import { memberPaths } from '../postgres/formats/layout.ts';
 import type { PostgresProvider } from '../postgres/install/provider.ts';
 import { removeMemberDirectory } from '../postgres/instance/fence.ts';
-import { type Account, chownToAccount } from '../postgres/os/account.ts';
+import { chownToAccount, type OsAccount } from '../postgres/os/account.ts';
 import type { LoadedSettings } from '../settings/load.ts';
 import { writeFileDurably } from '../store/durable-file.ts';
 import { EmbeddedStore } from '../store/embedded.ts';
-import { rejectForeignArchive, resolveArchiveSpec } from './archive-config.ts';
-import { findPostgresInstallation, type PostgresInstallation, withRecordedBinaries } from './binaries.ts';
+import { assertArchiveNotOwnedByOtherCluster, resolveArchiveSpec } from './archive-config.ts';
+import { findOrInstallPostgres, type PostgresInstallation, withRecordedBinaries } from './binaries.ts';
 import { chooseImportMethod } from './import-server.ts';
 import {
   type DataOrigin,
@@ -49,8 +49,8 @@ import {
 } from './origin.ts';
 import { removeStagedRestore } from './restore.ts';
 import {
-  initialStandbyState,
-  readStandbySettings,
+  initialStandbyClusterState,
+  readStandbySourceAndSecrets,
   requireUsableStandbySource,
   updateStandbySpec,
 } from './standby-source.ts';
@@ -62,11 +62,11 @@ export interface PreparedCluster {
   readonly store: EmbeddedStore;
   readonly secrets: ClusterSecrets;
   readonly provider: PostgresProvider;
-  readonly account: Account | null;
+  readonly account: OsAccount | null;
   readonly ports: { readonly router: number; readonly http: number };
   readonly isNewCluster: boolean;
   /** Where recovery ended, for a new cluster restored from an archive; otherwise null. */
-  readonly recoveryOutcome: RecoveryOutcome | null;
+  readonly recoveryOutcome: RecoveryStopPoint | null;
 }
 
 export interface PrepareClusterOptions {
@@ -83,7 +83,7 @@ export interface PrepareClusterOptions {
  * until then another supervisor could change the state. If `options.origin` names a backup, server or archive, the
  * first member's data is created from that origin. Throws UnderstudyError.
  */
-export async function prepareCluster(
+export async function prepareNewOrExistingCluster(
   loadedSettings: LoadedSettings,
   directory: string,
   options: PrepareClusterOptions = { origin: null, progress: () => undefined },
@@ -98,14 +98,14 @@ export async function prepareCluster(
       server: readFileSync(paths.copyMarker, 'utf8').trim(),
     });
   const content = inspectClusterDirectory(paths);
-  requireCompleteAdoption(paths);
+  requireAdoptedServerStartable(paths);
   const isNew = content.kind === 'new';
   const inspectedOrigin = origin === null ? null : await resolveDataOrigin(origin);
   const server = inspectedOrigin?.kind === 'server' ? inspectedOrigin.server : null;
   const baseSettings =
     content.kind === 'ours' ? withRecordedBinaries(loadedSettings, content.marker) : loadedSettings.settings;
   const effectiveSettings = { ...baseSettings, postgresMajor: baseSettings.postgresMajor ?? server?.major ?? null };
-  const installation = await findPostgresInstallation(effectiveSettings, options.progress);
+  const installation = await findOrInstallPostgres(effectiveSettings, options.progress);
   const resolvedOrigin =
     inspectedOrigin?.kind === 'server'
       ? {
@@ -115,17 +115,17 @@ export async function prepareCluster(
       : inspectedOrigin;
   const { version } = installation.provider;
   await requireValidPostgresSettings(installation, loadedSettings.settings, loadedSettings.configPath);
-  requireMajorVersion(paths, version.major, version.text);
+  requireMatchingMajorVersion(paths, version.major, version.text);
   if (isNew || server !== null) requireDiskSpace(paths.root, loadedSettings.settings.replicas + 1, server?.bytes ?? 0);
   if (resolvedOrigin?.kind === 'archive')
     requireDiskSpace(paths.root, 1, await estimateRestoreBytes(resolvedOrigin.archive, resolvedOrigin.plan));
   if (isNew) {
     if (loadedSettings.settings.standby.of !== null)
       await requireUsableStandbySource(loadedSettings.settings, installation.provider, origin);
-    await rejectForeignArchive(resolveArchiveSpec(undefined, loadedSettings.settings));
+    await assertArchiveNotOwnedByOtherCluster(resolveArchiveSpec(undefined, loadedSettings.settings));
     await chooseClusterPorts(loadedSettings, null);
   }
-  for (const folder of [paths.root, paths.run, paths.log]) ensureDirectory(folder);
+  for (const folder of [paths.root, paths.run, paths.log]) ensureTraversableDirectory(folder);
   const lock = lockDirectory(paths.lock);
   try {
     // Clean up after a killed supervisor or an interrupted restore.
@@ -137,7 +137,7 @@ export async function prepareCluster(
       paths,
       lock,
       ...installation,
-      ...(await createOrResume(
+      ...(await createOrResumeCluster(
         { ...loadedSettings, settings: effectiveSettings },
         paths,
         installation,
@@ -151,7 +151,7 @@ export async function prepareCluster(
   }
 }
 
-async function createOrResume(
+async function createOrResumeCluster(
   loadedSettings: LoadedSettings,
   paths: ClusterPaths,
   { provider, account }: PostgresInstallation,
@@ -169,7 +169,9 @@ async function createOrResume(
     ? null
     : { store: EmbeddedStore.open(paths.state), secrets: readSecrets(paths.secrets) };
   const ports = await chooseClusterPorts(loadedSettings, marker);
-  // Copying the initial data from the origin may be interrupted. A later start without an origin would then silently create an empty cluster. The marker file, which is removed once the copy is complete, makes such a start fail instead.
+  // Copying the initial data from the origin may be interrupted. A later start without an origin would then silently
+  // create an empty cluster. The marker file, which is removed once the copy is complete, makes such a start fail
+  // instead.
   if (isNewCluster && origin !== null) writeFileDurably(paths.copyMarker, `${formatDataOrigin(origin)}\n`);
   writeDirectoryMarker(paths, {
     schema: 1,
@@ -181,15 +183,15 @@ async function createOrResume(
     port: ports.router,
     httpPort: ports.http,
   });
-  ensureDirectory(paths.members);
+  ensureTraversableDirectory(paths.members);
   if (existing) {
     await applySettingsToState(existing.store, loadedSettings, paths.root);
     return { ...existing, ports, isNewCluster, recoveryOutcome: null };
   }
-  const secrets = createSecrets(paths.secrets, DEFAULT_SUPERUSER, readStandbySettings(settings).secrets);
+  const secrets = createSecrets(paths.secrets, DEFAULT_SUPERUSER, readStandbySourceAndSecrets(settings).secrets);
   const state = {
     ...(await createSingleMachineState(settings, ports)),
-    ...initialStandbyState(settings),
+    ...initialStandbyClusterState(settings),
     archive: resolveArchiveSpec(undefined, loadedSettings.settings),
   };
   const context = { progress, minTimeline: null, paths, ...(signal && { signal }) };
@@ -222,7 +224,7 @@ async function prepareFirstMember(
 ): Promise<ServerSpec> {
   const [first] = Object.values(state.members);
   const directory = memberDirectory(paths, first!.id);
-  ensureDirectory(directory);
+  ensureTraversableDirectory(directory);
   await chownToAccount(account, directory);
   const settings = {
     ...DEFAULT_SETTINGS,
@@ -261,7 +263,7 @@ export async function requireValidPostgresSettings(
  */
 export async function chooseClusterPorts(
   { settings, sources }: LoadedSettings,
-  marker: DirectoryMarker | null,
+  marker: MarkerFileContent | null,
 ): Promise<PreparedCluster['ports']> {
   const portRequest = (key: 'port' | 'httpPort', previousPort: number | undefined, flag: string) => {
     const explicit = sources.has(key);
@@ -309,7 +311,7 @@ async function applySettingsToState(store: EmbeddedStore, loadedSettings: Loaded
     maxLossBytes: sources.has('maxLossBytes') ? configured.maxLossBytes : state.durability.maxLossBytes,
   };
   const archive = resolveArchiveSpec(state.archive, settings);
-  if (archive?.to !== state.archive?.to) await rejectForeignArchive(archive);
+  if (archive?.to !== state.archive?.to) await assertArchiveNotOwnedByOtherCluster(archive);
   const next = { ...state, durability, ...(archive ? { archive } : {}), ...(standby ? { standby } : {}) };
   if (JSON.stringify(next) !== JSON.stringify(state)) await store.compareAndSwap(revision, next);
 }

@@ -9,7 +9,7 @@ import type { RelationDrop } from '@understudy/core/archive';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { findTableDropsNewestFirst } from '../archive/dropped-tables.ts';
 import { withConnection } from '../postgres/client/connection.ts';
-import { superuserLogin } from '../postgres/client/credentials.ts';
+import { superuserLoginWithFallbacks } from '../postgres/client/credentials.ts';
 import type { ServerSpec } from '../postgres/config/spec.ts';
 import { runSingleUser } from '../postgres/instance/single-user.ts';
 import {
@@ -128,7 +128,7 @@ async function tableStillExists(
   { database, oid }: FoundTable,
 ): Promise<boolean> {
   const { host, port } = primaryOrFirstMember(state);
-  const endpoint = { host, port, ...superuserLogin(credentials), database };
+  const endpoint = { host, port, ...superuserLoginWithFallbacks(credentials), database };
   return await withConnection(endpoint, { timeoutMs: QUERY_TIMEOUT_MS }, async connection => {
     const [rows] = await connection.query(`SELECT FROM pg_catalog.pg_class WHERE oid = ${oid}`);
     return (rows?.length ?? 0) > 0;

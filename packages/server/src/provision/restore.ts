@@ -10,13 +10,13 @@ import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { RecoveryTarget } from '@understudy/core/archive';
 import { type ClusterState, type Lsn, lagBytes, type Settings, UnderstudyError } from '@understudy/core/cluster';
-import type { RecoveryOutcome } from '../archive/point-in-time-recovery.ts';
+import type { RecoveryStopPoint } from '../archive/point-in-time-recovery.ts';
 import { estimateRestoreBytes } from '../archive/recovery-plan.ts';
 import {
-  ensureDirectory,
+  ensureTraversableDirectory,
   inspectClusterDirectory,
   requireDiskSpace,
-  requireMajorVersion,
+  requireMatchingMajorVersion,
 } from '../cluster-dir/directory.ts';
 import { type DirectoryLock, lockDirectory } from '../cluster-dir/lock.ts';
 import { createInitialState } from '../cluster-dir/members.ts';
@@ -32,10 +32,13 @@ import { memberPaths } from '../postgres/formats/layout.ts';
 import { removeMemberDirectory } from '../postgres/instance/fence.ts';
 import { chownToAccount } from '../postgres/os/account.ts';
 import { EmbeddedStore } from '../store/embedded.ts';
-import { findPostgresInstallation, recordedBinarySettings } from './binaries.ts';
+import { binarySettingsFromMarker, findOrInstallPostgres } from './binaries.ts';
 import { type ResolvedDataOrigin, resolveDataOrigin, restoreFromOrigin } from './origin.ts';
 
-/** The restored data's timeline ID is this much higher than the newest existing one. The IDs in between stay free, because the running cluster may fail over while the restore is being staged. */
+/**
+ * The restored data's timeline ID is this much higher than the newest existing one. The IDs in between stay free,
+ * because the running cluster may fail over while the restore is being staged.
+ */
 const TIMELINE_GAP = 10;
 
 /** A plan for restoring a cluster to a recovery target in its archive. */
@@ -48,7 +51,7 @@ export interface RestorePlan {
 /** Completely recovered data, staged next to the cluster's current data. */
 export interface StagedRestore {
   readonly spec: ServerSpec;
-  readonly recovered: RecoveryOutcome;
+  readonly recovered: RecoveryStopPoint;
   /** The amount of archived WAL after the recovery target. The restore discards the changes in that WAL. */
   readonly discardedWalBytes: number;
 }
@@ -106,13 +109,13 @@ export async function stageRestore(
   const { paths, state, origin } = plan;
   const content = inspectClusterDirectory(paths);
   const marker = content.kind === 'ours' ? content.marker : null;
-  const installation = await findPostgresInstallation(marker === null ? settings : recordedBinarySettings(marker));
-  requireMajorVersion(paths, installation.provider.version.major, installation.provider.version.text);
+  const installation = await findOrInstallPostgres(marker === null ? settings : binarySettingsFromMarker(marker));
+  requireMatchingMajorVersion(paths, installation.provider.version.major, installation.provider.version.text);
   await removeStagedRestore(paths);
   // Check the free space first, because filling the disk would also disrupt the running cluster.
   requireDiskSpace(paths.root, 1, await estimateRestoreBytes(origin.archive, origin.plan));
   const directory = stagingDirectory(plan);
-  ensureDirectory(directory);
+  ensureTraversableDirectory(directory);
   await chownToAccount(installation.account, directory);
   const { host, port } = primaryOrFirstMember(state);
   const credentials = readSecrets(paths.secrets);
@@ -168,12 +171,12 @@ export async function checkCanSwapInRestoredData(
   { paths, origin }: RestorePlan,
   { recovered }: StagedRestore,
 ): Promise<void> {
-  await withRestoreErrors(paths, async () => {
+  await wrapErrorsAsRestoreFailure(paths, async () => {
     // Recording the restore's timeline in the archive is harmless if the swap never happens, because the cluster then
     // stays on a lower timeline.
     await origin.archive.recordRestore({ timeline: recovered.timeline, atMs: Date.now() });
     const trialDirectory = join(paths.preRestore, 'trial');
-    ensureDirectory(trialDirectory);
+    ensureTraversableDirectory(trialDirectory);
     copyFileSync(paths.state, join(trialDirectory, 'state.json'));
     await rm(trialDirectory, { recursive: true });
   });
@@ -197,7 +200,7 @@ export async function swapInRestoredData(plan: RestorePlan, { recovered, spec }:
       throw new UnderstudyError('set-back-overtaken', { path: paths.root });
     const atMs = Date.now();
     const preRestoreDirectory = join(paths.preRestore, new Date(atMs).toISOString().replaceAll(/[-:]|[.]\d+/g, ''));
-    return await withRestoreErrors(paths, async () => {
+    return await wrapErrorsAsRestoreFailure(paths, async () => {
       await origin.archive.recordRestore({ timeline: recovered.timeline, atMs });
       // Use the primary's current configuration files instead of those in the base backup. The restore must not change
       // who may connect, and the base backup may have been taken from a replica.
@@ -225,7 +228,7 @@ export async function swapInRestoredData(plan: RestorePlan, { recovered, spec }:
   }
 }
 
-async function withRestoreErrors<T>({ root }: ClusterPaths, work: () => Promise<T>): Promise<T> {
+async function wrapErrorsAsRestoreFailure<T>({ root }: ClusterPaths, work: () => Promise<T>): Promise<T> {
   try {
     return await work();
   } catch (error) {

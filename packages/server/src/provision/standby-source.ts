@@ -20,9 +20,9 @@ import type { TlsFilePaths } from '../postgres/client/tls-files.ts';
 import { HOT_STANDBY_DEFAULTS, REPLICATION_ROLE } from '../postgres/config/settings.ts';
 import type { PostgresProvider } from '../postgres/install/provider.ts';
 import {
-  classifySourceError,
   observeSourceServer,
   type SourceServerRequirements,
+  toSourceServerFault,
 } from '../postgres/instance/standby-source.ts';
 import type { SettingSource } from '../settings/load.ts';
 import type { DataOrigin } from './origin.ts';
@@ -34,7 +34,7 @@ const CHECK_TIMEOUT_MS = 5000;
  * secrets because it replicates the source's roles. Both fields are null for an ordinary cluster. Throws `bad-option`
  * or `state-corrupt`.
  */
-export function readStandbySettings({ standby }: Settings): {
+export function readStandbySourceAndSecrets({ standby }: Settings): {
   readonly source: SourceConnectionSpec | null;
   readonly secrets: ClusterSecrets | null;
 } {
@@ -49,7 +49,7 @@ export function readStandbySettings({ standby }: Settings): {
 }
 
 /** Returns the `standby` field of a new cluster's state, or an empty object for an ordinary cluster. */
-export function initialStandbyState({ standby }: Settings): Pick<ClusterState, 'standby'> {
+export function initialStandbyClusterState({ standby }: Settings): Pick<ClusterState, 'standby'> {
   return standby.of === null ? {} : { standby: { source: parseStandbyOfOption(standby.of), sinceMs: Date.now() } };
 }
 
@@ -78,7 +78,11 @@ export function readStandbySourcePassword({ standby }: Settings): Pick<Credentia
   }
 }
 
-/** Checks, before anything is created, that the source responds and that this machine's binaries can replicate from it. Throws `source-unusable`, `bad-option` if the data is also to come from --from or --from-backup, and the errors of `readStandbySettings`. */
+/**
+ * Checks, before anything is created, that the source responds and that this machine's binaries can replicate from it.
+ * Throws `source-unusable`, `bad-option` if the data is also to come from --from or --from-backup, and the errors of
+ * `readStandbySourceAndSecrets`.
+ */
 export async function requireUsableStandbySource(
   settings: Settings,
   provider: PostgresProvider,
@@ -90,7 +94,7 @@ export async function requireUsableStandbySource(
       why: 'cannot be used with --standby-of, which copies the source',
       command: 'up',
     });
-  const { source, secrets } = readStandbySettings(settings);
+  const { source, secrets } = readStandbySourceAndSecrets(settings);
   if (source === null || secrets === null) return;
   const limits = Object.entries(HOT_STANDBY_DEFAULTS).map(
     ([name, value]) => [name, Number(settings.postgres[name] ?? value)] as const,
@@ -135,7 +139,7 @@ export async function checkSourceCluster(
         );
         return null;
       } catch (error) {
-        return classifySourceError(address, error);
+        return toSourceServerFault(address, error);
       }
     }),
   );

@@ -20,7 +20,10 @@ export type ProxyStartMessage = {
       /** The topology comes from the store, over the IPC link. */
       readonly kind: 'begin';
       readonly failover: FailoverConfig;
-      /** How long the topology stays valid after the store last confirmed it. Null if the store cannot become unreachable while the proxy runs. */
+      /**
+       * How long the topology stays valid after the store last confirmed it. Null if the store cannot become
+       * unreachable while the proxy runs.
+       */
       readonly viewTtlMs: number | null;
       /** The directory with one subdirectory per member on this machine. If null, servers are reached over TCP only. */
       readonly membersDirectory: string | null;
@@ -36,7 +39,10 @@ export type MessageToProxy =
    * role that the router logs in as.
    */
   | { readonly kind: 'reload'; readonly options: ProxyOptions }
-  /** Confirms that all store updates up to the time `atNs` have been delivered. `atNs` is read from this machine's monotonic clock (`process.hrtime`). */
+  /**
+   * Confirms that all store updates up to the time `atNs` have been delivered. `atNs` is read from this machine's
+   * monotonic clock (`process.hrtime`).
+   */
   | { readonly kind: 'view-confirmed'; readonly atNs: bigint }
   /** Starts or stops the sampling of routed statements. */
   | { readonly kind: 'watch'; readonly active: boolean }

@@ -33,7 +33,10 @@ export interface ProxyOptions extends RouterOptions {
   };
   /** The time limit for a client's login, from the start of the handshake to the end of authentication. */
   readonly loginTimeoutMs: number;
-  /** How long the response is delayed when a role's login from a client address fails for the first time. See `LoginThrottle`. */
+  /**
+   * How long the response is delayed when a role's login from a client address fails for the first time. See
+   * `LoginThrottle`.
+   */
   readonly failureDelayMs: number;
   /** How long a cached verifier is used while no server is reachable. */
   readonly secretTtlMs: number;

@@ -35,7 +35,10 @@ const DRAIN_POLL_MS = 20;
 
 /** Accepts clients on one port and serves them from the primary and the replicas. */
 export class ProxyServer {
-  /** The proxy's components all hold this same object and read an option each time they need it. {@link reload} updates the object in place. */
+  /**
+   * The proxy's components all hold this same object and read an option each time they need it. {@link reload} updates
+   * the object in place.
+   */
   readonly #options: ProxyOptions;
   readonly #topologySource: TopologySource;
   readonly #onEvent: (event: RouterEvent) => void;
@@ -70,7 +73,7 @@ export class ProxyServer {
    */
   async start(): Promise<{ readonly host: string; readonly port: number }> {
     const adminConsole = new AdminConsole(
-      this.#adminRowProviders(() => router.context),
+      this.#createAdminRowProviders(() => router.context),
       this.#worker,
     );
     const router = new Router({
@@ -123,8 +126,8 @@ export class ProxyServer {
     Object.assign(this.#options, newOptions, { host, port, workers } satisfies Partial<ProxyOptions>);
     const components = this.#components;
     if (components === null) return;
-    components.acceptor.useTls(tls);
-    components.router.onOptions();
+    components.acceptor.replaceTls(tls);
+    components.router.onOptionsChanged();
   }
 
   /**
@@ -133,8 +136,8 @@ export class ProxyServer {
    */
   async drain(timeoutMs: number): Promise<void> {
     this.#components?.server.close();
-    const deadlineMs = performance.now() + timeoutMs;
-    while (this.#clients.size > 0 && performance.now() < deadlineMs) {
+    const deadlineAtMs = performance.now() + timeoutMs;
+    while (this.#clients.size > 0 && performance.now() < deadlineAtMs) {
       this.#clients.endIdle(shutdownError());
       await sleep(DRAIN_POLL_MS);
     }
@@ -158,7 +161,7 @@ export class ProxyServer {
    */
   get busyOnPrimaryCount(): number {
     let busy = 0;
-    for (const session of this.#clients.sessions()) if (session.busyOnPrimary) busy += 1;
+    for (const session of this.#clients.sessions()) if (session.isBusyOnPrimary) busy += 1;
     return busy;
   }
 
@@ -180,7 +183,7 @@ export class ProxyServer {
       refusedLogins: this.#stats.refusedLogins,
       cancels: this.#stats.cancels,
       sessions: this.#clients.countByActivity(),
-      pools: mergePoolUsage(context?.pools.usage() ?? []),
+      pools: mergePoolUsage(context?.pools.getUsage() ?? []),
       prepared: context?.databases.parseCounts ?? { sent: 0, reused: 0 },
       answers: Object.fromEntries(this.#stats.responseTimes),
       waits: Object.fromEntries(context?.freshness.waitHistograms ?? []),
@@ -190,7 +193,7 @@ export class ProxyServer {
     };
   }
 
-  #adminRowProviders(context: () => SessionContext): AdminRowProviders {
+  #createAdminRowProviders(context: () => SessionContext): AdminRowProviders {
     const stats = this.#stats;
     return {
       clients: () => this.#clients.tableRows(),
@@ -206,7 +209,7 @@ export class ProxyServer {
         if (primary.kind !== 'absent') yield toRow('primary', primary.server);
         for (const replica of replicas) yield toRow('replica', replica);
       },
-      pools: () => context().pools.report(),
+      pools: () => context().pools.getStatsRows(),
       *stats() {
         yield* stats.counts();
         for (const [method, count] of Object.entries(context().freshness.probeCountsByMethod))

@@ -17,7 +17,7 @@ const API_TLS_EXAMPLE = `# The API as HTTPS, with the certificate of machineTls;
 httpTls: machine
 `;
 
-const serviceExample = (
+const formatSharedServiceExample = (
   kind: 'member' | 'proxy',
 ): string => `# A ${kind} of a cluster on several machines. Paths count from this file's directory.
 # Name of the cluster, the same in all files.
@@ -75,7 +75,7 @@ export function formatExampleConfig(kind: ConfigKind): string {
   const all = describeSettings();
   if (kind === 'up') return `# Settings of \`understudy up\`, with their defaults.\n${formatAsComments(all)}`;
   const unused = kind === 'member' ? UNUSED_BY_MEMBER : UNUSED_BY_PROXY;
-  return `${serviceExample(kind)}${kind === 'member' ? MEMBER_EXAMPLE : PROXY_EXAMPLE}${formatAsComments(all.filter(({ key }) => !unused.test(key)))}`;
+  return `${formatSharedServiceExample(kind)}${kind === 'member' ? MEMBER_EXAMPLE : PROXY_EXAMPLE}${formatAsComments(all.filter(({ key }) => !unused.test(key)))}`;
 }
 
 function formatAsComments(settings: readonly SettingDescription[]): string {

@@ -21,7 +21,11 @@ export interface SettingsInput {
 
 export interface LoadedSettings {
   readonly settings: Settings;
-  /** The source of each setting that was given explicitly. Settings left at their default are absent. The distinction matters when a port is in use: an explicitly set port causes an error, while a default port is replaced by the next free one. */
+  /**
+   * The source of each setting that was given explicitly. Settings left at their default are absent. The distinction
+   * matters when a port is in use: an explicitly set port causes an error, while a default port is replaced by the next
+   * free one.
+   */
   readonly sources: ReadonlyMap<string, SettingSource>;
   readonly configPath: string | null;
 }
@@ -50,7 +54,7 @@ function recordFileKeys(
   sources: Map<string, SettingSource>,
 ): void {
   for (const [name, value] of Object.entries(object)) {
-    if (isGroup(value)) recordFileKeys(value, `${prefix}${name}.`, sources);
+    if (isSettingsGroup(value)) recordFileKeys(value, `${prefix}${name}.`, sources);
     else sources.set(`${prefix}${name}`, 'file');
   }
 }
@@ -66,12 +70,12 @@ function setKey(
   if (nestedKey === undefined) target[topLevelKey] = value;
   else {
     const group = target[topLevelKey];
-    target[topLevelKey] = { ...(isGroup(group) ? group : {}), [nestedKey]: value };
+    target[topLevelKey] = { ...(isSettingsGroup(group) ? group : {}), [nestedKey]: value };
   }
   sources.set(key, source);
 }
 
-function isGroup(value: unknown): value is Record<string, unknown> {
+function isSettingsGroup(value: unknown): value is Record<string, unknown> {
   return typeof value === 'object' && value !== null && !Array.isArray(value);
 }
 

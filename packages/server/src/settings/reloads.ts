@@ -13,7 +13,11 @@ export type ReloadCause = 'file' | 'signal';
  * Calls `reload` on SIGHUP and whenever the configuration file (if any) changes, until `signal` is aborted. SIGHUP is
  * not handled if stdin is a terminal.
  */
-export function watchForReload(path: string | null, signal: AbortSignal, reload: (cause: ReloadCause) => void): void {
+export function reloadOnSignalOrFileChange(
+  path: string | null,
+  signal: AbortSignal,
+  reload: (cause: ReloadCause) => void,
+): void {
   let timer: NodeJS.Timeout | undefined;
   const onFileChange = (name: string | null): void => {
     if (path !== null && name !== null && name !== basename(path)) return;

@@ -28,7 +28,7 @@ const recoveryTarget = z.string('must be a time').transform((text, context): Rec
 });
 
 /** The keys that the file of a member or proxy has in addition to the settings of `understudy up`. */
-const schema = z.strictObject({
+const serviceKeysSchema = z.strictObject({
   name: z
     .string('must be the name of this member or proxy, e.g. n1')
     .refine(isMemberId, 'must be a lower-case letter, then letters and digits'),
@@ -61,7 +61,10 @@ const schema = z.strictObject({
     .default(null),
 });
 
-/** This machine's certificate files, in PEM format. The fields hold paths, except in the result of `readTlsFiles`, where they hold the contents of the files. */
+/**
+ * This machine's certificate files, in PEM format. The fields hold paths, except in the result of `readTlsFiles`, where
+ * they hold the contents of the files.
+ */
 export interface TlsFiles {
   readonly ca: string;
   readonly cert: string;
@@ -127,10 +130,10 @@ export function loadServiceSettings(
   const serviceKeys: Record<string, unknown> = {};
   const commonKeys: Record<string, unknown> = {};
   for (const [key, value] of Object.entries(content))
-    (Object.hasOwn(schema.shape, key) ? serviceKeys : commonKeys)[key] = value;
+    (Object.hasOwn(serviceKeysSchema.shape, key) ? serviceKeys : commonKeys)[key] = value;
   for (const [key, value] of settingsFromEnvironment(env)) setKey(commonKeys, key, value);
   const settings = parseCommonSettings(commonKeys, file);
-  const parsed = schema.safeParse(serviceKeys);
+  const parsed = serviceKeysSchema.safeParse(serviceKeys);
   if (!parsed.success) {
     const issue = parsed.error.issues[0]!;
     throw new UnderstudyError('bad-config', { path: file, why: `${issue.path.join('.') || 'it'} ${issue.message}` });
@@ -191,7 +194,7 @@ function parseCommonSettings(commonKeys: Record<string, unknown>, file: string):
   const issue = result.issues[0]!;
   if (issue.kind === 'bad-value')
     throw new UnderstudyError('bad-config', { path: file, why: `${issue.key} ${issue.message}` });
-  const known = new Set([...describeSettings().map(({ key }) => key), ...Object.keys(schema.shape)]);
+  const known = new Set([...describeSettings().map(({ key }) => key), ...Object.keys(serviceKeysSchema.shape)]);
   throw new UnderstudyError('unknown-key', { key: issue.key, path: file, hint: didYouMean(issue.key, known) });
 }
 

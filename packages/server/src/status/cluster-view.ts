@@ -48,7 +48,10 @@ export class ClusterView {
     return new Map([...this.#latestReports].map(([id, { report }]) => [id, report]));
   }
 
-  /** Returns the latest report of each member, unless the report is so old that the member counts as unreachable, or the agent has exited since sending it. */
+  /**
+   * Returns the latest report of each member, unless the report is so old that the member counts as unreachable, or the
+   * agent has exited since sending it.
+   */
   recentReports(): ReadonlyMap<MemberId, MemberReport> {
     const cutoffMs = monotonicMs() - this.#unreachableAfterMs;
     const recent = [...this.#latestReports].filter(
@@ -78,7 +81,7 @@ export class ClusterView {
       ...local,
       state: this.#store.current.state,
       topology: this.topology(),
-      reports: this.#agedReports(nowMs),
+      reports: this.#reportsWithAge(nowMs),
       lagTracker: this.#lagTracker,
       nowMs,
       unreachableAfterMs: this.#unreachableAfterMs,
@@ -86,7 +89,7 @@ export class ClusterView {
     });
   }
 
-  #agedReports(nowMs: number): ReadonlyMap<MemberId, ReportWithAge> {
+  #reportsWithAge(nowMs: number): ReadonlyMap<MemberId, ReportWithAge> {
     return new Map(
       [...this.#latestReports].map(([id, { report, atMs, hasAgentExited }]) => [
         id,

@@ -70,7 +70,10 @@ export class ResourceUsageCache {
   }
 }
 
-/** Reads a certificate's expiry time. Returns null if the file is missing or is not a certificate. Such errors are reported by the code that loads the certificate. */
+/**
+ * Reads a certificate's expiry time. Returns null if the file is missing or is not a certificate. Such errors are
+ * reported by the code that loads the certificate.
+ */
 async function readCertificateExpiry(path: string): Promise<CertificateExpiry | null> {
   try {
     return { file: basename(path), endsAtMs: Date.parse(new X509Certificate(await readFile(path)).validTo) };

@@ -14,7 +14,7 @@ import {
 import { findFurthestSourceWalPosition, type LiveMemberReports } from '@understudy/core/failover';
 import type { LagTracker } from '@understudy/core/routing';
 import type { MemberStatus, StandbyStatus, StatusDocument } from '../api/types.ts';
-import { computeReplicationLagMs, type StatusInputs, visibleLsn } from './status-inputs.ts';
+import { computeReplicationLagMs, getVisibleCommitsLsn, type StatusInputs } from './status-inputs.ts';
 
 /**
  * Returns the source's highest WAL position that any member has observed, and the age of that observation. Returns null
@@ -43,7 +43,7 @@ export function buildStandbyStatus(inputs: StatusInputs, { source }: StandbyClus
   const upstreamAddress = streamsFrom(report);
   const role = report?.source?.servers.find(server => formatSourceAddress(server) === upstreamAddress)?.role ?? null;
   const sourcePosition = latestSourceClusterPosition(inputs);
-  const replayed = visibleLsn(report?.server);
+  const replayed = getVisibleCommitsLsn(report?.server);
   const isLagKnown = sourcePosition !== null && replayed !== null && leader !== null;
   return {
     source: formatSourceHosts(source),

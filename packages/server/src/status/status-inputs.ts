@@ -38,7 +38,10 @@ export interface StatusInputs {
   readonly dataDirectory: string;
   /** Null if there is no archive, or the archiver has not reported yet. */
   readonly archive: ArchiveStatus | null;
-  /** The member that builds the status, and the time since its last contact with etcd. Null if the cluster state is stored in the supervisor process instead of etcd. */
+  /**
+   * The member that builds the status, and the time since its last contact with etcd. Null if the cluster state is
+   * stored in the supervisor process instead of etcd.
+   */
   readonly storeContact: { readonly member: MemberId; readonly sinceContactMs: number } | null;
 }
 
@@ -51,7 +54,7 @@ export function computeReplicationLagMs(inputs: StatusInputs, reporter: MemberId
 }
 
 /** Returns the WAL position up to which commits are visible on the server, or null if it is unknown. */
-export function visibleLsn(server: ServerReport | undefined): Lsn | null {
+export function getVisibleCommitsLsn(server: ServerReport | undefined): Lsn | null {
   if (server?.kind === 'primary') return server.flushLsn;
   if (server?.kind !== 'replica') return null;
   return server.replayLsn === null ? null : maxLsn(server.replayLsn, 0n);

@@ -33,7 +33,7 @@ import {
   formatStandbySummary,
   latestSourceClusterPosition,
 } from './standby-status.ts';
-import { computeReplicationLagMs, type StatusInputs, visibleLsn } from './status-inputs.ts';
+import { computeReplicationLagMs, getVisibleCommitsLsn, type StatusInputs } from './status-inputs.ts';
 
 const ROUTER_DOWN_TEXT = ' The router is not listening yet: clients cannot connect.';
 
@@ -173,30 +173,30 @@ function buildMemberStatus(inputs: StatusInputs, spec: MemberSpec, primaryId: Me
     receiveLsn: formatOptionalLsn(
       server?.kind === 'replica' ? server.receiveLsn : server?.kind === 'primary' ? server.flushLsn : null,
     ),
-    replayLsn: formatOptionalLsn(visibleLsn(server)),
+    replayLsn: formatOptionalLsn(getVisibleCommitsLsn(server)),
     lagBytes: lag?.bytes ?? null,
     lagMs: lag?.ms ?? null,
     ...(stages ? { lagStages: stages } : {}),
     ...(server?.kind === 'replica' && server.replayPaused ? { replayPaused: true as const } : {}),
-    ...restartStatus(latest?.report),
+    ...buildVersionAndPendingRestart(latest?.report),
     ...(spec.applyDelayMs > 0 ? { applyDelayMs: spec.applyDelayMs } : {}),
     ...(spec.follows !== null && spec.id !== primaryId && !inputs.state.standby
       ? { cascade: { upstream: spec.follows, from: isUnreachable ? null : findUpstreamMember(inputs, server) } }
       : {}),
     ...(inputs.state.standby && inputs.state.rule?.primary === spec.id ? { standbyLeader: true as const } : {}),
     inCohort: inputs.state.rule?.cohort.includes(spec.id) ?? false,
-    ...(isUnreachable ? {} : startupProgress(latest.report)),
+    ...(isUnreachable ? {} : getCloneOrRecoveryProgress(latest.report)),
     detail: latest?.hasAgentExited
       ? 'without its agent, which is restarting'
       : isUnreachable
         ? 'not responding'
-        : describeMember(latest.report, spec),
+        : describeMemberActivity(latest.report, spec),
     agentPid: inputs.agentPids.get(spec.id) ?? null,
   };
 }
 
 /** Returns the progress of a clone or a recovery. */
-function startupProgress({ operation, server }: MemberReport): Pick<MemberStatus, 'copied' | 'replaying'> {
+function getCloneOrRecoveryProgress({ operation, server }: MemberReport): Pick<MemberStatus, 'copied' | 'replaying'> {
   if (operation?.kind === 'cloning')
     return { copied: { bytes: operation.bytesDone, totalBytes: operation.bytesTotal } };
   return server.kind === 'starting' && server.replaying !== undefined ? { replaying: server.replaying } : {};
@@ -206,7 +206,7 @@ function startupProgress({ operation, server }: MemberReport): Pick<MemberStatus
  * Returns the running version and what a restart would change: the installed version and the settings that are pending
  * a restart.
  */
-function restartStatus(
+function buildVersionAndPendingRestart(
   report: MemberReport | undefined,
 ): Pick<MemberStatus, 'version' | 'installedVersion' | 'pendingRestart'> {
   const { serverVersion = null, installedVersion = null, pendingRestart = [] } = report ?? {};
@@ -240,7 +240,7 @@ function computeLag(
   const referenceLsn = inputs.state.standby
     ? (latestSourceClusterPosition(inputs)?.lsn ?? null)
     : (findPrimaryServerReport(inputs)?.flushLsn ?? null);
-  const replayed = visibleLsn(server);
+  const replayed = getVisibleCommitsLsn(server);
   if (server?.kind === 'primary' && inputs.state.rule?.primary === id) return { bytes: 0, ms: 0 };
   if (referenceLsn === null || replayed === null) return null;
   return { bytes: lagBytes(referenceLsn, replayed), ms: computeReplicationLagMs(inputs, id, replayed) };
@@ -305,7 +305,7 @@ function memberState(report: MemberReport): MemberStatus['state'] {
   }
 }
 
-function describeMember(report: MemberReport, spec: MemberSpec): string | null {
+function describeMemberActivity(report: MemberReport, spec: MemberSpec): string | null {
   const { operation, server } = report;
   if (operation?.kind === 'cloning') {
     const done = formatMegabytes(operation.bytesDone);

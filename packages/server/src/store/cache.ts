@@ -32,7 +32,11 @@ export class StoreCache {
     return () => this.#listeners.delete(listener);
   }
 
-  /** Caches the state and notifies the listeners, unless its revision is no newer than the cached one. If a listener changes the state again from within its callback, the nested call delivers that newer state to all listeners. The outer call then skips its remaining listeners, so that they do not receive an outdated state. */
+  /**
+   * Caches the state and notifies the listeners, unless its revision is no newer than the cached one. If a listener
+   * changes the state again from within its callback, the nested call delivers that newer state to all listeners. The
+   * outer call then skips its remaining listeners, so that they do not receive an outdated state.
+   */
   applyState(versioned: VersionedState): void {
     if (versioned.revision <= (this.#current?.revision ?? 0)) return;
     this.#current = versioned;

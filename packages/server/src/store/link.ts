@@ -5,7 +5,10 @@ import type { ClusterState, CompareAndSwapResult, MemberReport, VersionedState }
 
 /** One end of an ordered, bidirectional channel for structured-clone values between two processes on one machine. */
 export interface IpcLink {
-  /** Sends a message. The message is buffered in memory until it can leave this process, and `onSent` is called once it has left. If the link is closed, `onSent` is never called. */
+  /**
+   * Sends a message. The message is buffered in memory until it can leave this process, and `onSent` is called once it
+   * has left. If the link is closed, `onSent` is never called.
+   */
   send(message: unknown, onSent?: () => void): void;
   onMessage(listener: (message: unknown) => void): void;
   onClose(listener: () => void): void;

@@ -6,8 +6,8 @@ import type { Span } from './spans.ts';
 
 /** Maximum number of queued spans. Further spans are dropped and counted. */
 const QUEUE_LIMIT = 2048;
-const INTERVAL_MS = 1000;
-const TIMEOUT_MS = 5000;
+const FLUSH_INTERVAL_MS = 1000;
+const REQUEST_TIMEOUT_MS = 5000;
 
 /**
  * Sends spans to an OTLP receiver over HTTP, one request at a time. Tracing must never delay anything, so spans that
@@ -27,7 +27,7 @@ export class TraceExporter {
     this.#settings = settings;
     this.#version = version;
     this.#warn = warn;
-    this.#timer = setInterval(() => void this.flush(), INTERVAL_MS).unref();
+    this.#timer = setInterval(() => void this.flush(), FLUSH_INTERVAL_MS).unref();
   }
 
   add(spans: readonly Span[]): void {
@@ -60,7 +60,7 @@ export class TraceExporter {
         method: 'POST',
         headers: { ...headers, 'content-type': 'application/json' },
         body: encodeOtlpRequest(spans, resource, this.#version),
-        signal: AbortSignal.timeout(TIMEOUT_MS),
+        signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS),
       });
       await response.arrayBuffer();
       if (!response.ok) throw new Error(`it answers ${response.status}`);

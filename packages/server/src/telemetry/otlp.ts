@@ -33,7 +33,10 @@ function encodeSpan({ traceId, spanId, parentSpanId, name, kind, startMs, endMs,
   };
 }
 
-/** Converts milliseconds to nanoseconds, as a decimal string. The value is rounded to microseconds, which is the clock's resolution. */
+/**
+ * Converts milliseconds to nanoseconds, as a decimal string. The value is rounded to microseconds, which is the clock's
+ * resolution.
+ */
 function toNanoseconds(ms: number): string {
   return `${Math.round(ms * 1000)}000`;
 }

@@ -34,7 +34,7 @@ export function startTracing(
   const primaryChanges = new PrimaryChangeTracker(facade);
   const shouldExport = (record: TermRecord): boolean => member === null || record.primary === member;
   const unsubscribe = facade.subscribe(() => {
-    for (const record of primaryChanges.takeCompleted(facade.state().history))
+    for (const record of primaryChanges.takeNewlyEstablishedTerms(facade.state().history))
       if (shouldExport(record)) exporter.add(buildFailoverSpans(record, createId));
   });
   const unwatch = facade.watchStatements(sample => exporter.add(buildStatementSampleSpans(sample, createId)));

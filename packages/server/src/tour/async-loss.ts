@@ -2,7 +2,7 @@
 
 import { type ChapterContext, requirePrimary, requireReplicas, waitFor } from './chapter-context.ts';
 import { memberConnectionUrl, withClient } from './connections.ts';
-import { runThenStopWriters, TrackedWriter, type TrackedWriterResult } from './tracked-writer.ts';
+import { AckRecordingWriter, type AckRecordingWriterResult, runThenStopWriters } from './tracked-writer.ts';
 
 const TIMEOUT_MS = 120_000;
 /**
@@ -19,15 +19,15 @@ export async function runAsyncLossChapter({ facade, report }: ChapterContext): P
   const initialStatus = facade.status();
   requireReplicas(initialStatus, 1);
   const primary = requirePrimary(initialStatus);
-  const syncWriter = new TrackedWriter(facade.url('router'));
-  const asyncWriter = new TrackedWriter(facade.url('router'), 'async');
-  const waitForWrites = (writer: TrackedWriter): Promise<true> => {
+  const syncWriter = new AckRecordingWriter(facade.url('router'));
+  const asyncWriter = new AckRecordingWriter(facade.url('router'), 'async');
+  const waitForWrites = (writer: AckRecordingWriter): Promise<true> => {
     const targetCount = writer.acknowledgedCount + WRITES_PER_PHASE;
     return waitFor('more writes', TIMEOUT_MS, () => (writer.acknowledgedCount >= targetCount ? true : null));
   };
   await runThenStopWriters([syncWriter, asyncWriter], async () => {
     await Promise.all([waitForWrites(syncWriter), waitForWrites(asyncWriter)]);
-    await isolateAndKill(memberConnectionUrl(facade, primary.id), primary.postmasterPid, () =>
+    await suspendWalsendersThenKillServer(memberConnectionUrl(facade, primary.id), primary.postmasterPid, () =>
       waitForWrites(asyncWriter),
     );
     report('killed', `${primary.id}, the primary, just after its replicas had stopped hearing from it`);
@@ -46,7 +46,7 @@ export async function runAsyncLossChapter({ facade, report }: ChapterContext): P
  * Suspends the walsenders, runs `action`, and then kills the postmaster and the walsenders. If `action` fails, the
  * walsenders are resumed.
  */
-async function isolateAndKill(
+async function suspendWalsendersThenKillServer(
   url: string,
   postmasterPid: number | null,
   action: () => Promise<unknown>,
@@ -77,6 +77,6 @@ async function isolateAndKill(
   }
 }
 
-function formatResult({ acknowledged, lost }: TrackedWriterResult): string {
+function formatResult({ acknowledged, lost }: AckRecordingWriterResult): string {
   return `${acknowledged} writes acknowledged, ${lost} of them lost`;
 }

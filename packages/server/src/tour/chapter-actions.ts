@@ -11,7 +11,7 @@ import { type ChapterContext, healthyReplicas, requirePrimary, requireReplicas, 
 import type { ChapterId } from './chapter-texts.ts';
 import { memberConnectionUrl, queryLastRoute, withClient } from './connections.ts';
 import { withReplayDelay } from './replay-delay.ts';
-import { runThenStopWriters, TrackedWriter } from './tracked-writer.ts';
+import { AckRecordingWriter, runThenStopWriters } from './tracked-writer.ts';
 import { runViralPostChapter } from './viral-post.ts';
 import { measureWritesPerSecond, WRITER_COUNT } from './write-rate.ts';
 
@@ -207,12 +207,12 @@ async function runKillTwoServersChapter({ facade, report }: ChapterContext): Pro
 
 /** Kills the given members, including the primary, while a client writes, and reports the effect on that client. */
 async function measureFailover({ facade, report }: ChapterContext, memberIdsToKill: readonly string[]): Promise<void> {
-  const writer = new TrackedWriter(facade.url('router'));
+  const writer = new AckRecordingWriter(facade.url('router'));
   await runThenStopWriters([writer], () => killAndMeasure(writer, { facade, report }, memberIdsToKill));
 }
 
 async function killAndMeasure(
-  writer: TrackedWriter,
+  writer: AckRecordingWriter,
   { facade, report }: ChapterContext,
   memberIdsToKill: readonly string[],
 ): Promise<void> {
@@ -236,14 +236,14 @@ async function killAndMeasure(
   );
   const targetCount = writer.acknowledgedCount + WRITES_AROUND_FAILOVER;
   await waitFor('writes after', TRAFFIC_TIMEOUT_MS, () => (writer.acknowledgedCount >= targetCount ? true : null));
-  reportPhases({ facade, report }, statusAfterFailover.term);
+  reportFailoverPhases({ facade, report }, statusAfterFailover.term);
   const { acknowledged, lost, errors, longestGapMs, reconnects } = await writer.finish();
   report('no write acknowledged for', `${longestGapMs} ms at the longest`);
   report('the client', `${acknowledged} writes acknowledged, ${errors} errors, ${reconnects} connections broken`);
   report('acknowledged and lost', String(lost));
 }
 
-function reportPhases({ facade, report }: ChapterContext, term: number): void {
+function reportFailoverPhases({ facade, report }: ChapterContext, term: number): void {
   const record = facade.state().history.find(termRecord => termRecord.term === term);
   if (!record) return;
   const phases = Object.entries(computePhaseDurations(record)).flatMap(([name, ms]) =>

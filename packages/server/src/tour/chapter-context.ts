@@ -18,11 +18,11 @@ export interface ChapterContext {
  * describes the awaited condition in the error message.
  */
 export async function waitFor<T>(what: string, limitMs: number, probe: () => Promise<T | null> | T | null): Promise<T> {
-  const deadlineMs = performance.now() + limitMs;
+  const deadlineAtMs = performance.now() + limitMs;
   for (;;) {
     const result = await probe();
     if (result !== null) return result;
-    if (performance.now() > deadlineMs) throw new UnderstudyError('timed-out', { what, limitMs });
+    if (performance.now() > deadlineAtMs) throw new UnderstudyError('timed-out', { what, limitMs });
     await pause(POLL_INTERVAL_MS);
   }
 }

@@ -29,7 +29,7 @@ export class Tour implements TourController {
   readonly #runs = new Map<ChapterId, ChapterRun>();
   #state: TourStatus['state'] = 'off';
   #blog: BlogWorkload | null = null;
-  #playing = false;
+  #isChapterPlaying = false;
 
   constructor(facade: ClusterFacade, memberLocation: 'here' | 'elsewhere') {
     this.#facade = facade;
@@ -70,9 +70,9 @@ export class Tour implements TourController {
   async play(id: string): Promise<TourChapter> {
     const chapter = CHAPTER_IDS.find(candidate => candidate === id);
     if (!chapter) throw new UnderstudyError('no-such-chapter', { id, chapters: CHAPTER_IDS.join(', ') });
-    if (this.#playing) throw new UnderstudyError('intent-pending', { kind: 'chapter' });
+    if (this.#isChapterPlaying) throw new UnderstudyError('intent-pending', { kind: 'chapter' });
     const run: ChapterRun = { state: 'running', findings: [], failure: null };
-    this.#playing = true;
+    this.#isChapterPlaying = true;
     try {
       await this.start();
       this.#runs.set(chapter, run);
@@ -87,14 +87,15 @@ export class Tour implements TourController {
       run.failure = toErrorResponse(understudyError).error;
       throw understudyError;
     } finally {
-      this.#playing = false;
+      this.#isChapterPlaying = false;
     }
     return this.#describeChapter(chapter);
   }
 
   async stop(): Promise<TourStatus> {
     if (this.#state === 'off') return this.status();
-    if (this.#playing || this.#state !== 'on') throw new UnderstudyError('intent-pending', { kind: 'chapter' });
+    if (this.#isChapterPlaying || this.#state !== 'on')
+      throw new UnderstudyError('intent-pending', { kind: 'chapter' });
     this.#state = 'stopping';
     try {
       await this.#blog?.stop();

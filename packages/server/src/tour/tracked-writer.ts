@@ -9,7 +9,7 @@ import { withClient } from './connections.ts';
 
 const RECONNECT_MS = 20;
 
-export interface TrackedWriterResult {
+export interface AckRecordingWriterResult {
   readonly acknowledged: number;
   /** Writes that were acknowledged but are missing on the current primary. */
   readonly lost: number;
@@ -28,7 +28,10 @@ export interface TrackedWriterResult {
 export type CommitMode = 'as-configured' | 'async';
 
 /** Runs `action` while the writers are writing, then stops the writers, even if `action` fails. */
-export async function runThenStopWriters<T>(writers: readonly TrackedWriter[], action: () => Promise<T>): Promise<T> {
+export async function runThenStopWriters<T>(
+  writers: readonly AckRecordingWriter[],
+  action: () => Promise<T>,
+): Promise<T> {
   try {
     return await action();
   } finally {
@@ -37,7 +40,7 @@ export async function runThenStopWriters<T>(writers: readonly TrackedWriter[], a
 }
 
 /** Inserts numbered rows as fast as they are acknowledged, and records the acknowledged numbers. */
-export class TrackedWriter {
+export class AckRecordingWriter {
   readonly #url: string;
   readonly #commitMode: CommitMode;
   readonly #runId = randomUUID();
@@ -66,7 +69,7 @@ export class TrackedWriter {
   }
 
   /** Stops writing and compares the acknowledged rows with those on the primary. */
-  async finish(): Promise<TrackedWriterResult> {
+  async finish(): Promise<AckRecordingWriterResult> {
     await this.stop();
     const result = await withClient(this.#url, client =>
       client.query<{ n: number }>(`/* understudy:primary */ select n from ${TOUR_SCHEMA_NAME}.ledger where run = $1`, [

@@ -3,7 +3,7 @@
 import { setTimeout as pause } from 'node:timers/promises';
 import type { ClusterFacade } from '../api/facade.ts';
 import { waitFor } from './chapter-context.ts';
-import { runThenStopWriters, TrackedWriter } from './tracked-writer.ts';
+import { AckRecordingWriter, runThenStopWriters } from './tracked-writer.ts';
 
 export const WRITER_COUNT = 4;
 /**
@@ -17,7 +17,7 @@ const START_TIMEOUT_MS = 60_000;
 
 /** Returns the acknowledged writes per second of a few clients that write as fast as they can. */
 export async function measureWritesPerSecond(facade: ClusterFacade): Promise<number> {
-  const writers = Array.from({ length: WRITER_COUNT }, () => new TrackedWriter(facade.url('router')));
+  const writers = Array.from({ length: WRITER_COUNT }, () => new AckRecordingWriter(facade.url('router')));
   const totalAcknowledged = (): number => writers.reduce((sum, writer) => sum + writer.acknowledgedCount, 0);
   return await runThenStopWriters(writers, async () => {
     await waitFor('a first write of each client', START_TIMEOUT_MS, () =>

@@ -4,7 +4,7 @@ import { describe, expect, it } from 'vitest';
 import { createApi, type StatusDocument, serveApi } from '../../src/api/index.ts';
 import { METRICS } from '../../src/api/metrics/catalogue.ts';
 import { RESPONSE_SCHEMAS } from '../../src/api/openapi.ts';
-import type { PlanResponse, TopologyResponse } from '../../src/api/types.ts';
+import type { OperationPlanResponse, TopologyResponse } from '../../src/api/types.ts';
 import { threeMembers } from '../store/fixture.ts';
 import { member, status } from '../support/status.ts';
 import { FakeClusterFacade } from './facade.ts';
@@ -515,8 +515,8 @@ describe('restarts and moves', () => {
 
   it('plans the steps, or gives the reason for a refusal', async () => {
     const { app, cluster } = setup();
-    const plan = async (query: string): Promise<PlanResponse> =>
-      (await (await app.request(`/plan?${query}`, { headers: { host: 'localhost' } })).json()) as PlanResponse;
+    const plan = async (query: string): Promise<OperationPlanResponse> =>
+      (await (await app.request(`/plan?${query}`, { headers: { host: 'localhost' } })).json()) as OperationPlanResponse;
     // A lagging replica catches up when the primary shuts down, so priority decides, then the name.
     cluster.document = status({
       members: [member('n1', { role: 'primary', inCohort: false }), member('n2', { lagBytes: 999 }), member('n3')],

@@ -6,7 +6,7 @@ import { connect } from 'node:tls';
 import { afterAll, afterEach, beforeAll, describe, expect, test, vi } from 'vitest';
 import { HttpsApiFixture } from '../../../../test/support/https-api.ts';
 import { createCertificateAuthority } from '../../src/certificates/authority.ts';
-import { createFetch } from '../../src/cli/client/https-fetch.ts';
+import { createFetchWithCa } from '../../src/cli/client/https-fetch.ts';
 import { createLocalClient } from '../../src/cli/client/target.ts';
 import { runCommandLine } from '../../src/cli/main.ts';
 import { clusterPaths } from '../../src/cluster-dir/paths.ts';
@@ -99,7 +99,7 @@ test('a plain HTTP request gets no response', async () => {
 });
 
 test('health checks and event streams work over HTTPS', async () => {
-  const ask = createFetch(api.authority.cert);
+  const ask = createFetchWithCa(api.authority.cert);
   const signal = AbortSignal.timeout(20_000);
   expect((await ask(`${api.url}/primary`, { method: 'OPTIONS', headers: {}, signal })).status).toBe(200);
   const response = await ask(`${api.url}/events`, { headers: { accept: 'text/event-stream' }, signal });

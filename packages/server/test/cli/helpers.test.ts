@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest';
-import { printConnectionInfo } from '../../src/cli/client/connection-info.ts';
+import { printConnectionInstructions } from '../../src/cli/client/connection-info.ts';
 import { readSseMessages } from '../../src/cli/client/sse.ts';
 import { completionScript, listCompletionEntries, SHELLS } from '../../src/cli/commands/completion.ts';
 import { parsePsqlArguments } from '../../src/cli/commands/psql-fallback.ts';
@@ -107,7 +107,7 @@ describe('the final output of up', () => {
     mode: 'detached',
   } as const;
   const print = (terminal: RecordedTerminal, json: boolean): string => {
-    printConnectionInfo(
+    printConnectionInstructions(
       info,
       {
         terminal,

@@ -2,18 +2,18 @@ import { mkdirSync, readdirSync, readFileSync, symlinkSync, writeFileSync } from
 import { join } from 'node:path';
 import { describe, expect, test } from 'vitest';
 import {
-  type DirectoryMarker,
-  ensureDirectory,
+  ensureTraversableDirectory,
   hasMemberDataDirectory,
   inspectClusterDirectory,
+  type MarkerFileContent,
   requireDiskSpace,
-  requireMajorVersion,
+  requireMatchingMajorVersion,
   writeDirectoryMarker,
 } from '../../src/cluster-dir/directory.ts';
 import { clusterPaths } from '../../src/cluster-dir/paths.ts';
 import { testDirectory } from '../store/fixture.ts';
 
-const MARKER: DirectoryMarker = {
+const MARKER: MarkerFileContent = {
   schema: 1,
   cluster: 'main',
   createdAtMs: 1,
@@ -29,22 +29,22 @@ describe('inspecting a directory', () => {
   test('new: missing, empty, or with only the log and run directories', () => {
     const p = paths();
     expect(inspectClusterDirectory(p)).toEqual({ kind: 'new' });
-    ensureDirectory(p.root);
+    ensureTraversableDirectory(p.root);
     expect(inspectClusterDirectory(p)).toEqual({ kind: 'new' });
-    for (const folder of [p.log, p.run]) ensureDirectory(folder);
+    for (const folder of [p.log, p.run]) ensureTraversableDirectory(folder);
     expect(inspectClusterDirectory(p)).toEqual({ kind: 'new' });
   });
 
   test('ours: it has the marker', () => {
     const p = paths();
-    ensureDirectory(p.root);
+    ensureTraversableDirectory(p.root);
     writeDirectoryMarker(p, MARKER);
     expect(inspectClusterDirectory(p)).toEqual({ kind: 'ours', marker: MARKER });
   });
 
   test.each(['file', '.hidden', 'members'])('not ours: it holds %s and no marker', name => {
     const p = paths();
-    ensureDirectory(p.root);
+    ensureTraversableDirectory(p.root);
     writeFileSync(join(p.root, name), 'precious');
     expect(() => inspectClusterDirectory(p)).toThrow(expect.objectContaining({ code: 'not-our-directory' }));
     expect(readdirSync(p.root)).toEqual([name]);
@@ -52,7 +52,7 @@ describe('inspecting a directory', () => {
 
   test('a PostgreSQL data directory is recognized', () => {
     const p = paths();
-    ensureDirectory(p.root);
+    ensureTraversableDirectory(p.root);
     writeFileSync(join(p.root, 'PG_VERSION'), '15');
     expect(() => inspectClusterDirectory(p)).toThrow(expect.objectContaining({ code: 'plain-data-directory' }));
   });
@@ -72,7 +72,7 @@ describe('inspecting a directory', () => {
     ['from a newer version', JSON.stringify({ ...MARKER, schema: 2 }), 'state-newer'],
   ])('a marker that is %s is refused and left alone', (_what, content, code) => {
     const p = paths();
-    ensureDirectory(p.root);
+    ensureTraversableDirectory(p.root);
     writeFileSync(p.marker, content);
     expect(() => inspectClusterDirectory(p)).toThrow(expect.objectContaining({ code }));
     expect(readFileSync(p.marker, 'utf8')).toBe(content);
@@ -90,11 +90,11 @@ test('a member has data only if its data directory has PG_VERSION', () => {
 
 test('data of another major version is refused, with both versions', () => {
   const p = paths();
-  requireMajorVersion(p, 18, '18.0');
+  requireMatchingMajorVersion(p, 18, '18.0');
   mkdirSync(join(p.members, 'n1', 'data'), { recursive: true });
   writeFileSync(join(p.members, 'n1', 'data', 'PG_VERSION'), '15\n');
-  requireMajorVersion(p, 15, '15.1');
-  expect(() => requireMajorVersion(p, 18, '18.0')).toThrow(
+  requireMatchingMajorVersion(p, 15, '15.1');
+  expect(() => requireMatchingMajorVersion(p, 18, '18.0')).toThrow(
     expect.objectContaining({
       code: 'wrong-pg-version',
       details: expect.objectContaining({ found: '15', offered: '18.0' }),
@@ -112,7 +112,7 @@ test('an existing directory is left as it is, even behind a symbolic link', () =
   const root = testDirectory();
   mkdirSync(join(root, 'real'), { mode: 0o700 });
   symlinkSync(join(root, 'real'), join(root, 'link'));
-  ensureDirectory(join(root, 'link'));
-  ensureDirectory(join(root, 'link', 'a', 'b'));
+  ensureTraversableDirectory(join(root, 'link'));
+  ensureTraversableDirectory(join(root, 'link', 'a', 'b'));
   expect(readdirSync(join(root, 'real', 'a'))).toEqual(['b']);
 });

@@ -119,7 +119,7 @@ function concludeElection(view: AgentView, rule: QuorumRule, nowMs: number): rea
   if (outcome.kind === 'winner') {
     if (shouldWaitForMoreVotes(view, rule, votes, nowMs)) return [];
     if (!hasStaggerDelayElapsed(view, view.local.observed.proposalAtMs, nowMs, view.state.proposal?.by)) return [];
-    return [recordWinner(view, rule, outcome, votes)];
+    return [createWinnerDecision(view, rule, outcome, votes)];
   }
   if (elapsedMs < view.config.electionTimeoutMs) return [];
   if (outcome.kind === 'unelectable')
@@ -134,7 +134,8 @@ function concludeElection(view: AgentView, rule: QuorumRule, nowMs: number): rea
 
 /**
  * Returns true if the election should wait for more votes although it already has a winner. It waits for:
- * - The old primary, if the election retries a term that was not established in time. That primary stepped down only to get a different cohort, and its most recent WAL would be discarded if another member won.
+ * - The old primary, if the election retries a term that was not established in time. That primary stepped down only to
+ *   get a different cohort, and its most recent WAL would be discarded if another member won.
  * - The target of a switchover.
  * - Briefly, any live replica that has not voted, because only voters are put in the new term's initial cohort.
  */
@@ -146,13 +147,13 @@ function shouldWaitForMoreVotes(
 ): boolean {
   const elapsedMs = nowMs - view.local.observed.proposalAtMs;
   const voters = getVoterIds(votes);
-  if (isStalledTermRetry(view) && !voters.has(rule.primary) && canVote(view, rule.primary, nowMs))
+  if (isStalledTermRetry(view) && !voters.has(rule.primary) && isExpectedToVote(view, rule.primary, nowMs))
     return elapsedMs < view.config.electionTimeoutMs;
   // In a switchover, wait for the requested target. The other voters may already form a quorum, and would elect a
   // different member.
   const requestedPrimary =
     view.state.proposal?.trigger === 'switchover' ? getRequestedPrimary(view.state.intent) : null;
-  if (requestedPrimary !== null && !voters.has(requestedPrimary) && canVote(view, requestedPrimary, nowMs))
+  if (requestedPrimary !== null && !voters.has(requestedPrimary) && isExpectedToVote(view, requestedPrimary, nowMs))
     return elapsedMs < view.config.electionTimeoutMs;
   if (elapsedMs >= 2 * view.config.heartbeatMs) return false;
   return listPotentialVoters(view, rule, nowMs).some(
@@ -180,7 +181,7 @@ function isStalledTermRetry(view: AgentView): boolean {
 }
 
 /** Returns true if the member is live and reports a server that is not absent, unresponsive or failing. */
-function canVote(view: AgentView, id: MemberId, nowMs: number): boolean {
+function isExpectedToVote(view: AgentView, id: MemberId, nowMs: number): boolean {
   const kind = getMemberReport(view, id)?.server.kind;
   return (
     isMemberLive(view, id, nowMs) &&
@@ -254,7 +255,11 @@ function breakTie(view: AgentView, mostAdvancedVotes: readonly ElectionVote[]): 
   return mostAdvancedVotes.toSorted((a, b) => rank(b.id) - rank(a.id) || (a.id < b.id ? -1 : 1))[0] ?? null;
 }
 
-/** Chooses a winner without a quorum, if the data loss is within the limit of `async` durability or an operator has accepted the loss. If the old primary has not voted, its lease must expire first, because only then is the old primary certain to have been fenced. Returns null if there is no such winner yet. */
+/**
+ * Chooses a winner without a quorum, if the data loss is within the limit of `async` durability or an operator has
+ * accepted the loss. If the old primary has not voted, its lease must expire first, because only then is the old
+ * primary certain to have been fenced. Returns null if there is no such winner yet.
+ */
 function chooseWinnerWithDataLoss(
   view: AgentView,
   rule: QuorumRule,
@@ -327,7 +332,7 @@ export function canReplacePrimaryWithDataLoss(view: AgentView, rule: QuorumRule,
   });
 }
 
-function recordWinner(
+function createWinnerDecision(
   view: AgentView,
   rule: QuorumRule,
   outcome: Extract<ElectionOutcome, { kind: 'winner' }>,
@@ -366,7 +371,12 @@ function buildNextRule(
   };
 }
 
-/** Returns the new term's cohort and `acks`. The cohort consists of the running voters that may be synchronous standbys and can stream from the winner without a rewind, which would delay establishing the term. If no voter qualifies and the `whenAlone` setting is `block`, all eligible members form the cohort, so that commits wait until a replica returns. With `async` durability the cohort is empty. */
+/**
+ * Returns the new term's cohort and `acks`. The cohort consists of the running voters that may be synchronous standbys
+ * and can stream from the winner without a rewind, which would delay establishing the term. If no voter qualifies and
+ * the `whenAlone` setting is `block`, all eligible members form the cohort, so that commits wait until a replica
+ * returns. With `async` durability the cohort is empty.
+ */
 function chooseInitialCohort(
   view: AgentView,
   winner: ElectionVote,

@@ -12,7 +12,10 @@ import type { AgentDecision } from '../model/action.ts';
 import type { AgentView } from '../model/view.ts';
 import { createDecision, getHighestTerm, getLocalMemberReport } from '../model/view-queries.ts';
 
-/** Returns the `promise` and `fence` actions that are needed now. The agent performs them even while it is busy with another operation. */
+/**
+ * Returns the `promise` and `fence` actions that are needed now. The agent performs them even while it is busy with
+ * another operation.
+ */
 export function decideSplitBrainSafeguards(view: AgentView, nowMs: number): readonly AgentDecision[] {
   const highestTerm = getHighestTerm(view.state);
   const decisions: AgentDecision[] = [];
@@ -49,17 +52,17 @@ function findFenceReason(view: AgentView, nowMs: number): string | null {
     case 'replica':
       return null;
     case 'starting':
-      return rule.primary === view.self ? describeExpiredLease(view, rule, nowMs) : null;
+      return rule.primary === view.self ? findExpiredLeaseFenceReason(view, rule, nowMs) : null;
     case 'primary':
       if (rule.primary === view.self && server.timeline !== rule.timeline)
         return `This server writes timeline ${server.timeline}, but term ${rule.term} was given timeline ${rule.timeline}.`;
-      return describeStalePrimary(view, rule) ?? describeExpiredLease(view, rule, nowMs);
+      return findStalePrimaryFenceReason(view, rule) ?? findExpiredLeaseFenceReason(view, rule, nowMs);
     case 'unresponsive':
-      if (server.was === 'replica') return describeHungReplica(view, rule, server.forMs);
-      return describeStalePrimary(view, rule) ?? describeExpiredLease(view, rule, nowMs);
+      if (server.was === 'replica') return findHungReplicaFenceReason(view, rule, server.forMs);
+      return findStalePrimaryFenceReason(view, rule) ?? findExpiredLeaseFenceReason(view, rule, nowMs);
     case 'failing':
       return server.was === 'primary'
-        ? (describeStalePrimary(view, rule) ?? describeExpiredLease(view, rule, nowMs))
+        ? (findStalePrimaryFenceReason(view, rule) ?? findExpiredLeaseFenceReason(view, rule, nowMs))
         : null;
     default:
       return server satisfies never;
@@ -71,7 +74,7 @@ function findFenceReason(view: AgentView, nowMs: number): string | null {
  * is needed, so the timeout is the same as for a primary. At other times the timeout is longer, because the replica may
  * still be streaming and acknowledging commits, and a restart would cost more than waiting.
  */
-function describeHungReplica(view: AgentView, rule: QuorumRule, unresponsiveForMs: number): string | null {
+function findHungReplicaFenceReason(view: AgentView, rule: QuorumRule, unresponsiveForMs: number): string | null {
   const { hangTimeoutMs, replicaTimeoutMs } = view.config;
   const timeoutMs = getHighestTerm(view.state) > rule.term ? hangTimeoutMs : Math.max(hangTimeoutMs, replicaTimeoutMs);
   return unresponsiveForMs >= timeoutMs
@@ -83,7 +86,7 @@ function describeHungReplica(view: AgentView, rule: QuorumRule, unresponsiveForM
  * Returns the reason to fence a server that runs as a primary, if another member is the primary now or a higher term
  * has been proposed. Otherwise returns null.
  */
-function describeStalePrimary(view: AgentView, rule: QuorumRule): string | null {
+function findStalePrimaryFenceReason(view: AgentView, rule: QuorumRule): string | null {
   const highestTerm = Math.max(getHighestTerm(view.state), view.local.promisedTerm);
   if (highestTerm > rule.term) return `Term ${highestTerm} was proposed: the primary of term ${rule.term} steps down.`;
   return rule.primary === view.self
@@ -95,7 +98,7 @@ function describeStalePrimary(view: AgentView, rule: QuorumRule): string | null 
  * Returns the reason to fence the primary if its lease has expired, or null. With `acks` 0 a primary commits without
  * any replica, so only the lease prevents split brain.
  */
-function describeExpiredLease(view: AgentView, rule: QuorumRule, nowMs: number): string | null {
+function findExpiredLeaseFenceReason(view: AgentView, rule: QuorumRule, nowMs: number): string | null {
   return isPrimaryLeaseValid(view, rule, nowMs)
     ? null
     : `The lease expired, and no replica acknowledges the commits of this primary (acks 0).`;

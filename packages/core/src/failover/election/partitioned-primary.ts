@@ -34,7 +34,8 @@ export interface PartitionedPrimary {
  * 1. Too few cohort members can reach the primary to acknowledge a commit.
  * 2. Each possible successor can be reached by enough replicas to acknowledge its commits.
  *
- * Silence from the primary does not prove a partition, because a replica with a stalled disk receives no messages either. A replica counts as cut off only if its connection attempts also got no response from the primary's machine.
+ * Silence from the primary does not prove a partition, because a replica with a stalled disk receives no messages
+ * either. A replica counts as cut off only if its connection attempts also got no response from the primary's machine.
  */
 export function detectPartitionedPrimary(view: AgentView, rule: QuorumRule, nowMs: number): PartitionedPrimary | null {
   if (!rule.established || rule.acks === 0) return null;

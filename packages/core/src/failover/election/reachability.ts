@@ -27,7 +27,10 @@ export interface PeerProbeHistory {
 const LOST_PROBE_THRESHOLD = 2;
 
 /** Returns a member's probe history after one more probe. */
-export function recordPeerProbe(previous: PeerProbeHistory | undefined, outcome: PeerProbeOutcome): PeerProbeHistory {
+export function addOutcomeToProbeHistory(
+  previous: PeerProbeHistory | undefined,
+  outcome: PeerProbeOutcome,
+): PeerProbeHistory {
   return {
     lastOutcome: outcome,
     consecutiveLostCount: outcome === 'lost' ? (previous?.consecutiveLostCount ?? 0) + 1 : 0,
@@ -80,7 +83,7 @@ export function computePeerProbeTimings({ streamVetoMs, heartbeatMs, leaseMs }: 
  * Returns the monotonic time at which the primary's next report becomes overdue. Returns infinity if this member is the
  * primary, or if the primary has never reported.
  */
-export function getPrimaryReportDeadlineMs({ state: { rule }, members, self, config }: AgentView): number {
+export function getPrimaryReportOverdueAtMs({ state: { rule }, members, self, config }: AgentView): number {
   const primary = rule === null || rule.primary === self ? undefined : members[rule.primary];
   return primary === undefined
     ? Number.POSITIVE_INFINITY
@@ -116,7 +119,8 @@ export function selectPeersToProbe(view: AgentView, silentMs: number, nowMs: num
     peers.some(reportsSilentPrimary)
   )
     return peers;
-  // When the primary's report is overdue, probe for at most `leaseMs`. Reports also stop when the store is down, and probing should not continue for the whole of such an outage.
-  const overdueByMs = nowMs - getPrimaryReportDeadlineMs(view);
+  // When the primary's report is overdue, probe for at most `leaseMs`. Reports also stop when the store is down, and
+  // probing should not continue for the whole of such an outage.
+  const overdueByMs = nowMs - getPrimaryReportOverdueAtMs(view);
   return overdueByMs >= 0 && overdueByMs < view.config.leaseMs ? peers : [];
 }

@@ -55,7 +55,10 @@ export function startElection(
 interface PrimaryFailure {
   readonly trigger: ElectionTrigger;
   readonly noticedMs: number;
-  /** Monotonic time from which an election may be started. The members take turns, so each member after the first waits an additional delay (see `hasStaggerDelayElapsed`). */
+  /**
+   * Monotonic time from which an election may be started. The members take turns, so each member after the first waits
+   * an additional delay (see `hasStaggerDelayElapsed`).
+   */
   readonly actionableAtMs: number;
   readonly reason: string;
 }
@@ -64,7 +67,11 @@ interface PrimaryFailure {
  * Runs on every member except the primary. Starts an election if the primary is lost, or has failed without stepping
  * down. Raises an alarm instead if the primary is lost and cannot be replaced.
  */
-export function monitorPrimary(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
+export function startElectionIfPrimaryFailed(
+  view: AgentView,
+  rule: QuorumRule,
+  nowMs: number,
+): readonly AgentDecision[] {
   const failure = detectPrimaryFailure(view, rule, nowMs);
   if (failure === null) return [];
   if (
@@ -85,20 +92,20 @@ function detectPrimaryFailure(view: AgentView, rule: QuorumRule, nowMs: number):
   // have renewed the lease, so every report counts, even if the primary never received the store's response.
   const primarySilentMs =
     rule.acks === 0 ? msSinceLastReport(view, rule.primary) : msSinceTwoWayStoreContact(view, rule.primary);
-  const leaseMs = config.leaseMs + (rule.acks === 0 ? getLeaseClockDriftMarginMs(view) : 0);
+  const leaseWithMarginMs = config.leaseMs + (rule.acks === 0 ? getLeaseClockDriftMarginMs(view) : 0);
   if (isPrimaryUnreachable(view, rule, nowMs) && canReplacePrimary(view, rule, nowMs)) {
     const reason = `The primary ${rule.primary} has been silent for ${Math.round(primarySilentMs)} ms, and no replica can connect to it.`;
     // Act at once. Members normally take turns to start an election, but the unreachable primary still counts as live,
     // so the replicas would waste time waiting for its turn to pass.
     return { trigger: 'primary-lost', noticedMs: primarySilentMs, actionableAtMs: Number.NEGATIVE_INFINITY, reason };
   }
-  if (primarySilentMs > leaseMs) {
+  if (primarySilentMs > leaseWithMarginMs) {
     const vetoingReplica = findVetoingReplica(view, rule, nowMs);
     if (vetoingReplica !== null) return null;
     return {
       trigger: 'primary-lost',
       noticedMs: primarySilentMs,
-      actionableAtMs: view.storeSyncedAtMs - primarySilentMs + leaseMs,
+      actionableAtMs: view.storeSyncedAtMs - primarySilentMs + leaseWithMarginMs,
       reason: `The primary ${rule.primary} has been silent for ${Math.round(primarySilentMs)} ms, and no replica streams from it.`,
     };
   }
@@ -162,9 +169,12 @@ function findVetoingReplica(view: AgentView, rule: QuorumRule, nowMs: number): s
 const MAX_STALL_BACKOFF_FACTOR = 16;
 
 /**
- * Starts a new election if the cohort has not caught up with the new primary in time, so that the next term can have a different cohort. Returns null to keep waiting.
+ * Starts a new election if the cohort has not caught up with the new primary in time, so that the next term can have a
+ * different cohort. Returns null to keep waiting.
  *
- * If no other replica could join the cohort and the `whenAlone` setting is `block`, no election is started. If no other replica could join and the setting has another value, the timeout doubles with each consecutive term, because every new term restarts any clone that is in progress.
+ * If no other replica could join the cohort and the `whenAlone` setting is `block`, no election is started. If no other
+ * replica could join and the setting has another value, the timeout doubles with each consecutive term, because every
+ * new term restarts any clone that is in progress.
  */
 export function retryElectionIfPromotionStalled(
   view: AgentView,

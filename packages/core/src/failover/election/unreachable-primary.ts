@@ -10,9 +10,12 @@ import { getActivePrimary, getMemberReport, isMemberLive, msSinceTwoWayStoreCont
 import { computePeerProbeTimings } from './reachability.ts';
 
 /**
- * Returns true if the primary missed a report during normal operation, every cohort member has tried and failed to connect to the primary, and no other replica may still be streaming from it. A machine that is merely overloaded does not meet this test, because its kernel still accepts connections.
+ * Returns true if the primary missed a report during normal operation, every cohort member has tried and failed to
+ * connect to the primary, and no other replica may still be streaming from it. A machine that is merely overloaded does
+ * not meet this test, because its kernel still accepts connections.
  *
- * Always false if commits need no acknowledgement (`rule.acks` is 0), because the old primary could then keep acknowledging commits until its lease expires.
+ * Always false if commits need no acknowledgement (`rule.acks` is 0), because the old primary could then keep
+ * acknowledging commits until its lease expires.
  */
 export function isPrimaryUnreachable(view: AgentView, rule: QuorumRule, nowMs: number): boolean {
   if (!rule.established || rule.acks === 0 || view.state.intent !== null) return false;
@@ -42,7 +45,9 @@ function hasFailedToReachPrimary(view: AgentView, id: MemberId, primary: MemberI
   if (report?.server.kind !== 'replica' || !report.sight) return false;
   const { lost, refused = [], reached, silentMs } = report.sight;
   if (refused.includes(primary)) return !report.server.receiver?.streaming;
-  // The replica must have stopped receiving from the primary at about the time of the missed report; an older partition is handled in `partitioned-primary.ts`. The replica must also reach at least one other member, because a replica that reaches nobody may itself be the one that is cut off.
+  // The replica must have stopped receiving from the primary at about the time of the missed report; an older partition
+  // is handled in `partitioned-primary.ts`. The replica must also reach at least one other member, because a replica
+  // that reaches no member may itself be the one that is cut off.
   const coincidesWithMissedReport =
     silentMs >= computePeerProbeTimings(view.config).reportOverdueMs &&
     silentMs <= msSinceTwoWayStoreContact(view, primary) + view.config.streamVetoMs;

@@ -9,7 +9,7 @@ import { compareWalPositions, findLastCommonLsn, lagBytes, maxLsn } from '../../
 import type { AgentView } from '../model/view.ts';
 import {
   getMemberReport,
-  getWalEndIfDisconnected,
+  getWalEndIfNoUpstream,
   hasForeignSystemId,
   isDiskFull,
   isMemberLive,
@@ -31,9 +31,11 @@ export interface ElectionVote {
 /**
  * Returns the vote that a report represents, or null if the report is not a vote in `term`.
  *
- * The member must have promised exactly this term. It must have no operation in progress, because an operation could still promote its server or make it stream. The server must be one of these:
+ * The member must have promised exactly this term. It must have no operation in progress, because an operation could
+ * still promote its server or make it stream. The server must be one of these:
  * - A replica that has no upstream and knows where its WAL ends.
- * - A primary that was shut down cleanly. Its WAL is known to end with the shutdown checkpoint, so the server can vote without being started.
+ * - A primary that was shut down cleanly. Its WAL is known to end with the shutdown checkpoint, so the server can vote
+ *   without being started.
  */
 export function getVoteFromReport(
   report: MemberReport,
@@ -42,7 +44,7 @@ export function getVoteFromReport(
   if (report.promisedTerm !== term || report.operation !== null) return null;
   const { server } = report;
   if (server.kind === 'replica') {
-    const walEnd = getWalEndIfDisconnected(server);
+    const walEnd = getWalEndIfNoUpstream(server);
     return walEnd && { walEnd, isRunning: true };
   }
   if (server.kind === 'stopped' && server.cleanShutdown && !server.crashed)

@@ -1,4 +1,5 @@
-// The output of `decideNextActions`: the actions that an agent can be asked to execute. In these actions, `term` is the election epoch, and `synchronousNames` is a value for synchronous_standby_names.
+// The output of `decideNextActions`: the actions that an agent can be asked to execute. In these actions, `term` is the
+// election epoch, and `synchronousNames` is a value for synchronous_standby_names.
 
 import type { ClusterState, Lsn, MemberId, SourceConnectionSpec, WalPosition } from '../../cluster/index.ts';
 
@@ -20,7 +21,12 @@ export type AgentAction =
    * can satisfy, so that the server could not acknowledge commits even if it were promoted.
    */
   | { readonly kind: 'start-isolated' }
-  /** Start the stopped server as the primary of its current term, without a promotion. `synchronousNames` is applied first, unless the configuration already has a synchronous_standby_names for this term. That value is kept because a change of the cluster state may rely on it: the agent may have submitted such a change without learning whether the store applied it. */
+  /**
+   * Start the stopped server as the primary of its current term, without a promotion. `synchronousNames` is applied
+   * first, unless the configuration already has a synchronous_standby_names for this term. That value is kept because a
+   * change of the cluster state may rely on it: the agent may have submitted such a change without learning whether the
+   * store applied it.
+   */
   | { readonly kind: 'start-primary'; readonly term: number; readonly synchronousNames: string }
   /** Clear primary_conninfo and wait for the walreceiver to exit. */
   | { readonly kind: 'isolate' }
@@ -67,7 +73,11 @@ export type AgentAction =
       /** The end of this member's WAL. */
       readonly walEndLsn: Lsn;
     }
-  /** Stream from the given server of the source cluster, the cluster that this standby cluster replicates. Only the standby cluster's leader does this. The agent first creates `slot` on the source server if it is missing, and starts the local server if necessary. */
+  /**
+   * Stream from the given server of the source cluster, the cluster that this standby cluster replicates. Only the
+   * standby cluster's leader does this. The agent first creates `slot` on the source server if it is missing, and
+   * starts the local server if necessary.
+   */
   | {
       readonly kind: 'follow-source';
       readonly host: string;
@@ -100,7 +110,10 @@ export type AgentAction =
        */
       readonly primaryTimeline?: Omit<WalPosition, 'lsn'>;
     }
-  /** Create the physical replication slots in `ensure` that do not exist yet, and drop the slots in `drop`. Slots in neither list are left alone. */
+  /**
+   * Create the physical replication slots in `ensure` that do not exist yet, and drop the slots in `drop`. Slots in
+   * neither list are left alone.
+   */
   | { readonly kind: 'slots'; readonly ensure: readonly string[]; readonly drop: readonly string[] }
   /** Alert the operator. An alarm is logged once, and stays active until its cause is gone. */
   | { readonly kind: 'alarm'; readonly code: string }

@@ -12,7 +12,10 @@ import {
   type WalPosition,
 } from '../../cluster/index.ts';
 
-/** A server of the source cluster, as this member observed it. Extends the status that the member publishes with fields that only the member itself needs. */
+/**
+ * A server of the source cluster, as this member observed it. Extends the status that the member publishes with fields
+ * that only the member itself needs.
+ */
 export interface ObservedSourceServer extends SourceServerStatus {
   readonly history: TimelineHistory;
   /**

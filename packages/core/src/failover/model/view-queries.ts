@@ -107,7 +107,10 @@ export function isElectionInProgress(state: ClusterState): boolean {
   return getHighestTerm(state) > (state.rule?.term ?? 0);
 }
 
-/** Returns the `server` part of the report if that server is working as the current term's primary, and otherwise null. The member must be `rule.primary`, and its server must be writing the term's timeline. */
+/**
+ * Returns the `server` part of the report if that server is working as the current term's primary, and otherwise null.
+ * The member must be `rule.primary`, and its server must be writing the term's timeline.
+ */
 export function getActivePrimary(report: MemberReport | null, rule: QuorumRule): PrimaryServerReport | null {
   if (report === null || report.id !== rule.primary || report.server.kind !== 'primary') return null;
   return report.server.timeline === rule.timeline ? report.server : null;
@@ -117,7 +120,7 @@ export function getActivePrimary(report: MemberReport | null, rule: QuorumRule):
  * Returns the end of WAL of a replica that has no upstream, and whose WAL therefore cannot grow. Returns null if the
  * replica has an upstream or its end of WAL is not certain yet.
  */
-export function getWalEndIfDisconnected(server: ReplicaServerReport): WalPosition | null {
+export function getWalEndIfNoUpstream(server: ReplicaServerReport): WalPosition | null {
   return server.followsAs === null && server.receiver === null ? server.walEnd : null;
 }
 
@@ -224,7 +227,10 @@ export function isInFailoverCooldown(view: AgentView, nowMs: number): boolean {
   return didTermBeginRecently(view, nowMs, trigger => trigger.startsWith('primary-'));
 }
 
-/** Returns true if the current term began less than `flapBlockMs` ago, and `matchesTrigger` accepts the cause of its election. */
+/**
+ * Returns true if the current term began less than `flapBlockMs` ago, and `matchesTrigger` accepts the cause of its
+ * election.
+ */
 export function didTermBeginRecently(
   view: AgentView,
   nowMs: number,

@@ -10,7 +10,11 @@ import type { ObservedSourceCluster } from './standby-source.ts';
 /** A member's newest report, and when this agent received it. */
 export interface ObservedMember {
   readonly report: MemberReport;
-  /** Arrival time of the newest report on this agent's monotonic clock. If the member is idle and has announced that its next report will come later than usual (`restMs`), that delay is added. For the local member, this is the current time. */
+  /**
+   * Arrival time of the newest report on this agent's monotonic clock. If the member is idle and has announced that its
+   * next report will come later than usual (`restMs`), that delay is added. For the local member, this is the current
+   * time.
+   */
   readonly lastSeenAtMs: number;
   /**
    * Like `lastSeenAtMs`, but ignores reports that the member sent while it was receiving no responses from the store.
@@ -56,7 +60,7 @@ export interface LocalAgentState {
    */
   readonly leaseRenewalSentAtMs: number;
   /**
-   * On a primary: the insert LSN recorded after the server started or was promoted. Clients may use the primary in this
+   * On a primary: the flush LSN recorded after the server started or was promoted. Clients may use the primary in this
    * term only after the cohort has flushed up to that LSN, which sets `confirmed`. See the `begin-confirm` and
    * `confirm` actions.
    */

@@ -107,11 +107,13 @@ function findSwitchoverBlocker(
   if (!canBecomePrimary(spec)) return `${target} is marked ${spec.nofailover ? 'nofailover' : 'leaving'}`;
   if (!isMemberLive(view, target, nowMs)) return `${target} does not answer`;
   if (isDiskFull(getMemberReport(view, target))) return `the disk of ${target} is full`;
-  const sender = getStreamingMembers(server, rule).get(target);
-  if (sender === undefined) return `${target} does not stream from the primary`;
-  const behindBytes = lagBytes(server.flushLsn, sender.flushLsn ?? 0n);
+  const walSender = getStreamingMembers(server, rule).get(target);
+  if (walSender === undefined) return `${target} does not stream from the primary`;
+  const behindBytes = lagBytes(server.flushLsn, walSender.flushLsn ?? 0n);
   if (behindBytes > MAX_SWITCHOVER_LAG_BYTES) return `${target} is ${behindBytes} bytes behind`;
-  // The target must be in the cohort (the synchronous standbys), unless commits wait for no standby or the target's zone excludes it from the cohort. A target from such a zone can safely take over, because it receives the primary's last WAL record during the clean shutdown.
+  // The target must be in the cohort (the synchronous standbys), unless commits wait for no standby or the target's
+  // zone excludes it from the cohort. A target from such a zone can safely take over, because it receives the primary's
+  // last WAL record during the clean shutdown.
   const isZoneAllowedToAck = filterSyncStandbysByZone(view.state, rule.primary, [...rule.cohort, target]).includes(
     target,
   );

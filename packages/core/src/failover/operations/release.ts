@@ -1,6 +1,7 @@
 // Releases a cluster from Understudy's management, leaving its servers running as ordinary PostgreSQL servers.
 //
-// In the cluster state, `released.done` lists the members that have finished their part. `rule.primary` is the elected primary, and `rule.established` is true once the last failover has completed.
+// In the cluster state, `released.done` lists the members that have finished their part. `rule.primary` is the elected
+// primary, and `rule.established` is true once the last failover has completed.
 
 import type { ClusterState, ReleaseCommandProgress } from '../../cluster/index.ts';
 import type { AgentDecision } from '../model/action.ts';

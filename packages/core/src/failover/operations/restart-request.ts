@@ -77,7 +77,10 @@ export function handleRestartOnReplica(view: AgentView, rule: QuorumRule, nowMs:
   ];
 }
 
-/** Returns null if the postmaster's start time is still the one recorded in the request, so no restart has happened. Returns an empty list if the start time is unknown. Otherwise returns the decision that clears the request. */
+/**
+ * Returns null if the postmaster's start time is still the one recorded in the request, so no restart has happened.
+ * Returns an empty list if the start time is unknown. Otherwise returns the decision that clears the request.
+ */
 function completeIfRestarted(view: AgentView, intent: PendingRestart): readonly AgentDecision[] | null {
   const startedAtMs = getLocalMemberReport(view)?.startedAtMs ?? null;
   if (startedAtMs === intent.startedAtMs) return null;

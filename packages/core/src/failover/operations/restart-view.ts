@@ -67,7 +67,7 @@ function toRollingRestartMember(
   const healthProblem =
     report === undefined
       ? 'not responding'
-      : (describeMissingRestartInfo(scope, report) ?? describeHealthProblem(state, rule, spec, report));
+      : (describeUnknownPendingRestart(scope, report) ?? describeHealthProblem(state, rule, spec, report));
   return {
     id: spec.id,
     needsRestart: report !== undefined && needsRestart(scope, report),
@@ -81,7 +81,7 @@ function toRollingRestartMember(
 }
 
 /** Returns a message if the report does not show yet whether the member needs a restart, and otherwise null. */
-function describeMissingRestartInfo(scope: RollingRestartScope, report: MemberReport): string | null {
+function describeUnknownPendingRestart(scope: RollingRestartScope, report: MemberReport): string | null {
   return scope.kind === 'pending' && report.pendingRestart === undefined ? 'not checked yet' : null;
 }
 
@@ -120,7 +120,11 @@ function runsOutdatedVersion({ serverVersion, installedVersion = null }: MemberR
   return serverVersion !== null && installedVersion !== null && serverVersion !== installedVersion;
 }
 
-/** Returns false if the replica has not yet replayed the WAL that the primary wrote at startup, which ends before the primary's `openLsn`. That WAL records the primary's values of settings such as max_connections. Until the replica has replayed it, the replica's settings must be at least as high as the primary's previous values. */
+/**
+ * Returns false if the replica has not yet replayed the WAL that the primary wrote at startup, which ends before the
+ * primary's `openLsn`. That WAL records the primary's values of settings such as max_connections. Until the replica has
+ * replayed it, the replica's settings must be at least as high as the primary's previous values.
+ */
 function hasReplayedPrimaryStartup(replica: MemberReport | undefined, primary: MemberReport | undefined): boolean {
   if (replica?.server.kind !== 'replica') return true;
   const openLsn = primary?.openLsn ?? null;

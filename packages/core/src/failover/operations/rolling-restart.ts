@@ -68,10 +68,12 @@ export function nextRestartStep(view: RollingRestartView): RestartStep {
     .filter(member => member.needsRestart && member !== primaryMember)
     .map(member => withRaisedLimits(member, primaryMember));
   const compatible = replicasToRestart.filter(member => canStartAsReplicaOf(member, primaryMember));
-  const nextReplica = compatible.find(canStartWithConfiguredLimits) ?? compatible[0];
-  if (nextReplica !== undefined) return restartReplica(view, nextReplica);
+  const nextReplica = compatible.find(canRestartWithoutAwaitingReplay) ?? compatible[0];
+  if (nextReplica !== undefined) return planReplicaRestart(view, nextReplica);
   if (primaryMember.needsRestart)
-    return replicasToRestart.length > 0 ? restartInPlace(view, primaryMember) : restartPrimary(view, primaryMember);
+    return replicasToRestart.length > 0
+      ? planPrimaryRestartInPlace(view, primaryMember)
+      : planPrimaryRestart(view, primaryMember);
   return { kind: 'done' };
 }
 
@@ -96,9 +98,9 @@ function withRaisedLimits(
   return { ...member, limits: { ...member.limits, configured: Object.fromEntries(limits) } };
 }
 
-function restartReplica(view: RollingRestartView, member: RollingRestartMember): RestartStep {
+function planReplicaRestart(view: RollingRestartView, member: RollingRestartMember): RestartStep {
   if (!keepsCommitQuorum(view, member)) return { kind: 'refused', reason: formatQuorumRefusal(view, member) };
-  if (!canStartWithConfiguredLimits(member))
+  if (!canRestartWithoutAwaitingReplay(member))
     return { kind: 'wait', reason: `${member.id} has not replayed the start of the primary yet` };
   return { kind: 'restart', member: member.id };
 }
@@ -108,15 +110,18 @@ function restartReplica(view: RollingRestartView, member: RollingRestartMember):
  * last value that it has replayed from the primary. A replica whose limits are being lowered must therefore first
  * replay the primary's new, lower values. That takes longest on a delayed replica.
  */
-function canStartWithConfiguredLimits(member: RollingRestartMember): boolean {
+function canRestartWithoutAwaitingReplay(member: RollingRestartMember): boolean {
   return (
     member.hasReplayedPrimaryLimits ||
     (member.limits !== null && findLowerLimit(getConfiguredLimits(member), getRunningLimits(member)) === null)
   );
 }
 
-/** Returns the step that restarts the primary. A switchover is preferred, because it interrupts clients least. The primary restarts in place if no replica can take over with compatible limits while keeping the commit quorum. */
-function restartPrimary(view: RollingRestartView, primaryMember: RollingRestartMember): RestartStep {
+/**
+ * Returns the step that restarts the primary. A switchover is preferred, because it interrupts clients least. The
+ * primary restarts in place if no replica can take over with compatible limits while keeping the commit quorum.
+ */
+function planPrimaryRestart(view: RollingRestartView, primaryMember: RollingRestartMember): RestartStep {
   const others = view.members.filter(member => member !== primaryMember);
   const successor = others.find(
     member =>
@@ -127,11 +132,14 @@ function restartPrimary(view: RollingRestartView, primaryMember: RollingRestartM
       others.every(other => canBePrimaryOf(member, other)),
   );
   if (successor !== undefined) return { kind: 'switchover', from: primaryMember.id, to: successor.id };
-  return restartInPlace(view, primaryMember);
+  return planPrimaryRestartInPlace(view, primaryMember);
 }
 
-/** Returns a step that restarts the primary without a switchover. Refuses if the primary would come back with a limit above a replica's, because that replica would stop replaying. */
-function restartInPlace(view: RollingRestartView, primaryMember: RollingRestartMember): RestartStep {
+/**
+ * Returns a step that restarts the primary without a switchover. Refuses if the primary would come back with a limit
+ * above a replica's, because that replica would stop replaying.
+ */
+function planPrimaryRestartInPlace(view: RollingRestartView, primaryMember: RollingRestartMember): RestartStep {
   const blockingReplica = view.members.find(
     member =>
       member !== primaryMember && findLowerLimit(getRunningLimits(member), getConfiguredLimits(primaryMember)) !== null,
@@ -142,7 +150,11 @@ function restartInPlace(view: RollingRestartView, primaryMember: RollingRestartM
   return { kind: 'refused', reason };
 }
 
-/** Returns true if commits stay synchronously replicated without `excludedMember`, which is about to be restarted or promoted. That takes at least `acks` other synchronous standbys. Always true if durability is not `quorum`, or if the member is not a synchronous standby. */
+/**
+ * Returns true if commits stay synchronously replicated without `excludedMember`, which is about to be restarted or
+ * promoted. That takes at least `acks` other synchronous standbys. Always true if durability is not `quorum`, or if the
+ * member is not a synchronous standby.
+ */
 function keepsCommitQuorum(
   { usesQuorum, acks, members }: RollingRestartView,
   excludedMember: RollingRestartMember,

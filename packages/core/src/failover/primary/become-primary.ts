@@ -13,7 +13,7 @@ import {
   canReplacePrimary,
   createDecision,
   getLocalMemberReport,
-  getWalEndIfDisconnected,
+  getWalEndIfNoUpstream,
   hasRepairBackoffElapsed,
   isDiskFull,
   isInFailoverCooldown,
@@ -90,7 +90,7 @@ function promoteReplica(
 ): readonly AgentDecision[] {
   if (server.followsAs !== null || server.receiver !== null)
     return [createDecision({ kind: 'isolate' }, `This member leads term ${rule.term}: stop streaming.`)];
-  const walEnd = getWalEndIfDisconnected(server);
+  const walEnd = getWalEndIfNoUpstream(server);
   if (walEnd === null || !isPrimaryLeaseValid(view, rule, nowMs)) return [];
   // This server has already been on the rule's timeline. Promoting it onto that timeline again would create two
   // histories with the same number, so start an election, which allocates a new timeline.
@@ -189,7 +189,12 @@ function handleFailingDisk(
   return replacePrimaryOrAlarm(view, rule, nowMs, server.forMs, reason, 'primary-failing');
 }
 
-/** Handles a full disk on the primary by starting an election if a replica can take over. Raises an alarm instead if no replica can, or if the last failover was too recent. The primary then keeps its role: reads still work, and writers get PostgreSQL's own error. Returns null if the disk is not full, or if the election must wait until the disk has been full for `hangTimeoutMs`. */
+/**
+ * Handles a full disk on the primary by starting an election if a replica can take over. Raises an alarm instead if no
+ * replica can, or if the last failover was too recent. The primary then keeps its role: reads still work, and writers
+ * get PostgreSQL's own error. Returns null if the disk is not full, or if the election must wait until the disk has
+ * been full for `hangTimeoutMs`.
+ */
 export function handlePrimaryDiskFull(view: AgentView, rule: QuorumRule, nowMs: number): AgentDecision | null {
   const diskFullForMs = getLocalMemberReport(view)?.diskFullForMs;
   if (diskFullForMs === undefined) return null;

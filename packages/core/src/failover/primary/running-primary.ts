@@ -40,9 +40,12 @@ export function runAsPrimary(
 }
 
 /**
- * Returns the next steps toward confirming the primary's earlier commits: record the primary's current LSN, wait until `acks` cohort members have flushed up to that LSN, establish the term, and report this to the routers with the `confirm` action. Returns null once all steps are done.
+ * Returns the next steps toward confirming the primary's earlier commits: record the primary's current LSN, wait until
+ * `acks` cohort members have flushed up to that LSN, establish the term, and report this to the routers with the
+ * `confirm` action. Returns null once all steps are done.
  *
- * Until the wait is over, a commit that is visible on the primary could still be lost in the next failover (figure 8 of the Raft paper).
+ * Until the wait is over, a commit that is visible on the primary could still be lost in the next failover (figure 8 of
+ * the Raft paper).
  */
 function confirmEarlierCommits(
   view: AgentView,
@@ -100,10 +103,14 @@ function buildEstablishedState(
   return { ...state, rule: { ...rule, established: true, before: [] }, history };
 }
 
-/** Removes a leaving member from the cluster state once that member is out of the cohort and has either stopped its server or stopped reporting. Its replication slots are dropped afterwards. */
+/**
+ * Removes a leaving member from the cluster state once that member is out of the cohort and has either stopped its
+ * server or stopped reporting. Its replication slots are dropped afterwards.
+ */
 export function removeDepartedMember(view: AgentView, rule: QuorumRule): readonly AgentDecision[] {
   const departed = Object.values(view.state.members).find(
-    spec => spec.lifecycle === 'leaving' && spec.id !== rule.primary && hasLeft(view, rule, spec.id),
+    spec =>
+      spec.lifecycle === 'leaving' && spec.id !== rule.primary && isOutOfCohortAndStoppedOrSilent(view, rule, spec.id),
   );
   if (!departed) return [];
   const members = Object.fromEntries(Object.entries(view.state.members).filter(([id]) => id !== departed.id));
@@ -114,7 +121,7 @@ export function removeDepartedMember(view: AgentView, rule: QuorumRule): readonl
   ];
 }
 
-function hasLeft(view: AgentView, rule: QuorumRule, id: MemberId): boolean {
+function isOutOfCohortAndStoppedOrSilent(view: AgentView, rule: QuorumRule, id: MemberId): boolean {
   if (rule.cohort.includes(id)) return false;
   const kind = getMemberReport(view, id)?.server.kind;
   return msSinceLastReport(view, id) > view.config.replicaTimeoutMs || kind === 'stopped' || kind === 'absent';

@@ -35,7 +35,11 @@ export function doElectionAndCommitQuorumsOverlap(inStore: SyncQuorum, inPostgre
   return inPostgres.acks >= inStore.acks && inPostgres.cohort.every(id => inStore.cohort.includes(id));
 }
 
-/** Returns true if every set of voters that can elect a primary under `to` can also do so under `from`. The store can then be changed without waiting for replicas to flush, because any election will still include a voter that has each commit acknowledged so far. */
+/**
+ * Returns true if every set of voters that can elect a primary under `to` can also do so under `from`. The store can
+ * then be changed without waiting for replicas to flush, because any election will still include a voter that has each
+ * commit acknowledged so far.
+ */
 export function isElectionQuorumAtLeastAsStrict(from: SyncQuorum, to: SyncQuorum): boolean {
   if (to.acks === 0) return true;
   if (from.acks === 0) return false;

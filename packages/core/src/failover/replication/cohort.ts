@@ -50,7 +50,7 @@ export function computeDesiredSyncQuorum(
   const { durability, members } = view.state;
   if (durability.mode === 'async') return { cohort: [], acks: 0 };
   const streaming = getStreamingMembers(server, rule);
-  const shouldStay = (id: MemberId): boolean => {
+  const shouldStayInCohort = (id: MemberId): boolean => {
     const streamedAtMs = Math.max(
       view.local.lastStreamedAtMs[id] ?? 0,
       view.local.startedAtMs,
@@ -58,7 +58,7 @@ export function computeDesiredSyncQuorum(
     );
     return nowMs - streamedAtMs <= view.config.replicaTimeoutMs;
   };
-  const shouldJoin = (id: MemberId): boolean => {
+  const shouldJoinCohort = (id: MemberId): boolean => {
     const flushLsn = streaming.get(id)?.flushLsn ?? null;
     return (
       flushLsn !== null && isMemberLive(view, id, nowMs) && lagBytes(server.flushLsn, flushLsn) <= MAX_JOIN_LAG_BYTES
@@ -69,7 +69,7 @@ export function computeDesiredSyncQuorum(
       id =>
         id !== rule.primary &&
         canBeSyncStandby(members[id]) &&
-        (rule.cohort.includes(id) ? shouldStay(id) : shouldJoin(id)),
+        (rule.cohort.includes(id) ? shouldStayInCohort(id) : shouldJoinCohort(id)),
     )
     .sort();
   const cohort = filterSyncStandbysByZone(view.state, rule.primary, eligible);

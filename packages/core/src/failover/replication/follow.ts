@@ -32,7 +32,7 @@ import {
   getActivePrimary,
   getLocalMemberReport,
   getMemberReport,
-  getWalEndIfDisconnected,
+  getWalEndIfNoUpstream,
   hasRepairBackoffElapsed,
   isDelayingReplay,
   isDiskFull,
@@ -81,11 +81,11 @@ function chooseFollowSteps(view: AgentView, rule: QuorumRule, nowMs: number): re
     case 'stopped':
       return startReplica(view, rule, primary, nowMs);
     case 'replica':
-      return followAsReplica(view, rule, server, primary, nowMs);
+      return chooseStepsForRunningReplica(view, rule, server, primary, nowMs);
     case 'failing':
       return server.was === 'replica' ? [createAlarmDecision('replica-failing')] : [];
     case 'starting':
-      return restartIfStuckOnOldTerm(rule, server);
+      return fenceIfStuckOnOldTerm(rule, server);
     case 'unresponsive':
     case 'primary':
       return [];
@@ -116,7 +116,7 @@ function recloneCorruptReplica(
 ): readonly AgentDecision[] {
   if (primary === null || isAnotherMemberRebuilding(view, nowMs) || !hasRepairBackoffElapsed(view, nowMs))
     return alarmIfRepairFailing(view);
-  return [cloneFromMember(view, rule.primary, 'Its own data is damaged.'), ...alarmIfRepairFailing(view)];
+  return [decideToCloneFromMember(view, rule.primary, 'Its own data is damaged.'), ...alarmIfRepairFailing(view)];
 }
 
 /**
@@ -138,7 +138,7 @@ function startReplica(
   if (isTermBeingEstablished && !rule.cohort.includes(view.self)) return [];
   if (attempts >= 3 && primary !== null && failureCause === 'unknown' && !isAnotherMemberRebuilding(view, nowMs))
     return [
-      cloneFromMember(view, rule.primary, `It failed to start ${attempts} times.`),
+      decideToCloneFromMember(view, rule.primary, `It failed to start ${attempts} times.`),
       ...alarmIfRepairFailing(view),
     ];
   const alarms =
@@ -151,8 +151,12 @@ function startReplica(
   ];
 }
 
-/** Kills a replica that accepts no connections and is not configured to stream in the current term. The agent cannot change the upstream of such a replica, because it needs a connection to verify the change. A later iteration starts the server again. */
-function restartIfStuckOnOldTerm(
+/**
+ * Kills a replica that accepts no connections and is not configured to stream in the current term. The agent cannot
+ * change the upstream of such a replica, because it needs a connection to verify the change. A later iteration starts
+ * the server again.
+ */
+function fenceIfStuckOnOldTerm(
   rule: QuorumRule,
   { closed }: Extract<ServerReport, { kind: 'starting' }>,
 ): readonly AgentDecision[] {
@@ -166,7 +170,7 @@ function restartIfStuckOnOldTerm(
   ];
 }
 
-function followAsReplica(
+function chooseStepsForRunningReplica(
   view: AgentView,
   rule: QuorumRule,
   server: ReplicaServerReport,
@@ -177,7 +181,7 @@ function followAsReplica(
     return [
       createDecision({ kind: 'isolate' }, `It streams as ${server.followsAs}, but the current term is ${rule.term}.`),
     ];
-  if (primary === null) return server.receiver?.streaming ? [] : followElectedMember(view, rule, server, nowMs);
+  if (primary === null) return server.receiver?.streaming ? [] : followWinnerBeforePromotion(view, rule, server, nowMs);
   const upstream = chooseStreamingUpstream(view, rule, server, nowMs);
   if (upstream.kind === 'member' && server.followsAs !== null && server.followsAs !== upstream.applicationName)
     return [
@@ -210,7 +214,7 @@ function streamFromChosenUpstream(
 ): readonly AgentDecision[] {
   if (upstream.kind === 'wait-for-upstream') return [];
   const description = upstream.id === rule.primary ? 'the primary' : 'its upstream';
-  return streamFromMember(
+  return decideToStreamFromMember(
     view,
     rule,
     upstream,
@@ -228,7 +232,7 @@ function streamFromChosenUpstream(
  * new WAL at those LSNs, because a walsender keeps the reported positions across a timeline switch (see
  * StartReplication in walsender.c).
  */
-function followElectedMember(
+function followWinnerBeforePromotion(
   view: AgentView,
   rule: QuorumRule,
   server: ReplicaServerReport,
@@ -244,17 +248,17 @@ function followElectedMember(
   const elected = getMemberReport(view, rule.primary);
   if (elected?.server.kind !== 'replica' || elected.promisedTerm !== rule.term) return [];
   const { receiveLsn, replayLsn } = elected.server;
-  const electedEnd = getWalEndIfDisconnected(elected.server);
-  const walEnd = getWalEndIfDisconnected(server);
+  const electedEnd = getWalEndIfNoUpstream(elected.server);
+  const walEnd = getWalEndIfNoUpstream(server);
   if (electedEnd === null || walEnd === null || !isWalAncestor(walEnd, electedEnd)) return [];
   if (replayLsn === null || (receiveLsn !== null && receiveLsn > replayLsn)) return [];
   const upstream = { id: rule.primary, applicationName: formatReplicaApplicationName(view.self, rule.term) };
   const reason = `Follow ${rule.primary}, elected for term ${rule.term}, to be connected by the time it is promoted.`;
-  return streamFromMember(view, rule, upstream, walEnd, reason);
+  return decideToStreamFromMember(view, rule, upstream, walEnd, reason);
 }
 
 /** Returns the decision to stream from the given member, or nothing if that member is not in the cluster state. */
-export function streamFromMember(
+export function decideToStreamFromMember(
   view: AgentView,
   rule: QuorumRule,
   { id, applicationName }: Pick<Extract<UpstreamChoice, { kind: 'member' }>, 'id' | 'applicationName'>,
@@ -331,7 +335,11 @@ function rewindOrReclone(
   ];
 }
 
-/** Corrects the `lostBytes` of an asynchronous failover in the cluster's history, which starts as an estimate. This replica's diverged WAL is known to be lost, so a lower estimate is raised to the size of that WAL. Returns null if no update is needed. */
+/**
+ * Corrects the `lostBytes` of an asynchronous failover in the cluster's history, which starts as an estimate. This
+ * replica's diverged WAL is known to be lost, so a lower estimate is raised to the size of that WAL. Returns null if no
+ * update is needed.
+ */
 function recordActualDataLoss(view: AgentView, walEnd: WalPosition, fromLsn: bigint): AgentDecision | null {
   if (view.state.durability.mode !== 'async') return null;
   const failoverRecord = view.state.history.find(record => record.timeline > walEnd.timeline);
@@ -374,7 +382,7 @@ function recloneIfNoWalArrives(view: AgentView, rule: QuorumRule, nowMs: number)
   if (isWithinTimeout || isAnotherMemberRebuilding(view, nowMs) || !hasRepairBackoffElapsed(view, nowMs))
     return alarmIfRepairFailing(view);
   return [
-    cloneFromMember(
+    decideToCloneFromMember(
       view,
       rule.primary,
       `Nothing was streamed for ${Math.round(nowMs - sinceMs)} ms: the primary no longer has the WAL that it needs.`,
@@ -390,11 +398,11 @@ function recloneIfNoWalArrives(view: AgentView, rule: QuorumRule, nowMs: number)
 function cloneInitialData(view: AgentView, rule: QuorumRule, nowMs: number): AgentDecision {
   const upstream =
     view.local.repair.attempts < MAX_UPSTREAM_CLONE_ATTEMPTS ? chooseCloneUpstream(view, rule, nowMs) : null;
-  return cloneFromMember(view, upstream ?? rule.primary, 'It has no data yet.');
+  return decideToCloneFromMember(view, upstream ?? rule.primary, 'It has no data yet.');
 }
 
 /** Returns the decision to clone member `from`. `reasonDetail` is appended to the logged reason. */
-export function cloneFromMember(view: AgentView, from: MemberId, reasonDetail: string): AgentDecision {
+export function decideToCloneFromMember(view: AgentView, from: MemberId, reasonDetail: string): AgentDecision {
   const spec = view.state.members[from];
   const { attempts } = view.local.repair;
   const primary = view.state.rule === null ? undefined : getMemberReport(view, view.state.rule.primary)?.server;

@@ -54,7 +54,11 @@ export function reconcileSlots(view: AgentView, rule: QuorumRule, nowMs: number)
   ];
 }
 
-/** Returns this replica's logical slots that are left over from its time as the primary and that also exist on the current primary. Such a slot is safe to drop. As long as it exists, PostgreSQL cannot synchronize the primary's slot of the same name to this replica. Returns an empty list unless this replica streams from the current primary. */
+/**
+ * Returns this replica's logical slots that are left over from its time as the primary and that also exist on the
+ * current primary. Such a slot is safe to drop. As long as it exists, PostgreSQL cannot synchronize the primary's slot
+ * of the same name to this replica. Returns an empty list unless this replica streams from the current primary.
+ */
 function findStaleFailoverSlots(
   view: AgentView,
   { server }: MemberReport,

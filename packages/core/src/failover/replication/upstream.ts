@@ -17,7 +17,11 @@ import {
 import type { AgentView } from '../model/view.ts';
 import { getMemberReport, isMemberLive } from '../model/view-queries.ts';
 
-/** After falling back to the primary, a cascading replica streams from the primary for at least this many times `replicaTimeoutMs`. Otherwise a replica that cannot reach its healthy upstream would keep switching between the upstream and the primary. */
+/**
+ * After falling back to the primary, a cascading replica streams from the primary for at least this many times
+ * `replicaTimeoutMs`. Otherwise a replica that cannot reach its healthy upstream would keep switching between the
+ * upstream and the primary.
+ */
 const RETURN_TO_UPSTREAM_TIMEOUT_MULTIPLIER = 6;
 
 /** The member that a replica should stream from. */
@@ -26,7 +30,12 @@ export type UpstreamChoice =
   /** The configured upstream is not streaming yet, and the replica waits briefly for it. */
   | { readonly kind: 'wait-for-upstream'; readonly id: MemberId };
 
-/** Returns the member that this replica should stream from. That is the primary, unless the replica has a configured upstream that streams in the current term. A cascading replica falls back to the primary if its upstream has not been streaming for `replicaTimeoutMs`, or if the replica has received nothing for that long. A replica that follows no member yet first waits for its upstream to start streaming. */
+/**
+ * Returns the member that this replica should stream from. That is the primary, unless the replica has a configured
+ * upstream that streams in the current term. A cascading replica falls back to the primary if its upstream has not been
+ * streaming for `replicaTimeoutMs`, or if the replica has received nothing for that long. A replica that follows no
+ * member yet first waits for its upstream to start streaming.
+ */
 export function chooseStreamingUpstream(
   view: AgentView,
   rule: QuorumRule,
@@ -49,7 +58,7 @@ export function chooseStreamingUpstream(
   const isUpstreamStreaming =
     isMemberLive(view, upstream, nowMs) && isStreamingInTerm(getMemberReport(view, upstream), rule.term);
   const isRecent = (...timesMs: readonly number[]): boolean => nowMs - Math.max(...timesMs) <= config.replicaTimeoutMs;
-  const isUpstreamWithinTimeout = isRecent(
+  const isUpstreamInGracePeriod = isRecent(
     local.cascade.upstreamStreamedAtMs,
     local.observed.ruleAtMs,
     local.startedAtMs,
@@ -61,11 +70,11 @@ export function chooseStreamingUpstream(
     case null:
       return isUpstreamStreaming
         ? cascadeChoice
-        : isUpstreamWithinTimeout
+        : isUpstreamInGracePeriod
           ? { kind: 'wait-for-upstream', id: upstream }
           : primaryChoice;
     case cascadeChoice.applicationName:
-      return isUpstreamWithinTimeout && isReceivingWal ? cascadeChoice : primaryChoice;
+      return isUpstreamInGracePeriod && isReceivingWal ? cascadeChoice : primaryChoice;
     default:
       return isUpstreamStreaming &&
         nowMs - local.cascade.followingSinceMs >= RETURN_TO_UPSTREAM_TIMEOUT_MULTIPLIER * config.replicaTimeoutMs

@@ -14,8 +14,8 @@ import {
   hasRepairBackoffElapsed,
 } from '../model/view-queries.ts';
 import { alarmIfRepairFailing } from '../replication/follow.ts';
-import { cloneSourceServer, createUnusableSourceAlarm } from './leader.ts';
-import { withStandbyLeader } from './succession.ts';
+import { createSourceCloneDecision, createUnusableSourceAlarm } from './leader.ts';
+import { buildStateWithNewStandbyLeader } from './succession.ts';
 
 /** Returns this member's next step while the standby cluster has no leader yet. */
 export function bootstrapStandbyCluster(view: AgentView, nowMs: number): readonly AgentDecision[] {
@@ -54,14 +54,14 @@ export function bootstrapStandbyCluster(view: AgentView, nowMs: number): readonl
         ),
       ];
     return [
-      cloneSourceServer(view, sourceServer, null, 'The first member of the standby cluster.'),
+      createSourceCloneDecision(view, sourceServer, null, 'The first member of the standby cluster.'),
       ...alarmIfRepairFailing(view),
     ];
   }
   if (report.server.kind !== 'stopped' || report.systemId === null || report.systemId !== state.systemId) return [];
   const reason = `${self} is the standby leader: it has the copy of the source.`;
   return [
-    createStateChangeDecision(withStandbyLeader(state, self, 'bootstrap', reason, view.wallMs), reason, {
+    createStateChangeDecision(buildStateWithNewStandbyLeader(state, self, 'bootstrap', reason, view.wallMs), reason, {
       systemId: report.systemId,
     }),
   ];

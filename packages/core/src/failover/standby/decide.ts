@@ -26,7 +26,7 @@ import { removeDepartedMember } from '../primary/running-primary.ts';
 import { reconcileSlots } from '../replication/slots.ts';
 import { followStandbyLeader } from './follower.ts';
 import { streamFromSourceCluster } from './leader.ts';
-import { changeStandbyLeader, chooseNextStandbyLeader } from './succession.ts';
+import { chooseNextStandbyLeader, decideToChangeStandbyLeader } from './succession.ts';
 
 /**
  * A standby leader is replaced if it receives nothing from the source for `replicaTimeoutMs` multiplied by this number,
@@ -90,7 +90,9 @@ function decideAsLeader(view: AgentView, rule: QuorumRule, nowMs: number): reado
   const problem = describeLeaderProblem(report);
   const successor = problem === null ? null : chooseNextStandbyLeader(view, rule, nowMs);
   if (successor !== null)
-    return [changeStandbyLeader(view, successor, `${successor} is the standby leader: ${view.self} ${problem}.`)];
+    return [
+      decideToChangeStandbyLeader(view, successor, `${successor} is the standby leader: ${view.self} ${problem}.`),
+    ];
   return [
     ...streamFromSourceCluster(view, rule, server, nowMs),
     ...removeDepartedMember(view, rule),
@@ -121,14 +123,17 @@ function describeLeaderProblem(report: MemberReport): string | null {
 
 function decideAsFollower(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
   return [
-    ...replaceLeader(view, rule, nowMs),
+    ...replaceLeaderIfFailed(view, rule, nowMs),
     ...followStandbyLeader(view, rule, nowMs),
     ...reconcileSlots(view, rule, nowMs),
   ];
 }
 
-/** Makes the most advanced replica the standby leader if the current leader is lost, or has failed without stepping down. Raises an alarm if the leader is lost and no replica can replace it. */
-function replaceLeader(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
+/**
+ * Makes the most advanced replica the standby leader if the current leader is lost, or has failed without stepping
+ * down. Raises an alarm if the leader is lost and no replica can replace it.
+ */
+function replaceLeaderIfFailed(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
   const failure = detectLeaderFailure(view, rule, nowMs);
   if (failure === null) return [];
   const successor = chooseNextStandbyLeader(view, rule, nowMs);
@@ -137,7 +142,7 @@ function replaceLeader(view: AgentView, rule: QuorumRule, nowMs: number): readon
       ? []
       : [createAlarmDecision('standby-leader-missing', { leader: rule.primary })];
   if (!hasStaggerDelayElapsed(view, failure.sinceMs, nowMs, successor)) return [];
-  return [changeStandbyLeader(view, successor, `${successor} is the standby leader: ${failure.reason}.`)];
+  return [decideToChangeStandbyLeader(view, successor, `${successor} is the standby leader: ${failure.reason}.`)];
 }
 
 function detectLeaderFailure(

@@ -26,9 +26,9 @@ import {
 } from '../model/view-queries.ts';
 import {
   alarmIfRepairFailing,
-  cloneFromMember,
+  decideToCloneFromMember,
+  decideToStreamFromMember,
   getWalWaitStartMs,
-  streamFromMember,
   WAL_WAIT_TIMEOUT_MULTIPLIER,
 } from '../replication/follow.ts';
 import { getReplicaWalPosition } from './succession.ts';
@@ -42,7 +42,7 @@ export function followStandbyLeader(view: AgentView, rule: QuorumRule, nowMs: nu
   switch (server?.kind) {
     case 'absent':
       return leaderPosition !== null && hasRepairBackoffElapsed(view, nowMs)
-        ? [cloneFromMember(view, rule.primary, 'It has no data yet.'), ...alarmIfRepairFailing(view)]
+        ? [decideToCloneFromMember(view, rule.primary, 'It has no data yet.'), ...alarmIfRepairFailing(view)]
         : alarmIfRepairFailing(view);
     case 'stopped':
       return startFollower(view, rule, leaderPosition, nowMs);
@@ -70,7 +70,7 @@ function startFollower(
   if (!hasRepairBackoffElapsed(view, nowMs)) return alarmIfRepairFailing(view);
   if (attempts >= 3 && leaderPosition !== null && failureCause === 'unknown')
     return [
-      cloneFromMember(view, rule.primary, `It failed to start ${attempts} times.`),
+      decideToCloneFromMember(view, rule.primary, `It failed to start ${attempts} times.`),
       ...alarmIfRepairFailing(view),
     ];
   return [
@@ -102,15 +102,18 @@ function streamFromLeader(
   if (walEnd === null)
     return hasUpstream || !isDelayingReplay(view.state.members[view.self], server)
       ? []
-      : streamFromMember(view, rule, leader, null, reason);
+      : decideToStreamFromMember(view, rule, leader, null, reason);
   const forkLsn = findForkPoint(walEnd, leaderPosition);
   if (forkLsn !== null) return rewindOrReclone(view, rule, walEnd, forkLsn, nowMs);
   return hasUpstream
     ? recloneIfNoWalArrives(view, rule, walEnd, leaderPosition, nowMs)
-    : streamFromMember(view, rule, leader, walEnd, reason);
+    : decideToStreamFromMember(view, rule, leader, walEnd, reason);
 }
 
-/** Rewinds or clones a diverged replica. Discarding the replica's WAL after the fork point is safe: that WAL is not in the leader's timeline history, which comes from the source cluster. */
+/**
+ * Rewinds or clones a diverged replica. Discarding the replica's WAL after the fork point is safe: that WAL is not in
+ * the leader's timeline history, which comes from the source cluster.
+ */
 function rewindOrReclone(
   view: AgentView,
   rule: QuorumRule,
@@ -155,5 +158,5 @@ function recloneIfNoWalArrives(
   )
     return alarmIfRepairFailing(view);
   const reasonDetail = `Nothing was streamed for ${Math.round(nowMs - sinceMs)} ms: the standby leader no longer has the WAL that it needs.`;
-  return [cloneFromMember(view, rule.primary, reasonDetail), ...alarmIfRepairFailing(view)];
+  return [decideToCloneFromMember(view, rule.primary, reasonDetail), ...alarmIfRepairFailing(view)];
 }

@@ -23,7 +23,7 @@ import {
   type ObservedSourceServer,
 } from '../model/standby-source.ts';
 import type { AgentView } from '../model/view.ts';
-import { createDecision, getWalEndIfDisconnected, hasRepairBackoffElapsed } from '../model/view-queries.ts';
+import { createDecision, getWalEndIfNoUpstream, hasRepairBackoffElapsed } from '../model/view-queries.ts';
 import { alarmIfRepairFailing, getWalWaitStartMs, WAL_WAIT_TIMEOUT_MULTIPLIER } from '../replication/follow.ts';
 
 /** Returns the least disruptive steps that make the standby leader stream from the source. */
@@ -68,7 +68,7 @@ function keepLeaderStreaming(
   server: ReplicaServerReport,
   nowMs: number,
 ): readonly AgentDecision[] {
-  const observation = view.local.sourceCluster ?? null;
+  const sourceCluster = view.local.sourceCluster ?? null;
   const applicationName = formatStandbyLeaderApplicationName(view.self, rule.term);
   if (server.followsAs !== null && server.followsAs !== applicationName)
     return [
@@ -77,9 +77,9 @@ function keepLeaderStreaming(
         `It streams as ${server.followsAs}, and leads the standby cluster in term ${rule.term}.`,
       ),
     ];
-  if (observation === null) return [];
-  const source = chooseSourceServer(observation.servers, server.followsAt ?? null);
-  if (source === null) return server.receiver?.streaming ? [] : [createUnusableSourceAlarm(observation)];
+  if (sourceCluster === null) return [];
+  const source = chooseSourceServer(sourceCluster.servers, server.followsAt ?? null);
+  if (source === null) return server.receiver?.streaming ? [] : [createUnusableSourceAlarm(sourceCluster)];
   // Do not switch to a replica of the source while still streaming. When the source's primary shuts down, it refuses
   // new connections and so looks unavailable, but it still sends its last WAL record over the existing stream. A
   // replica of the source might stop before passing that record on.
@@ -104,7 +104,7 @@ function keepLeaderStreaming(
       nowMs,
     );
   if (server.followsAs !== null) return handleSilentSource(view, server, source, nowMs);
-  if (getWalEndIfDisconnected(server) === null) return [];
+  if (getWalEndIfNoUpstream(server) === null) return [];
   const inputs = { from: address, role: source.role, walEnd: formatLsn(walEnd.lsn), timeline: walEnd.timeline };
   const action = {
     kind: 'follow-source',
@@ -152,15 +152,15 @@ function cloneSourceOrAlarm(
   reasonDetail: string,
   nowMs: number,
 ): readonly AgentDecision[] {
-  const observation = view.local.sourceCluster ?? null;
-  const source = observation === null ? null : chooseSourceServer(observation.servers, null);
-  if (observation === null || !hasRepairBackoffElapsed(view, nowMs)) return alarmIfRepairFailing(view);
-  if (source === null) return [createUnusableSourceAlarm(observation)];
-  return [cloneSourceServer(view, source, forkLsn, reasonDetail), ...alarmIfRepairFailing(view)];
+  const sourceCluster = view.local.sourceCluster ?? null;
+  const source = sourceCluster === null ? null : chooseSourceServer(sourceCluster.servers, null);
+  if (sourceCluster === null || !hasRepairBackoffElapsed(view, nowMs)) return alarmIfRepairFailing(view);
+  if (source === null) return [createUnusableSourceAlarm(sourceCluster)];
+  return [createSourceCloneDecision(view, source, forkLsn, reasonDetail), ...alarmIfRepairFailing(view)];
 }
 
 /** Returns the decision to clone a server of the source. WAL after `forkLsn`, if given, is saved first. */
-export function cloneSourceServer(
+export function createSourceCloneDecision(
   view: AgentView,
   source: ObservedSourceServer,
   forkLsn: bigint | null,

@@ -18,15 +18,22 @@ import {
 } from '../../cluster/index.ts';
 import { getHighestTerm } from '../model/view-queries.ts';
 import type { LiveMemberReports } from '../operations/restart-view.ts';
-import { getReplicaWalPosition, withStandbyLeader } from './succession.ts';
+import { buildStateWithNewStandbyLeader, getReplicaWalPosition } from './succession.ts';
 
-/** The number of timelines by which a promotion jumps past the highest known timeline. A source that is still running may keep failing over, and so use the next timeline numbers. If both clusters used the same number, their histories could not be told apart when the source returns. */
+/**
+ * The number of timelines by which a promotion jumps past the highest known timeline. A source that is still running
+ * may keep failing over, and so use the next timeline numbers. If both clusters used the same number, their histories
+ * could not be told apart when the source returns.
+ */
 const TIMELINE_GAP = 10;
 
 /** The maximum age of an observation of the source on which a promotion may be based. */
-const MAX_OBSERVATION_AGE_MS = 10_000;
+const MAX_SOURCE_OBSERVATION_AGE_MS = 10_000;
 
-/** A promotion waits this long after the source was last seen with a primary, because the source may be in the middle of a failover. */
+/**
+ * A promotion waits this long after the source was last seen with a primary, because the source may be in the middle of
+ * a failover.
+ */
 const SOURCE_FAILOVER_GRACE_MS = 5_000;
 
 /** The advice shown to the operator when the source cluster cannot be reached. */
@@ -56,7 +63,10 @@ export interface LagBehindSource {
 }
 
 export type ClusterPromotionCheck =
-  /** The promotion may proceed. `loss` is `nothing-lost` if the source was shut down cleanly and all its WAL has arrived, `unknown` if the operator accepts data loss, and `split` if the source still accepts writes. */
+  /**
+   * The promotion may proceed. `loss` is `nothing-lost` if the source was shut down cleanly and all its WAL has
+   * arrived, `unknown` if the operator accepts data loss, and `split` if the source still accepts writes.
+   */
   | { readonly kind: 'ready'; readonly lag: LagBehindSource; readonly loss: 'nothing-lost' | 'unknown' | 'split' }
   /** The promotion cannot proceed yet, but may become possible without any action by the operator. */
   | { readonly kind: 'wait'; readonly reason: string }
@@ -81,11 +91,11 @@ export function checkClusterPromotion(
   const source = leader?.source ?? null;
   if (!leader || position === null)
     return { kind: 'wait', reason: `the standby leader ${rule.primary} is not running` };
-  if (source === null || source.ageMs === null || source.ageMs > MAX_OBSERVATION_AGE_MS)
+  if (source === null || source.ageMs === null || source.ageMs > MAX_SOURCE_OBSERVATION_AGE_MS)
     return { kind: 'wait', reason: 'the source is being checked' };
   const lag = computeLagBehindSource(rule.primary, leader, reports);
   const primary = source.servers.find(({ role }) => role === 'primary');
-  if (primary) return checkWithWritableSource(primary, lag, options);
+  if (primary) return checkPromotionWithWritableSource(primary, lag, options);
   const primarySeenAgoMs = Math.min(
     ...[...reports.values()].map(report => report.source?.primarySeenMs ?? Number.POSITIVE_INFINITY),
   );
@@ -127,7 +137,7 @@ export function hasLeaderCheckedSourceSinceRequest(
   );
 }
 
-function checkWithWritableSource(
+function checkPromotionWithWritableSource(
   primary: SourceServerStatus,
   lag: LagBehindSource,
   { split }: ClusterPromotionOptions,
@@ -149,11 +159,11 @@ export function computeLagBehindSource(
 ): LagBehindSource {
   const position = getReplicaWalPosition(report);
   const leaderLsn = position?.lsn ?? 0n;
-  const newest = findFurthestSourceWalPosition(reports);
+  const furthestSourcePosition = findFurthestSourceWalPosition(reports);
   return {
     leader,
-    behindBytes: newest ? lagBytes(maxLsn(newest.lsn, leaderLsn), leaderLsn) : null,
-    sourcePositionAgeMs: newest?.ageMs ?? null,
+    behindBytes: furthestSourcePosition ? lagBytes(maxLsn(furthestSourcePosition.lsn, leaderLsn), leaderLsn) : null,
+    sourcePositionAgeMs: furthestSourcePosition?.ageMs ?? null,
     lastCommitAtMs: report.server.kind === 'replica' ? (report.server.replayedCommitAtMs ?? null) : null,
   };
 }
@@ -162,9 +172,9 @@ export function computeLagBehindSource(
 export function findFurthestSourceWalPosition(
   reports: LiveMemberReports,
 ): NonNullable<SourceClusterReport['newest']> | null {
-  const positions = [...reports.values()].flatMap(({ source }) => (source?.newest ? [source.newest] : []));
+  const sourcePositions = [...reports.values()].flatMap(({ source }) => (source?.newest ? [source.newest] : []));
   return (
-    positions.toSorted(
+    sourcePositions.toSorted(
       (a, b) => b.timeline - a.timeline || (b.lsn > a.lsn ? 1 : b.lsn < a.lsn ? -1 : a.ageMs - b.ageMs),
     )[0] ?? null
   );
@@ -207,5 +217,5 @@ export function createDemotedClusterState(
   const standby = { source, sinceMs: wallMs };
   if (!rule) return { ...state, standby };
   const reason = `The cluster became a standby; ${rule.primary} leads it.`;
-  return { ...withStandbyLeader(state, rule.primary, 'demotion', reason, wallMs), standby, intent: null };
+  return { ...buildStateWithNewStandbyLeader(state, rule.primary, 'demotion', reason, wallMs), standby, intent: null };
 }

@@ -67,13 +67,13 @@ export function chooseNextStandbyLeader(view: AgentView, rule: QuorumRule, nowMs
  * both members stream from the source at once, the source simply has two replicas. The compare-and-swap on the cluster
  * state decides which leader the other members stream from.
  */
-export function changeStandbyLeader(view: AgentView, newLeader: MemberId, reason: string): AgentDecision {
-  const nextState = withStandbyLeader(view.state, newLeader, 'standby-leader-lost', reason, view.wallMs);
+export function decideToChangeStandbyLeader(view: AgentView, newLeader: MemberId, reason: string): AgentDecision {
+  const nextState = buildStateWithNewStandbyLeader(view.state, newLeader, 'standby-leader-lost', reason, view.wallMs);
   return createStateChangeDecision(nextState, reason, { term: nextState.rule?.term ?? null, leader: newLeader });
 }
 
 /** Returns the state in which `primary` is the standby leader of a new term (epoch). */
-export function withStandbyLeader(
+export function buildStateWithNewStandbyLeader(
   state: ClusterState,
   primary: MemberId,
   trigger: ElectionTrigger,

@@ -36,9 +36,9 @@ export const TOPOLOGY_BEFORE_DISCOVERY: Topology = {
  * increases with each change of primary.
  */
 export function inferTopology(servers: readonly DiscoveredServer[], previous: Topology): Topology {
-  const newestTimeline =
+  const lastPrimaryTimeline =
     previous.primary.kind === 'absent' ? lastKnownPrimaryTimeline(previous) : previous.primary.server.timeline;
-  const primary = selectPrimary(servers, previous, newestTimeline);
+  const primary = selectPrimary(servers, previous, lastPrimaryTimeline);
   const systemIdentifier = primary?.report?.systemIdentifier ?? null;
   const replicas = servers.filter(
     ({ report }) => report?.role === 'replica' && isSameCluster(report.systemIdentifier, systemIdentifier),
@@ -53,7 +53,7 @@ export function inferTopology(servers: readonly DiscoveredServer[], previous: To
     term: primaryChanged ? previous.term + 1 : previous.term,
     primary:
       primary === null
-        ? absentPrimaryState(servers, previous, newestTimeline)
+        ? absentPrimaryState(servers, previous, lastPrimaryTimeline)
         : { kind: 'open', server: toRoutableServer(primary) },
     replicas: replicas.map(toRoutableServer),
     history: primary === null && previousPrimary !== null ? previous.history : NO_HISTORY,
@@ -65,12 +65,12 @@ const NO_HISTORY: Topology['history'] = [];
 function selectPrimary(
   servers: readonly DiscoveredServer[],
   previous: Topology,
-  newestTimeline: number,
+  lastPrimaryTimeline: number,
 ): DiscoveredServer | null {
   const previousPrimary = lastKnownPrimary(previous);
   let best: DiscoveredServer | null = null;
   for (const server of servers) {
-    if (server.report?.role !== 'primary' || server.report.timeline < newestTimeline) continue;
+    if (server.report?.role !== 'primary' || server.report.timeline < lastPrimaryTimeline) continue;
     const timelineDifference = server.report.timeline - (best?.report?.timeline ?? -1);
     if (timelineDifference > 0 || (timelineDifference === 0 && server.id === previousPrimary?.id)) best = server;
   }
@@ -89,13 +89,13 @@ function lastKnownPrimaryTimeline(topology: Topology): number {
 function absentPrimaryState(
   servers: readonly DiscoveredServer[],
   previous: Topology,
-  newestTimeline: number,
+  lastPrimaryTimeline: number,
 ): PrimaryState {
   const last = lastKnownPrimary(previous);
   const formerPrimary = servers.find(server => server.report?.role === 'primary');
   const unreachable = servers.filter(server => server.report === null).map(server => server.id);
   const reason = formerPrimary
-    ? `${formerPrimary.id} says that it is one, on timeline ${formerPrimary.report?.timeline}, but timeline ${newestTimeline} has begun elsewhere`
+    ? `${formerPrimary.id} says that it is one, on timeline ${formerPrimary.report?.timeline}, but timeline ${lastPrimaryTimeline} has begun elsewhere`
     : `no server says that it is one${unreachable.length > 0 ? ` (${unreachable.join(', ')} cannot be reached)` : ''}`;
   return last === null ? { kind: 'absent', reason } : { kind: 'absent', reason, last };
 }

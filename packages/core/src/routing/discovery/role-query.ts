@@ -22,12 +22,12 @@ export const SERVER_ROLE_QUERY: string = `SELECT pg_catalog.pg_is_in_recovery(),
 export const SYSTEM_IDENTIFIER_QUERY: string = 'SELECT system_identifier::text FROM pg_catalog.pg_control_system()';
 
 /** A server's role and WAL position. The position is the replay LSN on a replica and the insert LSN on a primary. */
-export interface RoleAndPosition extends Pick<ServerRoleReport, 'role'>, TimelinePosition {}
+export interface ServerRoleAndWalPosition extends Pick<ServerRoleReport, 'role'>, TimelinePosition {}
 
 /**
  * Parses the text-format row of {@link SERVER_ROLE_QUERY}. Returns null if the server has not replayed anything yet.
  */
-export function parseServerRole(row: readonly (string | null)[]): RoleAndPosition | null {
+export function parseServerRole(row: readonly (string | null)[]): ServerRoleAndWalPosition | null {
   const [inRecovery, lsn, timeline] = row;
   if (!lsn) return null;
   const position = { timeline: Number(timeline ?? 0) };

@@ -56,7 +56,10 @@ export interface RouterTraffic {
   readonly waits: Readonly<Record<string, Histogram>>;
   /** How long statements were held (queued in the router) while no primary was available. */
   readonly holds: Histogram;
-  /** Number of statements that failed for lack of a primary, by cause: `timed-out` if the wait took too long, `full` if too many statements were already waiting. */
+  /**
+   * Number of statements that failed for lack of a primary, by cause: `timed-out` if the wait took too long, `full` if
+   * too many statements were already waiting.
+   */
   readonly holdFailures: CountsByName;
 }
 
@@ -113,7 +116,7 @@ export function mergePoolUsage(pools: readonly PoolUsage[]): readonly PoolUsage[
  * Returns the metrics to keep for a router that has exited: its counters, with the gauges for lanes, pools and sessions
  * cleared.
  */
-export function clearTrafficGauges(traffic: RouterTraffic): RouterTraffic {
+export function withTrafficGaugesCleared(traffic: RouterTraffic): RouterTraffic {
   return { ...traffic, lanes: 0, pools: [], sessions: { active: 0, idle: 0, inTransaction: 0, pinned: 0 } };
 }
 

@@ -7,7 +7,10 @@ export type BuiltinCategory =
    * connection that multiplexes the reads of many clients.
    */
   | 'multiplexable'
-  /** Volatile but free of side effects, or describes the server on which it runs. The function can run on any server, but not on a connection shared between clients. */
+  /**
+   * Volatile but free of side effects, or describes the server on which it runs. The function can run on any server,
+   * but not on a connection shared between clients.
+   */
   | 'replicaSafe'
   | 'writes'
   /** Reads or changes session state in the backend. */

@@ -1,11 +1,16 @@
-// Summarizes a database's catalog for routing: which functions, relations, operators and types need the primary, and which have session side effects.
+// Summarizes a database's catalog for routing: which functions, relations, operators and types need the primary, and
+// which have session side effects.
 //
-// The catalog rows become a dependency graph. A node ID is a letter followed by an OID or a name: `r` for reading a relation, `w` for writing to a relation, `f` for a function, `t` for a type and `b` for a built-in function. `*` stands for any statement and `d` for any DDL. PostgreSQL records no dependencies for most function bodies, so those edges come from matching the words in a function's source against the names in the catalog. The statement classifier's lookups are answered from the transitive closure of the graph.
+// The catalog rows become a dependency graph. A node ID is a letter followed by an OID or a name: `r` for reading a
+// relation, `w` for writing to a relation, `f` for a function, `t` for a type and `b` for a built-in function. `*`
+// stands for any statement and `d` for any DDL. PostgreSQL records no dependencies for most function bodies, so those
+// edges come from matching the words in a function's source against the names in the catalog. The statement
+// classifier's lookups are answered from the transitive closure of the graph.
 
 import { getLocalRelationScope } from '../builtins/functions.ts';
 import type { FunctionCall } from '../statement/parsed-query.ts';
 import { maxSideEffectLevel, type SideEffectLevel } from '../statement/side-effects.ts';
-import { type CatalogFacts, ORDINARY_TABLE_FACTS, type RelationFacts } from './database-facts.ts';
+import { type CatalogLookup, ORDINARY_TABLE_EFFECTS, type RelationEffects } from './database-facts.ts';
 import {
   computeDependencyClosure,
   type DependencyClosure,
@@ -20,9 +25,9 @@ import {
 } from './extensions.ts';
 import {
   analyzeFunctionSource,
-  type FunctionSourceFacts,
+  type FunctionSourceAnalysis,
   getBuiltinPrimaryOnlyReason,
-  getBuiltinSideEffect,
+  getBuiltinSideEffectLevel,
 } from './function-source.ts';
 import { hasMislabeledImmutableFunction } from './mislabeled-immutable.ts';
 import {
@@ -55,7 +60,7 @@ const mergeEffects = (a: TransitiveEffects, b: TransitiveEffects): TransitiveEff
 });
 
 /** An immutable summary of one database's catalog at one point in time. It keeps only what routing and pooling need. */
-export class CatalogSnapshot implements CatalogFacts {
+export class CatalogSnapshot implements CatalogLookup {
   readonly implicitCastEffects: TransitiveEffects;
   readonly worstSideEffect: SideEffectLevel;
   /** The names of the custom settings that the database's code sets. */
@@ -82,7 +87,11 @@ export class CatalogSnapshot implements CatalogFacts {
    * could come from another client.
    */
   readonly hasSessionDependentPlans: boolean;
-  /** True if some function can cache plans that other clients must not reuse, for example because it runs SET LOCAL ROLE. Every such function has a session side effect, so this flag matters only for statements with session side effects. In contrast, `hasSessionDependentPlans` matters for all statements. */
+  /**
+   * True if some function can cache plans that other clients must not reuse, for example because it runs SET LOCAL
+   * ROLE. Every such function has a session side effect, so this flag matters only for statements with session side
+   * effects. In contrast, `hasSessionDependentPlans` matters for all statements.
+   */
   readonly mayCacheUnshareablePlans: boolean;
   /**
    * True if code declares variables using a table or type name that exists in several schemas. PL/pgSQL resolves such a
@@ -99,7 +108,10 @@ export class CatalogSnapshot implements CatalogFacts {
   readonly hasForeignTables: boolean;
   readonly #nameIndex: NameIndex;
   readonly #closure: DependencyClosure;
-  /** The node IDs of the relations that depend on an object that needs the primary. An example is a table whose policy calls a function that writes. The relation's own kind, such as unlogged or foreign, plays no part here. */
+  /**
+   * The node IDs of the relations that depend on an object that needs the primary. An example is a table whose policy
+   * calls a function that writes. The relation's own kind, such as unlogged or foreign, plays no part here.
+   */
   readonly #idsWithPrimaryOnlyDependency: ReadonlySet<string>;
 
   constructor(catalog: CatalogRows) {
@@ -133,18 +145,18 @@ export class CatalogSnapshot implements CatalogFacts {
         `b${name}`,
         name === CURRENT_TIME_CALL_MARKER
           ? TIME_DEPENDENT_EFFECTS
-          : { primaryReason: getBuiltinPrimaryOnlyReason(name) ?? name, sideEffects: getBuiltinSideEffect(name) },
+          : { primaryReason: getBuiltinPrimaryOnlyReason(name) ?? name, sideEffects: getBuiltinSideEffectLevel(name) },
       );
       edges.push([nameIndex.toNodeId(from), `b${name}`]);
     }
     // Most relations have no effects or dependencies and can be left out of the graph.
     const relevantIds = new Set([...nodes.keys(), ...edges.map(([from]) => from)]);
     // Dynamic SQL may use any relation.
-    for (const id of relevantIds) if (id.startsWith('r') || id.startsWith('w')) edges.push([ANY_RELATION, id]);
+    for (const id of relevantIds) if (id.startsWith('r') || id.startsWith('w')) edges.push([ANY_RELATION_NODE_ID, id]);
     const settings = new Set<string>();
     for (const row of catalog.functions) {
       const id = `f${row[0]}`;
-      edges.push([ANY_FUNCTION, id]);
+      edges.push([ANY_FUNCTION_NODE_ID, id]);
       const sourceFacts = catalog.sourceFacts.get(row[0]) ?? null;
       nodes.set(id, getDirectFunctionEffects(row, sourceFacts));
       if (sourceFacts === null) continue;
@@ -172,10 +184,10 @@ export class CatalogSnapshot implements CatalogFacts {
     return functionIds === undefined ? null : this.#mergeEffectsOf(functionIds);
   }
 
-  getRelationFacts(schema: string | null, name: string): RelationFacts | null {
+  getRelationFacts(schema: string | null, name: string): RelationEffects | null {
     const schemas = this.#nameIndex.schemasByRelation.get(name);
     if (schemas === undefined || (schema !== null && !schemas.includes(schema))) return null;
-    let facts = ORDINARY_TABLE_FACTS;
+    let facts = ORDINARY_TABLE_EFFECTS;
     let dependsOnPrimaryOnly = false;
     for (const candidate of schema === null ? schemas : [schema]) {
       const readEffects = this.#closure.getEffects(`r${candidate}.${name}`);
@@ -233,13 +245,13 @@ export class CatalogSnapshot implements CatalogFacts {
 const TIME_DEPENDENT_EFFECTS: DirectEffects = { ...NO_EFFECTS, dependsOnTime: true };
 const SEQUENCE_STATE_READERS: ReadonlySet<string> = new Set(['currval', 'lastval', CURRVAL_CALL_MARKER]);
 
-const ANY_RELATION = 'anything';
-const ANY_FUNCTION = 'any function';
-const WILDCARD_IDS: ReadonlySet<string> = new Set([ANY_RELATION, ANY_FUNCTION]);
+const ANY_RELATION_NODE_ID = 'anything';
+const ANY_FUNCTION_NODE_ID = 'any function';
+const WILDCARD_IDS: ReadonlySet<string> = new Set([ANY_RELATION_NODE_ID, ANY_FUNCTION_NODE_ID]);
 
 function getDirectFunctionEffects(
   [, , name, kind]: FunctionRow,
-  sourceFacts: FunctionSourceFacts | null,
+  sourceFacts: FunctionSourceAnalysis | null,
 ): DirectEffects {
   switch (kind) {
     case 'trusted':
@@ -276,7 +288,10 @@ class NameIndex {
   readonly fieldFunctionIdsByName: Map<string, string[]> = new Map();
   readonly operatorFunctionIdsByName: Map<string, string[]> = new Map();
   readonly typeIdsByName: Map<string, string[]> = new Map();
-  /** The kind of each relation that cannot be read on a replica, such as a sequence or an unlogged table. Keyed by `schema.name`. */
+  /**
+   * The kind of each relation that cannot be read on a replica, such as a sequence or an unlogged table. Keyed by
+   * `schema.name`.
+   */
   readonly #relationKinds: Map<string, NonReplicatedRelationKind> = new Map();
   readonly #functionNamesById: Map<string, string> = new Map();
   readonly #relationNamesByOid: Map<string, string> = new Map();
@@ -359,7 +374,7 @@ class NameIndex {
    * Yields the ID of every node that the words in a function's source may refer to. A function that needs the primary
    * is assumed to write to every relation that its source names.
    */
-  *findReferencedIds(sourceFacts: FunctionSourceFacts): IterableIterator<string> {
+  *findReferencedIds(sourceFacts: FunctionSourceAnalysis): IterableIterator<string> {
     for (const word of sourceFacts.identifiers) {
       for (const schema of this.schemasByRelation.get(word) ?? []) {
         yield `r${schema}.${word}`;
@@ -373,8 +388,8 @@ class NameIndex {
     for (const name of sourceFacts.fieldNames) yield* this.fieldFunctionIdsByName.get(name) ?? [];
     for (const name of sourceFacts.operators) yield* this.operatorFunctionIdsByName.get(name) ?? [];
     if (sourceFacts.mayRunDdl) yield 'd';
-    if (sourceFacts.mayUseAnyRelation) yield ANY_RELATION;
-    if (sourceFacts.mayCallAnyFunction) yield ANY_FUNCTION;
+    if (sourceFacts.mayUseAnyRelation) yield ANY_RELATION_NODE_ID;
+    if (sourceFacts.mayCallAnyFunction) yield ANY_FUNCTION_NODE_ID;
   }
 }
 

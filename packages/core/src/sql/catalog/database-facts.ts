@@ -8,12 +8,16 @@ import type { SideEffectLevel } from '../statement/side-effects.ts';
 import { NO_EFFECTS, type TransitiveEffects } from './dependency-closure.ts';
 import { REPLICA_SAFE_EXTENSION_FUNCTIONS } from './extensions.ts';
 
-/** Looks up how using an object of a database affects a statement: whether the statement then needs the primary, and whether it may change session state. An unqualified name is looked up in every schema, and the most restrictive match wins. Lookups run for every new statement, so they must be fast and must not throw. */
-export interface CatalogFacts {
+/**
+ * Looks up how using an object of a database affects a statement: whether the statement then needs the primary, and
+ * whether it may change session state. An unqualified name is looked up in every schema, and the most restrictive match
+ * wins. Lookups run for every new statement, so they must be fast and must not throw.
+ */
+export interface CatalogLookup {
   /** Returns the effects of a user-defined function, or null if no function of that name is known. */
   getFunctionEffects(call: FunctionCall): TransitiveEffects | null;
   /** Returns the effects of reading and writing a relation, or null if the relation is unknown. */
-  getRelationFacts(schema: string | null, name: string): RelationFacts | null;
+  getRelationFacts(schema: string | null, name: string): RelationEffects | null;
   getOperatorEffects(name: string): TransitiveEffects;
   /** Returns the effects of casting a value to the type. */
   getTypeEffects(name: string): TransitiveEffects;
@@ -33,7 +37,7 @@ export interface CatalogFacts {
 }
 
 /** The effects of reading a relation, and the side effects of writing to it. */
-export interface RelationFacts extends TransitiveEffects {
+export interface RelationEffects extends TransitiveEffects {
   /**
    * True if the relation needs the primary only because of its kind, such as a sequence, an unlogged table or a foreign
    * table.
@@ -48,21 +52,24 @@ export interface RelationFacts extends TransitiveEffects {
  * was quoted when it was created. Functions in `allow` may run on a replica whatever their volatility; functions in
  * `deny` always run on the primary. `deny` takes precedence.
  */
-export interface FunctionOverrides {
+export interface FunctionRoutingOverrides {
   readonly allow: ReadonlySet<string>;
   readonly deny: ReadonlySet<string>;
 }
 
 /** The effects of an ordinary table: it can be read on a replica, and using it changes no session state. */
-export const ORDINARY_TABLE_FACTS: RelationFacts = {
+export const ORDINARY_TABLE_EFFECTS: RelationEffects = {
   ...NO_EFFECTS,
   isPrimaryOnlyByKind: false,
   writeSideEffects: 'nothing',
 };
-/** A lookup for classifying statements by their text alone. It knows no user-defined functions, and treats every relation as an ordinary table. */
-export const EMPTY_CATALOG_FACTS: CatalogFacts = {
+/**
+ * A lookup for classifying statements by their text alone. It knows no user-defined functions, and treats every
+ * relation as an ordinary table.
+ */
+export const EMPTY_CATALOG_LOOKUP: CatalogLookup = {
   getFunctionEffects: () => null,
-  getRelationFacts: () => ORDINARY_TABLE_FACTS,
+  getRelationFacts: () => ORDINARY_TABLE_EFFECTS,
   getOperatorEffects: () => NO_EFFECTS,
   getTypeEffects: () => NO_EFFECTS,
   getFieldEffects: () => NO_EFFECTS,
@@ -71,7 +78,7 @@ export const EMPTY_CATALOG_FACTS: CatalogFacts = {
   worstSideEffect: 'nothing',
   ddlSideEffects: 'nothing',
 };
-export const NO_FUNCTION_OVERRIDES: FunctionOverrides = { allow: new Set(), deny: new Set() };
+export const NO_FUNCTION_OVERRIDES: FunctionRoutingOverrides = { allow: new Set(), deny: new Set() };
 
 /**
  * How a function call restricts its statement. A `multiplexable` read can share a backend with other clients' reads. A
@@ -88,16 +95,20 @@ const REPLICA_SAFE_FUNCTION: FunctionClassification = { kind: 'replicaSafe' };
 const UNKNOWN_FUNCTION: FunctionClassification = { kind: 'unknown' };
 const primaryOnly = (code: ClassificationReasonCode): FunctionClassification => ({ kind: 'primary', code });
 
-/** Classifies a function call. Consults the configured overrides first, then the table of built-ins, then the database's user-defined functions. */
+/**
+ * Classifies a function call. Consults the configured overrides first, then the table of built-ins, then the database's
+ * user-defined functions.
+ */
 export function classifyFunction(
   call: FunctionCall,
-  facts: CatalogFacts,
-  overrides: FunctionOverrides,
+  facts: CatalogLookup,
+  overrides: FunctionRoutingOverrides,
 ): FunctionClassification {
   const qualifiedName = call.schema === null ? call.name : `${call.schema}.${call.name}`;
   if (overrides.deny.has(qualifiedName) || overrides.deny.has(call.name)) return primaryOnly('function-denied');
   if (overrides.allow.has(qualifiedName) || overrides.allow.has(call.name)) return REPLICA_SAFE_FUNCTION;
-  // A schema-qualified call of pg_is_in_recovery() goes to the primary, because tools use that form and act on the result. For example, pg_dump omits the rows of unlogged tables if the function returns true.
+  // A schema-qualified call of pg_is_in_recovery() goes to the primary, because tools use that form and act on the
+  // result. For example, pg_dump omits the rows of unlogged tables if the function returns true.
   if (qualifiedName === 'pg_catalog.pg_is_in_recovery') return primaryOnly('function-of-server');
   const userFunction = facts.getFunctionEffects(call);
   if (call.schema === null || call.schema === 'pg_catalog') {

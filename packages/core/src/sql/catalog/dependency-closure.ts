@@ -3,7 +3,7 @@
 // on the current time propagate in the same way.
 
 import { maxSideEffectLevel, type SideEffectLevel } from '../statement/side-effects.ts';
-import type { DependencyRow } from './queries.ts';
+import type { DependencyEdgeRow } from './queries.ts';
 
 /** The effects of one database object itself, excluding the effects of the objects that it depends on. */
 export interface DirectEffects {
@@ -29,7 +29,10 @@ export interface TransitiveEffects {
 /** The effects of an object that can be used on a replica and has no session side effects. */
 export const NO_EFFECTS: TransitiveEffects = { primaryReason: null, sideEffects: 'nothing' };
 
-/** Maximum number of objects shown in a dependency path. The `primaryReason` that ends the path does not count, and is always shown. */
+/**
+ * Maximum number of objects shown in a dependency path. The `primaryReason` that ends the path does not count, and is
+ * always shown.
+ */
 const MAX_PATH_STEPS = 4;
 
 /** The transitive effects of every object in a database. */
@@ -48,7 +51,7 @@ export interface DependencyClosure {
  */
 export function computeDependencyClosure(
   nodes: ReadonlyMap<string, DirectEffects>,
-  edges: readonly DependencyRow[],
+  edges: readonly DependencyEdgeRow[],
   getDisplayName: (id: string) => string,
 ): DependencyClosure {
   const dependents = new Map<string, string[]>();
@@ -57,11 +60,11 @@ export function computeDependencyClosure(
     if (existing === undefined) dependents.set(to, [from]);
     else existing.push(from);
   }
-  const nextIdOnPath = findPathsToPrimaryOnly(nodes, dependents);
+  const nextIdOnPath = findPathsToPrimaryOnlyObjects(nodes, dependents);
   const sideEffectsById = new Map<string, SideEffectLevel>();
   for (const level of ['unknown', 'state', 'transaction'] as const)
     propagateSideEffect(nodes, dependents, sideEffectsById, level);
-  const timeDependent = findDependents(dependents, nodes, ({ dependsOnTime }) => dependsOnTime === true);
+  const timeDependent = findMatchesAndDependents(dependents, nodes, ({ dependsOnTime }) => dependsOnTime === true);
   return {
     getEffects: id => {
       const sideEffects = sideEffectsById.get(id) ?? 'nothing';
@@ -80,7 +83,7 @@ export function computeDependencyClosure(
  * Maps each object that needs the primary to the next object on the path to the cause. The object that is the cause
  * maps to null.
  */
-function findPathsToPrimaryOnly(
+function findPathsToPrimaryOnlyObjects(
   nodes: ReadonlyMap<string, DirectEffects>,
   dependents: ReadonlyMap<string, readonly string[]>,
 ): ReadonlyMap<string, string | null> {
@@ -98,12 +101,12 @@ function propagateSideEffect(
   sideEffectsById: Map<string, SideEffectLevel>,
   level: SideEffectLevel,
 ): void {
-  for (const id of findDependents(dependents, nodes, ({ sideEffects }) => sideEffects === level))
+  for (const id of findMatchesAndDependents(dependents, nodes, ({ sideEffects }) => sideEffects === level))
     sideEffectsById.set(id, maxSideEffectLevel(sideEffectsById.get(id) ?? 'nothing', level));
 }
 
 /** Returns the matching objects and everything that depends on them. */
-function findDependents(
+function findMatchesAndDependents(
   dependents: ReadonlyMap<string, readonly string[]>,
   nodes: ReadonlyMap<string, DirectEffects>,
   matches: (node: DirectEffects) => boolean,

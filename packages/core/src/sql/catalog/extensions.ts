@@ -32,5 +32,8 @@ export const EXTENSION_FUNCTIONS_WITH_HIDDEN_SESSION_STATE: ReadonlySet<string> 
   'dblink_connect_u',
 ]);
 
-/** Functions that are treated as immutable although they are declared stable, because their result is the same for every client (unaccent). */
+/**
+ * Functions that are treated as immutable although they are declared stable, because their result is the same for every
+ * client (unaccent).
+ */
 export const EFFECTIVELY_IMMUTABLE_FUNCTIONS: ReadonlySet<string> = new Set(['unaccent']);

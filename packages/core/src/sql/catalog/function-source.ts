@@ -1,6 +1,10 @@
-// Analyzes the source of a SQL or PL/pgSQL function to find out whether the function needs the primary and which session side effects it may have.
+// Analyzes the source of a SQL or PL/pgSQL function to find out whether the function needs the primary and which
+// session side effects it may have.
 //
-// The analysis works on tokens rather than a parse tree, and errs on the safe side: any word that looks like a command counts as a command. The analysis also collects the names in the source, which `catalog-snapshot.ts` later matches against the objects in the database's catalog. If the function uses EXECUTE, the function's string literals are analyzed as possible fragments of SQL.
+// The analysis works on tokens rather than a parse tree, and errs on the safe side: any word that looks like a command
+// counts as a command. The analysis also collects the names in the source, which `catalog-snapshot.ts` later matches
+// against the objects in the database's catalog. If the function uses EXECUTE, the function's string literals are
+// analyzed as possible fragments of SQL.
 
 import { getBuiltinCategory, getLocalRelationScope, isCommandIdColumn } from '../builtins/functions.ts';
 import { isParserSetting, isRoleSetting } from '../builtins/parser-settings.ts';
@@ -17,7 +21,7 @@ import { getTokenOperators } from './operators.ts';
  * The result of analyzing a function's source. The collected names are later matched against user-defined objects in
  * every schema.
  */
-export interface FunctionSourceFacts {
+export interface FunctionSourceAnalysis {
   /**
    * Why the function body itself needs the primary, regardless of the objects that it names. Null if the body alone
    * could run on a replica.
@@ -50,9 +54,16 @@ export interface FunctionSourceFacts {
    * the cached plan.
    */
   readonly hasTimeLiteral: boolean;
-  /** True if the function changes a setting that affects parsing, or has a SET clause that switches the role. Plans cached during the call keep the effect of that change after the call returns. */
+  /**
+   * True if the function changes a setting that affects parsing, or has a SET clause that switches the role. Plans
+   * cached during the call keep the effect of that change after the call returns.
+   */
   readonly changesParseContext: boolean;
-  /** True if a call may leave cached plans that other clients must not use, for example because the function switches role for the rest of the transaction. The router checks this flag only for statements that have side effects. `changesParseContext`, in contrast, applies to every statement in the database. */
+  /**
+   * True if a call may leave cached plans that other clients must not use, for example because the function switches
+   * role for the rest of the transaction. The router checks this flag only for statements that have side effects.
+   * `changesParseContext`, in contrast, applies to every statement in the database.
+   */
   readonly mayCacheUnshareablePlans: boolean;
   /**
    * The table, column and type names that variable declarations may use. PL/pgSQL resolves them on the function's first
@@ -118,7 +129,7 @@ export function analyzeFunctionSource(
   source: string,
   language: SourceLanguage,
   settings: readonly string[] = [],
-): FunctionSourceFacts {
+): FunctionSourceAnalysis {
   const analyzer = new SourceAnalyzer(tokenizeSql(source), language);
   analyzer.runWithSettings(settings);
   const {
@@ -160,7 +171,7 @@ export function analyzeFunctionSource(
 }
 
 /** Returns the session side effect of a built-in function when its arguments are unknown. */
-export function getBuiltinSideEffect(name: string): SideEffectLevel {
+export function getBuiltinSideEffectLevel(name: string): SideEffectLevel {
   if (HIDDEN_STATE_FUNCTIONS.has(name) || getBuiltinCategory(name) === 'volatile') return 'unknown';
   // An action that a rollback does not undo counts as a side effect, so that the router does not replay the statement
   // after a failover.
@@ -174,7 +185,7 @@ export function getBuiltinPrimaryOnlyReason(name: string): string | null {
 }
 
 /** A single pass over the tokens of a function body or, with the language `fragment`, of a piece of dynamic SQL. */
-class SourceAnalyzer implements FunctionSourceFacts {
+class SourceAnalyzer implements FunctionSourceAnalysis {
   readonly #tokens: readonly SqlToken[];
   readonly #language: SourceLanguage | 'fragment';
   readonly #functionAliases: ReadonlySet<string>;
@@ -208,7 +219,9 @@ class SourceAnalyzer implements FunctionSourceFacts {
     for (const setting of settings) {
       const [name = '', value = ''] = setting.split(/=(.*)/s);
       this.#recordLocalSet(name.toLowerCase());
-      // A role in a SET clause is reverted when the function returns. The calling statement therefore has no side effect that would warn the router of plans cached under that role. To be safe, set `changesParseContext`, so that the router treats all cached plans in the database as specific to one session.
+      // A role in a SET clause is reverted when the function returns. The calling statement therefore has no side
+      // effect that would warn the router of plans cached under that role. To be safe, set `changesParseContext`, so
+      // that the router treats all cached plans in the database as specific to one session.
       this.changesParseContext ||= isRoleSetting(name.toLowerCase());
       // With pg_temp first in the search path, every object created without a schema is temporary.
       if (name === 'search_path' && /^\s*"?pg_temp"?\s*(?:,|$)/.test(value)) this.#recordSideEffect('state', 'pg_temp');
@@ -228,14 +241,14 @@ class SourceAnalyzer implements FunctionSourceFacts {
       if (token.kind === 'string') this.hasTimeLiteral ||= isRelativeTimeLiteral(token.text);
       else if (token.kind === 'quoted-identifier' || token.kind === 'word') this.#visitIdentifier(token, at);
     });
-    if (this.#usesExecute) for (const text of this.#joinStringLiterals()) this.#analyzeDynamicSql(text);
+    if (this.#usesExecute) for (const text of this.#joinStringLiteralsPerStatement()) this.#analyzeDynamicSql(text);
   }
 
   /**
    * For each statement, yields all its string literals joined into one string. The literals are joined because one
    * literal may open a quote that the next literal closes.
    */
-  *#joinStringLiterals(): IterableIterator<string> {
+  *#joinStringLiteralsPerStatement(): IterableIterator<string> {
     let joined = '';
     let inRaiseStatement = false;
     for (const [at, { kind, text }] of this.#tokens.entries()) {
@@ -260,13 +273,13 @@ class SourceAnalyzer implements FunctionSourceFacts {
   #analyzeDynamicSql(text: string): void {
     const tokens = tokenizeSql(text);
     const end = tokens.findIndex(token => token.kind === 'punctuation' && token.text === ';');
-    this.#mergeFragment(new SourceAnalyzer(tokens, 'fragment'));
+    this.#analyzeAndMergeFragment(new SourceAnalyzer(tokens, 'fragment'));
     // `#visitExecute` classifies only the first statement, by its leading keyword. Any further statements are analyzed
     // in full here.
-    if (end !== -1) this.#mergeFragment(new SourceAnalyzer(tokens.slice(end + 1), 'sql'));
+    if (end !== -1) this.#analyzeAndMergeFragment(new SourceAnalyzer(tokens.slice(end + 1), 'sql'));
   }
 
-  #mergeFragment(fragment: SourceAnalyzer): void {
+  #analyzeAndMergeFragment(fragment: SourceAnalyzer): void {
     fragment.run();
     this.mayRunDdl ||= fragment.mayRunDdl;
     this.mayCacheUnshareablePlans ||= fragment.mayCacheUnshareablePlans || fragment.changesParseContext;
@@ -342,7 +355,7 @@ class SourceAnalyzer implements FunctionSourceFacts {
     if (primaryReason !== null) this.#requirePrimary(primaryReason);
     this.dependsOnContext ||=
       primaryReason !== null || getBuiltinCategory(name) === 'replicaSafe' || CATALOG_LOOKUP_FUNCTIONS.test(name);
-    this.sideEffects = maxSideEffectLevel(this.sideEffects, getBuiltinSideEffect(name));
+    this.sideEffects = maxSideEffectLevel(this.sideEffects, getBuiltinSideEffectLevel(name));
   }
 
   /** Analyzes `set_config(name, value, is_local)`. A transaction-local change does not need the primary. */

@@ -1,9 +1,10 @@
-// Holds the most recently loaded `CatalogSnapshot` of a database. The classifier keeps a reference to this holder, so the snapshot can be replaced whenever the catalog is reloaded.
+// Holds the most recently loaded `CatalogSnapshot` of a database. The classifier keeps a reference to this holder, so
+// the snapshot can be replaced whenever the catalog is reloaded.
 
 import type { FunctionCall } from '../statement/parsed-query.ts';
 import type { SideEffectLevel } from '../statement/side-effects.ts';
 import type { CatalogSnapshot } from './catalog-snapshot.ts';
-import type { CatalogFacts, RelationFacts } from './database-facts.ts';
+import type { CatalogLookup, RelationEffects } from './database-facts.ts';
 import { NO_EFFECTS, type TransitiveEffects } from './dependency-closure.ts';
 
 const CATALOG_NOT_LOADED: TransitiveEffects = {
@@ -15,14 +16,14 @@ const CATALOG_NOT_LOADED: TransitiveEffects = {
  * Answers lookups from the latest catalog snapshot. Until the first snapshot is loaded, all functions and relations are
  * unknown.
  */
-export class LatestCatalogFacts implements CatalogFacts {
+export class LatestCatalogLookup implements CatalogLookup {
   snapshot: CatalogSnapshot | null = null;
 
   getFunctionEffects(call: FunctionCall): TransitiveEffects | null {
     return this.snapshot?.getFunctionEffects(call) ?? null;
   }
 
-  getRelationFacts(schema: string | null, name: string): RelationFacts | null {
+  getRelationFacts(schema: string | null, name: string): RelationEffects | null {
     return this.snapshot?.getRelationFacts(schema, name) ?? null;
   }
 

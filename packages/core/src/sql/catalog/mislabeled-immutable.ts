@@ -2,7 +2,7 @@
 // plans must not be shared between clients.
 
 import { EFFECTIVELY_IMMUTABLE_FUNCTIONS } from './extensions.ts';
-import type { FunctionSourceFacts } from './function-source.ts';
+import type { FunctionSourceAnalysis } from './function-source.ts';
 import type { CatalogRows, FunctionRow } from './queries.ts';
 
 /** The indexes of catalog objects by name that this check needs. */
@@ -40,12 +40,15 @@ export function hasMislabeledImmutableFunction(catalog: CatalogRows, names: Name
   return catalog.functions.some(row => row[7] && row[3] === 'source' && isMutable(`f${row[0]}`));
 }
 
-/** Decides for a function whose source is not analyzed, because it belongs to an extension or is in another language. Such a function counts as immutable if it is declared so, or is listed in `EFFECTIVELY_IMMUTABLE_FUNCTIONS`. */
+/**
+ * Decides for a function whose source is not analyzed, because it belongs to an extension or is in another language.
+ * Such a function counts as immutable if it is declared so, or is listed in `EFFECTIVELY_IMMUTABLE_FUNCTIONS`.
+ */
 const isAssumedImmutable = ([, , name, , , , , isImmutable]: FunctionRow): boolean =>
   isImmutable || EFFECTIVELY_IMMUTABLE_FUNCTIONS.has(name);
 
 function isSourceMutable(
-  sourceFacts: FunctionSourceFacts | undefined,
+  sourceFacts: FunctionSourceAnalysis | undefined,
   { functionIdsByName, operatorFunctionIdsByName, schemasByRelation }: NameLookup,
   isMutable: (id: string) => boolean,
 ): boolean {

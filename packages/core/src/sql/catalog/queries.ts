@@ -1,21 +1,27 @@
-// The queries that read one database's catalog, from which a `CatalogSnapshot` (a cached summary of the catalog) is built. Each query returns a single text value, usually JSON, and requires `search_path = pg_catalog`.
+// The queries that read one database's catalog, from which a `CatalogSnapshot` (a cached summary of the catalog) is
+// built. Each query returns a single text value, usually JSON, and requires `search_path = pg_catalog`.
 //
-// User-defined objects have OIDs from 16384 (FirstNormalObjectId in access/transam.h). pg_depend records dependencies on system views (OIDs from 12000), but not on built-in functions.
+// User-defined objects have OIDs from 16384 (FirstNormalObjectId in access/transam.h). pg_depend records dependencies
+// on system views (OIDs from 12000), but not on built-in functions.
 
 import { PARSER_SETTINGS } from '../builtins/parser-settings.ts';
 import { SERVER_SPECIFIC_SETTINGS } from '../builtins/server-settings.ts';
-import type { FunctionSourceFacts } from './function-source.ts';
+import type { FunctionSourceAnalysis } from './function-source.ts';
 
 /**
  * Runs before the catalog queries. ANALYZE may not have run on the catalogs yet, and without statistics the planner
  * could choose slow nested loops.
  */
-export const CATALOG_SETUP_STATEMENT = 'SET enable_nestloop = off';
+export const DISABLE_NESTED_LOOPS_SQL = 'SET enable_nestloop = off';
 
 /**
- * Returns a fingerprint of the user-defined catalog rows. The fingerprint changes whenever there is a change to user-defined code, or to a dependency that leads to such code.
+ * Returns a fingerprint of the user-defined catalog rows. The fingerprint changes whenever there is a change to
+ * user-defined code, or to a dependency that leads to such code.
  *
- * For relations, the relevant columns are hashed instead of the row version (xmin), because every TRUNCATE creates a new version of the pg_class row. Temporary tables are excluded: they change constantly, and a `CatalogSnapshot` never lists them. The fingerprint also covers the settings that affect parsing, because after such a setting changes, prepared statements still hold constants that were parsed under the old value.
+ * For relations, the relevant columns are hashed instead of the row version (xmin), because every TRUNCATE creates a
+ * new version of the pg_class row. Temporary tables are excluded: they change constantly, and a `CatalogSnapshot` never
+ * lists them. The fingerprint also covers the settings that affect parsing, because after such a setting changes,
+ * prepared statements still hold constants that were parsed under the old value.
  */
 export const CATALOG_FINGERPRINT_QUERY: string = `SELECT concat_ws(' ',
   (SELECT sum(xmin::text::int8) FROM pg_proc WHERE oid >= 16384),
@@ -138,7 +144,7 @@ export const TYPES_QUERY = `SELECT json_agg(json_build_array(t.oid::int8, n.nspn
  * A dependency edge. An endpoint is a letter and an OID: `r` for reading a relation, `w` for writing to it, `f` for a
  * function and `t` for a type. `*` alone stands for any statement and `d` for any DDL.
  */
-export type DependencyRow = readonly [from: string, to: string];
+export type DependencyEdgeRow = readonly [from: string, to: string];
 
 const DEPENDENCIES_CTE = `WITH deps AS MATERIALIZED (
     SELECT classid, objid, CASE refclassid WHEN 'pg_type'::regclass THEN 't' || refobjid WHEN 'pg_proc'::regclass THEN 'f' || refobjid
@@ -195,7 +201,11 @@ export const STATEMENT_TIMESTAMP_CALL_MARKER = 'the time of the statement';
  */
 export const CURRENT_TIME_CALL_MARKER = 'the time';
 
-/** A call of a built-in function in the definition of a view, rewrite rule, policy, check constraint, default or trigger. `from` identifies the calling object, as in a {@link DependencyRow}. `name` is the function's name or a marker, such as `FOR UPDATE` if the definition locks rows. */
+/**
+ * A call of a built-in function in the definition of a view, rewrite rule, policy, check constraint, default or
+ * trigger. `from` identifies the calling object, as in a {@link DependencyRow}. `name` is the function's name or a
+ * marker, such as `FOR UPDATE` if the definition locks rows.
+ */
 export type BuiltinCallRow = readonly [from: string, name: string];
 
 /**
@@ -270,9 +280,9 @@ export interface CatalogRows {
   readonly functions: readonly FunctionRow[];
   readonly operators: readonly OperatorRow[];
   readonly types: readonly TypeRow[];
-  readonly dependencies: readonly DependencyRow[];
+  readonly dependencies: readonly DependencyEdgeRow[];
   readonly builtinCalls: readonly BuiltinCallRow[];
   readonly relationNames: readonly RelationNameRow[];
   /** The analysis of each function's source, by OID. Sources that were too long are missing. */
-  readonly sourceFacts: ReadonlyMap<number, FunctionSourceFacts>;
+  readonly sourceFacts: ReadonlyMap<number, FunctionSourceAnalysis>;
 }

@@ -2,17 +2,17 @@
 // caller performs the I/O.
 
 import { getBuiltinCategory, PRIMARY_ONLY_BUILTINS } from '../builtins/functions.ts';
-import { analyzeFunctionSource, type FunctionSourceFacts, getBuiltinSideEffect } from './function-source.ts';
+import { analyzeFunctionSource, type FunctionSourceAnalysis, getBuiltinSideEffectLevel } from './function-source.ts';
 import {
   type BuiltinCallRow,
   buildBuiltinCallsQuery,
   buildFunctionSourcesQuery,
   buildRelationNamesQuery,
   CATALOG_FINGERPRINT_QUERY,
-  CATALOG_SETUP_STATEMENT,
   type CatalogRows,
   DEPENDENCY_QUERIES,
-  type DependencyRow,
+  type DependencyEdgeRow,
+  DISABLE_NESTED_LOOPS_SQL,
   FUNCTIONS_QUERY,
   type FunctionRow,
   type FunctionSourceRow,
@@ -34,14 +34,14 @@ const FIRST_NORMAL_OBJECT_ID = 16384;
 const SOURCE_BATCH_SIZE = 50;
 
 const BUILTINS_WITH_SIDE_EFFECTS: readonly string[] = PRIMARY_ONLY_BUILTINS.filter(
-  name => getBuiltinSideEffect(name) !== 'nothing',
+  name => getBuiltinSideEffectLevel(name) !== 'nothing',
 );
 
 /**
  * The results of analyzing function bodies, keyed by the function's OID and version. The cache pays off because most
  * functions are unchanged when the catalog is read again.
  */
-export type FunctionSourceFactsCache = Map<string, FunctionSourceFacts>;
+export type FunctionSourceAnalysisCache = Map<string, FunctionSourceAnalysis>;
 
 /**
  * Yields the catalog queries one by one and returns the collected rows. The caller runs each query on a connection with
@@ -50,8 +50,8 @@ export type FunctionSourceFactsCache = Map<string, FunctionSourceFacts>;
  * The analysis of an unchanged function is taken from `cache`. On return, `cache` holds entries only for the current
  * version of each function.
  */
-export function* readCatalog(cache: FunctionSourceFactsCache): Generator<string, CatalogRows, string | null> {
-  yield CATALOG_SETUP_STATEMENT;
+export function* readCatalog(cache: FunctionSourceAnalysisCache): Generator<string, CatalogRows, string | null> {
+  yield DISABLE_NESTED_LOOPS_SQL;
   const fingerprint = (yield CATALOG_FINGERPRINT_QUERY) ?? '';
   const relations = parseRows<RelationGroupRow>(yield RELATIONS_QUERY);
   const functions = parseRows<FunctionRow>(yield FUNCTIONS_QUERY).filter(
@@ -59,9 +59,9 @@ export function* readCatalog(cache: FunctionSourceFactsCache): Generator<string,
   );
   const operators = parseRows<OperatorRow>(yield OPERATORS_QUERY);
   const types = parseRows<TypeRow>(yield TYPES_QUERY);
-  const dependencies: DependencyRow[] = [];
+  const dependencies: DependencyEdgeRow[] = [];
   for (const query of DEPENDENCY_QUERIES)
-    for (const edge of parseRows<DependencyRow>(yield query)) dependencies.push(edge);
+    for (const edge of parseRows<DependencyEdgeRow>(yield query)) dependencies.push(edge);
   const builtinCalls = parseRows<BuiltinCallRow>(
     yield buildBuiltinCallsQuery(PRIMARY_ONLY_BUILTINS, BUILTINS_WITH_SIDE_EFFECTS),
   );
@@ -72,7 +72,7 @@ export function* readCatalog(cache: FunctionSourceFactsCache): Generator<string,
   );
   const relationNames =
     relationIds.size === 0 ? [] : parseRows<RelationNameRow>(yield buildRelationNamesQuery([...relationIds]));
-  const sourceFacts = yield* readFunctionSourceFacts(functions, cache);
+  const sourceFacts = yield* readAndAnalyzeFunctionSources(functions, cache);
   return {
     fingerprint,
     relations,
@@ -86,34 +86,34 @@ export function* readCatalog(cache: FunctionSourceFactsCache): Generator<string,
   };
 }
 
-function* readFunctionSourceFacts(
+function* readAndAnalyzeFunctionSources(
   functions: readonly FunctionRow[],
-  cache: FunctionSourceFactsCache,
-): Generator<string, ReadonlyMap<number, FunctionSourceFacts>, string | null> {
+  cache: FunctionSourceAnalysisCache,
+): Generator<string, ReadonlyMap<number, FunctionSourceAnalysis>, string | null> {
   const sourceFunctionsById = new Map(
     functions.filter(([, , , kind]) => kind === 'source').map(row => [row[0], row] as const),
   );
   const cacheKey = (id: number): string => `${id} ${sourceFunctionsById.get(id)?.[4]}`;
-  const factsById = new Map<number, FunctionSourceFacts>();
+  const analysesById = new Map<number, FunctionSourceAnalysis>();
   const uncachedIds: number[] = [];
   for (const id of sourceFunctionsById.keys()) {
     const cached = cache.get(cacheKey(id));
     if (cached === undefined) uncachedIds.push(id);
-    else factsById.set(id, cached);
+    else analysesById.set(id, cached);
   }
   for (let batchStart = 0; batchStart < uncachedIds.length; batchStart += SOURCE_BATCH_SIZE) {
     for (const [id, source, settings] of parseRows<FunctionSourceRow>(
       yield buildFunctionSourcesQuery(uncachedIds.slice(batchStart, batchStart + SOURCE_BATCH_SIZE)),
     )) {
-      factsById.set(
+      analysesById.set(
         id,
         analyzeFunctionSource(source, sourceFunctionsById.get(id)?.[6] === 'sql' ? 'sql' : 'plpgsql', settings ?? []),
       );
     }
   }
   cache.clear();
-  for (const [id, source] of factsById) cache.set(cacheKey(id), source);
-  return factsById;
+  for (const [id, source] of analysesById) cache.set(cacheKey(id), source);
+  return analysesById;
 }
 
 const parseRows = <Row>(json: string | null): readonly Row[] => JSON.parse(json ?? '[]') as readonly Row[];

@@ -20,7 +20,7 @@ export function buildParsedQuery(tree: ParseTree, hints: RoutingHints, context: 
   const classified: ClassifiedStatement[] = [];
   for (const { stmt } of tree.stmts ?? []) if (stmt !== undefined) classified.push(classifyStatement(stmt, context));
   const statements = classified.map(classification => classification.statement);
-  const [destination, reason] = applyHints(statements, hints);
+  const [destination, reason] = getDestinationWithHints(statements, hints);
   return {
     destination,
     reason,
@@ -100,7 +100,7 @@ function getStatementDestination(statement: Statement): QueryDestination {
  * Reasons that send a read to the primary only as a precaution. An `understudy:replica` hint may override these
  * reasons. A statement that definitely writes stays on the primary.
  */
-const OVERRIDABLE_REASONS: ReadonlySet<ClassificationReasonCode> = new Set<ClassificationReasonCode>([
+const HINT_OVERRIDABLE_REASONS: ReadonlySet<ClassificationReasonCode> = new Set<ClassificationReasonCode>([
   'function-unknown',
   'function-volatile',
   'function-leads',
@@ -115,9 +115,12 @@ const OVERRIDABLE_REASONS: ReadonlySet<ClassificationReasonCode> = new Set<Class
 ]);
 
 const allowsReplicaHint = (statement: Statement): boolean =>
-  getStatementDestination(statement) === 'replica' || OVERRIDABLE_REASONS.has(statement.reason.code);
+  getStatementDestination(statement) === 'replica' || HINT_OVERRIDABLE_REASONS.has(statement.reason.code);
 
-function applyHints(statements: readonly Statement[], hints: RoutingHints): [QueryDestination, ClassificationReason] {
+function getDestinationWithHints(
+  statements: readonly Statement[],
+  hints: RoutingHints,
+): [QueryDestination, ClassificationReason] {
   const [destination, reason] = getCombinedDestination(statements);
   if (hints.route === 'primary' && destination === 'replica') return ['primary', { code: 'hint-primary', detail: '' }];
   if (hints.route === 'replica' && destination === 'primary' && statements.every(allowsReplicaHint))

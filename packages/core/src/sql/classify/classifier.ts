@@ -2,9 +2,9 @@
 // literals) and looks the fingerprint up in a cache. Only on a cache miss is the fingerprint parsed and classified.
 
 import {
-  type CatalogFacts,
-  EMPTY_CATALOG_FACTS,
-  type FunctionOverrides,
+  type CatalogLookup,
+  EMPTY_CATALOG_LOOKUP,
+  type FunctionRoutingOverrides,
   NO_FUNCTION_OVERRIDES,
 } from '../catalog/database-facts.ts';
 import { Fingerprinter } from '../fingerprint/fingerprinter.ts';
@@ -16,21 +16,27 @@ import type { SqlParser } from '../syntax/parser.ts';
 import { decodeUtf8, encodeUtf8, maxUtf8Length } from '../syntax/utf8.ts';
 import { buildFallbackClassification, buildParsedQuery } from './build-parsed-query.ts';
 import type { ClassificationContext } from './classify-statement.ts';
-import { type CachedStatement, StatementCache } from './statement-cache.ts';
+import { StatementCache, type StatementCacheEntry } from './statement-cache.ts';
 import { estimateUnparsedSideEffects } from './unparsed-text.ts';
 
 export interface SqlClassifierOptions {
   readonly parser: SqlParser;
-  /** Looks up the effects of the functions, relations and other objects in the database's catalog. Each classifier serves one database. */
-  readonly facts?: CatalogFacts;
-  readonly overrides?: FunctionOverrides;
+  /**
+   * Looks up the effects of the functions, relations and other objects in the database's catalog. Each classifier
+   * serves one database.
+   */
+  readonly facts?: CatalogLookup;
+  readonly overrides?: FunctionRoutingOverrides;
   /** Maximum number of cached fingerprints. Defaults to 10,000. */
   readonly maxEntries?: number;
 }
 
 const DEFAULT_MAX_ENTRIES = 10_000;
 
-/** The reasons given to statements that were never parsed: the text is too long, or the client's settings make its string literals ambiguous (`read-otherwise`). Such statements have no fingerprint and cannot be reclassified. */
+/**
+ * The reasons given to statements that were never parsed: the text is too long, or the client's settings make its
+ * string literals ambiguous (`read-otherwise`). Such statements have no fingerprint and cannot be reclassified.
+ */
 const UNPARSED_REASONS: ReadonlySet<ClassificationReasonCode> = new Set<ClassificationReasonCode>([
   'too-long',
   'read-otherwise',
@@ -47,7 +53,7 @@ export class SqlClassifier {
   constructor(options: SqlClassifierOptions) {
     this.#parser = options.parser;
     this.#context = {
-      facts: options.facts ?? EMPTY_CATALOG_FACTS,
+      facts: options.facts ?? EMPTY_CATALOG_LOOKUP,
       overrides: options.overrides ?? NO_FUNCTION_OVERRIDES,
     };
     this.#cache = new StatementCache(options.maxEntries ?? DEFAULT_MAX_ENTRIES);
@@ -57,7 +63,7 @@ export class SqlClassifier {
    * Classifies the SQL text in `bytes[start..end)`, as it appears in a Query or Parse message without the terminating
    * zero byte.
    */
-  classifyBytes(bytes: Uint8Array, start: number = 0, end: number = bytes.length): CachedStatement {
+  classifyBytes(bytes: Uint8Array, start: number = 0, end: number = bytes.length): StatementCacheEntry {
     this.#fingerprinter.scan(bytes, start, end);
     return this.#fingerprinter.tooLong ? this.#classifyUnparsed('too-long', bytes, start, end) : this.#findOrClassify();
   }
@@ -66,19 +72,24 @@ export class SqlClassifier {
    * Classifies a text whose string literals cannot be delimited reliably (see {@link canScanSqlBytes}). Such a text
    * always goes to the primary.
    */
-  classifyUnscannable(bytes: Uint8Array, start: number, end: number): CachedStatement {
+  classifyUnscannable(bytes: Uint8Array, start: number, end: number): StatementCacheEntry {
     return this.#classifyUnparsed('read-otherwise', bytes, start, end);
   }
 
   /** Classifies SQL given as a string. */
-  classifyText(sql: string): CachedStatement {
+  classifyText(sql: string): StatementCacheEntry {
     this.#fingerprinter.scanText(sql);
     if (!this.#fingerprinter.tooLong) return this.#findOrClassify();
     const bytes = new Uint8Array(maxUtf8Length(sql));
     return this.#classifyUnparsed('too-long', bytes, 0, encodeUtf8(sql, bytes));
   }
 
-  #classifyUnparsed(code: ClassificationReasonCode, bytes: Uint8Array, start: number, end: number): CachedStatement {
+  #classifyUnparsed(
+    code: ClassificationReasonCode,
+    bytes: Uint8Array,
+    start: number,
+    end: number,
+  ): StatementCacheEntry {
     const parsed = {
       ...buildFallbackClassification(code),
       sideEffects: estimateUnparsedSideEffects(bytes, start, end),
@@ -90,7 +101,7 @@ export class SqlClassifier {
    * Records that a replica rejected the statement with SQLSTATE 25006 (read_only_sql_transaction). The statement then
    * goes to the primary until the catalog changes.
    */
-  recordReadOnlyError(statement: CachedStatement): void {
+  recordReadOnlyError(statement: StatementCacheEntry): void {
     statement.runStats.failedAsReadOnly = true;
     statement.parsed = redirectToPrimary(statement.parsed);
   }
@@ -112,7 +123,7 @@ export class SqlClassifier {
     return { size: this.#cache.size, hits: this.#cache.hits, misses: this.#cache.misses };
   }
 
-  #findOrClassify(): CachedStatement {
+  #findOrClassify(): StatementCacheEntry {
     const fingerprinter = this.#fingerprinter;
     const cached = this.#cache.find(fingerprinter.bytes, fingerprinter.length, fingerprinter.hash);
     if (cached) {
@@ -131,15 +142,15 @@ export class SqlClassifier {
 
   /**
    * Reclassifies a statement if the catalog has changed since the statement was classified. For callers that keep a
-   * `CachedStatement` instead of looking up the text again.
+   * `StatementCacheEntry` instead of looking up the text again.
    */
-  reclassifyIfStale(statement: CachedStatement): void {
+  reclassifyIfStale(statement: StatementCacheEntry): void {
     if (statement.catalogGeneration === this.#catalogGeneration || UNPARSED_REASONS.has(statement.parsed.reason.code))
       return;
     this.#reclassify(statement, decodeUtf8(statement.fingerprint, 0, statement.fingerprint.length));
   }
 
-  #reclassify(statement: CachedStatement, sql: string): void {
+  #reclassify(statement: StatementCacheEntry, sql: string): void {
     statement.parsed = this.#classify(sql);
     statement.catalogGeneration = this.#catalogGeneration;
     statement.runStats.failedAsReadOnly = false;
@@ -176,7 +187,7 @@ function createCacheEntry(
   hash: number,
   parsed: ParsedQuery,
   catalogGeneration: number,
-): CachedStatement {
+): StatementCacheEntry {
   return {
     fingerprint,
     hash,

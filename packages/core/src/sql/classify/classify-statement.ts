@@ -1,9 +1,11 @@
-// Classifies the parse tree of one statement: whether the statement reads or writes, whether and why it needs the primary, and how it changes the session. Function calls and relations are looked up in the router's cached summary of the database's system catalog.
+// Classifies the parse tree of one statement: whether the statement reads or writes, whether and why it needs the
+// primary, and how it changes the session. Function calls and relations are looked up in the router's cached summary of
+// the database's system catalog.
 
 import { getBuiltinCategory } from '../builtins/functions.ts';
 import { isServerSpecificSetting } from '../builtins/server-settings.ts';
 import { isTimeDependentFunction } from '../builtins/time-functions.ts';
-import { type CatalogFacts, classifyFunction, type FunctionOverrides } from '../catalog/database-facts.ts';
+import { type CatalogLookup, classifyFunction, type FunctionRoutingOverrides } from '../catalog/database-facts.ts';
 import { analyzeFunctionSource } from '../catalog/function-source.ts';
 import type { FunctionCall, SessionEffect, Statement, TransactionControl } from '../statement/parsed-query.ts';
 import type { ClassificationReason, ClassificationReasonCode } from '../statement/reasons.ts';
@@ -32,7 +34,7 @@ import {
   type StatementReferences,
 } from './collect-references.ts';
 import { getSessionEffectOfCall } from './function-effects.ts';
-import { type ResolvedReferences, resolveReferences } from './resolve-references.ts';
+import { type ReferencedObjectEffects, resolveReferencedObjectEffects } from './resolve-references.ts';
 
 /** One statement with all the results of its classification. */
 export interface ClassifiedStatement {
@@ -56,10 +58,13 @@ export interface ClassifiedStatement {
   readonly isMultiplexable: boolean;
 }
 
-/** What the classifier knows about the functions and relations that a statement names: the cached summary of the system catalog (`facts`), and the configured routing of individual functions (`overrides`). */
+/**
+ * The classifier's information about the functions and relations that a statement names: the cached summary of the
+ * system catalog (`facts`), and the configured routing of individual functions (`overrides`).
+ */
 export interface ClassificationContext {
-  readonly facts: CatalogFacts;
-  readonly overrides: FunctionOverrides;
+  readonly facts: CatalogLookup;
+  readonly overrides: FunctionRoutingOverrides;
 }
 
 const reason = (code: ClassificationReasonCode, detail: string = ''): ClassificationReason => ({ code, detail });
@@ -92,7 +97,7 @@ export function classifyStatement(node: unknown, context: ClassificationContext)
     case 'TransactionStmt':
       return toClassifiedStatement(classifyTransaction(fields));
     case 'DeclareCursorStmt':
-      return classifyCursor(fields, context);
+      return classifyDeclareCursor(fields, context);
     default:
       return classifyUtility(type, fields, context);
   }
@@ -107,7 +112,8 @@ function classifyUtility(type: string, fields: ParseNode, context: Classificatio
   const classified = toClassifiedStatement(classifyUtilityByNodeType(type, fields));
   if (type === 'PrepareStmt')
     return { ...classified, effects: [...classified.effects, ...getPrepareStatementEffects(fields, context)] };
-  // ALTER TABLE and EXECUTE both evaluate expressions, which may call functions. ALTER TABLE evaluates a new default for the existing rows, and EXECUTE evaluates its arguments.
+  // ALTER TABLE and EXECUTE both evaluate expressions, which may call functions. ALTER TABLE evaluates a new default
+  // for the existing rows, and EXECUTE evaluates its arguments.
   if (type === 'AlterTableStmt' || type === 'ExecuteStmt') {
     const { effects, functions, sideEffects } = classifyCalls(collectReferences(fields).calls, context);
     return {
@@ -187,7 +193,7 @@ function toClassifiedStatement(statement: Statement): ClassifiedStatement {
 function classifySelect(fields: ParseNode, context: ClassificationContext): ClassifiedStatement {
   const references = collectReferences(fields);
   const classifiedCalls = classifyCalls(references.calls, context);
-  const resolved = resolveReferences(references, context.facts);
+  const resolved = resolveReferencedObjectEffects(references, context.facts);
   const effects = references.createsTemporaryTable
     ? [...classifiedCalls.effects, { kind: 'temporary-object' } as const]
     : classifiedCalls.effects;
@@ -217,7 +223,7 @@ function classifySelect(fields: ParseNode, context: ClassificationContext): Clas
 function toSelectStatement(
   references: StatementReferences,
   functionReason: ClassificationReason | null,
-  resolved: ResolvedReferences,
+  resolved: ReferencedObjectEffects,
 ): Statement {
   if (references.writeReason) return { kind: 'write', reason: references.writeReason };
   if (functionReason?.code === 'function-writes') return { kind: 'write', reason: functionReason };
@@ -267,7 +273,10 @@ function classifyWrite(
   const eventTriggerSideEffects = code === 'ddl' ? context.facts.ddlSideEffects : 'nothing';
   const sideEffects = maxSideEffectLevel(
     eventTriggerSideEffects,
-    maxSideEffectLevel(classifiedCalls.sideEffects, resolveReferences(references, context.facts).sideEffects),
+    maxSideEffectLevel(
+      classifiedCalls.sideEffects,
+      resolveReferencedObjectEffects(references, context.facts).sideEffects,
+    ),
   );
   const statement: Statement = { kind: 'write', reason: reason(code) };
   return {
@@ -292,7 +301,10 @@ interface ClassifiedCalls {
   readonly isMultiplexable: boolean;
 }
 
-/** Classifies a statement's function calls. A call that is known to need the primary takes precedence over a call to an unknown function as the reported reason, because a catalog reload can resolve only the unknown function. */
+/**
+ * Classifies a statement's function calls. A call that is known to need the primary takes precedence over a call to an
+ * unknown function as the reported reason, because a catalog reload can resolve only the unknown function.
+ */
 function classifyCalls(calls: readonly FunctionCallSite[], context: ClassificationContext): ClassifiedCalls {
   const effects: SessionEffect[] = [];
   const functions = new Map<string, FunctionCall>();
@@ -398,7 +410,7 @@ function classifyCopy(fields: ParseNode, context: ClassificationContext): Classi
       statement: toCopyStatement(reason('copy-in')),
     };
   }
-  const resolved = resolveReferences(collectReferences({ RangeVar: fields['relation'] }), context.facts);
+  const resolved = resolveReferencedObjectEffects(collectReferences({ RangeVar: fields['relation'] }), context.facts);
   const { unknownRelations, sideEffects, dependsOnTime = false } = query ?? resolved;
   const copiedDataClassification = {
     effects: [],
@@ -506,7 +518,7 @@ function classifyUtilityByNodeType(type: string, fields: ParseNode): Statement {
     case 'RepackStmt':
       return { kind: 'utility', reason: reason('maintenance') };
     default: {
-      const effect = getBackendEffect(type, fields);
+      const effect = getSessionEffectOfStatement(type, fields);
       if (effect) return { kind: 'session', reason: reason(getEffectReasonCode(effect)), effect };
       if (createsTemporaryRelation(fields))
         return { kind: 'session', reason: reason('temporary-object'), effect: { kind: 'temporary-object' } };
@@ -527,7 +539,7 @@ function classifyShow(name: string): Statement {
 /**
  * Returns the effect of a statement that uses or changes session state in the backend, or null for other statements.
  */
-function getBackendEffect(type: string, fields: ParseNode): SessionEffect | null {
+function getSessionEffectOfStatement(type: string, fields: ParseNode): SessionEffect | null {
   const getNameOrNull = (field: string): string | null => getTextField(fields, field) || null;
   switch (type) {
     case 'ListenStmt':
@@ -557,7 +569,7 @@ function getBackendEffect(type: string, fields: ParseNode): SessionEffect | null
  * Classifies DECLARE CURSOR as a session statement. The result includes the function calls and effects of the cursor's
  * query.
  */
-function classifyCursor(fields: ParseNode, context: ClassificationContext): ClassifiedStatement {
+function classifyDeclareCursor(fields: ParseNode, context: ClassificationContext): ClassifiedStatement {
   const query = classifyStatement(fields['query'], context);
   const source = isReplicaReadReason(query.statement.reason) ? 'replica' : 'primary';
   const effect: SessionEffect = {

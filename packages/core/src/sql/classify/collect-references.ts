@@ -27,7 +27,10 @@ export interface FunctionCallSite extends FunctionCall {
 
 /** Everything that a statement refers to, including in its subqueries and WITH queries. */
 export interface StatementReferences {
-  /** Why the statement needs the primary regardless of the functions it calls: SELECT INTO, a writing WITH query or a row lock. Null if none applies. If several apply, `WRITE_REASON_PRIORITY` picks one. */
+  /**
+   * Why the statement needs the primary regardless of the functions it calls: SELECT INTO, a writing WITH query or a
+   * row lock. Null if none applies. If several apply, `WRITE_REASON_PRIORITY` picks one.
+   */
   writeReason: ClassificationReason | null;
   /** Set if the statement reads a relation or system column that is specific to the server or the session. */
   nonReplicatedReason: ClassificationReason | null;
@@ -43,7 +46,10 @@ export interface StatementReferences {
   readonly types: Set<string>;
   /** The `name` of each `row.name` reference. It is either a column or a function called with field notation. */
   readonly fieldNames: Set<string>;
-  /** The `name` of each `(value).name` reference. It is either a field of a composite value or a function called with field notation. Unlike `row` in `row.name`, the value can have any type. */
+  /**
+   * The `name` of each `(value).name` reference. It is either a field of a composite value or a function called with
+   * field notation. Unlike `row` in `row.name`, the value can have any type.
+   */
   readonly indirectionNames: Set<string>;
   /**
    * The aliases of functions in FROM. Such an alias can stand for a value of any type, so `alias.name` is treated like
@@ -100,7 +106,8 @@ export function collectReferences(root: unknown): StatementReferences {
       for (let i = children.length - 1; i >= 0; i--) stack.push(children[i]);
     }
   }
-  // The empty alias stands for a function in FROM that has no alias. Such a function is referenced by its own name, so treat the name of every called function as an alias.
+  // The empty alias stands for a function in FROM that has no alias. Such a function is referenced by its own name, so
+  // treat the name of every called function as an alias.
   if (references.functionAliases.has('')) for (const { name } of references.calls) references.functionAliases.add(name);
   for (const [qualifier, name] of references.qualifiedColumns)
     if (references.functionAliases.has(qualifier)) recordIndirection(references, name);
@@ -116,7 +123,7 @@ function visitNode(references: StatementReferences, tag: string, node: ParseNode
     case 'SQLValueFunction':
       references.calls.push({
         schema: 'pg_catalog',
-        name: getValueFunctionName(getTextField(node, 'op')),
+        name: getEquivalentFunctionName(getTextField(node, 'op')),
         constantArguments: [],
       });
       return;
@@ -166,7 +173,7 @@ function visitNode(references: StatementReferences, tag: string, node: ParseNode
  * Maps CURRENT_TIMESTAMP and the other functions without parentheses (SQLValueFunctionOp in primnodes.h) to a function
  * that routes the same way.
  */
-function getValueFunctionName(op: string): string {
+function getEquivalentFunctionName(op: string): string {
   if (/(?:DATE|TIME|TIMESTAMP)(?:_N)?$/.test(op)) return 'now';
   return /_(CATALOG|SCHEMA)$/.test(op) ? 'current_schema' : 'current_user';
 }
@@ -202,7 +209,10 @@ function recordColumn(references: StatementReferences, column: ParseNode): void 
   references.qualifiedColumns.push([getStringNodeValue(qualifier), name]);
 }
 
-/** Records a `(value).name` reference. If `name` is a built-in function that cannot run on a connection shared between clients, also records a call to that function. */
+/**
+ * Records a `(value).name` reference. If `name` is a built-in function that cannot run on a connection shared between
+ * clients, also records a call to that function.
+ */
 function recordIndirection(references: StatementReferences, name: string): void {
   references.indirectionNames.add(name);
   if ((getBuiltinCategory(name) ?? 'multiplexable') !== 'multiplexable')

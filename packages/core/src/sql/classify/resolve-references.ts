@@ -3,7 +3,7 @@
 // policies, triggers and casts. Such code may need the primary or have side effects on the session.
 
 import { getLocalRelationScope } from '../builtins/functions.ts';
-import type { CatalogFacts } from '../catalog/database-facts.ts';
+import type { CatalogLookup } from '../catalog/database-facts.ts';
 import { NO_EFFECTS, type TransitiveEffects } from '../catalog/dependency-closure.ts';
 import type { ClassificationReason, ClassificationReasonCode } from '../statement/reasons.ts';
 import { maxSideEffectLevel, type SideEffectLevel } from '../statement/side-effects.ts';
@@ -13,7 +13,7 @@ import type { RelationName, StatementReferences } from './collect-references.ts'
  * The combined effects of a statement's relations, operators and types. The effects of explicit function calls are not
  * included.
  */
-export interface ResolvedReferences {
+export interface ReferencedObjectEffects {
   /** Why the statement needs the primary, or null if none of these objects requires it. */
   readonly reason: ClassificationReason | null;
   readonly unknownRelations: readonly string[];
@@ -22,8 +22,14 @@ export interface ResolvedReferences {
   readonly dependsOnTime: boolean;
 }
 
-/** Returns the combined effects of everything that a statement refers to, except its explicit function calls. A relation that is missing from the catalog summary (`facts`) makes the statement need the primary. */
-export function resolveReferences(references: StatementReferences, facts: CatalogFacts): ResolvedReferences {
+/**
+ * Returns the combined effects of everything that a statement refers to, except its explicit function calls. A relation
+ * that is missing from the catalog summary (`facts`) makes the statement need the primary.
+ */
+export function resolveReferencedObjectEffects(
+  references: StatementReferences,
+  facts: CatalogLookup,
+): ReferencedObjectEffects {
   const unknownRelations: string[] = [];
   let mayWriteReason: ClassificationReason | null = null;
   let primaryOnlyReason: ClassificationReason | null = null;
@@ -68,8 +74,11 @@ export function resolveReferences(references: StatementReferences, facts: Catalo
   return { reason: mayWriteReason ?? primaryOnlyReason, unknownRelations, sideEffects, dependsOnTime };
 }
 
-/** Returns the session side effects that writing to these relations may have through triggers, defaults and check constraints. An unknown relation is assumed to change session state. */
-export function getWriteSideEffects(relations: readonly RelationName[], facts: CatalogFacts): SideEffectLevel {
+/**
+ * Returns the session side effects that writing to these relations may have through triggers, defaults and check
+ * constraints. An unknown relation is assumed to change session state.
+ */
+export function getWriteSideEffects(relations: readonly RelationName[], facts: CatalogLookup): SideEffectLevel {
   let sideEffects: SideEffectLevel = 'nothing';
   for (const { schema, name } of relations) {
     // A built-in rule turns an UPDATE of pg_settings into a SET.

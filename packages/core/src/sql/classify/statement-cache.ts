@@ -21,7 +21,7 @@ export interface StatementRunStats {
 }
 
 /** A statement's fingerprint with its classification and run statistics. */
-export interface CachedStatement {
+export interface StatementCacheEntry {
   readonly fingerprint: Uint8Array;
   readonly hash: number;
   /** The classification. Its destination is changed to the primary when `runStats.failedAsReadOnly` is set. */
@@ -66,7 +66,7 @@ export class StatementCache {
   }
 
   /** Returns the entry whose fingerprint is `bytes[0..length)`, or null. */
-  find(bytes: Uint8Array, length: number, hash: number): CachedStatement | null {
+  find(bytes: Uint8Array, length: number, hash: number): StatementCacheEntry | null {
     const slots = this.#slotsByHash.get(hash);
     if (slots) {
       for (const slot of slots) {
@@ -84,7 +84,7 @@ export class StatementCache {
    * Adds an entry that {@link find} did not find. If the cache is full, entries that were not used recently are
    * evicted.
    */
-  add(entry: CachedStatement): void {
+  add(entry: StatementCacheEntry): void {
     const slot: Slot = { entry, recentlyUsed: false };
     this.#totalBytes += entry.fingerprint.length;
     while (this.#ring.length >= this.#capacity || (this.#totalBytes > MAX_TOTAL_BYTES && this.#ring.length > 0))
@@ -125,7 +125,7 @@ export class StatementCache {
 }
 
 interface Slot {
-  readonly entry: CachedStatement;
+  readonly entry: StatementCacheEntry;
   recentlyUsed: boolean;
 }
 

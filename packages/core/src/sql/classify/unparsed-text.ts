@@ -43,7 +43,10 @@ const SLASH = 47;
 const matchesAt = (bytes: Uint8Array, at: number, letters: readonly number[]): boolean =>
   letters.every((letter, i) => ((bytes[at + i] ?? 0) | 32) === letter);
 
-/** Returns true if a statement may start at offset `at`: at the start of the text, or after a semicolon or a comment. Any preceding slash is taken for the end of a block comment. */
+/**
+ * Returns true if a statement may start at offset `at`: at the start of the text, or after a semicolon or a comment.
+ * Any preceding slash is taken for the end of a block comment.
+ */
 function isStatementStart(bytes: Uint8Array, start: number, at: number): boolean {
   let previousOffset = at - 1;
   for (; previousOffset >= start && getByteClass(bytes[previousOffset]) === BYTE_CLASS_WHITESPACE; previousOffset--)

@@ -33,12 +33,12 @@ export class FingerprintBuffer {
   }
 
   /** Returns true if the output from offset `from` to its end equals one of `words`. */
-  protected endsWithOneOf(words: readonly string[], from: number): boolean {
-    for (let i = 0; i < words.length; i++) if (this.endsWithWord(words[i] as string, from)) return true;
+  protected tailEqualsOneOf(words: readonly string[], from: number): boolean {
+    for (let i = 0; i < words.length; i++) if (this.tailEquals(words[i] as string, from)) return true;
     return false;
   }
 
-  protected endsWithWord(word: string, from: number): boolean {
+  protected tailEquals(word: string, from: number): boolean {
     if (word.length !== this.length - from) return false;
     for (let i = 0; i < word.length; i++) if (this.bytes[from + i] !== word.charCodeAt(i)) return false;
     return true;

@@ -252,18 +252,18 @@ export class Fingerprinter extends ListFoldingBuffer {
     this.#beforeFirstToken = false;
     this.#previousTokenKind = AFTER_NON_PUNCTUATION;
     if (this.#literalMode === LITERALS_UNDECIDED)
-      this.#literalMode = this.endsWithOneOf(LITERAL_STRIPPING_COMMANDS, from)
+      this.#literalMode = this.tailEqualsOneOf(LITERAL_STRIPPING_COMMANDS, from)
         ? STRIP_LITERALS
-        : this.endsWithWord('explain', from)
+        : this.tailEquals('explain', from)
           ? KEEP_LITERALS_UNTIL_QUERY
           : KEEP_LITERALS;
-    else if (this.#literalMode === KEEP_LITERALS_UNTIL_QUERY && this.endsWithOneOf(LITERAL_STRIPPING_COMMANDS, from))
+    else if (this.#literalMode === KEEP_LITERALS_UNTIL_QUERY && this.tailEqualsOneOf(LITERAL_STRIPPING_COMMANDS, from))
       this.#literalMode = STRIP_LITERALS;
-    if (length <= 7 && this.#literalMode === STRIP_LITERALS && this.endsWithOneOf(CONSTANT_WORDS, from))
+    if (length <= 7 && this.#literalMode === STRIP_LITERALS && this.tailEqualsOneOf(CONSTANT_WORDS, from))
       return this.#afterConstant(from);
-    if (this.endsWithWord('set_config', from) || this.endsWithWord('current_setting', from)) this.#beginSettingCall();
+    if (this.tailEquals('set_config', from) || this.tailEquals('current_setting', from)) this.#beginSettingCall();
     else this.#expectsSettingCallParen = false;
-    if (this.endsWithWord('uescape', from)) this.#copyUescape();
+    if (this.tailEquals('uescape', from)) this.#copyUescape();
     this.resetListState();
   }
 
@@ -307,8 +307,7 @@ export class Fingerprinter extends ListFoldingBuffer {
     this.copy(this.#source, this.#position, Math.min(end, this.#end));
     this.#position = end;
     this.#afterOtherToken(AFTER_NON_PUNCTUATION);
-    if (this.endsWithWord('"set_config"', from) || this.endsWithWord('"current_setting"', from))
-      this.#beginSettingCall();
+    if (this.tailEquals('"set_config"', from) || this.tailEquals('"current_setting"', from)) this.#beginSettingCall();
   }
 
   /**

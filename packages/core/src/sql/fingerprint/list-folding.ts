@@ -6,9 +6,9 @@ import { FingerprintBuffer } from './buffer.ts';
 // The states while scanning a list of constants, in order: not in a list; after the first constant (`1`); after a
 // constant and a comma (`1,`); after a second constant (`1, 2`).
 const NO_LIST = 0;
-const ONE_CONSTANT = 1;
+const AFTER_FIRST_CONSTANT = 1;
 const AFTER_CONSTANT_AND_COMMA = 2;
-const TWO_CONSTANTS = 3;
+const AFTER_SECOND_CONSTANT = 3;
 
 const OPEN_PAREN = 40;
 const CLOSE_PAREN = 41;
@@ -32,7 +32,10 @@ export class ListFoldingBuffer extends FingerprintBuffer {
    */
   #lastConstantRowEnd = -1;
 
-  /** Writes `(`. `mayBeRow` is true if the list that starts here may be treated as a VALUES row. Such a row is removed if both it and the previous row hold only constants. */
+  /**
+   * Writes `(`. `mayBeRow` is true if the list that starts here may be treated as a VALUES row. Such a row is removed
+   * if both it and the previous row hold only constants.
+   */
   protected openList(mayBeRow: boolean): void {
     const followsConstantRow =
       this.#lastConstantRowEnd >= 0 &&
@@ -51,11 +54,11 @@ export class ListFoldingBuffer extends FingerprintBuffer {
     if (this.#candidateRowStart < 0) this.#lastConstantRowEnd = -1;
     if (!mayFold) return;
     if (this.#listState === AFTER_CONSTANT_AND_COMMA) {
-      this.#listState = TWO_CONSTANTS;
+      this.#listState = AFTER_SECOND_CONSTANT;
       return;
     }
     if (this.#candidateRowStart >= 0 && this.bytes[from - 1] !== OPEN_PAREN) this.#candidateRowStart = -1;
-    this.#listState = ONE_CONSTANT;
+    this.#listState = AFTER_FIRST_CONSTANT;
     this.#firstConstantEnd = this.length;
   }
 
@@ -63,7 +66,7 @@ export class ListFoldingBuffer extends FingerprintBuffer {
   protected writeComma(): void {
     this.foldList();
     this.push(COMMA);
-    if (this.#listState === ONE_CONSTANT) {
+    if (this.#listState === AFTER_FIRST_CONSTANT) {
       this.#listState = AFTER_CONSTANT_AND_COMMA;
       return;
     }
@@ -74,15 +77,15 @@ export class ListFoldingBuffer extends FingerprintBuffer {
 
   /** Truncates `1 , 2` back to `1` once the second element is known to be just a constant. */
   protected foldList(): void {
-    if (this.#listState !== TWO_CONSTANTS) return;
+    if (this.#listState !== AFTER_SECOND_CONSTANT) return;
     this.length = this.#firstConstantEnd;
-    this.#listState = ONE_CONSTANT;
+    this.#listState = AFTER_FIRST_CONSTANT;
   }
 
   /** Writes `)`. If the current row and the previous row both hold only constants, removes the current row instead. */
   protected closeList(): void {
     this.foldList();
-    const isConstantRow = this.#candidateRowStart >= 0 && this.#listState === ONE_CONSTANT;
+    const isConstantRow = this.#candidateRowStart >= 0 && this.#listState === AFTER_FIRST_CONSTANT;
     if (isConstantRow && this.#lastConstantRowEnd >= 0) {
       this.length = this.#lastConstantRowEnd;
     } else {

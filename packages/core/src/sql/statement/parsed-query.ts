@@ -141,7 +141,10 @@ export interface ParsedQuery {
   readonly effectsByStatement: readonly (readonly SessionEffect[])[];
   /** The distinct functions called anywhere in the text. */
   readonly functions: readonly FunctionCall[];
-  /** The functions that are neither built in nor in the router's cached copy of the database's catalog. The caller should reload the catalog and call `SqlClassifier.invalidate()`. */
+  /**
+   * The functions that are neither built in nor in the router's cached copy of the database's catalog. The caller
+   * should reload the catalog and call `SqlClassifier.invalidate()`.
+   */
   readonly unknownFunctions: readonly FunctionCall[];
   /** The relations that are missing from the cached catalog. The caller should handle them like `unknownFunctions`. */
   readonly unknownRelations: readonly string[];

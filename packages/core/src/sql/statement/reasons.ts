@@ -3,7 +3,8 @@
 /**
  * Why a statement was classified the way it was. {@link describeClassificationReason} has a description for each code.
  *
- * - A code that ends in `-leads` means that the function, relation, operator, type or cast depends, directly or indirectly, on something that needs the primary.
+ * - A code that ends in `-leads` means that the function, relation, operator, type or cast depends, directly or
+ *   indirectly, on something that needs the primary.
  * - `read-otherwise` means that the server and the router may disagree on where the text's string literals end.
  */
 export type ClassificationReasonCode =

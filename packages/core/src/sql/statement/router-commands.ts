@@ -104,7 +104,11 @@ export function parseRouterSet(
   return { kind: 'set', setting, scope };
 }
 
-/** Adds quotes to the value in `SET understudy.route = primary`. PRIMARY is a reserved word, so the grammar requires the quotes, but users rarely write them. `sql` must already be normalized to lower case and single spaces, as in a query fingerprint. */
+/**
+ * Adds quotes to the value in `SET understudy.route = primary`. PRIMARY is a reserved word, so the grammar requires the
+ * quotes, but users rarely write them. `sql` must already be normalized to lower case and single spaces, as in a query
+ * fingerprint.
+ */
 export function quotePrimaryKeywordInSetRoute(sql: string): string {
   return sql.replace(/^(set (?:local |session )?understudy\.route (?:=|to) )primary$/, "$1'primary'");
 }

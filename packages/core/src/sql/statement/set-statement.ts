@@ -130,7 +130,10 @@ function getSetEffect(kind: string, name: string, scope: SettingScope, statement
   }
 }
 
-/** Returns the effect of SET TRANSACTION, SET TRANSACTION SNAPSHOT or SET SESSION CHARACTERISTICS, which the parser all reports as VAR_SET_MULTI. */
+/**
+ * Returns the effect of SET TRANSACTION, SET TRANSACTION SNAPSHOT or SET SESSION CHARACTERISTICS, which the parser all
+ * reports as VAR_SET_MULTI.
+ */
 function getMultiSetEffect(name: string, args: readonly unknown[]): SessionEffect {
   if (name === 'transaction snapshot') return { kind: 'import-snapshot' };
   const modes = parseTransactionModes(args);

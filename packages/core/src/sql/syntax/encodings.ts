@@ -1,7 +1,7 @@
 // Decides whether a session's SQL can be scanned byte by byte, given its client encoding and string syntax.
 
 /** Client-only encodings whose multibyte characters can contain ASCII bytes (src/include/mb/pg_wchar.h). */
-const AMBIGUOUS_ENCODINGS: ReadonlySet<string> = new Set([
+const ASCII_UNSAFE_ENCODINGS: ReadonlySet<string> = new Set([
   'sjis',
   'shiftjis',
   'mskanji',
@@ -25,10 +25,10 @@ const AMBIGUOUS_ENCODINGS: ReadonlySet<string> = new Set([
  * Returns false if the router cannot reliably find the end of a string literal in the session's SQL. All statements of
  * such a session go to the primary. There are two causes:
  *
- * - The client encoding is one of `AMBIGUOUS_ENCODINGS`.
+ * - The client encoding is one of `ASCII_UNSAFE_ENCODINGS`.
  * - standard_conforming_strings is off, which makes backslash an escape character in plain strings.
  */
 export function canScanSqlBytes(clientEncoding: string, standardConformingStrings: string): boolean {
   const name = clientEncoding.toLowerCase().replaceAll(/[^a-z0-9]/g, '');
-  return !AMBIGUOUS_ENCODINGS.has(name) && standardConformingStrings !== 'off';
+  return !ASCII_UNSAFE_ENCODINGS.has(name) && standardConformingStrings !== 'off';
 }

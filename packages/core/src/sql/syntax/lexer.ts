@@ -1,4 +1,5 @@
-// Finds where SQL tokens end, following PostgreSQL's scanner (scan.l). The functions return the offset after the token. For an unterminated string, quoted identifier or block comment, they return `end + 1`.
+// Finds where SQL tokens end, following PostgreSQL's scanner (scan.l). The functions return the offset after the token.
+// For an unterminated string, quoted identifier or block comment, they return `end + 1`.
 
 import {
   BYTE_CLASS_DIGIT,

@@ -48,7 +48,7 @@ export function tokenizeSql(sql: string): readonly SqlToken[] {
       ? (from: number, to: number) => sql.slice(from, to)
       : (from: number, to: number) => decodeUtf8(bytes, from, to);
   const tokens: SqlToken[] = [];
-  scan(bytes, end, (kind, from, to) => tokens.push(createToken(kind, sliceText(from, to))));
+  forEachToken(bytes, end, (kind, from, to) => tokens.push(createToken(kind, sliceText(from, to))));
   return tokens;
 }
 
@@ -61,13 +61,13 @@ export interface SqlTokenWithSpan extends SqlToken {
 /** Like {@link tokenizeSql}, but takes UTF-8 bytes and returns each token's offsets. */
 export function tokenizeSqlWithSpans(sql: Uint8Array): readonly SqlTokenWithSpan[] {
   const tokens: SqlTokenWithSpan[] = [];
-  scan(sql, sql.length, (kind, start, end) =>
+  forEachToken(sql, sql.length, (kind, start, end) =>
     tokens.push({ ...createToken(kind, decodeUtf8(sql, start, end)), start, end }),
   );
   return tokens;
 }
 
-function scan(bytes: Uint8Array, end: number, onToken: (kind: number, from: number, to: number) => void): void {
+function forEachToken(bytes: Uint8Array, end: number, onToken: (kind: number, from: number, to: number) => void): void {
   for (let at = 0; at < end; ) {
     const next = Math.max(at + 1, findTokenEnd(bytes, at, end));
     const kind = getByteClass(bytes[at]);

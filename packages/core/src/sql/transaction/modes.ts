@@ -107,7 +107,10 @@ export function canRunTransactionOnReplica(
   return (modes.readOnly ?? defaults.readOnly) === true && (modes.isolation ?? defaults.isolation) !== 'serializable';
 }
 
-/** Returns the default transaction modes from a session's settings, as far as they affect routing: `isolation` is null unless it is SERIALIZABLE, and `deferrable` is always null. */
+/**
+ * Returns the default transaction modes from a session's settings, as far as they affect routing: `isolation` is null
+ * unless it is SERIALIZABLE, and `deferrable` is always null.
+ */
 export function getDefaultTransactionModes(settings: ReadonlyMap<string, string>): TransactionModes {
   const readOnly = settings.get('default_transaction_read_only');
   return {
@@ -122,13 +125,16 @@ export function getDefaultTransactionModes(settings: ReadonlyMap<string, string>
  * the primary.
  */
 export function isReplicaSafeInTransaction({ destination, statements, effects }: ParsedQuery): boolean {
-  return effects.every(isEffectAllowedOnReplica) && (destination === 'replica' || statements.every(isAllowedOnReplica));
+  return (
+    effects.every(isEffectAllowedOnReplica) &&
+    (destination === 'replica' || statements.every(isStatementAllowedOnReplica))
+  );
 }
 
-function isAllowedOnReplica(statement: Statement): boolean {
+function isStatementAllowedOnReplica(statement: Statement): boolean {
   switch (statement.kind) {
     case 'transaction':
-      if (statement.control.kind === 'begin') return isAllowedInHotStandby(statement.control.modes);
+      if (statement.control.kind === 'begin') return areModesAllowedInHotStandby(statement.control.modes);
       return statement.reason.code !== 'two-phase-commit';
     case 'session':
       return true;
@@ -153,7 +159,7 @@ function isAllowedOnReplica(statement: Statement): boolean {
   }
 }
 
-const isAllowedInHotStandby = ({ readOnly, isolation }: TransactionModes): boolean =>
+const areModesAllowedInHotStandby = ({ readOnly, isolation }: TransactionModes): boolean =>
   readOnly !== false && isolation !== 'serializable';
 
 /**
@@ -209,7 +215,7 @@ function isEffectAllowedOnReplica(effect: SessionEffect): boolean {
     case 'close-cursor':
       return true;
     case 'set-transaction':
-      return isAllowedInHotStandby(effect.modes);
+      return areModesAllowedInHotStandby(effect.modes);
     case 'set-config':
       return effect.name !== null;
     case 'declare-cursor':

@@ -5,7 +5,10 @@ import { getBuiltinCategory } from '../builtins/functions.ts';
 import { isTimeDependentFunction } from '../builtins/time-functions.ts';
 import type { ParsedQuery, Statement } from '../statement/parsed-query.ts';
 
-/** Built-in functions that write but are safe to replay, because their work is rolled back with the transaction. The work of the sequence functions is not rolled back, but it only leaves a gap in the sequence, as after any rollback. */
+/**
+ * Built-in functions that write but are safe to replay, because their work is rolled back with the transaction. The
+ * work of the sequence functions is not rolled back, but it only leaves a gap in the sequence, as after any rollback.
+ */
 const REPLAYABLE_WRITE_FUNCTIONS: ReadonlySet<string> = new Set(
   `lo_close lo_creat lo_create lo_from_bytea lo_get lo_lseek lo_lseek64 lo_open lo_put lo_tell lo_tell64 lo_truncate lo_truncate64 lo_unlink loread lowrite
    nextval pg_current_xact_id pg_notify setval txid_current`.split(/\s+/),

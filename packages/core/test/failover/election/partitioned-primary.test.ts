@@ -1,9 +1,9 @@
 import { describe, expect, it } from 'vitest';
 import type { MemberReport, PeerReachability, ServerReport } from '../../../src/cluster/index.ts';
 import {
+  addOutcomeToProbeHistory,
   decideNextActions,
   type PeerProbeHistory,
-  recordPeerProbe,
   selectPeersToProbe,
   summarizeReachability,
   updateObservedMember,
@@ -225,7 +225,7 @@ describe('peer probes', () => {
   it('count a peer as lost after two consecutive probes without a response', () => {
     const attempts = new Map<string, PeerProbeHistory>();
     const probe = (id: string, ...outcomes: readonly ('reached' | 'refused' | 'lost')[]): void => {
-      for (const outcome of outcomes) attempts.set(id, recordPeerProbe(attempts.get(id), outcome));
+      for (const outcome of outcomes) attempts.set(id, addOutcomeToProbeHistory(attempts.get(id), outcome));
     };
     probe('n1', 'reached', 'lost');
     probe('n3', 'lost', 'lost');

@@ -3,9 +3,9 @@
 import type { MemberId, PeerReachability } from '../../../src/cluster/index.ts';
 import {
   type AgentView,
+  addOutcomeToProbeHistory,
   computePeerProbeTimings,
   type PeerProbeHistory,
-  recordPeerProbe,
   selectPeersToProbe,
   summarizeReachability,
 } from '../../../src/failover/index.ts';
@@ -61,7 +61,7 @@ export class SimPeerProbe {
       // The kernel accepts connections even for a stopped process.
       const isListening = world.servers.get(other)!.process !== 'down';
       const outcome = isLost || !passes() ? 'lost' : isListening ? 'reached' : 'refused';
-      this.#probes.set(other, recordPeerProbe(this.#probes.get(other), outcome));
+      this.#probes.set(other, addOutcomeToProbeHistory(this.#probes.get(other), outcome));
       agent.scheduleStep();
     });
   }

@@ -305,7 +305,7 @@ export class SimPostgres {
   }
 
   /**
-   * SyncRepReleaseWaiters: the walsender that received the reply uses its own count, and each candidate is judged by
+   * SyncRepReleaseWaiters: the walsender that received the reply uses its own count, and each candidate is evaluated by
    * its own walsender's names.
    */
   replied(by: ReplicationStream): void {

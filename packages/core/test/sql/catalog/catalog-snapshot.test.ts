@@ -180,7 +180,7 @@ describe('the transitive effects of a statement', () => {
     ['select is_due(1)', true],
     ['copy (select * from offer) to stdout', true],
     ['select who()', false],
-  ])('the result of %s depends on the time: %s', (sql, asksTime) => {
+  ])('the result of %s depends on the time: %s', (sql, dependsOnTime) => {
     const facts = new CatalogSnapshot({
       ...SHOP,
       relations: [...SHOP.relations, ['shop', '', 'offer\u0001best_offer']],
@@ -193,7 +193,7 @@ describe('the transitive effects of a statement', () => {
         [10, analyzeFunctionSource('select made < current_timestamp from shop.item where id = $1', 'sql')],
       ]),
     });
-    expect(new SqlClassifier({ parser, facts }).classifyText(sql).parsed.dependsOnTime).toBe(asksTime);
+    expect(new SqlClassifier({ parser, facts }).classifyText(sql).parsed.dependsOnTime).toBe(dependsOnTime);
   });
 
   it('lists the custom settings that code sets', () => {

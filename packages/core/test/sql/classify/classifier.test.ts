@@ -1,7 +1,7 @@
 import { beforeAll, describe, expect, it } from 'vitest';
 import {
   describeClassificationReason,
-  EMPTY_CATALOG_FACTS,
+  EMPTY_CATALOG_LOOKUP,
   type FunctionCall,
   NO_EFFECTS,
   onlyReadsCommittedRows,
@@ -67,7 +67,7 @@ describe('SqlClassifier', () => {
   it('reclassifies when the function facts change', () => {
     const known = new Map<string, TransitiveEffects>();
     const facts = {
-      ...EMPTY_CATALOG_FACTS,
+      ...EMPTY_CATALOG_LOOKUP,
       getFunctionEffects: ({ name }: FunctionCall): TransitiveEffects | null => known.get(name) ?? null,
     };
     const classifier = new SqlClassifier({ parser, facts });

@@ -15,7 +15,7 @@ beforeAll(async () => {
   parser = await loadParser();
 });
 
-const unit = (sql: string): ParsedQuery => new SqlClassifier({ parser }).classifyText(sql).parsed;
+const parsed = (sql: string): ParsedQuery => new SqlClassifier({ parser }).classifyText(sql).parsed;
 const modes = (part: object): object => ({ ...UNSPECIFIED_TRANSACTION_MODES, ...part });
 
 describe('effects on the session', () => {
@@ -89,7 +89,7 @@ describe('effects on the session', () => {
     ['select setseed(0.1)', { kind: 'random-seed' }],
     ['select pg_export_snapshot()', { kind: 'export-snapshot' }],
   ])('%s', (sql, effect) => {
-    expect(unit(sql).effects).toEqual([effect]);
+    expect(parsed(sql).effects).toEqual([effect]);
   });
 
   it.each([
@@ -100,7 +100,7 @@ describe('effects on the session', () => {
     "explain select set_config('a', 'b', false)",
     'select my.set_config(1)',
   ])('none: %s', sql => {
-    expect(unit(sql).effects).toEqual([]);
+    expect(parsed(sql).effects).toEqual([]);
   });
 
   it.each([
@@ -108,11 +108,11 @@ describe('effects on the session', () => {
     ["prepare p as select set_config('a.b', $1, false)", [null]],
     ["prepare p as select set_config('a.b', $1, true)", []],
   ])('reports the settings changed by embedded code: %s', (sql, names) => {
-    expect(unit(sql).effects.flatMap(effect => (effect.kind === 'set-config' ? [effect.name] : []))).toEqual(names);
+    expect(parsed(sql).effects.flatMap(effect => (effect.kind === 'set-config' ? [effect.name] : []))).toEqual(names);
   });
 
   it('keeps the order of the text', () => {
-    expect(unit('set a.b = 1; listen c; select pg_advisory_lock(1)').effects.map(effect => effect.kind)).toEqual([
+    expect(parsed('set a.b = 1; listen c; select pg_advisory_lock(1)').effects.map(effect => effect.kind)).toEqual([
       'set',
       'listen',
       'advisory-lock',
@@ -122,7 +122,7 @@ describe('effects on the session', () => {
 
 describe('transaction control', () => {
   const control = (sql: string): unknown => {
-    const [statement] = unit(sql).statements;
+    const [statement] = parsed(sql).statements;
     return (statement as Statement & { kind: 'transaction' }).control;
   };
 
@@ -160,7 +160,7 @@ describe('transaction control', () => {
 });
 
 describe('router commands', () => {
-  const command = (sql: string): RouterCommand => (unit(sql).statements[0] as Statement & { kind: 'router' }).command;
+  const command = (sql: string): RouterCommand => (parsed(sql).statements[0] as Statement & { kind: 'router' }).command;
 
   it.each([
     [
@@ -215,6 +215,6 @@ describe('hints', () => {
     ['/* a comment that says understudy:primary */ select 1', { route: null, consistency: null }],
     ['select 1 /* understudy:primary */', { route: null, consistency: null }],
   ])('%s', (sql, hints) => {
-    expect(unit(sql).hints).toEqual(hints);
+    expect(parsed(sql).hints).toEqual(hints);
   });
 });

@@ -211,10 +211,10 @@ describe('fingerprinting preserves classification', () => {
       fc.property(fc.constantFrom(...TEMPLATES), VARIANT, VARIANT, (template, one, other) => {
         const [a, b] = [fill(template, one), fill(template, other)];
         expect(fingerprintSql(a)).toBe(fingerprintSql(b));
-        const unit = classifyDirectly(a);
-        expect(unit).not.toBeNull();
-        expect(classifyDirectly(b)).toEqual(unit);
-        expect(classifyDirectly(fingerprintSql(a) as string)).toEqual(unit);
+        const parsed = classifyDirectly(a);
+        expect(parsed).not.toBeNull();
+        expect(classifyDirectly(b)).toEqual(parsed);
+        expect(classifyDirectly(fingerprintSql(a) as string)).toEqual(parsed);
       }),
       { seed: SEED, numRuns: 2000 },
     );
@@ -249,9 +249,9 @@ describe('fingerprinting preserves classification', () => {
         fc.constantFrom(' ', '', '\n', ', ', '; ', ' union '),
         (parts, glue) => {
           const sql = parts.join(glue);
-          const unit = classifyDirectly(sql);
+          const parsed = classifyDirectly(sql);
           const folded = fingerprintSql(sql) as string;
-          if (unit !== null) expect({ sql, unit: classifyDirectly(folded) }).toEqual({ sql, unit });
+          if (parsed !== null) expect({ sql, parsed: classifyDirectly(folded) }).toEqual({ sql, parsed });
         },
       ),
       { seed: SEED, numRuns: 3000 },

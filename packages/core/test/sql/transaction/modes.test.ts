@@ -15,17 +15,17 @@ import {
 import { loadParser } from '../parser.ts';
 
 const classifier = new SqlClassifier({ parser: await loadParser() });
-const unit = (sql: string): ParsedQuery => classifier.classifyText(sql).parsed;
+const parsed = (sql: string): ParsedQuery => classifier.classifyText(sql).parsed;
 
 /** Returns the transaction's modes after the router has processed these queries in order. */
 function modesAfter(...texts: readonly string[]): TransactionModes {
   return texts.reduce((modes, sql) => {
-    const control = getSoleTransactionControl(unit(sql));
+    const control = getSoleTransactionControl(parsed(sql));
     return mergeTransactionModes(
       modes,
       control?.kind === 'begin'
         ? control.modes
-        : (getSoleSetTransactionModes(unit(sql)) ?? UNSPECIFIED_TRANSACTION_MODES),
+        : (getSoleSetTransactionModes(parsed(sql)) ?? UNSPECIFIED_TRANSACTION_MODES),
     );
   }, UNSPECIFIED_TRANSACTION_MODES);
 }
@@ -98,7 +98,7 @@ describe('within a read-only transaction on a replica', () => {
     'FETCH 10 FROM c',
     'COPY t TO STDOUT',
   ])('%s can run', sql => {
-    expect(isReplicaSafeInTransaction(unit(sql))).toBe(true);
+    expect(isReplicaSafeInTransaction(parsed(sql))).toBe(true);
   });
 
   test.each([
@@ -118,6 +118,6 @@ describe('within a read-only transaction on a replica', () => {
     'SELECT 1; SELECT pg_export_snapshot()',
     'this is no SQL',
   ])('%s needs the primary', sql => {
-    expect(isReplicaSafeInTransaction(unit(sql))).toBe(false);
+    expect(isReplicaSafeInTransaction(parsed(sql))).toBe(false);
   });
 });

@@ -15,7 +15,10 @@ export interface ActionContext {
   readonly binaries: InstalledBinaries;
   /** The commands that fetch backups and WAL from an external backup repository (pgBackRest, Barman or WAL-G). */
   readonly repository: Settings['repository'];
-  /** Stores the highest term (election number) in which the member has voted. The member accepts no WAL from the primary of a lower term. */
+  /**
+   * Stores the highest term (election number) in which the member has voted. The member accepts no WAL from the primary
+   * of a lower term.
+   */
   readonly termPromiseFile: PromisedTermFile;
   readonly localState: LocalAgentStateTracker;
   readonly monitor: ServerMonitor;

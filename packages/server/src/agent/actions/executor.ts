@@ -133,7 +133,7 @@ export class ActionExecutor {
     try {
       const { signal } = this.#abortController;
       await this.#apply(action, reason, inputs, signal).catch(async (error: unknown) => {
-        this.#freeSpaceOrRethrow(error);
+        this.#freeDiskReserveOrRethrow(error);
         await this.#apply(action, reason, inputs, signal);
       });
       log(`${action.kind} took ${Math.round(now() - startMs)} ms: ${reason}`);
@@ -143,7 +143,8 @@ export class ActionExecutor {
     }
     this.#lastActionEndedAtMs = now();
     try {
-      // Observe the server before this action counts as finished, so that the next decision is based on the action's result.
+      // Observe the server before this action counts as finished, so that the next decision is based on the action's
+      // result.
       await this.#context.monitor.observeAfterChange();
     } catch (error) {
       this.#recordFailure(action, error);
@@ -158,7 +159,7 @@ export class ActionExecutor {
       try {
         this.#context.termPromiseFile.promiseTerm(term);
       } catch (error) {
-        this.#freeSpaceOrRethrow(error);
+        this.#freeDiskReserveOrRethrow(error);
         this.#context.termPromiseFile.promiseTerm(term);
       }
       this.#failures.delete('promise');
@@ -171,7 +172,7 @@ export class ActionExecutor {
   /**
    * Frees the reserved disk space after a disk-full error, so that the caller can retry once. Rethrows any other error.
    */
-  #freeSpaceOrRethrow(error: unknown): void {
+  #freeDiskReserveOrRethrow(error: unknown): void {
     if (!isDiskFullError(error)) throw error;
     this.#context.server.freeDiskReserve();
   }
@@ -183,7 +184,7 @@ export class ActionExecutor {
       count,
       retryAtMs: now() + Math.min(MAX_BACKOFF_MS, MIN_BACKOFF_MS * 2 ** Math.min(count - 1, 10)),
     });
-    if (isRepairAction(action)) localState.recordRepair('failed', now());
+    if (isRepairAction(action)) localState.recordRepairOutcome('failed', now());
     const detail =
       error instanceof PostgresError && error.detail
         ? `: ${error.detail.trim().split('\n').slice(-3).join(' | ')}`
@@ -235,7 +236,7 @@ export class ActionExecutor {
         return;
       case 'clone':
         await replaceDataWithClone(this.#context, action, signal, operation => this.#reportProgress(operation));
-        localState.recordRepair('done', this.#context.now());
+        localState.recordRepairOutcome('done', this.#context.now());
         return;
       case 'follow-source':
         await this.#streamFromSourceCluster(action);
@@ -243,11 +244,11 @@ export class ActionExecutor {
         return;
       case 'copy-source':
         await resyncFromSourceCluster(this.#context, action, signal, operation => this.#reportProgress(operation));
-        localState.recordRepair('done', this.#context.now());
+        localState.recordRepairOutcome('done', this.#context.now());
         return;
       case 'rejoin':
         await rewindOrClone(this.#context, action, signal, operation => this.#reportProgress(operation));
-        localState.recordRepair('done', this.#context.now());
+        localState.recordRepairOutcome('done', this.#context.now());
         return;
       case 'slots':
         for (const name of action.ensure) await server.ensureSlot(name, SETTINGS_TIMEOUT_MS);
@@ -327,7 +328,8 @@ export class ActionExecutor {
     const { monitor, localState } = this.#context;
     const observation = monitor.observation;
     if (observation?.kind === 'primary') localState.recordConfirmationBarrier(term, observation.flushLsn, Date.now());
-    if (localState.previousStartedAtMs !== null) void this.#recordRestartBoundary(localState.previousStartedAtMs);
+    if (localState.previousPostmasterStartedAtMs !== null)
+      void this.#recordRestartBoundary(localState.previousPostmasterStartedAtMs);
   }
 
   /**
@@ -338,7 +340,7 @@ export class ActionExecutor {
   async #recordRestartBoundary(previousStartedAtMs: number): Promise<void> {
     const { server, localState } = this.#context;
     const xidBoundary = await server.readStartXidBoundary(SETTINGS_TIMEOUT_MS).catch(() => null);
-    if (xidBoundary !== null && localState.previousStartedAtMs === previousStartedAtMs)
+    if (xidBoundary !== null && localState.previousPostmasterStartedAtMs === previousStartedAtMs)
       localState.restart = { before: previousStartedAtMs, xidBoundary };
   }
 
@@ -352,13 +354,16 @@ export class ActionExecutor {
   /**
    * Promotes the server.
    *
-   * Before the promotion, `synchronous_standby_names` has a value that no standby can satisfy. The real value is set during the promotion, and each PostgreSQL process loads it at its own pace. A process cannot acknowledge a commit until it has loaded the real value.
+   * Before the promotion, `synchronous_standby_names` has a value that no standby can satisfy. The real value is set
+   * during the promotion, and each PostgreSQL process loads it at its own pace. A process cannot acknowledge a commit
+   * until it has loaded the real value.
    *
-   * If the promotion fails or times out, the server is killed, because the promotion could still take effect at any later time.
+   * If the promotion fails or times out, the server is killed, because the promotion could still take effect at any
+   * later time.
    */
   async #promote({ term, timeline, synchronousNames }: Extract<AgentAction, { kind: 'promote' }>): Promise<void> {
     const { server, promotionMarker, localState } = this.#context;
-    const { synchronousNames: currentNames } = await server.replicationSettings();
+    const { synchronousNames: currentNames } = await server.readReplicationSettings();
     if (currentNames.kind !== 'blocked') await server.setSynchronousNames({ kind: 'blocked' }, SETTINGS_TIMEOUT_MS);
     promotionMarker.write(term);
     const promoted = server.promote(timeline, PROMOTE_TIMEOUT_MS);
@@ -391,7 +396,7 @@ export class ActionExecutor {
    * PostgreSQL's setting before it is removed from the cluster state.
    */
   async #startPrimary({ term, synchronousNames }: Extract<AgentAction, { kind: 'start-primary' }>): Promise<void> {
-    const { synchronousNames: configuredNames } = await this.#context.server.replicationSettings();
+    const { synchronousNames: configuredNames } = await this.#context.server.readReplicationSettings();
     const isFromThisTerm =
       configuredNames.kind === 'quorum' &&
       configuredNames.names.every(name => parseReplicaApplicationName(name)?.term === term);

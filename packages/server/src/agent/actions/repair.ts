@@ -36,7 +36,10 @@ type CloneAction = Extract<AgentAction, { kind: 'clone' }>;
 type CloneUpstream = Pick<CloneAction, 'from' | 'host' | 'port'>;
 type RejoinAction = Extract<AgentAction, { kind: 'rejoin' }>;
 
-/** Replaces the member's data with a clone of the member `action.from`, or with a restored backup if the repository has a usable one. Diverged WAL is saved first (guarantee G7), and the old data is kept until the clone is complete. */
+/**
+ * Replaces the member's data with a clone of the member `action.from`, or with a restored backup if the repository has
+ * a usable one. Diverged WAL is saved first (guarantee G7), and the old data is kept until the clone is complete.
+ */
 export async function replaceDataWithClone(
   context: ActionContext,
   action: CloneAction,
@@ -55,7 +58,11 @@ export async function replaceDataWithClone(
   await runClone(context, action, signal, onProgress);
 }
 
-/** Rewinds or clones this member so that it can stream from the source cluster (the external cluster that a standby cluster replicates). Diverged WAL is saved first, and the old data is kept until the clone is complete. Replacing the data is safe, because the agent has just observed the source cluster, whose data is authoritative. */
+/**
+ * Rewinds or clones this member so that it can stream from the source cluster (the external cluster that a standby
+ * cluster replicates). Diverged WAL is saved first, and the old data is kept until the clone is complete. Replacing the
+ * data is safe, because the agent has just observed the source cluster, whose data is authoritative.
+ */
 export async function resyncFromSourceCluster(
   context: ActionContext,
   { host, port, source, slot, forkLsn }: Extract<AgentAction, { kind: 'copy-source' }>,
@@ -116,7 +123,7 @@ async function runClone(
     onProgress: progress => onProgress({ kind: 'cloning', ...progress }),
     signal,
   }).catch(async (error: unknown) => {
-    if (error instanceof PostgresError && error.code === 'disk-full') await removeOldDataForSpace(context, source);
+    if (error instanceof PostgresError && error.code === 'disk-full') await removeOldDataAfterDiskFull(context, source);
     throw error;
   });
   await removeReplacedData(context);
@@ -236,7 +243,7 @@ async function tryRewind(
  * same way. The old data was kept only as a precaution: the current primary has the authoritative data, and the
  * diverged WAL has been saved.
  */
-async function removeOldDataForSpace(context: ActionContext, upstream: CloneUpstream): Promise<void> {
+async function removeOldDataAfterDiskFull(context: ActionContext, upstream: CloneUpstream): Promise<void> {
   const replaced = replacedDirectory(context);
   const hasOldData = await stat(replaced).then(
     () => true,

@@ -1,7 +1,7 @@
 // Schedules the background scan for data corruption on the local server. The scan is throttled to a few pages per step
 // and makes one full pass per day.
 
-import { ChecksumScan, type PostgresServer } from '../../postgres/index.ts';
+import { CorruptionScan, type PostgresServer } from '../../postgres/index.ts';
 import { PeriodicTask } from './periodic-task.ts';
 
 /** Interval between steps. Each step reads the server log for corruption errors and scans a few more pages. */
@@ -15,7 +15,7 @@ const FIRST_PASS_DELAY_MS = 60_000;
 
 /** Tries to find corruption in the local server's data before a client runs into it. */
 export class CorruptionCheck {
-  readonly #scan: ChecksumScan;
+  readonly #scan: CorruptionScan;
   readonly #now: () => number;
   readonly #scanTask: PeriodicTask;
   readonly #logOnlyTask: PeriodicTask;
@@ -27,14 +27,17 @@ export class CorruptionCheck {
    */
   constructor(server: PostgresServer, now: () => number, maintenanceClock: () => number) {
     const { dataDirectory, logFile } = server.spec.paths;
-    this.#scan = new ChecksumScan({ dataDirectory, logFile, endpoint: () => server.endpoint });
+    this.#scan = new CorruptionScan({ dataDirectory, logFile, endpoint: () => server.endpoint });
     this.#now = now;
     this.#scanTask = new PeriodicTask(INTERVAL_MS, now);
     this.#logOnlyTask = new PeriodicTask(INTERVAL_MS, maintenanceClock);
     this.#passDueAtMs = now() + FIRST_PASS_DELAY_MS;
   }
 
-  /** Runs the next step of the check if it is due. Returns a description of the corruption, null if no corruption is known, or undefined if no step was due. */
+  /**
+   * Runs the next step of the check if it is due. Returns a description of the corruption, null if no corruption is
+   * known, or undefined if no step was due.
+   */
   runIfDue(role: 'primary' | 'replica'): Promise<string | null | undefined> {
     return this.#scanTask.runIfDue(async () => {
       if (this.#scan.isPassComplete && this.#now() >= this.#passDueAtMs) {

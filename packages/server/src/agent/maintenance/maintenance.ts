@@ -19,7 +19,7 @@ import type { PostgresServer } from '../../postgres/index.ts';
 import { CollationCheck } from './collation-check.ts';
 import { CorruptionCheck } from './corruption-check.ts';
 import { ServerProblemTracker } from './problem-tracker.ts';
-import { ManagedObjectReconciler } from './reconciler.ts';
+import { ManagedObjectRepairTask } from './reconciler.ts';
 import { TablespaceWatcher } from './tablespace-watcher.ts';
 
 /**
@@ -46,7 +46,7 @@ interface MaintenanceDependencies {
 export class ServerMaintenance {
   readonly #deps: MaintenanceDependencies;
   readonly #problems: ServerProblemTracker;
-  readonly #reconciler: ManagedObjectReconciler;
+  readonly #reconciler: ManagedObjectRepairTask;
   readonly #corruptionCheck: CorruptionCheck;
   readonly #collationCheck: CollationCheck;
   readonly #tablespaceWatcher: TablespaceWatcher;
@@ -62,7 +62,7 @@ export class ServerMaintenance {
     const { server, now, maintenanceClock, emit } = deps;
     this.#deps = deps;
     this.#problems = new ServerProblemTracker(now, emit);
-    this.#reconciler = new ManagedObjectReconciler(server, maintenanceClock, restoredItems =>
+    this.#reconciler = new ManagedObjectRepairTask(server, maintenanceClock, restoredItems =>
       emit('objects-restored', `Restored what Understudy needs: ${restoredItems.join('; ')}.`),
     );
     this.#corruptionCheck = new CorruptionCheck(server, now, maintenanceClock);
@@ -108,12 +108,18 @@ export class ServerMaintenance {
     this.#reconciler.markDue();
   }
 
-  /** Restores the managed objects one last time, if this member accepts writes. Must be called before a clean shutdown of the server. */
+  /**
+   * Restores the managed objects one last time, if this member accepts writes. Must be called before a clean shutdown
+   * of the server.
+   */
   async runBeforeShutdown(): Promise<void> {
     if (this.#acceptsWrites) await this.#reconciler.runBeforeShutdown();
   }
 
-  /** Starts, in the background, the repairs and checks that are due. Must be called in every iteration of the agent's loop. `acceptsWrites` is true if this member is the primary and can acknowledge writes. */
+  /**
+   * Starts, in the background, the repairs and checks that are due. Must be called in every iteration of the agent's
+   * loop. `acceptsWrites` is true if this member is the primary and can acknowledge writes.
+   */
   runIfDue(view: AgentView, report: MemberReport, acceptsWrites: boolean): void {
     this.#acceptsWrites = acceptsWrites;
     const isElectedPrimary =
@@ -155,13 +161,14 @@ export class ServerMaintenance {
     void this.#corruptionCheck.runIfDue(isElectedPrimary ? 'primary' : 'replica').then(
       problem => {
         // A result from before a clone or rewind began does not apply to the new data.
-        if (problem !== undefined && !this.#isBeingRebuilt) this.#recordCorruption(problem, isElectedPrimary);
+        if (problem !== undefined && !this.#isBeingRebuilt)
+          this.#updateDamageProblemsAndNeedsClone(problem, isElectedPrimary);
       },
       (error: Error) => this.#deps.log(`looking for damage: ${error.message}`),
     );
   }
 
-  #recordCorruption(problem: string | null, isElectedPrimary: boolean): void {
+  #updateDamageProblemsAndNeedsClone(problem: string | null, isElectedPrimary: boolean): void {
     this.#problems.update('primary-damaged', isElectedPrimary ? problem : null);
     this.#problems.update('replica-damaged', isElectedPrimary ? null : problem);
     this.#problems.update(

@@ -3,7 +3,10 @@
 import type { EventKind, ServerProblem, UnsavedEvent } from '@understudy/core/cluster';
 import { ALARMS, type ServerProblemAlarmCode } from '@understudy/core/failover';
 
-/** A problem in `TRANSIENT_CODES` is reported only after it has lasted this long, because it may clear up by itself or be repaired quickly. */
+/**
+ * A problem in `TRANSIENT_CODES` is reported only after it has lasted this long, because it may clear up by itself or
+ * be repaired quickly.
+ */
 const GRACE_PERIOD_MS = 5000;
 const TRANSIENT_CODES: ReadonlySet<ServerProblemAlarmCode> = new Set(['login-refused', 'own-objects-lost']);
 

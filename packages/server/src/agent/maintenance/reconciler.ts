@@ -11,7 +11,7 @@ const INTERVAL_MS = 2000;
 const QUERY_TIMEOUT_MS = 5000;
 
 /** Periodically reconciles the managed database objects and authentication rules. */
-export class ManagedObjectReconciler {
+export class ManagedObjectRepairTask {
   readonly #server: PostgresServer;
   readonly #task: PeriodicTask;
   readonly #onRestored: (restoredItems: readonly string[]) => void;
@@ -62,7 +62,8 @@ export class ManagedObjectReconciler {
       }
       return null;
     } catch (error) {
-      // Report only failed queries and rejected logins. A lock timeout on a catalog is temporary, and an unreachable server is reported elsewhere, so those runs are inconclusive.
+      // Report only failed queries and rejected logins. A lock timeout on a catalog is temporary, and an unreachable
+      // server is reported elsewhere, so those runs are inconclusive.
       if (error instanceof PostgresError && (error.code === 'query-failed' || error.code === 'authentication-failed')) {
         if (/lock timeout/.test(error.message)) return undefined;
         return error.message;

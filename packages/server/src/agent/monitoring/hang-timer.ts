@@ -1,6 +1,7 @@
-// Measures how long a server has been hung. Time without a response is weighted by its likely cause. The time counts less if the server is overloaded or waiting for a lock, and more if the server was stopped by a signal.
+// Measures how long a server has been hung. Time without a response is weighted by its likely cause. The time counts
+// less if the server is overloaded or waiting for a lock, and more if the server was stopped by a signal.
 
-import { cpuWaitBetweenMs, type ServerProcessStats } from '../../postgres/index.ts';
+import { cpuWaitMsBetweenSamples, type ServerProcessStats } from '../../postgres/index.ts';
 
 /**
  * A server counts as starved of CPU if the server or the agent waited for a processor for at least this fraction of a
@@ -47,7 +48,7 @@ export function weightedHangMs(
   if (respondsToPing && !(statsAtStart?.waitsForDisk && statsAtEnd?.waitsForDisk))
     return cappedSpanMs * LOCK_WAIT_WEIGHT;
   if (statsAtStart === null || statsAtEnd === null || statsAtEnd.stopped) return cappedSpanMs;
-  return cpuWaitBetweenMs(statsAtStart, statsAtEnd) >= spanMs * CPU_STARVED_THRESHOLD
+  return cpuWaitMsBetweenSamples(statsAtStart, statsAtEnd) >= spanMs * CPU_STARVED_THRESHOLD
     ? cappedSpanMs * CPU_STARVED_WEIGHT
     : cappedSpanMs;
 }

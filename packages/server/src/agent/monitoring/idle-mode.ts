@@ -44,7 +44,10 @@ export class IdleModeDetector {
     return this.#idleSinceMs === null ? now : this.#idleSinceMs + (now - this.#idleSinceMs) / IDLE_SLOWDOWN;
   }
 
-  /** Enters or leaves idle mode. Must be called in every iteration of the agent's loop. `lsn` is the WAL position that all members have reached (see `getLsnIfClusterIdle`), or null if the cluster is not idle. */
+  /**
+   * Enters or leaves idle mode. Must be called in every iteration of the agent's loop. `lsn` is the WAL position that
+   * all members have reached (see `getLsnIfClusterIdle`), or null if the cluster is not idle.
+   */
   update(lsn: Lsn | null): void {
     if (lsn !== this.#stablePosition?.lsn) this.exit();
     if (lsn === null || this.isIdle) return;

@@ -4,10 +4,10 @@
 import { connect } from 'node:net';
 import type { FailoverConfig, MemberId, MemberSpec, PeerReachability } from '@understudy/core/cluster';
 import {
+  addOutcomeToProbeHistory,
   computePeerProbeTimings,
   type PeerProbeHistory,
   type PeerProbeOutcome,
-  recordPeerProbe,
   summarizeReachability,
 } from '@understudy/core/failover';
 
@@ -55,7 +55,10 @@ export class PeerReachabilityProbe {
     }
   }
 
-  /** Returns the probe results so far, or null while no member is being probed. `silentMs` is the time since the last message from the primary, and is included in the result. */
+  /**
+   * Returns the probe results so far, or null while no member is being probed. `silentMs` is the time since the last
+   * message from the primary, and is included in the result.
+   */
   reachability(silentMs: number): PeerReachability | null {
     return this.#timer ? summarizeReachability(Math.round(silentMs), this.#historyByMember) : null;
   }
@@ -64,7 +67,7 @@ export class PeerReachabilityProbe {
     const historyByMember = this.#historyByMember;
     for (const { id, host, port } of this.#targets) {
       void probeTcpPort(host, port, computePeerProbeTimings(this.#config).timeoutMs).then(outcome => {
-        historyByMember.set(id, recordPeerProbe(historyByMember.get(id), outcome));
+        historyByMember.set(id, addOutcomeToProbeHistory(historyByMember.get(id), outcome));
         if (historyByMember === this.#historyByMember) this.#onChange();
       });
     }

@@ -4,8 +4,11 @@ import type { MemberReport } from '@understudy/core/cluster';
 import type { PendingRestartSettings, PostgresServer } from '../../postgres/index.ts';
 import type { InstalledBinaries } from '../state/installed-binaries.ts';
 
-/** Interval between checks of the settings. It is long because settings change rarely, and reading them costs more than a normal observation. */
-const INTERVAL_MS = 5000;
+/**
+ * Interval between checks of the settings. It is long because settings change rarely, and reading them costs more than
+ * a normal observation.
+ */
+const SETTINGS_INTERVAL_MS = 5000;
 /** Interval between checks of the binaries. It can be short because a check takes only one `stat` call. */
 const BINARIES_INTERVAL_MS = 1000;
 const QUERY_TIMEOUT_MS = 2000;
@@ -30,7 +33,10 @@ export class PendingRestartMonitor {
   #binariesDueAtMs = Number.NEGATIVE_INFINITY;
   #isChecking = false;
 
-  /** @param maintenanceClock The clock that schedules the check of the settings. Unlike `now`, it runs slowly while the cluster is idle. */
+  /**
+   * @param maintenanceClock The clock that schedules the check of the settings. Unlike `now`, it runs slowly while the
+   *   cluster is idle.
+   */
   constructor(server: PostgresServer, binaries: InstalledBinaries, now: () => number, maintenanceClock: () => number) {
     this.#maintenanceClock = maintenanceClock;
     this.#server = server;
@@ -43,7 +49,10 @@ export class PendingRestartMonitor {
     return { installedVersion: this.#binaries.version, ...this.#pendingSettings };
   }
 
-  /** Discards the last result of the settings check, and makes the next one due. Call this when the settings change or the postmaster starts or exits. */
+  /**
+   * Discards the last result of the settings check, and makes the next one due. Call this when the settings change or
+   * the postmaster starts or exits.
+   */
   reset(): void {
     this.#pendingSettings = null;
     this.#settingsCheckedAtMs = Number.NEGATIVE_INFINITY;
@@ -63,19 +72,19 @@ export class PendingRestartMonitor {
 
   /**
    * Checks for newly installed binaries. If they are unusable, as during a package installation, the next check follows
-   * after `INTERVAL_MS` instead of `BINARIES_INTERVAL_MS`.
+   * after `SETTINGS_INTERVAL_MS` instead of `BINARIES_INTERVAL_MS`.
    */
   async #checkBinaries(): Promise<void> {
     const now = this.#now();
     if (now < this.#binariesDueAtMs) return;
-    this.#binariesDueAtMs = now + INTERVAL_MS;
+    this.#binariesDueAtMs = now + SETTINGS_INTERVAL_MS;
     await this.#binaries.refresh();
     this.#binariesDueAtMs = now + BINARIES_INTERVAL_MS;
   }
 
   async #checkSettings(): Promise<void> {
     const now = this.#maintenanceClock();
-    if (now - this.#settingsCheckedAtMs < INTERVAL_MS) return;
+    if (now - this.#settingsCheckedAtMs < SETTINGS_INTERVAL_MS) return;
     this.#settingsCheckedAtMs = now;
     const { pid } = this.#server;
     const pendingSettings = await this.#server.readPendingRestartSettings(QUERY_TIMEOUT_MS);

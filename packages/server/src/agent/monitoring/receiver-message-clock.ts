@@ -24,7 +24,10 @@ export class WalReceiverMessageAgeTracker {
   #receivedAtMs = 0;
   #observedAtMs = Number.NEGATIVE_INFINITY;
 
-  /** Records an observation, and returns the age of the last message in milliseconds, or infinity if there is no message. Call this for every observation of the server, and pass null if there is no walreceiver. */
+  /**
+   * Records an observation, and returns the age of the last message in milliseconds, or infinity if there is no
+   * message. Call this for every observation of the server, and pass null if there is no walreceiver.
+   */
   update(message: WalReceiverLastMessage | null, nowMs: number): number {
     const sinceLastObservationMs = nowMs - this.#observedAtMs;
     this.#observedAtMs = nowMs;

@@ -5,9 +5,9 @@
 
 import type { FailoverConfig, ServerReport } from '@understudy/core/cluster';
 import {
-  type DiskReport,
+  type DiskProbeResult,
   findWalFileBeingReplayed,
-  isProcessStopped,
+  isProcessSuspended,
   PostgresError,
   type PostgresServer,
   readServerProcessStats,
@@ -17,9 +17,11 @@ import { HangTimer } from './hang-timer.ts';
 import { WalReceiverMessageAgeTracker } from './receiver-message-clock.ts';
 
 /** How often the disk is probed. Each probe is a write and an fsync. */
-const DISK_INTERVAL_MS = 1000;
-/** How often the disk is probed in idle mode. Probing continues in that mode because other programs can fill the disk. */
-const IDLE_DISK_INTERVAL_MS = 3000;
+const DISK_PROBE_INTERVAL_MS = 1000;
+/**
+ * How often the disk is probed in idle mode. Probing continues in that mode because other programs can fill the disk.
+ */
+const IDLE_DISK_PROBE_INTERVAL_MS = 3000;
 /**
  * A server is reported as unresponsive after this long without a response. Shorter delays are normal on a busy machine,
  * and reporting them would make routers hold requests needlessly.
@@ -79,7 +81,7 @@ export class ServerMonitor {
   readonly #hangTimer: HangTimer;
   readonly #messageAgeTracker = new WalReceiverMessageAgeTracker();
   /** The result of the last disk probe if it found a problem, otherwise null. */
-  #diskProblem: { readonly report: DiskReport; readonly sinceMs: number } | null = null;
+  #diskProblem: { readonly report: DiskProbeResult; readonly sinceMs: number } | null = null;
   /** Measures how long a disk probe has been pending, discounting time during which the machine was starved of CPU. */
   readonly #diskHangTimer: HangTimer;
   #diskProbedAtMs = Number.NEGATIVE_INFINITY;
@@ -135,7 +137,9 @@ export class ServerMonitor {
     return this.#respondedAtMs === null;
   }
 
-  /** True if the last observation and the last disk probe both succeeded, and the postmaster is not stopped by a signal. */
+  /**
+   * True if the last observation and the last disk probe both succeeded, and the postmaster is not stopped by a signal.
+   */
   get isHealthy(): boolean {
     return (
       this.#failedObservations === 0 && this.#loginError === null && this.#diskProblem === null && !this.#isSuspended
@@ -147,7 +151,10 @@ export class ServerMonitor {
     return this.#isSuspended;
   }
 
-  /** How long the disk has been full, whether or not the server runs. Null unless the last disk probe found the disk full. */
+  /**
+   * How long the disk has been full, whether or not the server runs. Null unless the last disk probe found the disk
+   * full.
+   */
   get diskFullForMs(): number | null {
     return this.#diskProblem?.report.kind === 'full' ? Math.round(this.#now() - this.#diskProblem.sinceMs) : null;
   }
@@ -166,7 +173,7 @@ export class ServerMonitor {
     const now = this.#now();
     if (this.#diskProblem?.report.kind === 'hanging')
       this.#diskHangTimer.recordSample(now, readServerProcessStats(pid), false);
-    this.#isSuspended = isProcessStopped(pid);
+    this.#isSuspended = isProcessSuspended(pid);
     // Process statistics are read only for an unresponsive server, because that takes several file reads per process.
     const isUnresponsive = this.#isSuspended || this.#hangTimer.weightedHangMs > this.#config.heartbeatMs;
     if (isUnresponsive && now - this.#pingSentAtMs >= UNRESPONSIVE_PING_INTERVAL_MS) {
@@ -307,7 +314,7 @@ export class ServerMonitor {
       startMs - this.#rejectingConnectionsSinceMs < REJECTING_CONNECTIONS_GRACE_MS &&
       !this.#server.isLoginBlocked;
     if (this.#rejectingConnectionsSinceMs === null || isWithinGracePeriod) return this.#recordStarting(pid);
-    const observed = await this.#server.observeFromFiles();
+    const observed = await this.#server.observeUnqueryableReplica();
     if (this.#server.pid !== pid || startMs < this.#validAsOfMs) return;
     this.#report = observed;
     this.#validAsOfMs = startMs;
@@ -354,7 +361,7 @@ export class ServerMonitor {
     // An error while reading the system identifier is ignored, because the report already describes what is wrong with
     // the data directory.
     const [stoppedReport, systemId] = await Promise.all([
-      this.#server.reportStopped(),
+      this.#server.observeStoppedServer(),
       this.#server.systemId().catch(() => null),
     ]);
     if (this.#server.pid !== null) return;
@@ -368,9 +375,9 @@ export class ServerMonitor {
   /** Probes the disk in the background, so that a hung disk does not block the observation. */
   #probeDisk(): void {
     const now = this.#now();
-    if (now - this.#diskProbedAtMs < (this.#isIdle() ? IDLE_DISK_INTERVAL_MS : DISK_INTERVAL_MS)) return;
+    if (now - this.#diskProbedAtMs < (this.#isIdle() ? IDLE_DISK_PROBE_INTERVAL_MS : DISK_PROBE_INTERVAL_MS)) return;
     this.#diskProbedAtMs = now;
-    void this.#server.probeDisk(DISK_INTERVAL_MS).then(report => {
+    void this.#server.probeDisk(DISK_PROBE_INTERVAL_MS).then(report => {
       const hasProblem = report.kind !== 'healthy';
       if (this.#diskProblem?.report.kind !== 'hanging') this.#diskHangTimer.restart(this.#now());
       this.#diskProblem = hasProblem ? { report, sinceMs: this.#diskProblem?.sinceMs ?? now } : null;

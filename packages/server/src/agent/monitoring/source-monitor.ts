@@ -22,7 +22,6 @@ import type { ObservedSourceCluster } from '@understudy/core/failover';
 import {
   type Connection,
   ConnectionCache,
-  classifySourceError,
   dropSlot,
   HOT_STANDBY_DEFAULTS,
   maintainSlotOnSourceServer,
@@ -30,6 +29,7 @@ import {
   type PostgresServer,
   type SourceServerRequirements,
   sourceServerEndpoint,
+  toSourceServerFault,
 } from '../../postgres/index.ts';
 
 /**
@@ -42,7 +42,7 @@ const QUERY_TIMEOUT_MS = 2000;
  * How often the slots on the source's servers are advanced. A slot that this cluster does not stream from does not
  * advance by itself.
  */
-const SLOTS_INTERVAL_MS = 10_000;
+const SLOT_MAINTENANCE_INTERVAL_MS = 10_000;
 /** The check for a shutdown checkpoint needs a restartpoint, which can take a long time on a large server. */
 const SHUTDOWN_CHECK_TIMEOUT_MS = 60_000;
 const SHUTDOWN_CHECK_INTERVAL_MS = 1000;
@@ -50,7 +50,10 @@ const SHUTDOWN_CHECK_INTERVAL_MS = 1000;
 /** After a promotion, the agent tries for this long to drop this cluster's slots on the former source. */
 const SLOT_CLEANUP_TIMEOUT_MS = 86_400_000;
 
-/** The result of checking whether the local WAL ends with a shutdown checkpoint. `lsn` is where the WAL ended at the time of the check. `lsn` and `isShutdownRecord` are null while a check is running, and after an inconclusive one. */
+/**
+ * The result of checking whether the local WAL ends with a shutdown checkpoint. `lsn` is where the WAL ended at the
+ * time of the check. `lsn` and `isShutdownRecord` are null while a check is running, and after an inconclusive one.
+ */
 interface ShutdownCheck {
   readonly isShutdownRecord: boolean | null;
   readonly lsn: Lsn | null;
@@ -76,7 +79,7 @@ type ObservationResult =
  */
 export class SourceClusterMonitor {
   readonly #self: MemberId;
-  readonly #server: PostgresServer;
+  readonly #localServer: PostgresServer;
   readonly #now: () => number;
   readonly #onChange: () => void;
   readonly #log: (line: string) => void;
@@ -84,7 +87,11 @@ export class SourceClusterMonitor {
   readonly #timelineHistories = new Map<string, Map<number, TimelineHistory>>();
   #source: SourceConnectionSpec | null = null;
   #slotName = '';
-  /** The source from which this cluster streamed before its promotion. `hosts` lists the servers that may still have this cluster's slot. `atMs` is when this monitor noticed the promotion, and `triedAtMs` is when it last tried to drop the slots. */
+  /**
+   * The source from which this cluster streamed before its promotion. `hosts` lists the servers that may still have
+   * this cluster's slot. `atMs` is when this monitor noticed the promotion, and `triedAtMs` is when it last tried to
+   * drop the slots.
+   */
   #formerSource: {
     readonly source: SourceConnectionSpec;
     readonly hosts: readonly SourceServerAddress[];
@@ -94,7 +101,7 @@ export class SourceClusterMonitor {
   #observation: ObservedSourceCluster | null = null;
   #observedAtMs: number | null = null;
   #observationStartedAtMs = Number.NEGATIVE_INFINITY;
-  #isObserving = false;
+  #isQueryingSource = false;
   #slotsMaintainedAtMs = Number.NEGATIVE_INFINITY;
   #newestPosition: { readonly timeline: number; readonly lsn: Lsn; readonly atMs: number } | null = null;
   #shutdownCheck: ShutdownCheck = NOT_CHECKED;
@@ -108,7 +115,7 @@ export class SourceClusterMonitor {
     log: (line: string) => void,
   ) {
     this.#self = self;
-    this.#server = server;
+    this.#localServer = server;
     this.#now = now;
     this.#onChange = onChange;
     this.#log = log;
@@ -142,7 +149,10 @@ export class SourceClusterMonitor {
     };
   }
 
-  /** Must be called in every iteration of the agent's loop. In a standby cluster, starts an observation of the source if one is due. After a promotion, drops this cluster's slots on the former source instead. */
+  /**
+   * Must be called in every iteration of the agent's loop. In a standby cluster, starts an observation of the source if
+   * one is due. After a promotion, drops this cluster's slots on the former source instead.
+   */
   runIfDue(state: ClusterState, report: ServerReport): void {
     if (!state.standby) {
       if (this.#source !== null) this.#stopMonitoringSource(this.#source);
@@ -154,13 +164,13 @@ export class SourceClusterMonitor {
     this.#slotName = standbyClusterSlotName(state.name);
     const isStandbyLeader = (state.rule?.primary ?? state.proposal?.by) === this.#self;
     const intervalMs = isStandbyLeader ? OBSERVE_INTERVAL_MS.leader : OBSERVE_INTERVAL_MS.other;
-    if (this.#isObserving || this.#now() - this.#observationStartedAtMs < intervalMs) return;
-    this.#isObserving = true;
+    if (this.#isQueryingSource || this.#now() - this.#observationStartedAtMs < intervalMs) return;
+    this.#isQueryingSource = true;
     this.#observationStartedAtMs = this.#now();
     void this.#observeAll(state, state.standby.source, report, isStandbyLeader)
       .catch((error: Error) => this.#log(`the source could not be checked: ${error.message}`))
       .finally(() => {
-        this.#isObserving = false;
+        this.#isQueryingSource = false;
         this.#onChange();
       });
   }
@@ -180,7 +190,7 @@ export class SourceClusterMonitor {
             kind: 'fault',
             fault: { ...address, code: 'in-this-cluster', why: 'it is a member of this cluster' },
           };
-        return await this.#observeServer(source, address, this.#requirements(state, report));
+        return await this.#observeServer(source, address, this.#buildServerRequirements(state, report));
       }),
     );
     if (this.#source === null) return;
@@ -188,7 +198,9 @@ export class SourceClusterMonitor {
     const systemId = successes[0]?.systemId ?? null;
     this.#observation = {
       systemId,
-      // Keep only the servers that have the same system identifier as the first listed server that responded. The filter matters only until this cluster has its own system identifier. After that, every source server is checked against this cluster's identifier.
+      // Keep only the servers that have the same system identifier as the first listed server that responded. The
+      // filter matters only until this cluster has its own system identifier. After that, every source server is
+      // checked against this cluster's identifier.
       servers: successes.filter(success => success.systemId === systemId).map(({ server }) => server),
       faults: outcomes.flatMap(outcome => (outcome.kind === 'fault' ? [outcome.fault] : [])),
     };
@@ -199,8 +211,8 @@ export class SourceClusterMonitor {
     if (isStandbyLeader && report.kind === 'replica') await this.#maintainSlots(source, report);
   }
 
-  #requirements(state: ClusterState, report: ServerReport): SourceServerRequirements {
-    const { provider, settings } = this.#server.spec;
+  #buildServerRequirements(state: ClusterState, report: ServerReport): SourceServerRequirements {
+    const { provider, settings } = this.#localServer.spec;
     const localLimits = Object.fromEntries(
       Object.entries(HOT_STANDBY_DEFAULTS).map(([name, value]) => [
         name,
@@ -232,7 +244,7 @@ export class SourceClusterMonitor {
         )),
       };
     } catch (error) {
-      return { kind: 'fault', fault: classifySourceError(address, error) };
+      return { kind: 'fault', fault: toSourceServerFault(address, error) };
     }
   }
 
@@ -248,7 +260,7 @@ export class SourceClusterMonitor {
     const name = formatSourceAddress(address);
     let connections = this.#connections.get(name);
     if (!connections) this.#connections.set(name, (connections = new ConnectionCache()));
-    const endpoint = sourceServerEndpoint(this.#server.spec, source, address);
+    const endpoint = sourceServerEndpoint(this.#localServer.spec, source, address);
     const wasConnected = connections.hasOpenConnection;
     try {
       return await connections.use(endpoint, 'cached', QUERY_TIMEOUT_MS, use);
@@ -288,7 +300,9 @@ export class SourceClusterMonitor {
       };
       this.#onChange();
     };
-    this.#server.walEndsWithShutdownCheckpoint(SHUTDOWN_CHECK_TIMEOUT_MS).then(recordResult, () => recordResult(null));
+    this.#localServer
+      .walEndsWithShutdownCheckpoint(SHUTDOWN_CHECK_TIMEOUT_MS)
+      .then(recordResult, () => recordResult(null));
   }
 
   async #maintainSlots(
@@ -297,7 +311,7 @@ export class SourceClusterMonitor {
   ): Promise<void> {
     const servers = this.#observation?.servers ?? [];
     const isSlotMissing = servers.some(({ slotLsn }) => slotLsn === null);
-    if (!isSlotMissing && this.#now() - this.#slotsMaintainedAtMs < SLOTS_INTERVAL_MS) return;
+    if (!isSlotMissing && this.#now() - this.#slotsMaintainedAtMs < SLOT_MAINTENANCE_INTERVAL_MS) return;
     this.#slotsMaintainedAtMs = this.#now();
     const localLsn = durableLsn(report);
     await Promise.all(
@@ -311,7 +325,10 @@ export class SourceClusterMonitor {
     );
   }
 
-  /** Discards the observations when the cluster is no longer a standby, and remembers the source so that its slots can be dropped. */
+  /**
+   * Discards the observations when the cluster is no longer a standby, and remembers the source so that its slots can
+   * be dropped.
+   */
   #stopMonitoringSource(source: SourceConnectionSpec): void {
     this.#formerSource = { source, hosts: source.hosts, atMs: this.#now(), triedAtMs: Number.NEGATIVE_INFINITY };
     this.#source = null;
@@ -328,16 +345,17 @@ export class SourceClusterMonitor {
    */
   #dropSlotsOnFormerSource(): void {
     const former = this.#formerSource;
-    if (former === null || this.#isObserving || this.#now() - former.triedAtMs < SLOTS_INTERVAL_MS) return;
+    if (former === null || this.#isQueryingSource || this.#now() - former.triedAtMs < SLOT_MAINTENANCE_INTERVAL_MS)
+      return;
     this.#formerSource = { ...former, triedAtMs: this.#now() };
-    this.#isObserving = true;
+    this.#isQueryingSource = true;
     const tryDropSlot = (address: SourceServerAddress): Promise<SourceServerAddress | null> =>
       this.#withConnection(former.source, address, connection => dropSlot(connection, this.#slotName)).then(
         () => null,
         () => address,
       );
     void Promise.all(former.hosts.map(tryDropSlot)).then(outcomes => {
-      this.#isObserving = false;
+      this.#isQueryingSource = false;
       const hosts = outcomes.filter(address => address !== null);
       const isFinished = hosts.length === 0 || this.#now() - former.atMs > SLOT_CLEANUP_TIMEOUT_MS;
       if (this.#formerSource !== null) this.#formerSource = isFinished ? null : { ...this.#formerSource, hosts };

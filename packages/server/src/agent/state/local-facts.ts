@@ -28,7 +28,10 @@ import type { ServerObservation } from '../../postgres/index.ts';
 /** The repair state with no recorded failures. A member returns to this state once it streams or is the primary. */
 const NO_REPAIR_FAILURES: LocalAgentState['repair'] = { attempts: 0, lastAttemptAtMs: 0, failureCause: 'unknown' };
 
-/** The primary is assumed to have been down if this much time passes without a report that shows it as the active primary. */
+/**
+ * The primary is assumed to have been down if this much time passes without a report that shows it as the active
+ * primary.
+ */
 const PRIMARY_DOWN_AFTER_MS = 2000;
 
 type Slot = ServerObservation['slots'][number];
@@ -50,7 +53,7 @@ export class LocalAgentStateTracker {
   #intentSeenAtMs: number;
   #primaryActiveAtMs: number;
   #primaryActiveSinceMs: number;
-  #leaseSentAtMs: number;
+  #leaseRenewalSentAtMs: number;
   #primaryConfirmation: LocalAgentState['startupBarrier'] = null;
   #appliedSynchronousNames: LocalAgentState['appliedSynchronousNames'] = null;
   #primaryFlush: LocalAgentState['primaryFlush'] = null;
@@ -59,10 +62,10 @@ export class LocalAgentStateTracker {
   #primaryMessageAtMs: number;
   #upstreamStreamingAtMs: number;
   #applicationName: string | null = null;
-  #applicationNameSinceMs: number;
+  #applicationNameChangedAtMs: number;
   readonly #diskFullAtMs: Record<MemberId, number> = {};
-  #slotNames: readonly string[] | null = null;
-  #leftoverSlotNames: readonly string[] = [];
+  #usableManagedSlotNames: readonly string[] | null = null;
+  #leftoverFailoverSlotNames: readonly string[] = [];
   #isServerUnmanaged = false;
   #isCorrupt = false;
   #repairFailures = NO_REPAIR_FAILURES;
@@ -81,8 +84,8 @@ export class LocalAgentStateTracker {
     this.#primaryActiveSinceMs = nowMs;
     this.#primaryMessageAtMs = nowMs;
     this.#upstreamStreamingAtMs = nowMs;
-    this.#applicationNameSinceMs = nowMs;
-    this.#leaseSentAtMs = nowMs;
+    this.#applicationNameChangedAtMs = nowMs;
+    this.#leaseRenewalSentAtMs = nowMs;
   }
 
   recordState(state: ClusterState, nowMs: number): void {
@@ -135,14 +138,14 @@ export class LocalAgentStateTracker {
   /** Records an observation of the running local server. */
   recordObservation(observation: ServerObservation, nowMs: number): void {
     this.#primaryStartedAtMs = observation.kind === 'primary' ? observation.startedAtMs : null;
-    this.#slotNames = observation.slots.filter(isUsableManagedSlot).map(slot => slot.name);
-    this.#leftoverSlotNames =
+    this.#usableManagedSlotNames = observation.slots.filter(isUsableManagedSlot).map(slot => slot.name);
+    this.#leftoverFailoverSlotNames =
       observation.kind === 'replica' ? observation.slots.filter(isLeftoverFailoverSlot).map(slot => slot.name) : [];
     const term = this.#state?.rule?.term;
     if (term === undefined) return;
     if (observation.kind === 'replica') {
       this.#appliedSynchronousNames = null;
-      if (observation.followsAs !== this.#applicationName) this.#applicationNameSinceMs = nowMs;
+      if (observation.followsAs !== this.#applicationName) this.#applicationNameChangedAtMs = nowMs;
       this.#applicationName = observation.followsAs;
       const name = observation.receiver?.streaming
         ? parseAnyApplicationName(observation.receiver.applicationName)
@@ -173,34 +176,40 @@ export class LocalAgentStateTracker {
     }
   }
 
-  /** Discards what was recorded about the previous postmaster: its confirmation as primary, `xidBoundary`, its `synchronous_standby_names` and its slots. Call this whenever the local postmaster starts or exits. */
+  /**
+   * Discards what was recorded about the previous postmaster: its confirmation as primary, `xidBoundary`, its
+   * `synchronous_standby_names` and its slots. Call this whenever the local postmaster starts or exits.
+   */
   resetPostmasterState(): void {
     this.#primaryConfirmation = null;
     this.xidBoundary = null;
     this.#appliedSynchronousNames = null;
-    this.#slotNames = null;
-    this.#leftoverSlotNames = [];
+    this.#usableManagedSlotNames = null;
+    this.#leftoverFailoverSlotNames = [];
   }
 
   /**
-   * Records a start of the server in the given role. `previousStartedAtMs` is set only if a primary restarts as a
-   * primary; otherwise it becomes null.
+   * Records a start of the server in the given role. `previousPostmasterStartedAtMs` is set only if a primary restarts
+   * as a primary; otherwise it becomes null.
    */
   recordStart(role: 'primary' | 'replica'): void {
-    this.previousStartedAtMs = role === 'primary' ? this.#primaryStartedAtMs : null;
+    this.previousPostmasterStartedAtMs = role === 'primary' ? this.#primaryStartedAtMs : null;
     this.#primaryStartedAtMs = null;
     this.restart = null;
   }
 
   /** Start time of the previous postmaster. Null if it is unknown, or if this server is not a restarted primary. */
-  previousStartedAtMs: number | null = null;
+  previousPostmasterStartedAtMs: number | null = null;
   /**
    * Identifies the previous postmaster of a restarted primary, so that routers can determine the status of commits that
    * were in flight. See `MemberReport.restart`.
    */
   restart: PrimaryRestart | null = null;
 
-  /** A transaction ID above that of every commit that this server had received when it was promoted. Routers use this ID to determine whether transactions of the previous primary committed. See `MemberReport.xidBoundary`. */
+  /**
+   * A transaction ID above that of every commit that this server had received when it was promoted. Routers use this ID
+   * to determine whether transactions of the previous primary committed. See `MemberReport.xidBoundary`.
+   */
   xidBoundary: string | null = null;
 
   /** Returns the time since the last message from the current term's primary. */
@@ -208,9 +217,12 @@ export class LocalAgentStateTracker {
     return nowMs - Math.max(this.#primaryMessageAtMs, this.#ruleSeenAtMs);
   }
 
-  /** Renews the lease. Call this when the store has confirmed one of this member's reports. The lease counts from `sentAtMs`, when that report was sent. */
+  /**
+   * Renews the lease. Call this when the store has confirmed one of this member's reports. The lease counts from
+   * `sentAtMs`, when that report was sent.
+   */
   recordLeaseRenewal(sentAtMs: number): void {
-    this.#leaseSentAtMs = Math.max(this.#leaseSentAtMs, sentAtMs);
+    this.#leaseRenewalSentAtMs = Math.max(this.#leaseRenewalSentAtMs, sentAtMs);
   }
 
   /** Records the LSN that the synchronous standbys must flush before routers may use this primary in `term`. */
@@ -227,7 +239,7 @@ export class LocalAgentStateTracker {
     this.#drainedIntentId = intentId;
   }
 
-  recordRepair(outcome: 'done' | 'failed', nowMs: number, failureCause: RepairFailureCause = 'unknown'): void {
+  recordRepairOutcome(outcome: 'done' | 'failed', nowMs: number, failureCause: RepairFailureCause = 'unknown'): void {
     this.#repairFailures =
       outcome === 'done'
         ? NO_REPAIR_FAILURES
@@ -274,7 +286,7 @@ export class LocalAgentStateTracker {
       busy,
       repair: this.#repairFailures,
       startedAtMs: this.#startedAtMs,
-      leaseRenewalSentAtMs: this.#leaseSentAtMs,
+      leaseRenewalSentAtMs: this.#leaseRenewalSentAtMs,
       startupBarrier: this.#primaryConfirmation,
       appliedSynchronousNames: this.#appliedSynchronousNames,
       observed: {
@@ -285,11 +297,14 @@ export class LocalAgentStateTracker {
         primaryActiveSinceMs: this.#primaryActiveSinceMs,
       },
       lastStreamedAtMs: { ...this.#streamedAtMs },
-      cascade: { upstreamStreamedAtMs: this.#upstreamStreamingAtMs, followingSinceMs: this.#applicationNameSinceMs },
+      cascade: {
+        upstreamStreamedAtMs: this.#upstreamStreamingAtMs,
+        followingSinceMs: this.#applicationNameChangedAtMs,
+      },
       primaryFlush: this.#primaryFlush,
       routersDrained: this.#drainedIntentId !== null && this.#drainedIntentId === this.#intentId,
-      managedSlots: this.#slotNames,
-      leftoverFailoverSlots: this.#leftoverSlotNames,
+      managedSlots: this.#usableManagedSlotNames,
+      leftoverFailoverSlots: this.#leftoverFailoverSlotNames,
       isReconfiguredAsUnmanaged: this.#isServerUnmanaged,
       isDamaged: this.#isCorrupt,
       diskFullAtMs: { ...this.#diskFullAtMs },

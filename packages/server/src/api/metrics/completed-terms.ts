@@ -10,10 +10,10 @@ import type { ClusterFacade } from '../facade.ts';
  * established before the tracker was created.
  */
 export class PrimaryChangeTracker {
-  #lastTerm: number;
+  #lastEstablishedTerm: number;
 
   constructor(facade: Pick<ClusterFacade, 'state'>) {
-    this.#lastTerm = Math.max(
+    this.#lastEstablishedTerm = Math.max(
       0,
       ...facade
         .state()
@@ -23,9 +23,9 @@ export class PrimaryChangeTracker {
   }
 
   /** Returns the records of the terms that have become established since the last call. */
-  takeCompleted(history: readonly TermRecord[]): readonly TermRecord[] {
-    const completed = history.filter(record => record.term > this.#lastTerm && isEstablished(record));
-    this.#lastTerm = Math.max(this.#lastTerm, ...completed.map(record => record.term));
+  takeNewlyEstablishedTerms(history: readonly TermRecord[]): readonly TermRecord[] {
+    const completed = history.filter(record => record.term > this.#lastEstablishedTerm && isEstablished(record));
+    this.#lastEstablishedTerm = Math.max(this.#lastEstablishedTerm, ...completed.map(record => record.term));
     return completed.filter(record => record.trigger !== 'bootstrap');
   }
 }

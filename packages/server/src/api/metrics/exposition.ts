@@ -11,7 +11,7 @@ import {
   prefixedMetricName,
 } from './catalogue.ts';
 
-interface Series {
+interface HistogramSeries {
   readonly labels: Readonly<Record<string, string>>;
   readonly histogram: Histogram;
 }
@@ -24,10 +24,10 @@ interface Series {
 export class MetricsExposition {
   readonly #registry = new Registry();
   readonly #metrics = new Map<MetricName, Gauge | Counter>();
-  readonly #histograms = new Map<MetricName, Series[]>();
+  readonly #histograms = new Map<MetricName, HistogramSeries[]>();
 
   constructor() {
-    for (const name of Object.keys(METRICS) as MetricName[]) this.#add(name);
+    for (const name of Object.keys(METRICS) as MetricName[]) this.#registerMetric(name);
   }
 
   setGauge<N extends MetricNameOfType<'gauge'>>(name: N, labels: MetricLabels<N>, value: number): void {
@@ -47,7 +47,7 @@ export class MetricsExposition {
     return await this.#registry.metrics();
   }
 
-  #add(name: MetricName): void {
+  #registerMetric(name: MetricName): void {
     const { type: kind, help, labels } = getMetricSpec(name);
     const config = { name: prefixedMetricName(name), help, labelNames: [...labels], registers: [this.#registry] };
     switch (kind) {
@@ -60,7 +60,7 @@ export class MetricsExposition {
         this.#metrics.set(name, new Counter(config));
         return;
       case 'histogram': {
-        const series: Series[] = [];
+        const series: HistogramSeries[] = [];
         this.#histograms.set(name, series);
         // prom-client's Histogram only takes individual observations, but these histograms are already aggregated.
         const get = async (): Promise<unknown> => ({
@@ -79,7 +79,7 @@ export class MetricsExposition {
 }
 
 /** Returns the cumulative buckets (in seconds), the sum and the count. */
-function histogramSamples(name: string, { labels, histogram }: Series): readonly object[] {
+function histogramSamples(name: string, { labels, histogram }: HistogramSeries): readonly object[] {
   let cumulativeCount = 0;
   const buckets = [...HISTOGRAM_BUCKETS_MS, Number.POSITIVE_INFINITY].map((bound, i) => {
     cumulativeCount += histogram.counts[i] ?? 0;

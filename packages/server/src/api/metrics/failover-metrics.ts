@@ -52,7 +52,7 @@ export class FailoverMetrics {
 
   /** Counts the changes of primary that have completed since the last call. */
   update(history: readonly TermRecord[]): void {
-    for (const record of this.#primaryChanges.takeCompleted(history)) {
+    for (const record of this.#primaryChanges.takeNewlyEstablishedTerms(history)) {
       const trigger = record.trigger as FailoverTrigger;
       this.failoverCounts.set(trigger, (this.failoverCounts.get(trigger) ?? 0) + 1);
       for (const [phase, ms] of Object.entries(computePhaseDurations(record)))
@@ -61,7 +61,11 @@ export class FailoverMetrics {
   }
 }
 
-/** Returns the duration of each phase of a change of primary, in milliseconds, or null for a phase that has not completed or was not measured. `detect` ends when the new term is proposed, `elect` when the winner is chosen, `promote` when the winner has been promoted, and `establish` when it accepts writes. */
+/**
+ * Returns the duration of each phase of a change of primary, in milliseconds, or null for a phase that has not
+ * completed or was not measured. `detect` ends when the new term is proposed, `elect` when the winner is chosen,
+ * `promote` when the winner has been promoted, and `establish` when it accepts writes.
+ */
 export function computePhaseDurations(record: TermRecord): Readonly<Record<FailoverPhase, number | null>> {
   const { detectMs, raisedAtMs, electedAtMs, promotedAtMs, establishedAtMs } = record;
   return {

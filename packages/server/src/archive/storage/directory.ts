@@ -45,7 +45,7 @@ export class DirectoryStorage implements ArchiveStorage {
       const path = join(this.#root, name);
       const tempPath = await this.#writeTempFile(path, content);
       try {
-        await link(tempPath, path).catch((error: unknown) => renameExclusively(error, tempPath, path));
+        await link(tempPath, path).catch((error: unknown) => renameIfHardLinksUnsupported(error, tempPath, path));
         await syncDirectory(dirname(path));
         return true;
       } catch (error) {
@@ -111,8 +111,11 @@ function nullIfMissing(error: unknown): null {
   throw error;
 }
 
-/** Handles a failed `link`. If the file system has no hard links (exFAT and some network shares), reserves `path` with an exclusive `open` and renames the temporary file to `path`. Rethrows any other error. */
-async function renameExclusively(error: unknown, tempPath: string, path: string): Promise<void> {
+/**
+ * Handles a failed `link`. If the file system has no hard links (exFAT and some network shares), reserves `path` with
+ * an exclusive `open` and renames the temporary file to `path`. Rethrows any other error.
+ */
+async function renameIfHardLinksUnsupported(error: unknown, tempPath: string, path: string): Promise<void> {
   if (!['EPERM', 'ENOTSUP', 'EOPNOTSUPP', 'ENOSYS'].includes(errnoOf(error) ?? '')) throw error;
   await (await open(path, 'wx', 0o600)).close();
   await rename(tempPath, path);

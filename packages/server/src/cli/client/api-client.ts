@@ -6,19 +6,19 @@ import type {
   ConnectionUrlResponse,
   ErrorResponse,
   EventsResponse,
-  PlanResponse,
+  OperationPlanResponse,
   ResourceUsageResponse,
   StatusDocument,
   TourChapter,
   TourStatus,
 } from '../../api/types.ts';
 import { errorMessage } from '../output/failure.ts';
-import { createFetch, type Fetch, type FetchInit } from './https-fetch.ts';
+import { createFetchWithCa, type Fetch, type FetchInit } from './https-fetch.ts';
 
-export type ConnectionTarget = 'router' | 'primary' | 'replica';
+export type SqlConnectionTarget = 'router' | 'primary' | 'replica';
 
 /** Timeout for GET requests. The API answers them from memory, so a request that takes longer than this has hung. */
-const READ_TIMEOUT_MS = 5000;
+const GET_TIMEOUT_MS = 5000;
 /**
  * Timeout for GET /load, which queries the PostgreSQL servers. The timeout is short so that a hung server does not
  * delay `understudy status`.
@@ -44,14 +44,14 @@ export class ApiClient {
   constructor(url: string, token: string | null, ca: string | null = null) {
     this.url = url.replace(/\/+$/, '');
     this.#token = token;
-    this.#fetch = createFetch(ca);
+    this.#fetch = createFetchWithCa(ca);
   }
 
   async status(): Promise<StatusDocument> {
     return (await this.#getJson('/status')) as StatusDocument;
   }
 
-  async connectionUrl(role: ConnectionTarget | 'agent'): Promise<string> {
+  async connectionUrl(role: SqlConnectionTarget | 'agent'): Promise<string> {
     return ((await this.#getJson(`/url?role=${role}`)) as ConnectionUrlResponse).url;
   }
 
@@ -71,10 +71,10 @@ export class ApiClient {
   }
 
   /** Fetches the dry-run plan of an operation. Undefined parameters are omitted. */
-  async plan(query: Readonly<Record<string, string | undefined>>): Promise<PlanResponse> {
+  async plan(query: Readonly<Record<string, string | undefined>>): Promise<OperationPlanResponse> {
     const params = new URLSearchParams();
     for (const [name, value] of Object.entries(query)) if (value !== undefined) params.set(name, value);
-    return (await this.#getJson(`/plan?${params}`)) as PlanResponse;
+    return (await this.#getJson(`/plan?${params}`)) as OperationPlanResponse;
   }
 
   async tour(): Promise<TourStatus> {
@@ -113,7 +113,7 @@ export class ApiClient {
   }
 
   async #getJson(path: string): Promise<unknown> {
-    const response = await this.#request(path, { signal: AbortSignal.timeout(READ_TIMEOUT_MS) });
+    const response = await this.#request(path, { signal: AbortSignal.timeout(GET_TIMEOUT_MS) });
     return await response.json();
   }
 
@@ -142,7 +142,10 @@ function isCertificateError(error: unknown): boolean {
   return CERTIFICATE_ERROR.test((cause as NodeJS.ErrnoException).code ?? '');
 }
 
-/** Returns the reason why a fetch failed. The error's own message is only "fetch failed", so the reason is taken from its `cause`. */
+/**
+ * Returns the reason why a fetch failed. The error's own message is only "fetch failed", so the reason is taken from
+ * its `cause`.
+ */
 function describeFetchError(error: unknown): string {
   if (error instanceof Error && error.name === 'TimeoutError') return 'no answer in time';
   const cause = error instanceof Error && error.cause instanceof Error ? error.cause : error;

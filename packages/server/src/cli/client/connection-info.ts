@@ -7,7 +7,7 @@ import type { CommandContext } from '../context/command-context.ts';
 import { formatCommand } from '../context/command-hints.ts';
 import type { ApiClient } from './api-client.ts';
 
-export interface ConnectionInfo {
+export interface ConnectionInstructions {
   readonly status: StatusDocument;
   /** The router's connection string, including the password. */
   readonly url: string;
@@ -17,16 +17,23 @@ export interface ConnectionInfo {
 }
 
 /** Prints the connection instructions to stdout. If `json` is set, prints the status document instead. */
-export function printConnectionInfo(info: ConnectionInfo, context: CommandContext, json: boolean): void {
+export function printConnectionInstructions(
+  info: ConnectionInstructions,
+  context: CommandContext,
+  json: boolean,
+): void {
   const { terminal } = context;
-  terminal.out(json ? `${JSON.stringify(info.status, null, 2)}\n` : formatWelcome(info, context));
+  terminal.out(json ? `${JSON.stringify(info.status, null, 2)}\n` : formatConnectionInstructions(info, context));
 }
 
 /**
  * Formats the instructions. The password and the token are included only if stdout is a terminal, because redirected
  * output may end up in a log.
  */
-function formatWelcome({ status, url, token, mode }: ConnectionInfo, { terminal, invocation }: CommandContext): string {
+function formatConnectionInstructions(
+  { status, url, token, mode }: ConnectionInstructions,
+  { terminal, invocation }: CommandContext,
+): string {
   const command = (text: string): string => formatCommand(invocation, text);
   const { bold, dim, green } = terminal.outColors;
   const displayedUrl = terminal.outIsTty ? url : removeUrlPassword(url);
@@ -47,8 +54,8 @@ function formatWelcome({ status, url, token, mode }: ConnectionInfo, { terminal,
 export async function fetchConnectionInfo(
   client: ApiClient,
   token: string,
-  mode: ConnectionInfo['mode'],
-): Promise<ConnectionInfo> {
+  mode: ConnectionInstructions['mode'],
+): Promise<ConnectionInstructions> {
   const [status, url] = await Promise.all([client.status(), client.connectionUrl('router')]);
   return { status, url, token, mode };
 }

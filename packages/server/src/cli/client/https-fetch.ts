@@ -22,7 +22,7 @@ const NO_BODY_STATUSES: ReadonlySet<number> = new Set([204, 205, 304]);
  * Node's built-in fetch is not used for two reasons. It has no option for a custom authority. It also compiles its HTTP
  * parser on first use, which takes longer than most CLI commands do in total.
  */
-export function createFetch(ca: string | null): Fetch {
+export function createFetchWithCa(ca: string | null): Fetch {
   return (url, { method = 'GET', headers, body, signal }) => {
     const request = url.startsWith('https:') ? secureRequest : plainRequest;
     return new Promise((resolve, reject) => {

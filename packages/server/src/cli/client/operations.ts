@@ -132,7 +132,10 @@ export function buildResumeOperation(): CliOperation {
   };
 }
 
-/** `understudy replica add`: adds a replica. For a cascading replica, `follows` is the member from which the new replica streams WAL. Throws `bad-option` for an invalid --delay. */
+/**
+ * `understudy replica add`: adds a replica. For a cascading replica, `follows` is the member from which the new replica
+ * streams WAL. Throws `bad-option` for an invalid --delay.
+ */
 export function buildAddReplicaOperation({
   delay,
   follows,

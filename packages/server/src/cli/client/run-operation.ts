@@ -2,7 +2,7 @@
 // prompt and the output, which are the same for all operations.
 
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
-import type { PlanResponse } from '../../api/types.ts';
+import type { OperationPlanResponse } from '../../api/types.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 import { connectToApi } from './target.ts';
 
@@ -20,13 +20,16 @@ export interface CliOperation {
   readonly timeoutMs?: number;
   /** The question that an interactive user must confirm first; null for a harmless operation. */
   readonly confirmationPrompt: string | null;
-  /** The query parameters of GET /plan. The plan is fetched for --dry-run, and for the warnings before a change of primary. */
+  /**
+   * The query parameters of GET /plan. The plan is fetched for --dry-run, and for the warnings before a change of
+   * primary.
+   */
   readonly planQuery: Readonly<Record<string, string | undefined>>;
 }
 
 const DEFAULT_TIMEOUT_MS = 60_000;
 
-export interface OperationOptions extends CommonCliOptions {
+export interface OperationCliOptions extends CommonCliOptions {
   readonly yes?: boolean;
   readonly dryRun?: boolean;
 }
@@ -40,7 +43,7 @@ const PRIMARY_CHANGING_OPERATIONS: ReadonlySet<string> = new Set(['switchover', 
 /** Requests the operation, waits for its result and prints it. With --dry-run it only prints the plan. */
 export async function runOperation(
   context: CommandContext,
-  options: OperationOptions,
+  options: OperationCliOptions,
   operation: CliOperation,
 ): Promise<ExitCode> {
   const { command, method = 'POST', path = `/${command}`, body = {}, timeoutMs = DEFAULT_TIMEOUT_MS } = operation;
@@ -63,7 +66,7 @@ export async function runOperation(
 /** Asks an interactive user to confirm. Scripts are not asked. Throws `not-confirmed`. */
 async function requireConfirmation(
   context: CommandContext,
-  options: OperationOptions,
+  options: OperationCliOptions,
   { confirmationPrompt, command }: CliOperation,
 ): Promise<void> {
   if (confirmationPrompt === null || options.yes || options.json || context.confirm === null) return;
@@ -75,7 +78,7 @@ async function requireConfirmation(
  * Prints the steps of a dry run. If the operation would be refused, throws that error; with --json, prints the plan and
  * returns the error's exit code instead.
  */
-export function printPlan(context: CommandContext, options: CommonCliOptions, plan: PlanResponse): ExitCode {
+export function printPlan(context: CommandContext, options: CommonCliOptions, plan: OperationPlanResponse): ExitCode {
   if (plan.refusal && !options.json) throw new UnderstudyError(plan.refusal.code, plan.refusal.details);
   if (options.json) {
     context.terminal.out(`${JSON.stringify(plan)}\n`);

@@ -1,7 +1,7 @@
 // Stops a local cluster, for `down`, `destroy` and `restore`.
 
 import { UnderstudyError } from '@understudy/core/cluster';
-import type { PlanResponse } from '../../api/types.ts';
+import type { OperationPlanResponse } from '../../api/types.ts';
 import { findLockHolderPid } from '../../cluster-dir/lock.ts';
 import { clearRestartRequest, requestRestart } from '../../cluster-dir/restart-request.ts';
 import { poll } from '../../waiting.ts';
@@ -61,8 +61,13 @@ async function stop(cluster: LocalCluster, print: (text: string) => void): Promi
  * Returns the dry-run plan for stopping the cluster. If the supervisor's API does not respond, the plan is to stop the
  * supervisor with a signal.
  */
-export async function planClusterStop(cluster: LocalCluster): Promise<PlanResponse> {
-  const planWith = (...steps: string[]): PlanResponse => ({ allowed: true, member: null, steps, refusal: null });
+export async function planClusterStop(cluster: LocalCluster): Promise<OperationPlanResponse> {
+  const planWith = (...steps: string[]): OperationPlanResponse => ({
+    allowed: true,
+    member: null,
+    steps,
+    refusal: null,
+  });
   const { paths, supervisorPid } = cluster;
   if (supervisorPid === null)
     return planWith(

@@ -5,7 +5,7 @@ import { resolve } from 'node:path';
 import { type SourceTlsSettings, UnderstudyError } from '@understudy/core/cluster';
 import { findLockHolderPid } from '../../cluster-dir/lock.ts';
 import { type ClusterPaths, clusterPaths } from '../../cluster-dir/paths.ts';
-import { type RuntimeInfo, readRuntimeFile } from '../../cluster-dir/runtime-file.ts';
+import { type RuntimeFileContents, readRuntimeFile } from '../../cluster-dir/runtime-file.ts';
 import type { LoadedSettings } from '../../settings/load.ts';
 import { loadSettings } from '../../settings/load.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
@@ -19,7 +19,7 @@ export interface LocalCluster {
    * The contents of the supervisor's runtime file, such as the API address and token. Null if no supervisor is running,
    * or if the supervisor has not yet written the file.
    */
-  readonly runtime: RuntimeInfo | null;
+  readonly runtime: RuntimeFileContents | null;
   /** The PID of the running supervisor, known even before it writes its runtime file. Null if none is running. */
   readonly supervisorPid: number | null;
 }
@@ -91,7 +91,7 @@ export function createLocalClient(cluster: LocalCluster): ApiClient {
 }
 
 /** Returns the URL of a local cluster's API. A wildcard listen address is replaced by loopback. */
-export function apiUrl({ http }: RuntimeInfo): string {
+export function apiUrl({ http }: RuntimeFileContents): string {
   const host = http.host === '0.0.0.0' ? '127.0.0.1' : http.host === '::' ? '::1' : http.host;
   return `${http.ca === undefined ? 'http' : 'https'}://${host.includes(':') ? `[${host}]` : host}:${http.port}`;
 }

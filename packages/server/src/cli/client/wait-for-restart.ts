@@ -5,7 +5,7 @@ import { isProcessAlive } from '../../cluster-dir/lock.ts';
 import { createClusterStalledError, STALL_TIMEOUT_MS, StallTimeout } from '../../node/stall-timeout.ts';
 import { sleep } from '../../waiting.ts';
 import type { CommandContext } from '../context/command-context.ts';
-import { fetchConnectionInfo, printConnectionInfo } from './connection-info.ts';
+import { fetchConnectionInfo, printConnectionInstructions } from './connection-info.ts';
 import { createLocalClient, inspectLocalCluster, type LocalCluster } from './target.ts';
 
 const POLL_INTERVAL_MS = 100;
@@ -15,7 +15,7 @@ const POLL_INTERVAL_MS = 100;
  * restore, it stays stopped, because the options with which to start it are unknown. Aborting `signal` ends the wait.
  * Throws `not-healthy-yet` if startup stalls, and `not-running` if the supervisor has exited.
  */
-export async function waitForRestart(
+export async function waitForRestartAndPrintConnectionInfo(
   { paths, supervisorPid }: LocalCluster,
   context: CommandContext,
   json: boolean,
@@ -33,7 +33,11 @@ export async function waitForRestart(
     const client = cluster.runtime === null ? null : createLocalClient(cluster);
     const status = (await client?.status().catch(() => null)) ?? null;
     if (client !== null && status?.verdict === 'healthy') {
-      printConnectionInfo(await fetchConnectionInfo(client, cluster.runtime?.token ?? '', 'detached'), context, json);
+      printConnectionInstructions(
+        await fetchConnectionInfo(client, cluster.runtime?.token ?? '', 'detached'),
+        context,
+        json,
+      );
       return EXIT_CODES.ok;
     }
     if (!isProcessAlive(supervisorPid)) throw new UnderstudyError('not-running', { path: paths.root });

@@ -7,7 +7,7 @@ import { clusterPaths } from '../../cluster-dir/paths.ts';
 import { type AdoptionReport, type AdoptRequest, adoptAsClusterMember } from '../../provision/adopt.ts';
 import { adoptAsSingleMachineCluster } from '../../provision/adopt-locally.ts';
 import type { CommandContext } from '../context/command-context.ts';
-import { resolveClusterDirectory } from '../options/data-dir.ts';
+import { chooseNewClusterDirectory } from '../options/data-dir.ts';
 import { loadServiceConfig, type ServiceOptions } from '../options/service.ts';
 import { loadUpSettings, type UpOptions } from '../options/up.ts';
 import { startDetached } from '../up/detached.ts';
@@ -34,7 +34,8 @@ export async function run(context: CommandContext, options: AdoptOptions): Promi
     mode: options.dryRun ? 'dry-run' : 'adopt',
     onProgress: message => terminal.err(`${message}\n`),
   };
-  if (!(options.config ?? context.env['UNDERSTUDY_CONFIG'])) return await adoptOnOneMachine(context, options, request);
+  if (!(options.config ?? context.env['UNDERSTUDY_CONFIG']))
+    return await adoptAndStartSingleMachineCluster(context, options, request);
   if (SINGLE_MACHINE_FLAGS.some(name => options[name] !== undefined))
     throw new UnderstudyError('bad-option', {
       option: '--config',
@@ -54,13 +55,13 @@ export async function run(context: CommandContext, options: AdoptOptions): Promi
  * Adopts the server, then starts the cluster in the background like `up --detach`. With --json, a successful adoption
  * prints only the status document.
  */
-async function adoptOnOneMachine(
+async function adoptAndStartSingleMachineCluster(
   context: CommandContext,
   options: AdoptOptions,
   request: AdoptRequest,
 ): Promise<ExitCode> {
   const loadedSettings = loadUpSettings(context, options);
-  const { path } = await resolveClusterDirectory(loadedSettings, context.cwd);
+  const { path } = await chooseNewClusterDirectory(loadedSettings, context.cwd);
   const report = await adoptAsSingleMachineCluster(loadedSettings, clusterPaths(path), request);
   if (report.outcome !== 'adopted') return reportOutcome(context, options, report);
   if (!options.json) printReport(context, report);

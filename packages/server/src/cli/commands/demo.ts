@@ -24,10 +24,15 @@ export interface DemoOptions extends CommonCliOptions {
 /** The outcome of a chapter's quiz question. */
 type QuizResult = 'right' | 'wrong' | 'unanswered' | 'quit';
 
-/** The timeout for playing one chapter. It is long because one chapter adds a replica, which copies the whole database. */
+/**
+ * The timeout for playing one chapter. It is long because one chapter adds a replica, which copies the whole database.
+ */
 const CHAPTER_TIMEOUT_MS = 900_000;
 
-/** Plays the chapters in order, and then removes the tour's example blog. An interactive user continues with Enter and answers each chapter's question. Without a terminal or --yes, the chapters are only listed. */
+/**
+ * Plays the chapters in order, and then removes the tour's example blog. An interactive user continues with Enter and
+ * answers each chapter's question. Without a terminal or --yes, the chapters are only listed.
+ */
 export async function run(context: CommandContext, options: DemoOptions): Promise<ExitCode> {
   const client = await connectOrStartCluster(context, options);
   const { chapters } = await client.tour();

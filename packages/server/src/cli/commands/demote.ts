@@ -2,16 +2,19 @@
 
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { loadSettings } from '../../settings/load.ts';
-import { type OperationOptions, runOperation } from '../client/run-operation.ts';
+import { type OperationCliOptions, runOperation } from '../client/run-operation.ts';
 import { inspectLocalCluster } from '../client/target.ts';
 import type { CommandContext } from '../context/command-context.ts';
 import { findClusterDirectory } from '../options/data-dir.ts';
 
-export interface DemoteOptions extends OperationOptions {
+export interface DemoteOptions extends OperationCliOptions {
   readonly standbyOf?: string;
 }
 
-/** Demotes a running cluster through its API. If the cluster is local and stopped, the command edits the cluster's state file instead, so that the cluster starts as a standby without first accepting any writes. */
+/**
+ * Demotes a running cluster through its API. If the cluster is local and stopped, the command edits the cluster's state
+ * file instead, so that the cluster starts as a standby without first accepting any writes.
+ */
 export async function run(context: CommandContext, options: DemoteOptions): Promise<ExitCode> {
   const { standbyOf } = options;
   if (standbyOf === undefined)

@@ -5,10 +5,10 @@ import { loadSettings } from '../../settings/load.ts';
 import { findLocalCluster } from '../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 import type { Terminal } from '../context/terminal.ts';
-import { checkArchive } from '../doctor/archive.ts';
+import { checkArchiveIsWritable } from '../doctor/archive.ts';
 import type { DoctorCheck, DoctorResult } from '../doctor/check.ts';
 import {
-  checkClock,
+  checkClockNotSetBack,
   checkDiskSpace,
   checkLibc,
   checkNodeVersion,
@@ -35,9 +35,9 @@ const CHECKS: readonly DoctorCheck[] = [
   checkDiskSpace,
   checkSharedMemory,
   checkOpenFileLimit,
-  checkClock,
+  checkClockNotSetBack,
   checkPsql,
-  checkArchive,
+  checkArchiveIsWritable,
 ];
 
 /** Exits with 1 if any check found a problem that would prevent a cluster from running. */

@@ -4,7 +4,7 @@ import { EXIT_CODES, type ExitCode, type MemberId } from '@understudy/core/clust
 import {
   CatalogSnapshot,
   describeClassificationReason,
-  LatestCatalogFacts,
+  LatestCatalogLookup,
   type ParsedQuery,
   type QueryDestination,
   readCatalog,
@@ -47,9 +47,9 @@ export interface RouteExplanation {
 export async function run(context: CommandContext, options: ExplainOptions): Promise<ExitCode> {
   const api = await connectToApi(context, options, 'explain');
   const status = await api.status();
-  const databaseFacts = new LatestCatalogFacts();
-  await loadCatalog(api, databaseFacts, options.database ?? null);
-  const { parsed } = new SqlClassifier({ parser: await loadSqlParser(), facts: databaseFacts }).classifyText(
+  const catalogLookup = new LatestCatalogLookup();
+  await loadCatalog(api, catalogLookup, options.database ?? null);
+  const { parsed } = new SqlClassifier({ parser: await loadSqlParser(), facts: catalogLookup }).classifyText(
     options.sql,
   );
   const explanation = explainRoute(parsed, status);
@@ -61,7 +61,7 @@ export async function run(context: CommandContext, options: ExplainOptions): Pro
  * Loads the database's catalog in the same way as the router. If loading fails, the catalog stays empty, and any
  * statement that uses a table is reported as going to the primary.
  */
-async function loadCatalog(api: ApiClient, databaseFacts: LatestCatalogFacts, database: string | null): Promise<void> {
+async function loadCatalog(api: ApiClient, catalogLookup: LatestCatalogLookup, database: string | null): Promise<void> {
   try {
     const url = new URL(await api.connectionUrl('router'));
     if (database !== null) url.pathname = `/${encodeURIComponent(database)}`;
@@ -77,7 +77,7 @@ async function loadCatalog(api: ApiClient, databaseFacts: LatestCatalogFacts, da
       const catalogReader = readCatalog(new Map());
       let step = catalogReader.next();
       while (!step.done) step = catalogReader.next(await queryScalar(client, step.value));
-      databaseFacts.snapshot = new CatalogSnapshot(step.value);
+      catalogLookup.snapshot = new CatalogSnapshot(step.value);
     } finally {
       await client.end();
     }

@@ -7,7 +7,7 @@ import { UNQUOTED_ROLE_NAME_PATTERN } from '../../cluster-dir/secrets.ts';
 import { type ClusterLayout } from '../../machine/config-files.ts';
 import { generateMachineDirectories, readSavedClusterLayout } from '../../machine/prepare-machines.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
-import { parseRecoveryTargetOption, resolveArchiveLocation } from '../options/recovery-target.ts';
+import { parseRecoveryTargetOption, resolveArchiveUrlOrPath } from '../options/recovery-target.ts';
 
 export interface InitOptions extends CommonCliOptions {
   readonly machines?: string;
@@ -58,7 +58,10 @@ export async function run(context: CommandContext, options: InitOptions): Promis
   return EXIT_CODES.ok;
 }
 
-/** Parses --from (the archive) and --at (the recovery target). The archive need not be reachable from this machine. A relative or local time is converted to an absolute time now, using this machine's time zone. */
+/**
+ * Parses --from (the archive) and --at (the recovery target). The archive need not be reachable from this machine. A
+ * relative or local time is converted to an absolute time now, using this machine's time zone.
+ */
 function parseRestoreOptions({ from, at }: InitOptions, cwd: string): Pick<ClusterLayout, 'restore'> {
   if (from === undefined && at !== undefined)
     throw new UnderstudyError('bad-option', { option: '--at', why: 'needs --from', command: 'init' });
@@ -66,7 +69,7 @@ function parseRestoreOptions({ from, at }: InitOptions, cwd: string): Pick<Clust
   const target = parseRecoveryTargetOption(at ?? 'latest', '--at', 'init');
   return {
     restore: {
-      from: resolveArchiveLocation(from, cwd),
+      from: resolveArchiveUrlOrPath(from, cwd),
       at: target.kind === 'time' ? `${formatRecoveryTargetTime(target)}:00` : (at ?? 'latest'),
     },
   };

@@ -4,12 +4,12 @@ import { spawn } from 'node:child_process';
 import { existsSync, readdirSync } from 'node:fs';
 import { delimiter, join } from 'node:path';
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
-import type { ConnectionTarget } from '../client/api-client.ts';
+import type { SqlConnectionTarget } from '../client/api-client.ts';
 import { connectToApi } from '../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 
 export interface PsqlOptions extends CommonCliOptions {
-  readonly role: ConnectionTarget;
+  readonly role: SqlConnectionTarget;
   readonly args: readonly string[];
 }
 

@@ -10,7 +10,7 @@ import type { CommandContext, CommonCliOptions } from '../context/command-contex
 import { errorMessage } from '../output/failure.ts';
 import { packageVersion } from '../package-version.ts';
 
-export interface ReportOptions extends CommonCliOptions {
+export interface ReportCommandOptions extends CommonCliOptions {
   readonly to?: string;
 }
 
@@ -22,7 +22,7 @@ const EVENTS_LIMIT = 2000;
  * Writes the report with whatever information is available, whether or not the cluster is running. An item that cannot
  * be read is replaced by its error message.
  */
-export async function run(context: CommandContext, options: ReportOptions): Promise<ExitCode> {
+export async function run(context: CommandContext, options: ReportCommandOptions): Promise<ExitCode> {
   const text = redactSecrets(
     `${JSON.stringify(await collectReport(context, options), null, 2)}\n`,
     await collectSecrets(context, options),
@@ -37,7 +37,7 @@ export async function run(context: CommandContext, options: ReportOptions): Prom
   return EXIT_CODES.ok;
 }
 
-async function collectReport(context: CommandContext, options: ReportOptions): Promise<unknown> {
+async function collectReport(context: CommandContext, options: ReportCommandOptions): Promise<unknown> {
   const client = await connectToApi(context, options, 'report').catch((error: unknown) => errorMessage(error));
   const tryQuery = async (query: (api: Exclude<typeof client, string>) => Promise<unknown>): Promise<unknown> =>
     typeof client === 'string' ? client : await query(client).catch((error: unknown) => errorMessage(error));
@@ -50,11 +50,14 @@ async function collectReport(context: CommandContext, options: ReportOptions): P
     },
     status: await tryQuery(api => api.status()),
     events: await tryQuery(api => api.events(0, EVENTS_LIMIT)),
-    ...(options.url === undefined ? await readLocalFiles(context, options) : {}),
+    ...(options.url === undefined ? await readLocalStateAndLogs(context, options) : {}),
   };
 }
 
-async function readLocalFiles(context: CommandContext, options: ReportOptions): Promise<Record<string, unknown>> {
+async function readLocalStateAndLogs(
+  context: CommandContext,
+  options: ReportCommandOptions,
+): Promise<Record<string, unknown>> {
   const { paths } = await findLocalCluster(context, options, 'report');
   return { state: readTextOrError(paths.state), marker: readTextOrError(paths.marker), logs: readLogs(paths.root) };
 }
@@ -86,7 +89,7 @@ function readTextOrError(path: string): string {
   }
 }
 
-async function collectSecrets(context: CommandContext, options: ReportOptions): Promise<readonly string[]> {
+async function collectSecrets(context: CommandContext, options: ReportCommandOptions): Promise<readonly string[]> {
   const environmentSecrets = context.env['UNDERSTUDY_TOKEN'] ? [context.env['UNDERSTUDY_TOKEN']] : [];
   if (options.url !== undefined) return environmentSecrets;
   try {

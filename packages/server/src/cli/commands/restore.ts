@@ -23,7 +23,7 @@ import { loadSettings } from '../../settings/load.ts';
 import { printPlan } from '../client/run-operation.ts';
 import { stopClusterForRestore } from '../client/stop-cluster.ts';
 import { findLocalCluster, inspectLocalCluster, type LocalCluster } from '../client/target.ts';
-import { waitForRestart } from '../client/wait-for-restart.ts';
+import { waitForRestartAndPrintConnectionInfo } from '../client/wait-for-restart.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 import { parseRecoveryTargetOption } from '../options/recovery-target.ts';
 import { createProgressView } from '../output/progress-view.ts';
@@ -48,7 +48,12 @@ export async function run(context: CommandContext, options: RestoreCommandOption
   if ((to === undefined) === (before === undefined)) throw badOption('--to', 'use either --to or --before');
   if (to !== undefined && options.dryRun) {
     const plan = await planRestore(paths, parseRecoveryTargetOption(to, '--to', 'restore'));
-    return printPlan(context, options, { allowed: true, member: null, steps: describeSteps(plan), refusal: null });
+    return printPlan(context, options, {
+      allowed: true,
+      member: null,
+      steps: describeRestoreSteps(plan),
+      refusal: null,
+    });
   }
   if (!options.yes && !options.dryRun && !options.json && context.confirm === null)
     throw new UnderstudyError('needs-yes', {
@@ -65,7 +70,7 @@ export async function run(context: CommandContext, options: RestoreCommandOption
       return printPlan(context, options, {
         allowed: true,
         member: null,
-        steps: [prepared.description, ...describeSteps(prepared.plan)],
+        steps: [prepared.description, ...describeRestoreSteps(prepared.plan)],
         refusal: null,
       });
     await confirmRestore(context, options, prepared);
@@ -82,7 +87,7 @@ export async function run(context: CommandContext, options: RestoreCommandOption
     // The supervisor waits for this lock to be released before it restarts the cluster.
     lock.release();
   }
-  return await waitForRestart(cluster, context, options.json ?? false, signal);
+  return await waitForRestartAndPrintConnectionInfo(cluster, context, options.json ?? false, signal);
 }
 
 async function prepareRestore(
@@ -184,7 +189,7 @@ async function prepareRestoreBeforeDrop(
   };
 }
 
-function describeSteps({ origin, paths }: RestorePlan): readonly string[] {
+function describeRestoreSteps({ origin, paths }: RestorePlan): readonly string[] {
   const { backup, segments } = origin.plan;
   return [
     `The base backup of ${new Date(backup.endedAtMs).toISOString()} and up to ${segments.length} later WAL files are restored in ${paths.root}. The cluster keeps running.`,

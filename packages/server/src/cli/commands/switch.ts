@@ -5,7 +5,7 @@ import { existsSync } from 'node:fs';
 import { type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { readImportCutoverFile, requestImportCutover } from '../../cluster-dir/import-cutover-file.ts';
 import { poll } from '../../waiting.ts';
-import { fetchConnectionInfo, printConnectionInfo } from '../client/connection-info.ts';
+import { fetchConnectionInfo, printConnectionInstructions } from '../client/connection-info.ts';
 import { printPlan } from '../client/run-operation.ts';
 import { createLocalClient, findLocalCluster, inspectLocalCluster } from '../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
@@ -16,7 +16,10 @@ export interface ImportCutoverOptions extends CommonCliOptions {
   readonly acceptDataLoss?: boolean;
 }
 
-/** How long to wait for a healthy cluster. The time must suffice for the source's last writes to arrive and for the replicas to clone all the data. */
+/**
+ * How long to wait for a healthy cluster. The time must suffice for the source's last writes to arrive and for the
+ * replicas to clone all the data.
+ */
 const HEALTHY_TIMEOUT_MS = 3_600_000;
 const POLL_MS = 100;
 
@@ -55,6 +58,6 @@ export async function run(context: CommandContext, options: ImportCutoverOptions
   );
   if (connectionInfo === null)
     throw new UnderstudyError('timed-out', { what: 'A healthy cluster', limitMs: HEALTHY_TIMEOUT_MS });
-  printConnectionInfo(connectionInfo, context, options.json ?? false);
+  printConnectionInstructions(connectionInfo, context, options.json ?? false);
   return exitCodeForHealth(connectionInfo.status.verdict);
 }

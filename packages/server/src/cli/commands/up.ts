@@ -9,8 +9,8 @@ import { clusterPaths } from '../../cluster-dir/paths.ts';
 import type { DataOrigin } from '../../provision/origin.ts';
 import { inspectLocalCluster } from '../client/target.ts';
 import type { CommandContext } from '../context/command-context.ts';
-import { resolveClusterDirectory } from '../options/data-dir.ts';
-import { parseRecoveryTargetOption, resolveArchiveLocation } from '../options/recovery-target.ts';
+import { chooseNewClusterDirectory } from '../options/data-dir.ts';
+import { parseRecoveryTargetOption, resolveArchiveUrlOrPath } from '../options/recovery-target.ts';
 import { isServerUrl, parseServerUrl } from '../options/server-url.ts';
 import { loadUpSettings, type UpOptions } from '../options/up.ts';
 
@@ -26,7 +26,7 @@ export async function run(context: CommandContext, options: UpOptions): Promise<
       command: 'up',
     });
   const loadedSettings = loadUpSettings(context, options);
-  const { path, fallbackReason } = await resolveClusterDirectory(loadedSettings, context.cwd);
+  const { path, fallbackReason } = await chooseNewClusterDirectory(loadedSettings, context.cwd);
   if (fallbackReason !== null && !options.background)
     context.terminal.err(`The data goes to ${path}, because ${fallbackReason}.\n`);
   const json = options.json ?? false;
@@ -84,7 +84,10 @@ function buildSupervisorArgs(options: UpOptions, origin: DataOrigin | null): rea
   return args.map(arg => (arg === at ? absoluteTarget : arg === `--at=${at}` ? `--at=${absoluteTarget}` : arg));
 }
 
-/** Returns the arguments without the password in the --from URL, and puts that password in this process's PGPASSWORD. Every account on the machine can read the arguments of the long-running supervisor. */
+/**
+ * Returns the arguments without the password in the --from URL, and puts that password in this process's PGPASSWORD.
+ * Every account on the machine can read the arguments of the long-running supervisor.
+ */
 function movePasswordToEnvironment(args: readonly string[], { from }: UpOptions): readonly string[] {
   if (from === undefined || !isServerUrl(from)) return args;
   const { password } = parseServerUrl(from, process.env['PGPASSWORD']);
@@ -112,7 +115,7 @@ function parseDataOrigin({ cwd, env }: CommandContext, { fromBackup, from, at, f
   }
   return {
     kind: 'archive',
-    from: resolveArchiveLocation(from, cwd),
+    from: resolveArchiveUrlOrPath(from, cwd),
     target: parseRecoveryTargetOption(at ?? 'latest', '--at', 'up'),
   };
 }

@@ -1,7 +1,7 @@
 // `understudy url`: prints the connection string of the router or of a member.
 
 import { EXIT_CODES, type ExitCode } from '@understudy/core/cluster';
-import type { ConnectionTarget } from '../client/api-client.ts';
+import type { SqlConnectionTarget } from '../client/api-client.ts';
 import { connectToApi } from '../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 
@@ -13,7 +13,7 @@ export const PASSWORD_CHANGED_NOTICE =
   'The password of this role was changed. Put the new one into the URL, PGPASSWORD or ~/.pgpass.\n';
 
 export interface UrlOptions extends CommonCliOptions {
-  readonly role: ConnectionTarget;
+  readonly role: SqlConnectionTarget;
 }
 
 export async function run(context: CommandContext, options: UrlOptions): Promise<ExitCode> {

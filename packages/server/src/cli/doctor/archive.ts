@@ -10,7 +10,7 @@ import { type DoctorCheck, failedResult, passedResult } from './check.ts';
  * Writes a test object to the archive and then removes the object. This detects a full disk, missing bucket permissions
  * or a wrong address.
  */
-export const checkArchive: DoctorCheck = async ({ loadedSettings, cluster }) => {
+export const checkArchiveIsWritable: DoctorCheck = async ({ loadedSettings, cluster }) => {
   const storedLocation = existsSync(cluster.paths.state)
     ? EmbeddedStore.open(cluster.paths.state).current.state.archive?.to
     : null;

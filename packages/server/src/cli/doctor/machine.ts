@@ -92,7 +92,7 @@ export const checkDiskSpace: DoctorCheck = ({ cluster }) => {
  * Checks whether the clock was set back. The result is at most a warning: data safety does not depend on the clock, but
  * timestamps in data and logs would be wrong.
  */
-export const checkClock: DoctorCheck = ({ cluster }) => {
+export const checkClockNotSetBack: DoctorCheck = ({ cluster }) => {
   const { state } = cluster.paths;
   const mtimeAheadMs = existsSync(state) ? statSync(state).mtimeMs - Date.now() : 0;
   if (mtimeAheadMs <= CLOCK_TOLERANCE_MS) return passedResult('clock', new Date().toISOString());

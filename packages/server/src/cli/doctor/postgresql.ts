@@ -4,8 +4,8 @@ import { existsSync } from 'node:fs';
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { inspectClusterDirectory } from '../../cluster-dir/directory.ts';
 import { formatHostPort, isPortFree } from '../../cluster-dir/ports.ts';
-import { chooseAccount } from '../../postgres/index.ts';
-import { findPostgresInstallation, planCondaInstall, withRecordedBinaries } from '../../provision/binaries.ts';
+import { choosePostgresOsAccount } from '../../postgres/index.ts';
+import { findOrInstallPostgres, planCondaInstall, withRecordedBinaries } from '../../provision/binaries.ts';
 import { errorMessage } from '../output/failure.ts';
 import {
   type DoctorCheck,
@@ -20,7 +20,7 @@ const INSTALL_HINT = 'Install PostgreSQL 14 to 19 and use --provider system.';
 
 export const checkOsAccount: DoctorCheck = async () => {
   try {
-    const account = await chooseAccount();
+    const account = await choosePostgresOsAccount();
     return passedResult(
       'account',
       account ? `PostgreSQL runs as ${account.name}, because you are root` : 'PostgreSQL runs as this user',
@@ -41,7 +41,7 @@ export const checkOsAccount: DoctorCheck = async () => {
 export const checkPostgresBinaries: DoctorCheck = async context => {
   const settings = effectiveSettings(context);
   try {
-    const missing = planCondaInstall(settings, await chooseAccount());
+    const missing = planCondaInstall(settings, await choosePostgresOsAccount());
     if (missing?.installer === null)
       return failedResult(
         'programs',
@@ -50,7 +50,7 @@ export const checkPostgresBinaries: DoctorCheck = async context => {
       );
     if (missing)
       return passedResult('programs', `${missing.installer} will install PostgreSQL ${missing.major} from conda-forge`);
-    const { provider } = await findPostgresInstallation(settings);
+    const { provider } = await findOrInstallPostgres(settings);
     return passedResult('programs', `PostgreSQL ${provider.version.text} in ${provider.binDirectory}`);
   } catch (error) {
     if (error instanceof UnderstudyError) return failedResult('programs', error.message, error.action);

@@ -2,15 +2,15 @@
 
 import { resolve } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
-import { type ClusterDirectory, chooseClusterDirectory } from '../../postgres/formats/layout.ts';
-import { chooseAccount } from '../../postgres/os/account.ts';
+import { type ChosenClusterDirectory, chooseClusterDirectory } from '../../postgres/formats/layout.ts';
+import { choosePostgresOsAccount } from '../../postgres/os/account.ts';
 import { PostgresError } from '../../postgres/os/errors.ts';
 import type { LoadedSettings } from '../../settings/load.ts';
 
 /** Returns the directory of an existing cluster. An explicitly configured directory is used without an access check. */
 export async function findClusterDirectory(loadedSettings: LoadedSettings, cwd: string): Promise<string> {
   if (loadedSettings.sources.has('data')) return resolve(cwd, loadedSettings.settings.data);
-  return (await resolveClusterDirectory(loadedSettings, cwd)).path;
+  return (await chooseNewClusterDirectory(loadedSettings, cwd)).path;
 }
 
 /**
@@ -18,12 +18,12 @@ export async function findClusterDirectory(loadedSettings: LoadedSettings, cwd: 
  * default directory, /var/lib/understudy is used instead. Throws `data-unreachable` if that account cannot access an
  * explicitly configured directory.
  */
-export async function resolveClusterDirectory(
+export async function chooseNewClusterDirectory(
   { settings, sources }: LoadedSettings,
   cwd: string,
-): Promise<ClusterDirectory> {
+): Promise<ChosenClusterDirectory> {
   const path = resolve(cwd, settings.data);
-  const account = await chooseAccount().catch((error: unknown) => {
+  const account = await choosePostgresOsAccount().catch((error: unknown) => {
     throw new UnderstudyError('no-account', {}, { cause: error });
   });
   try {

@@ -43,15 +43,17 @@ export function parseExternalServers(
       why: '--servers and --patroni cannot be used together',
       help: 'understudy proxy --help',
     });
-  if (patroni !== undefined) return { kind: 'patroni', apis: addresses('--patroni', patroni, PATRONI_PORT) };
-  if (servers !== undefined) return { kind: 'addresses', addresses: addresses('--servers', servers) };
+  if (patroni !== undefined) return { kind: 'patroni', apis: parseAddressesOption('--patroni', patroni, PATRONI_PORT) };
+  if (servers !== undefined) return { kind: 'addresses', addresses: parseAddressesOption('--servers', servers) };
   // UNDERSTUDY_SERVERS is ignored if --config is given, because the configuration file may be for a cluster that
   // Understudy manages.
   const serversFromEnv = config === undefined ? env['UNDERSTUDY_SERVERS'] : undefined;
-  return serversFromEnv ? { kind: 'addresses', addresses: addresses('UNDERSTUDY_SERVERS', serversFromEnv) } : null;
+  return serversFromEnv
+    ? { kind: 'addresses', addresses: parseAddressesOption('UNDERSTUDY_SERVERS', serversFromEnv) }
+    : null;
 }
 
-function addresses(option: string, text: string, defaultPort?: number): ReturnType<typeof parseAddresses> {
+function parseAddressesOption(option: string, text: string, defaultPort?: number): ReturnType<typeof parseAddresses> {
   try {
     return parseAddresses(text, defaultPort);
   } catch (error) {

@@ -16,6 +16,6 @@ export function parseRecoveryTargetOption(text: string, option: string, command:
  * Returns the archive's location in absolute form. A URL is returned unchanged, and a directory path is resolved
  * against `cwd`.
  */
-export function resolveArchiveLocation(address: string, cwd: string): string {
+export function resolveArchiveUrlOrPath(address: string, cwd: string): string {
   return /^[a-z0-9]+:\/\//.test(address) ? address : resolve(cwd, address);
 }

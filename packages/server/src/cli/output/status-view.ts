@@ -47,8 +47,8 @@ export function renderStatus(status: StatusDocument, { columns, colors, warnings
     colors.dim(titles),
     ...rows,
     '',
-    ...summaryLines(status, columns),
-    ...locationRows(status).map(([name, location]) => `${colors.dim(name.padEnd(10))}${location}`),
+    ...termDurabilityAndTrafficLines(status, columns),
+    ...endpointAndStorageRows(status).map(([name, location]) => `${colors.dim(name.padEnd(10))}${location}`),
   ];
   return `${lines.join('\n')}\n`;
 }
@@ -211,7 +211,7 @@ function stateColor(member: MemberStatus, colors: Colors): (text: string) => str
  * Formats the election term, the durability settings and the router's counters as one line. If the line is too long, it
  * is wrapped only between items.
  */
-function summaryLines(
+function termDurabilityAndTrafficLines(
   { router, durability, paused, term, standby }: StatusDocument,
   columns: number,
 ): readonly string[] {
@@ -250,7 +250,11 @@ function formatDurability({ mode, acks, cohort }: StatusDocument['durability']):
   return acks === 0 ? 'no replica must acknowledge' : `${acks} of ${cohort.join(', ')} must acknowledge`;
 }
 
-function locationRows({ endpoints, dataDirectory, archive }: StatusDocument): readonly (readonly [string, string])[] {
+function endpointAndStorageRows({
+  endpoints,
+  dataDirectory,
+  archive,
+}: StatusDocument): readonly (readonly [string, string])[] {
   return [
     ['connect', endpoints.router],
     ['dashboard', endpoints.http],

@@ -44,7 +44,7 @@ export function addInspectionCommands(program: Command, define: DefineCommand): 
     .option('--database <name>', 'database of the statement (default: postgres)');
 }
 
-export function addHelperCommands(program: Command, define: DefineCommand): void {
+export function addDemoDiagnosticAndCompletionCommands(program: Command, define: DefineCommand): void {
   define(program, 'demo', 'Take a guided tour on the running cluster.', () => import('../commands/demo.ts'))
     .option('--chapter <id...>', 'only these chapters')
     .option('--yes', 'play without asking; one chapter kills the primary');

@@ -1,7 +1,7 @@
 // Defines the commands that change a running cluster, on one machine or on several.
 
 import type { Command } from 'commander';
-import type { CliOperation, OperationOptions } from '../client/run-operation.ts';
+import type { CliOperation, OperationCliOptions } from '../client/run-operation.ts';
 import { type CommandLoader, type DefineCommand, DRY_RUN_OPTION } from './define.ts';
 
 export function addOperationCommands(program: Command, define: DefineCommand): void {
@@ -105,14 +105,19 @@ export function addOperationCommands(program: Command, define: DefineCommand): v
   );
 }
 
-/** Returns a function that lazily imports a command which asks the cluster's API to perform one operation. `name` is the function in client/operations.ts that builds the operation. */
-function createOperationLoader(name: keyof typeof import('../client/operations.ts')): CommandLoader<OperationOptions> {
+/**
+ * Returns a function that lazily imports a command which asks the cluster's API to perform one operation. `name` is the
+ * function in client/operations.ts that builds the operation.
+ */
+function createOperationLoader(
+  name: keyof typeof import('../client/operations.ts'),
+): CommandLoader<OperationCliOptions> {
   return async () => {
     const [{ runOperation }, operations] = await Promise.all([
       import('../client/run-operation.ts'),
       import('../client/operations.ts'),
     ]);
-    const buildOperation = operations[name] as (options: OperationOptions) => CliOperation;
+    const buildOperation = operations[name] as (options: OperationCliOptions) => CliOperation;
     return { run: (context, options) => runOperation(context, options, buildOperation(options)) };
   };
 }

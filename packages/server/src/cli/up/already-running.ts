@@ -3,14 +3,14 @@
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { durabilityFromSettings } from '../../cluster-dir/members.ts';
 import { clusterPaths } from '../../cluster-dir/paths.ts';
-import type { RuntimeInfo } from '../../cluster-dir/runtime-file.ts';
+import type { RuntimeFileContents } from '../../cluster-dir/runtime-file.ts';
 import { StallTimeout } from '../../node/stall-timeout.ts';
 import { resolveArchiveSpec } from '../../provision/archive-config.ts';
 import type { LoadedSettings } from '../../settings/load.ts';
 import { readStateFile } from '../../store/embedded.ts';
 import { poll, sleep } from '../../waiting.ts';
 import { ApiClient } from '../client/api-client.ts';
-import { fetchConnectionInfo, printConnectionInfo } from '../client/connection-info.ts';
+import { fetchConnectionInfo, printConnectionInstructions } from '../client/connection-info.ts';
 import { apiUrl, inspectLocalCluster } from '../client/target.ts';
 import type { CommandContext } from '../context/command-context.ts';
 import type { UpOptions } from '../options/up.ts';
@@ -48,7 +48,7 @@ export async function handleAlreadyRunningCluster(
     await addMissingReplicas(client, loadedSettings.settings.replicas, context);
   if (options.detach) await waitUntilHealthyOrStalled(client);
   const info = await fetchConnectionInfo(client, runtime.token, 'detached');
-  printConnectionInfo(info, context, options.json ?? false);
+  printConnectionInstructions(info, context, options.json ?? false);
   return options.detach ? exitCodeForHealth(info.status.verdict) : EXIT_CODES.ok;
 }
 
@@ -69,7 +69,7 @@ async function waitUntilHealthyOrStalled(client: ApiClient): Promise<void> {
 function requireNoRestartNeeded(
   { settings, sources }: LoadedSettings,
   directory: string,
-  { router }: RuntimeInfo,
+  { router }: RuntimeFileContents,
 ): void {
   const { archive, durability } = readStateFile(clusterPaths(directory).state).state;
   const options = [
@@ -91,7 +91,7 @@ function requireNoRestartNeeded(
 
 function warnAboutIgnoredPorts(
   { settings, sources }: LoadedSettings,
-  runtime: RuntimeInfo,
+  runtime: RuntimeFileContents,
   context: CommandContext,
 ): void {
   const flagDiffers = (key: 'port' | 'httpPort', currentPort: number): boolean =>

@@ -5,9 +5,9 @@ import { type ChildProcess, fork, spawn } from 'node:child_process';
 import { closeSync, existsSync, openSync, readdirSync, readFileSync, rmdirSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { EXIT_CODES, type ExitCode, formatDuration, UnderstudyError } from '@understudy/core/cluster';
-import { ensureDirectory, inspectClusterDirectory } from '../../cluster-dir/directory.ts';
+import { ensureTraversableDirectory, inspectClusterDirectory } from '../../cluster-dir/directory.ts';
 import { type ClusterPaths, clusterPaths } from '../../cluster-dir/paths.ts';
-import { fetchConnectionInfo, printConnectionInfo } from '../client/connection-info.ts';
+import { fetchConnectionInfo, printConnectionInstructions } from '../client/connection-info.ts';
 import { createLocalClient, inspectLocalCluster } from '../client/target.ts';
 import type { CommandContext } from '../context/command-context.ts';
 import { createProgressView, type ProgressView } from '../output/progress-view.ts';
@@ -34,14 +34,14 @@ export async function startDetached(
 ): Promise<ExitCode> {
   const paths = clusterPaths(directory);
   inspectClusterDirectory(paths);
-  ensureDirectory(paths.log);
+  ensureTraversableDirectory(paths.log);
   const logFile = join(paths.log, 'supervisor.log');
   const view = createProgressView(context.terminal);
   const child = spawnSupervisor(args, logFile);
   try {
     await waitUntilHealthy(child, view, logFile);
   } catch (error) {
-    if (error instanceof UnderstudyError && error.code !== 'supervisor-failed') removeUnusedLog(paths);
+    if (error instanceof UnderstudyError && error.code !== 'supervisor-failed') removeLogIfNoClusterCreated(paths);
     throw error;
   } finally {
     view.end();
@@ -50,7 +50,11 @@ export async function startDetached(
   }
   const cluster = inspectLocalCluster(directory);
   const client = createLocalClient(cluster);
-  printConnectionInfo(await fetchConnectionInfo(client, cluster.runtime?.token ?? '', 'detached'), context, json);
+  printConnectionInstructions(
+    await fetchConnectionInfo(client, cluster.runtime?.token ?? '', 'detached'),
+    context,
+    json,
+  );
   return EXIT_CODES.ok;
 }
 
@@ -141,8 +145,11 @@ function createExitError(code: number | null, signal: string | null, logFile: st
   });
 }
 
-/** Cleans up after a failed start. If no cluster was created, removes the log directory, and also the cluster's directory if it is then empty. The log is not needed, because the supervisor has reported its error over IPC. */
-function removeUnusedLog(paths: ClusterPaths): void {
+/**
+ * Cleans up after a failed start. If no cluster was created, removes the log directory, and also the cluster's
+ * directory if it is then empty. The log is not needed, because the supervisor has reported its error over IPC.
+ */
+function removeLogIfNoClusterCreated(paths: ClusterPaths): void {
   if (existsSync(paths.marker)) return;
   rmSync(paths.log, { recursive: true, force: true });
   if (readdirSync(paths.root).length === 0) rmdirSync(paths.root);

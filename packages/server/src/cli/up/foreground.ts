@@ -9,9 +9,9 @@ import { startSupervisor } from '../../node/start-supervisor.ts';
 import { type Supervisor } from '../../node/supervisor.ts';
 import { type DataOrigin } from '../../provision/origin.ts';
 import type { LoadedSettings } from '../../settings/load.ts';
-import { watchForReload } from '../../settings/reloads.ts';
+import { reloadOnSignalOrFileChange } from '../../settings/reloads.ts';
 import { readTraceSettings } from '../../telemetry/settings.ts';
-import { printConnectionInfo } from '../client/connection-info.ts';
+import { printConnectionInstructions } from '../client/connection-info.ts';
 import type { CommandContext } from '../context/command-context.ts';
 import { createProgressView } from '../output/progress-view.ts';
 import { createTerminalLog } from '../output/terminal-log.ts';
@@ -44,7 +44,7 @@ export async function runForeground(
   await runSupervisorOnce({ loadedSettings, directory, context, options, interruptSignal });
   while (await waitForRequestedRestart(clusterPaths(directory), interruptSignal))
     await runSupervisorOnce({
-      loadedSettings: tryReloadSettings(loadedSettings, options),
+      loadedSettings: reloadSettingsOrKeepPrevious(loadedSettings, options),
       directory,
       context,
       options: { ...options, origin: null },
@@ -56,7 +56,10 @@ export async function runForeground(
  * Reloads the settings. If the configuration file has become unreadable, returns the previous settings, so that the
  * cluster still restarts.
  */
-function tryReloadSettings(previousSettings: LoadedSettings, { reloadSettings }: ForegroundOptions): LoadedSettings {
+function reloadSettingsOrKeepPrevious(
+  previousSettings: LoadedSettings,
+  { reloadSettings }: ForegroundOptions,
+): LoadedSettings {
   try {
     return reloadSettings();
   } catch {
@@ -100,7 +103,7 @@ async function runSupervisorOnce({
     if (interruptSignal.aborted) stopSupervisor();
     else interruptSignal.addEventListener('abort', stopSupervisor, { once: true, signal: runEnded.signal });
     const stopTracing = await startTracing(supervisor, loadedSettings.settings, context);
-    watchForReload(
+    reloadOnSignalOrFileChange(
       loadedSettings.configPath,
       runEnded.signal,
       cause => void supervisor.reload(() => options.reloadSettings().settings, cause),
@@ -170,7 +173,7 @@ async function announceWhenHealthy(
   if (options.isDetachedChild) {
     if (healthy) await sendToParent({ kind: 'healthy', status });
   } else
-    printConnectionInfo(
+    printConnectionInstructions(
       { status, url: operator.url('router'), token: operator.token, mode: 'foreground' },
       context,
       options.json,

@@ -31,7 +31,7 @@ export interface ArchiverProcessOptions {
 export class ArchiverProcess {
   readonly #options: ArchiverProcessOptions;
   readonly #child: SupervisedProcess;
-  #servers: ArchiverTopology = { primary: null, replicas: [] };
+  #topology: ArchiverTopology = { primary: null, replicas: [] };
   #credentials: ArchiverOptions['credentials'];
   #controlChannel: IpcLink | null = null;
   #status: ArchiveStatus | null = null;
@@ -57,8 +57,8 @@ export class ArchiverProcess {
 
   /** Sends the archiver the current servers, if they have changed. */
   setServers(servers: ArchiverTopology): void {
-    if (JSON.stringify(servers) === JSON.stringify(this.#servers)) return;
-    this.#servers = servers;
+    if (JSON.stringify(servers) === JSON.stringify(this.#topology)) return;
+    this.#topology = servers;
     this.#controlChannel?.send({ kind: 'servers', servers } satisfies MessageToArchiver);
   }
 
@@ -98,7 +98,7 @@ export class ArchiverProcess {
     control.send({
       kind: 'begin',
       options: { ...this.#options.archiver, credentials: this.#credentials, isNewArchive },
-      servers: this.#servers,
+      servers: this.#topology,
     } satisfies MessageToArchiver);
   }
 }

@@ -11,7 +11,10 @@ import { SupervisedProcess } from './supervised-process.ts';
 export interface MemberProcessOptions {
   readonly spec: MemberSpec;
   readonly agent: AgentOptions;
-  /** PostgreSQL settings inherited from the adopted server (an existing server that Understudy took over). A setting in `agent.postgres` overrides the inherited value. */
+  /**
+   * PostgreSQL settings inherited from the adopted server (an existing server that Understudy took over). A setting in
+   * `agent.postgres` overrides the inherited value.
+   */
   readonly inheritedSettings?: PostgresSettings | undefined;
   readonly store: Store;
   readonly logDirectory: string;
@@ -57,7 +60,10 @@ export class MemberProcess {
     return this.#child.pid;
   }
 
-  /** Notifies the agent that the routers are drained for the switchover `intentId`: no router has an open transaction on the primary. */
+  /**
+   * Notifies the agent that the routers are drained for the switchover `intentId`: no router has an open transaction on
+   * the primary.
+   */
   notifyDrained(intentId: string): void {
     this.#controlChannel?.send({ kind: 'drained', intentId } satisfies MessageToAgent);
   }

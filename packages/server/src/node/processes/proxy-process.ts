@@ -34,7 +34,10 @@ export interface ProxyProcessOptions {
   readonly store: Store;
   readonly logDirectory: string;
   readonly onEvent: (event: UnsavedEvent) => void;
-  /** Called when the router has no open transaction left on the primary, with the ID of the operator request that waits for this. */
+  /**
+   * Called when the router has no open transaction left on the primary, with the ID of the operator request that waits
+   * for this.
+   */
   readonly onDrained: (intentId: string) => void;
 }
 
@@ -89,7 +92,7 @@ export class ProxyProcess {
   }
 
   /** Notifies the router that its copy of the cluster state was known to be current `ageMs` milliseconds ago. */
-  confirmClusterView(ageMs: number): void {
+  confirmClusterStateCurrent(ageMs: number): void {
     const atNs = process.hrtime.bigint() - BigInt(Math.round(ageMs * 1e6));
     this.#controlChannel?.send({ kind: 'view-confirmed', atNs } satisfies MessageToProxy);
   }

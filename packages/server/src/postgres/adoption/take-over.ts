@@ -9,10 +9,10 @@ import type { Connection } from '../client/connection.ts';
 import type { AdoptionRecord } from '../config/adoption-record.ts';
 import { withManagedBlock } from '../config/managed-block.ts';
 import { withManagedHbaRules } from '../config/managed-hba.ts';
-import { rewriteFile } from '../config/rewrite-file.ts';
-import { type PreAdoptionSettings, quoteSetting, type ReplicationSettings } from '../config/settings.ts';
+import { rewriteFileAtomically } from '../config/rewrite-file.ts';
+import { type PreAdoptionSettings, quoteConfigFileValue, type ReplicationSettings } from '../config/settings.ts';
 import { type ServerSpec } from '../config/spec.ts';
-import type { ServerLocation } from '../formats/layout.ts';
+import type { AdoptedServerPaths } from '../formats/layout.ts';
 import { findConfigErrors } from '../instance/adoption-inspection.ts';
 import { writeReplicationSettings } from '../instance/replication.ts';
 import { errnoOf } from '../os/errors.ts';
@@ -67,7 +67,7 @@ export function getPreAdoptionSettings(record: AdoptionRecord): PreAdoptionSetti
  * Returns the locations of the server's files. `configFile` is null if postgresql.conf is in the data directory, where
  * PostgreSQL looks by default.
  */
-export function getServerLocation({ dataDirectory, configFile, hbaFile }: AdoptionRecord): ServerLocation {
+export function getAdoptedServerPaths({ dataDirectory, configFile, hbaFile }: AdoptionRecord): AdoptedServerPaths {
   return { dataDirectory, configFile: dirname(configFile) === dataDirectory ? null : configFile, hbaFile };
 }
 
@@ -91,11 +91,11 @@ export async function takeOverConfigFiles(
     readIfExists(join(paths.dataDirectory, 'postgresql.auto.conf')),
   ]);
   await writeReplicationSettings(spec, replication);
-  const includeLine = (name: string): string => `include = ${quoteSetting(includePath(record, name))}`;
+  const includeLine = (name: string): string => `include = ${quoteConfigFileValue(includePath(record, name))}`;
   const description = 'settings that failover rests on; `understudy release` takes these lines out';
   const lines = ['understudy-defaults.conf', 'understudy.conf'].map(includeLine);
-  await rewriteFile(record.configFile, withManagedBlock(config, 'end', description, lines));
-  await rewriteFile(record.hbaFile, withManagedHbaRules(hba, spec));
+  await rewriteFileAtomically(record.configFile, withManagedBlock(config, 'end', description, lines));
+  await rewriteFileAtomically(record.hbaFile, withManagedHbaRules(hba, spec));
   const configErrors = await findConfigErrors(connection);
   if (configErrors.length > 0) {
     await restoreFiles(record, { config, hba, auto });
@@ -115,10 +115,10 @@ async function restoreFiles(
   { configFile, hbaFile, dataDirectory }: AdoptionRecord,
   { config, hba, auto }: AdoptionRecord['originals'],
 ): Promise<void> {
-  await rewriteFile(configFile, config);
-  await rewriteFile(hbaFile, hba);
+  await rewriteFileAtomically(configFile, config);
+  await rewriteFileAtomically(hbaFile, hba);
   const autoFile = join(dataDirectory, 'postgresql.auto.conf');
-  if (await exists(autoFile)) await rewriteFile(autoFile, auto);
+  if (await exists(autoFile)) await rewriteFileAtomically(autoFile, auto);
 }
 
 /**

@@ -2,7 +2,7 @@
 // every time.
 
 import { monotonicMs } from '../os/wait.ts';
-import { type Connection, type Endpoint, type OpenedConnection, openConnection } from './connection.ts';
+import { type Connection, type Endpoint, openConnection, type ReusableConnection } from './connection.ts';
 
 /**
  * How a caller obtains its connection:
@@ -13,7 +13,10 @@ import { type Connection, type Endpoint, type OpenedConnection, openConnection }
  */
 export type ConnectionCacheMode = 'fresh' | 'cached';
 
-/** Two idle connections are kept because two periodic queries occasionally run at the same time. A third concurrent query is rare, and can open a new connection. */
+/**
+ * Two idle connections are kept because two periodic queries occasionally run at the same time. A third concurrent
+ * query is rare, and can open a new connection.
+ */
 const MAX_IDLE_CONNECTIONS = 2;
 /**
  * If no connection is idle, a caller waits this long for a busy connection to become free. Waiting is usually faster
@@ -25,7 +28,7 @@ const BUSY_CONNECTION_WAIT_MS = 100;
 /** Keeps connections to one server open between uses. Concurrent callers each get their own connection. */
 export class ConnectionCache {
   /** The most recently used connection is last. */
-  readonly #idle: OpenedConnection[] = [];
+  readonly #idle: ReusableConnection[] = [];
   #inUseCount = 0;
   readonly #waiters = new Set<() => void>();
 
@@ -40,12 +43,12 @@ export class ConnectionCache {
     timeoutMs: number,
     use: (connection: Connection) => Promise<T>,
   ): Promise<T> {
-    const deadlineMs = monotonicMs() + timeoutMs;
+    const deadlineAtMs = monotonicMs() + timeoutMs;
     const cached = cacheMode === 'cached' ? (this.#takeIdle() ?? (await this.#waitForBusyConnection())) : null;
     const connection = cached ?? (await openConnection(endpoint, { timeoutMs }));
     this.#inUseCount += 1;
     try {
-      const result = await connection.runWithTimeout({ timeoutMs: Math.max(1, deadlineMs - monotonicMs()) }, () =>
+      const result = await connection.runWithTimeout({ timeoutMs: Math.max(1, deadlineAtMs - monotonicMs()) }, () =>
         use(connection),
       );
       this.#returnToCache(connection);
@@ -62,7 +65,7 @@ export class ConnectionCache {
     }
   }
 
-  async #waitForBusyConnection(): Promise<OpenedConnection | null> {
+  async #waitForBusyConnection(): Promise<ReusableConnection | null> {
     if (this.#inUseCount === 0) return null;
     await new Promise<void>(resolve => {
       const timer = setTimeout(() => wake(), BUSY_CONNECTION_WAIT_MS);
@@ -86,14 +89,14 @@ export class ConnectionCache {
     for (const connection of this.#idle.splice(0)) connection.close();
   }
 
-  #takeIdle(): OpenedConnection | null {
+  #takeIdle(): ReusableConnection | null {
     for (;;) {
       const connection = this.#idle.pop();
       if (!connection?.isClosed) return connection ?? null;
     }
   }
 
-  #returnToCache(connection: OpenedConnection): void {
+  #returnToCache(connection: ReusableConnection): void {
     if (connection.isClosed) return;
     this.#idle.push(connection);
     if (this.#idle.length > MAX_IDLE_CONNECTIONS) this.#idle.shift()?.close();

@@ -6,10 +6,10 @@ import type { Socket } from 'node:net';
 import type { ConnectionOptions as TlsConnectionOptions } from 'node:tls';
 import type { SourceTlsSettings } from '@understudy/core/cluster';
 import pg from 'pg';
-import type { Account } from '../os/account.ts';
+import type { OsAccount } from '../os/account.ts';
 import { errnoOf, PostgresError } from '../os/errors.ts';
 import { monotonicMs } from '../os/wait.ts';
-import { AGENT_DATABASE, DEFAULT_SUPERUSER, type Login } from './credentials.ts';
+import { AGENT_DATABASE, DEFAULT_SUPERUSER, type RoleCredentials } from './credentials.ts';
 import type { TlsFilePaths } from './tls-files.ts';
 import { createPeerAuthSocket } from './unix-socket.ts';
 
@@ -23,7 +23,7 @@ export interface Endpoint {
   /** The database to connect to. If absent, the agent database is tried first, then `postgres` and `template1`. */
   readonly database?: string;
   /** Other logins or addresses, tried in order if the server rejects this one. */
-  readonly fallbacks?: readonly (Login & Partial<Pick<Endpoint, 'host' | 'peerAccount'>>)[];
+  readonly fallbacks?: readonly (RoleCredentials & Partial<Pick<Endpoint, 'host' | 'peerAccount'>>)[];
   /** True if the role is a superuser, so that the session can also override superuser-only settings. */
   readonly isSuperuser?: boolean;
   /**
@@ -35,14 +35,17 @@ export interface Endpoint {
    * The operating-system account to connect as, for `peer` authentication on a Unix socket. `host` is then the socket
    * directory.
    */
-  readonly peerAccount?: Account | null;
-  /** The TLS settings for a server on another machine: `TlsFilePaths` for a member of this cluster, or `SourceTlsSettings` for a connection that follows a libpq sslmode. Null means no encryption. */
+  readonly peerAccount?: OsAccount | null;
+  /**
+   * The TLS settings for a server on another machine: `TlsFilePaths` for a member of this cluster, or
+   * `SourceTlsSettings` for a connection that follows a libpq sslmode. Null means no encryption.
+   */
   readonly tls?: TlsFilePaths | SourceTlsSettings | null;
 }
 
-export type { OpenedConnection };
+export type { ReusableConnection };
 
-export interface ConnectionLogin extends Login {
+export interface ConnectionLogin extends RoleCredentials {
   readonly database: string;
 }
 
@@ -75,7 +78,7 @@ export interface ConnectionOptions {
 }
 
 /** The default application_name of administrative connections. */
-export const OBSERVER_APPLICATION_NAME = 'understudy_observer';
+export const ADMIN_APPLICATION_NAME = 'understudy_observer';
 
 /** Disables type parsing. Callers parse LSNs, 64-bit numbers and times themselves. */
 const RAW_TEXT_TYPES: pg.CustomTypesConfig = { getTypeParser: () => (value: unknown) => value };
@@ -91,15 +94,15 @@ export async function withConnection<T>(
   options: ConnectionOptions,
   use: (connection: Connection) => Promise<T>,
 ): Promise<T> {
-  const deadlineMs = options.timeoutMs === null ? null : monotonicMs() + options.timeoutMs;
-  const opened = await openConnection(endpoint, options);
+  const deadlineAtMs = options.timeoutMs === null ? null : monotonicMs() + options.timeoutMs;
+  const connection = await openConnection(endpoint, options);
   try {
-    return await opened.runWithTimeout(
-      { ...options, timeoutMs: deadlineMs === null ? null : Math.max(1, deadlineMs - monotonicMs()) },
-      () => use(opened),
+    return await connection.runWithTimeout(
+      { ...options, timeoutMs: deadlineAtMs === null ? null : Math.max(1, deadlineAtMs - monotonicMs()) },
+      () => use(connection),
     );
   } finally {
-    opened.close();
+    connection.close();
   }
 }
 
@@ -112,20 +115,20 @@ const LOGIN_DATABASES: readonly string[] = [AGENT_DATABASE, 'postgres', 'templat
  * Connects with the first login and database that the server accepts. Throws the same errors as withConnection. If the
  * server rejects all attempts, throws the error of the first attempt, which used the preferred login.
  */
-export async function openConnection(endpoint: Endpoint, options: ConnectionOptions): Promise<OpenedConnection> {
-  const deadlineMs = options.timeoutMs === null ? null : monotonicMs() + options.timeoutMs;
+export async function openConnection(endpoint: Endpoint, options: ConnectionOptions): Promise<ReusableConnection> {
+  const deadlineAtMs = options.timeoutMs === null ? null : monotonicMs() + options.timeoutMs;
   let firstError: unknown = null;
   const { fallbacks = [], ...preferred } = endpoint;
   const databases = endpoint.database === undefined ? LOGIN_DATABASES : [endpoint.database];
   for (const candidate of [preferred, ...fallbacks.map(other => ({ ...preferred, isSuperuser: false, ...other }))]) {
     for (const database of databases) {
-      const opened = new OpenedConnection(candidate, database, options.applicationName);
-      const timeoutMs = deadlineMs === null ? null : Math.max(1, deadlineMs - monotonicMs());
+      const connection = new ReusableConnection(candidate, database, options.applicationName);
+      const timeoutMs = deadlineAtMs === null ? null : Math.max(1, deadlineAtMs - monotonicMs());
       try {
-        await opened.runWithTimeout({ ...options, timeoutMs }, () => opened.client.connect());
-        return opened;
+        await connection.runWithTimeout({ ...options, timeoutMs }, () => connection.client.connect());
+        return connection;
       } catch (error) {
-        opened.close();
+        connection.close();
         // The socket may not exist if the server was not started by Understudy.
         if (isMissingSocket(candidate, error)) break;
         firstError ??= error;
@@ -144,8 +147,11 @@ function isMissingSocket({ host }: Endpoint, error: unknown): boolean {
   return host.startsWith('/') && (errno === 'ENOENT' || errno === 'EACCES' || errno === 'ECONNREFUSED');
 }
 
-/** A connection that can serve several operations, each with its own timeout. It is not connected until `client.connect()` is called. */
-class OpenedConnection implements Connection {
+/**
+ * A connection that can serve several operations, each with its own timeout. It is not connected until
+ * `client.connect()` is called.
+ */
+class ReusableConnection implements Connection {
   readonly login: ConnectionLogin;
   readonly client: pg.Client;
   readonly socket: Socket;
@@ -153,7 +159,7 @@ class OpenedConnection implements Connection {
   #abortReason: unknown = null;
   #isBroken = false;
 
-  constructor(endpoint: Endpoint, database: string, applicationName: string = OBSERVER_APPLICATION_NAME) {
+  constructor(endpoint: Endpoint, database: string, applicationName: string = ADMIN_APPLICATION_NAME) {
     this.#endpoint = endpoint;
     this.login = { user: endpoint.user ?? DEFAULT_SUPERUSER, password: endpoint.password, database };
     this.socket = createPeerAuthSocket(endpoint.peerAccount ?? null);

@@ -21,7 +21,10 @@ export interface Credentials {
    * `understudy_replication`.
    */
   readonly source?: string;
-  /** The agent role's passwords from before or after a rotation of the secrets. Logins try these too, because a replica may not have replayed the rotation yet. */
+  /**
+   * The agent role's passwords from before or after a rotation of the secrets. Logins try these too, because a replica
+   * may not have replayed the rotation yet.
+   */
   readonly otherAgentPasswords?: readonly string[];
   /**
    * The passwords that the agent role had before the superuser's password was last rotated. They are used to detect an
@@ -42,10 +45,13 @@ export { AGENT_ROLE };
 export const AGENT_DATABASE = 'understudy_agent';
 
 /** A role and its password. */
-export interface Login {
+export interface RoleCredentials {
   readonly user: string;
   readonly password: string;
-  /** True if the role is a superuser. The session then also overrides superuser-only settings, such as the libraries that are preloaded for a role or database. */
+  /**
+   * True if the role is a superuser. The session then also overrides superuser-only settings, such as the libraries
+   * that are preloaded for a role or database.
+   */
   readonly isSuperuser?: boolean;
 }
 
@@ -54,7 +60,7 @@ export interface Login {
  * machine can compute it, even in a cluster created before the agent role existed. The superuser's password alone is
  * not enough to compute it.
  */
-export function agentLogin({ superuser, replication, router }: Credentials): Login {
+export function deriveAgentLogin({ superuser, replication, router }: Credentials): RoleCredentials {
   const password = createHmac('sha256', JSON.stringify([superuser, replication, router]))
     .update(AGENT_ROLE)
     .digest('hex');
@@ -70,8 +76,10 @@ export function agentLogin({ superuser, replication, router }: Credentials): Log
  * 3. The superuser role for administrators, for servers on which the agent role does not exist yet.
  * 4. The agent role with its passwords from before or after a rotation.
  */
-export function superuserLogin(credentials: Credentials): Login & { readonly fallbacks: readonly Login[] } {
-  const agent = agentLogin(credentials);
+export function superuserLoginWithFallbacks(
+  credentials: Credentials,
+): RoleCredentials & { readonly fallbacks: readonly RoleCredentials[] } {
+  const agent = deriveAgentLogin(credentials);
   const humanSuperuser = { user: credentials.superuserRole, password: credentials.superuser, isSuperuser: true };
   const otherGenerationLogins = (credentials.otherAgentPasswords ?? []).map(password => ({
     ...agent,

@@ -5,7 +5,11 @@ import { connect } from 'node:net';
 /** The protocol's SSLRequest message: its length, then the code 1234 5679. */
 const SSL_REQUEST = Buffer.from([0, 0, 0, 8, 4, 210, 22, 47]);
 
-/** Returns true if the server responds to an SSLRequest within `timeoutMs`. The backend that PostgreSQL starts for the connection responds before it takes any lock (ProcessStartupPacket in backend_startup.c), and logs nothing. If the postmaster is hung, the kernel accepts the connection but no response comes. */
+/**
+ * Returns true if the server responds to an SSLRequest within `timeoutMs`. The backend that PostgreSQL starts for the
+ * connection responds before it takes any lock (ProcessStartupPacket in backend_startup.c), and logs nothing. If the
+ * postmaster is hung, the kernel accepts the connection but no response comes.
+ */
 export function pingServer(
   { host, port }: { readonly host: string; readonly port: number },
   timeoutMs: number,

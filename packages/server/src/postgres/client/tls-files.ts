@@ -2,7 +2,7 @@
 
 import { readFile } from 'node:fs/promises';
 import { join } from 'node:path';
-import type { Account } from '../os/account.ts';
+import type { OsAccount } from '../os/account.ts';
 import { errnoOf } from '../os/errors.ts';
 import { makePrivateDirectory, restrictPermissions, writeFileAtomically } from '../os/files.ts';
 
@@ -23,7 +23,7 @@ export function tlsFilePaths(directory: string): TlsFilePaths {
  * because PostgreSQL rejects a key file that another account owns. Returns true if a file changed.
  */
 export async function installTlsFiles(
-  account: Account | null,
+  account: OsAccount | null,
   sources: TlsFilePaths,
   directory: string,
 ): Promise<boolean> {

@@ -2,14 +2,14 @@
 
 import { Socket } from 'node:net';
 import { join } from 'node:path';
-import type { Account } from '../os/account.ts';
+import type { OsAccount } from '../os/account.ts';
 
 /**
  * Returns a socket that connects as `account`, for `peer` authentication. The effective user is switched only around
  * `connect`, which suffices because Node.js calls connect(2) synchronously and the kernel records the user at that
  * moment. If this process is not root, or `account` is null, the socket connects as the current user.
  */
-export function createPeerAuthSocket(account: Account | null): Socket {
+export function createPeerAuthSocket(account: OsAccount | null): Socket {
   const socket = new Socket();
   if (account === null || process.geteuid?.() !== 0) return socket;
   const connect = socket.connect.bind(socket) as (...args: unknown[]) => Socket;

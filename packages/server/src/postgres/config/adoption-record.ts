@@ -6,7 +6,7 @@ import { readFile, rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import * as z from 'zod';
-import type { Account } from '../os/account.ts';
+import type { OsAccount } from '../os/account.ts';
 import { errnoOf } from '../os/errors.ts';
 import { writeFileAtomically } from '../os/files.ts';
 
@@ -73,7 +73,7 @@ export async function resolveDataDirectory(memberDirectory: string): Promise<str
 
 /** Writes the record durably. The mode is 0600, because the saved configuration files may contain passwords. */
 export async function writeAdoptionRecord(
-  account: Account | null,
+  account: OsAccount | null,
   memberDirectory: string,
   record: AdoptionRecord,
 ): Promise<void> {

@@ -1,7 +1,7 @@
 // Builds the postgresql.auto.conf that a server is left with after `understudy release`, when Understudy no longer
 // manages it.
 
-import { quoteSetting } from './settings.ts';
+import { quoteConfigFileValue } from './settings.ts';
 
 /**
  * These settings are not restored to their values from before the adoption, because the old values refer to servers
@@ -40,6 +40,6 @@ export function renderAutoConfForUnmanagedServer(
     const name = parseSettingName(line);
     return name !== null && !presentNames.has(name) && !settings.has(name) && !REPLICATION_SETTINGS.has(name);
   });
-  const addedLines = [...settings].map(([name, value]) => `${name} = ${quoteSetting(value)}`);
+  const addedLines = [...settings].map(([name, value]) => `${name} = ${quoteConfigFileValue(value)}`);
   return `${[...lines, ...restoredLines, ...addedLines].join('\n')}\n`;
 }

@@ -5,10 +5,10 @@ import { readFile } from 'node:fs/promises';
 import { userInfo } from 'node:os';
 import { join } from 'node:path';
 import { AGENT_ROLE, ROUTER_ROLE } from '../client/credentials.ts';
-import type { Account } from '../os/account.ts';
+import type { OsAccount } from '../os/account.ts';
 import { exists, writeFileAtomically } from '../os/files.ts';
 import { withManagedBlock } from './managed-block.ts';
-import { rewriteFile } from './rewrite-file.ts';
+import { rewriteFileAtomically } from './rewrite-file.ts';
 import { REPLICATION_ROLE } from './settings.ts';
 import { CONFIG_INCLUDE_LINES, managedHbaLines } from './settings-files.ts';
 import type { ServerSpec } from './spec.ts';
@@ -16,7 +16,11 @@ import type { ServerSpec } from './spec.ts';
 const BLOCK_COMMENT = 'its own roles; `understudy release` takes these lines out';
 const IDENT_MAP = 'understudy';
 
-/** Returns the text of pg_hba.conf with the rules for Understudy's roles at the top, so that the remaining rules affect only other roles. On an adopted server (one that Understudy did not create), the rules also cover the administrators' superuser role, because the existing file may not let that role log in through a router. */
+/**
+ * Returns the text of pg_hba.conf with the rules for Understudy's roles at the top, so that the remaining rules affect
+ * only other roles. On an adopted server (one that Understudy did not create), the rules also cover the administrators'
+ * superuser role, because the existing file may not let that role log in through a router.
+ */
 export function withManagedHbaRules(
   hba: string,
   { settings, credentials }: Pick<ServerSpec, 'settings' | 'credentials'>,
@@ -56,21 +60,22 @@ export async function reconcileHbaRules(spec: ServerSpec): Promise<'changed' | '
 }
 
 async function updateFile(
-  account: Account | null,
+  account: OsAccount | null,
   path: string,
   transform: (text: string) => string,
 ): Promise<boolean> {
   const text = (await exists(path)) ? await readFile(path, 'utf8') : null;
   const wanted = transform(text ?? '');
   if (text === null) await writeFileAtomically(account, path, wanted);
-  else if (wanted !== text) await rewriteFile(path, wanted);
+  else if (wanted !== text) await rewriteFileAtomically(path, wanted);
   return wanted !== text;
 }
 
 /** Restores the include lines in the postgresql.conf of a server that Understudy created. */
-export async function restoreIncludeLines({ paths, settings }: ServerSpec): Promise<void> {
+export async function restorePostgresqlConfIncludes({ paths, settings }: ServerSpec): Promise<void> {
   if (settings.adopted !== null) return;
   const path = join(paths.dataDirectory, 'postgresql.conf');
   const text = await readFile(path, 'utf8');
-  if (!/^\s*include\s*=?\s*'understudy\.conf'/m.test(text)) await rewriteFile(path, `${text}${CONFIG_INCLUDE_LINES}`);
+  if (!/^\s*include\s*=?\s*'understudy\.conf'/m.test(text))
+    await rewriteFileAtomically(path, `${text}${CONFIG_INCLUDE_LINES}`);
 }

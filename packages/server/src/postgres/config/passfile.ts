@@ -8,7 +8,7 @@
 
 import { existsSync, lchownSync, mkdirSync, readdirSync, readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
-import type { Account } from '../os/account.ts';
+import type { OsAccount } from '../os/account.ts';
 import { errnoOf } from '../os/errors.ts';
 import { replaceFileWithoutFsync } from '../os/files.ts';
 
@@ -22,7 +22,7 @@ export function passfilePath(passfileDirectory: string, applicationName: string)
  * is written again at every server start.
  */
 export function writePassfile(
-  account: Account | null,
+  account: OsAccount | null,
   passfileDirectory: string,
   applicationName: string,
   password: string,
@@ -38,7 +38,7 @@ export function writePassfile(
  * Updates the password if the file exists. This function must never recreate a deleted file. It is synchronous, as is
  * removePassfiles, so no deletion can happen between the check and the write.
  */
-export function updatePassfile(account: Account | null, path: string, password: string): void {
+export function updatePassfile(account: OsAccount | null, path: string, password: string): void {
   if (existsSync(path) && readFileSync(path, 'utf8') !== formatPassfileLine(password))
     replaceFileWithoutFsync(account, path, formatPassfileLine(password));
 }

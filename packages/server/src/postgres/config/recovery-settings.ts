@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { HOT_STANDBY_SETTINGS } from '@understudy/core/cluster';
 import type { Connection } from '../client/connection.ts';
 import { readControlFile } from '../formats/control-file.ts';
-import { dataDirectoryArgs } from '../formats/layout.ts';
+import { dataDirectoryAndConfigArgs } from '../formats/layout.ts';
 import { toServerVersionNum } from '../install/provider.ts';
 import { runCommand } from '../os/command.ts';
 import { HOT_STANDBY_DEFAULTS } from './settings.ts';
@@ -23,7 +23,7 @@ const MIN_IN_PLACE_TABLESPACES_VERSION = 140_005;
  */
 export async function computeHotStandbyLimitArgs(spec: ServerSpec): Promise<readonly string[]> {
   const { requiredStandbySettings } = await readControlFile(spec.paths.dataDirectory);
-  if (requiredStandbySettings === null || (await areDefaultsSufficient(spec, requiredStandbySettings))) return [];
+  if (requiredStandbySettings === null || (await areLimitsKnownToSuffice(spec, requiredStandbySettings))) return [];
   const args = await Promise.all(
     HOT_STANDBY_SETTINGS.map(async name => {
       const needed = requiredStandbySettings[name] ?? 0;
@@ -55,8 +55,11 @@ export async function computeRequiredStartupArgs(spec: ServerSpec): Promise<read
   ];
 }
 
-/** A recovery runs with max_prepared_transactions at least this high, because the number of prepared transactions in the WAL is unknown. */
-const RECOVERY_PREPARED_TRANSACTIONS = 1000;
+/**
+ * A recovery runs with max_prepared_transactions at least this high, because the number of prepared transactions in the
+ * WAL is unknown.
+ */
+const MIN_PREPARED_TRANSACTIONS_FOR_RECOVERY = 1000;
 
 /**
  * Returns `name=value` settings that let a recovery succeed with any in-place tablespaces and prepared transactions
@@ -71,9 +74,10 @@ export async function computeRecoverySettings(
     ...(toServerVersionNum(provider.version) >= MIN_IN_PLACE_TABLESPACES_VERSION
       ? ['allow_in_place_tablespaces=on']
       : []),
-    // Use syncfs, because by default recovery first calls fsync on every file in the data directory. Even an empty cluster has about a thousand files.
+    // Use syncfs, because by default recovery first calls fsync on every file in the data directory. Even an empty
+    // cluster has about a thousand files.
     ...(process.platform === 'linux' ? ['recovery_init_sync_method=syncfs'] : []),
-    `max_prepared_transactions=${Math.max(RECOVERY_PREPARED_TRANSACTIONS, requiredStandbySettings?.['max_prepared_transactions'] ?? 0)}`,
+    `max_prepared_transactions=${Math.max(MIN_PREPARED_TRANSACTIONS_FOR_RECOVERY, requiredStandbySettings?.['max_prepared_transactions'] ?? 0)}`,
   ];
 }
 
@@ -81,7 +85,7 @@ export async function computeRecoverySettings(
  * Returns true if the hot standby limits are high enough and come only from Understudy's defaults or the operator's
  * settings. This shortcut avoids starting five `postgres -C` processes in the middle of a failover.
  */
-async function areDefaultsSufficient(
+async function areLimitsKnownToSuffice(
   { paths, settings }: ServerSpec,
   requiredSettings: Readonly<Record<string, number>>,
 ): Promise<boolean> {
@@ -98,15 +102,23 @@ async function areDefaultsSufficient(
 }
 
 async function readConfiguredValue({ account, paths, provider }: ServerSpec, name: string): Promise<number | null> {
-  const { exitCode, stdout } = await runCommand(account, provider.postgres, [...dataDirectoryArgs(paths), '-C', name], {
-    timeoutMs: TIMEOUT_MS,
-  });
+  const { exitCode, stdout } = await runCommand(
+    account,
+    provider.postgres,
+    [...dataDirectoryAndConfigArgs(paths), '-C', name],
+    {
+      timeoutMs: TIMEOUT_MS,
+    },
+  );
   return exitCode === 0 && stdout.trim() !== '' ? Number(stdout.trim()) : null;
 }
 
 const RUNNING_SETTINGS_SQL = `SELECT name, setting FROM pg_catalog.pg_settings WHERE name IN (${HOT_STANDBY_SETTINGS.map(name => `'${name}'`).join(', ')}) ORDER BY name`;
 
-/** Describes each hot standby limit that is lower on this replica than on its primary. PostgreSQL pauses replay if any limit is too low. So if replay is paused and the returned list is empty, a user has paused the replay. */
+/**
+ * Describes each hot standby limit that is lower on this replica than on its primary. PostgreSQL pauses replay if any
+ * limit is too low. So if replay is paused and the returned list is empty, a user has paused the replay.
+ */
 export async function findSettingsLowerThanOnPrimary(
   connection: Connection,
   dataDirectory: string,

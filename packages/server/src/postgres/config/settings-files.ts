@@ -8,7 +8,7 @@
 import { readFileSync } from 'node:fs';
 import { appendFile, copyFile, readFile } from 'node:fs/promises';
 import { join } from 'node:path';
-import { type Account, chownToAccount } from '../os/account.ts';
+import { chownToAccount, type OsAccount } from '../os/account.ts';
 import { errnoOf, PostgresError } from '../os/errors.ts';
 import { exists, replaceFileWithoutFsync, syncDirectory, syncFile, writeFileAtomically } from '../os/files.ts';
 import {
@@ -33,7 +33,7 @@ include = 'understudy.conf'
  * everyone. With TLS between members, replication connections must also present a cluster certificate.
  */
 export async function installSettingsFiles(
-  account: Account | null,
+  account: OsAccount | null,
   dataDirectory: string,
   replicationAuth: 'password' | 'certificate',
 ): Promise<void> {
@@ -52,7 +52,7 @@ export const USER_CONFIG_FILES: readonly string[] = [
 ];
 
 /** Copies the user-editable configuration, including the HBA rules, from one data directory to another. */
-export async function copySettingsFiles(account: Account | null, from: string, to: string): Promise<void> {
+export async function copySettingsFiles(account: OsAccount | null, from: string, to: string): Promise<void> {
   for (const name of USER_CONFIG_FILES) {
     if (!(await exists(join(from, name)))) continue;
     await copyFile(join(from, name), join(to, name));
@@ -62,9 +62,13 @@ export async function copySettingsFiles(account: Account | null, from: string, t
 
 const USER_CONF = '# Your own PostgreSQL settings. Understudy never touches this file.\n';
 
-/** Adapts the configuration files in a data directory that was copied from another cluster. If the include lines are missing, adds them and writes a fresh user.conf. Always replaces pg_hba.conf, because the copied rules may require certificates that this cluster does not have. */
+/**
+ * Adapts the configuration files in a data directory that was copied from another cluster. If the include lines are
+ * missing, adds them and writes a fresh user.conf. Always replaces pg_hba.conf, because the copied rules may require
+ * certificates that this cluster does not have.
+ */
 export async function adaptCopiedSettingsFiles(
-  account: Account | null,
+  account: OsAccount | null,
   dataDirectory: string,
   replicationAuth: 'password' | 'certificate',
 ): Promise<void> {
@@ -78,9 +82,13 @@ export async function adaptCopiedSettingsFiles(
   await writeFileAtomically(account, join(dataDirectory, 'pg_hba.conf'), renderHba(replicationAuth));
 }
 
-/** Creates postgresql.conf, pg_hba.conf and pg_ident.conf if they are missing, and ensures that postgresql.conf has the include lines. The files are missing in a clone of an adopted server that keeps its configuration outside its data directory. */
+/**
+ * Creates postgresql.conf, pg_hba.conf and pg_ident.conf if they are missing, and ensures that postgresql.conf has the
+ * include lines. The files are missing in a clone of an adopted server that keeps its configuration outside its data
+ * directory.
+ */
 export async function createMissingSettingsFiles(
-  account: Account | null,
+  account: OsAccount | null,
   dataDirectory: string,
   replicationAuth: 'password' | 'certificate',
 ): Promise<void> {
@@ -117,7 +125,7 @@ export function renderHba(replicationAuth: 'password' | 'certificate'): string {
 
 /** The inputs from which Understudy's configuration files are generated. */
 export interface ManagedConfigInputs {
-  readonly account: Account | null;
+  readonly account: OsAccount | null;
   readonly dataDirectory: string;
   /** PostgreSQL's major version. */
   readonly major: number;
@@ -145,7 +153,10 @@ export function managedHbaLines(options: {
   ];
 }
 
-/** Durably writes understudy-defaults.conf and understudy.conf, and removes the settings that failover depends on from postgresql.auto.conf. The changes take effect at the next start or reload. */
+/**
+ * Durably writes understudy-defaults.conf and understudy.conf, and removes the settings that failover depends on from
+ * postgresql.auto.conf. The changes take effect at the next start or reload.
+ */
 export async function writeManagedSettingsFiles(inputs: ManagedConfigInputs): Promise<void> {
   const { account, dataDirectory, major, settings } = inputs;
   await Promise.all([
@@ -155,9 +166,12 @@ export async function writeManagedSettingsFiles(inputs: ManagedConfigInputs): Pr
   ]);
 }
 
-/** Writes Understudy's defaults and the operator's settings to understudy-defaults.conf, unless the file is up to date. The changes take effect at the next start or reload. */
+/**
+ * Writes Understudy's defaults and the operator's settings to understudy-defaults.conf, unless the file is up to date.
+ * The changes take effect at the next start or reload.
+ */
 export async function writeDefaultsFile(
-  account: Account | null,
+  account: OsAccount | null,
   dataDirectory: string,
   settings: ServerSettings,
 ): Promise<'written' | 'same'> {
@@ -209,7 +223,7 @@ export async function loadReplicationSettings(dataDirectory: string): Promise<Re
  * overrides all other files. Returns the names of the removed settings.
  */
 export async function removeAutoConfOverrides(
-  account: Account | null,
+  account: OsAccount | null,
   dataDirectory: string,
   major: number,
 ): Promise<readonly string[]> {

@@ -75,7 +75,10 @@ export interface ServerSettings {
    * members do not use TLS.
    */
   readonly tlsDirectory: string | null;
-  /** The settings that an adopted server (an existing server that Understudy took over) retains. Null if Understudy created the server. */
+  /**
+   * The settings that an adopted server (an existing server that Understudy took over) retains. Null if Understudy
+   * created the server.
+   */
   readonly adopted: PreAdoptionSettings | null;
 }
 
@@ -133,7 +136,7 @@ export { REPLICATION_ROLE };
  * Quotes a value for a configuration file. Quotes are doubled, and so are backslashes, which the file's scanner treats
  * as escapes (guc-file.l).
  */
-export function quoteSetting(value: string): string {
+export function quoteConfigFileValue(value: string): string {
   return `'${value.replace(/\\/g, '\\\\').replace(/'/g, "''")}'`;
 }
 
@@ -156,7 +159,9 @@ export function primaryConninfo(upstream: Upstream, passfile: string, tlsDirecto
     keepalives_interval: '1',
     keepalives_count: '2',
     tcp_user_timeout: '2500',
-    ...(upstream.source?.tls ? sourceClusterTlsConninfo(upstream.source.tls) : memberTlsConninfo(tlsDirectory)),
+    ...(upstream.source?.tls
+      ? sourceClusterTlsConninfo(upstream.source.tls)
+      : memberTlsConnectionOptions(tlsDirectory)),
   });
 }
 
@@ -165,7 +170,7 @@ export function primaryConninfo(upstream: Upstream, passfile: string, tlsDirecto
  * that it signed identifies a cluster machine, and the host name need not be verified. (libpq supports IP addresses in
  * certificates only since version 15.)
  */
-export function memberTlsConninfo(directory: string | null): Record<string, string> {
+export function memberTlsConnectionOptions(directory: string | null): Record<string, string> {
   if (directory === null) return { sslmode: 'prefer' };
   const { ca, cert, key } = tlsFilePaths(directory);
   return { sslmode: 'verify-ca', sslrootcert: ca, sslcert: cert, sslkey: key };
@@ -196,11 +201,11 @@ export const HOT_STANDBY_DEFAULTS: Readonly<Record<(typeof HOT_STANDBY_SETTINGS)
  */
 export function renderDefaultsConf(settings: ServerSettings): string {
   if (settings.adopted !== null)
-    return renderLines(
+    return renderConfFile(
       '`postgres:` of the configuration of Understudy; written anew by it.',
       Object.entries(settings.operatorSettings),
     );
-  return renderLines(
+  return renderConfFile(
     'Defaults of Understudy, then `postgres:` of its configuration; written anew by it. To change one here alone, set it in user.conf.',
     [
       ['max_connections', HOT_STANDBY_DEFAULTS.max_connections],
@@ -223,7 +228,10 @@ export function renderDefaultsConf(settings: ServerSettings): string {
   );
 }
 
-/** Renders understudy.conf: the settings that failover depends on. That file is included last, so no other included file overrides it. `passfile` is the path of the password file for connecting to the upstream. */
+/**
+ * Renders understudy.conf: the settings that failover depends on. That file is included last, so no other included file
+ * overrides it. `passfile` is the path of the password file for connecting to the upstream.
+ */
 export function renderUnderstudyConf(
   major: number,
   settings: ServerSettings,
@@ -297,8 +305,8 @@ export function renderUnderstudyConf(
   // always considers those slots idle. If the archive were unreachable for long, an idle timeout would invalidate the
   // slots, and WAL that is not archived yet would be lost.
   if (major >= 18) lines.push(['idle_replication_slot_timeout', '0']);
-  const text = renderLines('Owned by Understudy and rewritten by it. Put your own settings into user.conf.', lines);
-  return `${STATE_PREFIX}${JSON.stringify(replication)}\n${text}`;
+  const text = renderConfFile('Owned by Understudy and rewritten by it. Put your own settings into user.conf.', lines);
+  return `${REPLICATION_SETTINGS_LINE_PREFIX}${JSON.stringify(replication)}\n${text}`;
 }
 
 /**
@@ -312,7 +320,10 @@ function synchronousStandbySlotNames(names: SynchronousStandbyNames): readonly s
   return names.names.flatMap(name => parseReplicaApplicationName(name)?.id ?? []).map(memberSlotName);
 }
 
-/** Settings that backup tools leave in postgresql.auto.conf. A primary ignores them. A replica, however, would stop replay at the recovery target while still acknowledging commits, and could later be promoted without those commits. */
+/**
+ * Settings that backup tools leave in postgresql.auto.conf. A primary ignores them. A replica, however, would stop
+ * replay at the recovery target while still acknowledging commits, and could later be promoted without those commits.
+ */
 const RECOVERY_SETTINGS = [
   'recovery_target',
   'recovery_target_action',
@@ -325,13 +336,16 @@ const RECOVERY_SETTINGS = [
   'archive_cleanup_command',
 ];
 
-/** Returns the names of the settings that ALTER SYSTEM must not override: those in understudy.conf, except the TLS settings, and those in `RECOVERY_SETTINGS`. */
+/**
+ * Returns the names of the settings that ALTER SYSTEM must not override: those in understudy.conf, except the TLS
+ * settings, and those in `RECOVERY_SETTINGS`.
+ */
 export function managedSettingNames(major: number): ReadonlySet<string> {
   const text = renderUnderstudyConf(major, { ...DEFAULT_SETTINGS, port: 1 }, ISOLATED_REPLICATION_SETTINGS, '');
   return new Set([...[...text.matchAll(/^(\w+) = /gm)].map(match => match[1] as string), ...RECOVERY_SETTINGS]);
 }
 
-const STATE_PREFIX = '# state: ';
+const REPLICATION_SETTINGS_LINE_PREFIX = '# state: ';
 
 /**
  * Parses the replication settings from the first line of understudy.conf. Returns null if Understudy did not write that
@@ -339,14 +353,14 @@ const STATE_PREFIX = '# state: ';
  */
 export function parseReplicationSettings(config: string): ReplicationSettings | null {
   const line = config.split('\n', 1)[0] ?? '';
-  if (!line.startsWith(STATE_PREFIX)) return null;
+  if (!line.startsWith(REPLICATION_SETTINGS_LINE_PREFIX)) return null;
   try {
-    return JSON.parse(line.slice(STATE_PREFIX.length)) as ReplicationSettings;
+    return JSON.parse(line.slice(REPLICATION_SETTINGS_LINE_PREFIX.length)) as ReplicationSettings;
   } catch {
     return null;
   }
 }
 
-function renderLines(comment: string, lines: readonly (readonly [string, string])[]): string {
-  return `# ${comment}\n${lines.map(([name, value]) => `${name} = ${quoteSetting(value)}\n`).join('')}`;
+function renderConfFile(comment: string, lines: readonly (readonly [string, string])[]): string {
+  return `# ${comment}\n${lines.map(([name, value]) => `${name} = ${quoteConfigFileValue(value)}\n`).join('')}`;
 }

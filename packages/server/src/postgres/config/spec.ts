@@ -3,14 +3,14 @@
 import type { Credentials } from '../client/credentials.ts';
 import type { MemberPaths } from '../formats/layout.ts';
 import type { PostgresProvider } from '../install/provider.ts';
-import type { Account } from '../os/account.ts';
+import type { OsAccount } from '../os/account.ts';
 import type { ServerSettings } from './settings.ts';
 
 /** The static description of one member's server: binaries, account, paths, settings and credentials. */
 export interface ServerSpec {
   readonly provider: PostgresProvider;
   /** Null runs PostgreSQL as the current user. */
-  readonly account: Account | null;
+  readonly account: OsAccount | null;
   readonly paths: MemberPaths;
   readonly settings: ServerSettings;
   readonly credentials: Credentials;

@@ -52,7 +52,7 @@ export function parseSynchronousStandbyNames(value: string): readonly string[] |
 }
 
 /** The columns of pg_stat_replication that concern synchronous replication, for one walsender. */
-export interface WalSenderPriority {
+export interface WalSenderSyncRow {
   readonly applicationName: string;
   readonly state: string;
   readonly syncPriority: number;
@@ -64,7 +64,7 @@ export interface WalSenderPriority {
  * The check relies on sync_priority, which is above 0 only if the walsender's standby is listed in the value that the
  * walsender has loaded.
  */
-export function haveWalSendersLoadedStandbyNames(value: string, senders: readonly WalSenderPriority[]): boolean {
+export function haveWalSendersLoadedStandbyNames(value: string, senders: readonly WalSenderSyncRow[]): boolean {
   const names = parseSynchronousStandbyNames(value);
   if (names === null) return false;
   return senders

@@ -2,7 +2,7 @@
 
 import type { PostgresSettings } from '@understudy/core/cluster';
 import type { PostgresProvider } from '../install/provider.ts';
-import type { Account } from '../os/account.ts';
+import type { OsAccount } from '../os/account.ts';
 import { runCommand } from '../os/command.ts';
 
 const TIMEOUT_MS = 10_000;
@@ -13,7 +13,7 @@ const TIMEOUT_MS = 10_000;
  */
 export async function validateSettings(
   provider: PostgresProvider,
-  account: Account | null,
+  account: OsAccount | null,
   settings: PostgresSettings,
 ): Promise<string | null> {
   const entries = Object.entries(settings);
@@ -42,7 +42,7 @@ export const COMPRESSION_SETTINGS = ['default_toast_compression', 'wal_compressi
  */
 export async function validateCompressionSupport(
   provider: PostgresProvider,
-  account: Account | null,
+  account: OsAccount | null,
   settings: Readonly<Record<string, string>>,
 ): Promise<string | null> {
   const used = COMPRESSION_SETTINGS.flatMap(name =>

@@ -54,7 +54,7 @@ export class BackupStreamReader {
         this.#inManifest = true;
         return NONE;
       case 'n':
-        return readArchiveName(message);
+        return decodeNewArchiveMessage(message);
       case 'p':
         return NONE;
       default:
@@ -67,8 +67,11 @@ export class BackupStreamReader {
   }
 }
 
-/** Decodes the message that starts a new archive. It consists of `n`, the file name (for a tablespace, its OID plus `.tar`), a zero byte, the tablespace location (empty for the data directory), and a zero byte. */
-function readArchiveName(message: Buffer): BackupStreamEvent {
+/**
+ * Decodes the message that starts a new archive. It consists of `n`, the file name (for a tablespace, its OID plus
+ * `.tar`), a zero byte, the tablespace location (empty for the data directory), and a zero byte.
+ */
+function decodeNewArchiveMessage(message: Buffer): BackupStreamEvent {
   const nameEnd = message.indexOf(0, 1);
   const location = message.toString('utf8', nameEnd + 1, message.indexOf(0, nameEnd + 1));
   const oid = message.toString('utf8', 1, nameEnd).replace(/\.tar$/, '');

@@ -19,11 +19,14 @@ import { exists, makePrivateDirectory, syncDirectory, syncTree, writeFileAtomica
 import { hashTarEntries, TarArchiveHasher, tablespacePath } from './archive-digests.ts';
 import { type BackupSink, streamBaseBackup } from './base-backup.ts';
 
-/** File names in a backup directory. base.tar and backup_manifest have the format that pg_basebackup --format=tar writes. The directory also holds one `OID.tar` per tablespace. backup.json holds the {@link BackupInfo}. */
+/**
+ * File names in a backup directory. base.tar and backup_manifest have the format that pg_basebackup --format=tar
+ * writes. The directory also holds one `OID.tar` per tablespace. backup.json holds the {@link BackupInfo}.
+ */
 export const BACKUP_FILES = { archive: 'base.tar', manifest: 'backup_manifest', info: 'backup.json' } as const;
 
 /** Metadata of a backup, stored in backup.json. */
-export interface BackupInfo {
+export interface BackupMetadata {
   readonly schema: 1;
   readonly cluster: string;
   /** The system identifier, in decimal. */
@@ -43,7 +46,11 @@ export interface BackupInfo {
  * incomplete backup. Throws `data-directory-foreign` if `directory` already exists. Also throws `clone-unverified` and
  * the errors of withConnection.
  */
-export async function takeBackup(endpoint: Endpoint, cluster: string, directory: string): Promise<BackupInfo> {
+export async function takeBackupToDirectory(
+  endpoint: Endpoint,
+  cluster: string,
+  directory: string,
+): Promise<BackupMetadata> {
   if (await exists(directory)) throw new PostgresError('data-directory-foreign', `${directory} exists already`);
   const staging = `${directory}.unfinished`;
   await rm(staging, { recursive: true, force: true });
@@ -61,13 +68,13 @@ export async function takeBackup(endpoint: Endpoint, cluster: string, directory:
   }
 }
 
-async function receiveBackup(endpoint: Endpoint, cluster: string, staging: string): Promise<BackupInfo> {
+async function receiveBackup(endpoint: Endpoint, cluster: string, staging: string): Promise<BackupMetadata> {
   return await withConnection(endpoint, { timeoutMs: null, applicationName: 'understudy_backup' }, async connection => {
     const [system] = await connection.query('IDENTIFY_SYSTEM');
     const [version] = await connection.query(
       "SELECT pg_catalog.current_setting('server_version_num') AS number, pg_catalog.current_setting('server_version') AS text",
     );
-    const sink = new FileSink(staging);
+    const sink = new BackupFileSink(staging);
     const takenAtMs = Date.now();
     const streamed = streamBaseBackup(connection, Math.floor(Number(version?.[0]?.['number']) / 10_000), sink);
     await streamed.catch(async (error: unknown) => {
@@ -103,8 +110,8 @@ function readStartLsn(manifest: Buffer): string {
  * Reads a stored backup and compares every file with the manifest. Throws `clone-unverified` if files differ or are
  * missing.
  */
-export async function verifyBackup(directory: string): Promise<BackupInfo> {
-  const info = await readBackupInfo(directory);
+export async function verifyBackup(directory: string): Promise<BackupMetadata> {
+  const info = await readBackupMetadata(directory);
   const manifest = await readFile(join(directory, BACKUP_FILES.manifest)).catch(() => {
     throw new PostgresError('clone-unverified', `${directory} has no ${BACKUP_FILES.manifest}`);
   });
@@ -143,9 +150,9 @@ export async function listBackupTablespaces(directory: string): Promise<readonly
 }
 
 /** Reads backup.json. Throws `clone-unverified` if the directory holds no backup made by Understudy. */
-export async function readBackupInfo(directory: string): Promise<BackupInfo> {
+export async function readBackupMetadata(directory: string): Promise<BackupMetadata> {
   try {
-    const info = JSON.parse(await readFile(join(directory, BACKUP_FILES.info), 'utf8')) as BackupInfo;
+    const info = JSON.parse(await readFile(join(directory, BACKUP_FILES.info), 'utf8')) as BackupMetadata;
     if (info.schema === 1 && typeof info.serverVersion === 'string') return info;
   } catch {
     // Reported by the throw below.
@@ -162,7 +169,7 @@ export function assertManifestMatches(mismatches: readonly string[]): void {
 }
 
 /** Writes the archives and the manifest to files unchanged, and hashes the archives' contents at the same time. */
-class FileSink implements BackupSink {
+class BackupFileSink implements BackupSink {
   bytes = 0;
   readonly #directory: string;
   readonly #hasher = new TarArchiveHasher(() => this.#resumeIfReady());

@@ -17,7 +17,10 @@ import { type BackupStreamEvent, BackupStreamReader, baseBackupCommand } from '.
 export interface BackupSink {
   /** Reports the estimated size of the backup, before the first byte. */
   begin(bytesTotal: number): void;
-  /** Starts the tar archive of a tablespace. `tablespace` is null for the data directory, whose archive comes last. Throws if the sink cannot store tablespaces. */
+  /**
+   * Starts the tar archive of a tablespace. `tablespace` is null for the data directory, whose archive comes last.
+   * Throws if the sink cannot store tablespaces.
+   */
   beginArchive(tablespace: Tablespace | null): void;
   /** Receives the next bytes of the archive. The sink may keep the buffer. Returns false to pause the stream. */
   writeArchive(data: Buffer): boolean;
@@ -26,7 +29,10 @@ export interface BackupSink {
   onDrain(resume: () => void): void;
 }
 
-/** Maximum size of a protocol message. The limit is generous: PostgreSQL sends a backup in messages of 32 KiB plus a type byte. */
+/**
+ * Maximum size of a protocol message. The limit is generous: PostgreSQL sends a backup in messages of 32 KiB plus a
+ * type byte.
+ */
 const MAX_MESSAGE_BYTES = 16 * 1024 * 1024;
 
 /**
@@ -101,7 +107,9 @@ export async function streamBaseBackup(
   });
 }
 
-/** The object that `pg` passes to a query on CopyInResponse. The type declarations of `pg` do not include this object. */
+/**
+ * The object that `pg` passes to a query on CopyInResponse. The type declarations of `pg` do not include this object.
+ */
 interface CopyIn {
   sendCopyFromChunk(chunk: Buffer): void;
   endCopyFrom(): void;

@@ -6,7 +6,7 @@ import { readdir, rename, rm } from 'node:fs/promises';
 import { basename, dirname, join } from 'node:path';
 import { type Lsn, parseLsn, type SourceServerAddress } from '@understudy/core/cluster';
 import { type Connection, withConnection } from '../client/connection.ts';
-import { superuserLogin } from '../client/credentials.ts';
+import { superuserLoginWithFallbacks } from '../client/credentials.ts';
 import { passfilePath, removePassfiles, writePassfile } from '../config/passfile.ts';
 import { computeRecoverySettings } from '../config/recovery-settings.ts';
 import { ISOLATED_REPLICATION_SETTINGS, memberTlsFiles } from '../config/settings.ts';
@@ -20,7 +20,7 @@ import { PostgresError } from '../os/errors.ts';
 import { exists, makePrivateDirectory, writeFileAtomically } from '../os/files.ts';
 import { runConfiguredShellCommand } from '../os/shell-command.ts';
 import { monotonicMs, raceTimeout } from '../os/wait.ts';
-import { createDataDirectoryAtomically, writeSettingsWithoutReplication } from './create.ts';
+import { createDataDirectoryAtomically, writeIsolatedServerSettings } from './create.ts';
 import { NON_LISTENING_POSTMASTER_ARGS, shutDownPostmaster } from './import-streaming.ts';
 
 /** A repository of pgBackRest, Barman or WAL-G, accessed through two shell commands. */
@@ -64,7 +64,7 @@ export async function cloneFromRepository(spec: ServerSpec, options: RepositoryC
   const endpoint = {
     host: source.host,
     port: source.port,
-    ...superuserLogin(credentials),
+    ...superuserLoginWithFallbacks(credentials),
     tls: memberTlsFiles(settings),
   };
   const withSourceConnection: WithSourceConnection = use =>
@@ -81,10 +81,10 @@ export async function cloneFromRepository(spec: ServerSpec, options: RepositoryC
     await assertUsableBackup(staging, systemId);
     await withSourceConnection(connection => ensureSlot(connection, slotName));
     await withSourceConnection(connection => fetchSettingsFiles(spec, connection, staging));
-    await catchUp(spec, options, { staging, timeline, withSourceConnection });
+    await runStandbyUntilCaughtUp(spec, options, { staging, timeline, withSourceConnection });
     if ((await readControlFile(staging)).recovery?.isWithinBackup)
       throw new PostgresError('clone-failed', 'the backup ended on a timeline that the cluster has left');
-    await writeSettingsWithoutReplication(spec, staging);
+    await writeIsolatedServerSettings(spec, staging);
   };
   await createDataDirectoryAtomically(spec, populate, signal);
 }
@@ -157,7 +157,7 @@ async function fetchSettingsFiles(
   await createMissingSettingsFiles(account, staging, settings.tlsDirectory === null ? 'password' : 'certificate');
 }
 
-async function catchUp(
+async function runStandbyUntilCaughtUp(
   spec: ServerSpec,
   { repository, source, slotName, signal }: RepositoryCloneOptions,
   {

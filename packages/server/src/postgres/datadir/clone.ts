@@ -22,7 +22,7 @@ import { markBufferFreeable } from '../os/buffer-release.ts';
 import { errnoOf, PostgresError } from '../os/errors.ts';
 import { makePrivateDirectory, writeFileAtomically } from '../os/files.ts';
 import { type BackupSink, streamBaseBackup } from './base-backup.ts';
-import { createDataDirectoryAtomically, writeSettingsWithoutReplication } from './create.ts';
+import { createDataDirectoryAtomically, writeIsolatedServerSettings } from './create.ts';
 import { type TarEntryIterator, unpackArchive } from './unpack.ts';
 
 export interface CloneProgress {
@@ -70,7 +70,7 @@ export async function cloneServer(spec: ServerSpec, options: CloneOptions): Prom
     if (options.standbyOf) await adaptCopiedSettingsFiles(account, staging, replicationAuth);
     else if (paths.configFile === null) await createMissingSettingsFiles(account, staging, replicationAuth);
     await writeFileAtomically(account, join(staging, 'standby.signal'), '');
-    await writeSettingsWithoutReplication(spec, staging);
+    await writeIsolatedServerSettings(spec, staging);
     return result;
   };
   return await createDataDirectoryAtomically(spec, populate, options.signal).catch((error: unknown) => {
@@ -123,7 +123,7 @@ export async function receiveBaseBackup(
     ...(options.signal ? { signal: options.signal } : {}),
   };
   return await withConnection(endpoint, connectionOptions, async connection => {
-    await checkSource(connection, spec, options.systemId);
+    await assertSourceIsCompatible(connection, spec, options.systemId);
     if (options.slotName !== null) await ensureSlot(connection, options.slotName);
     const [row] =
       (await connection.query('SELECT catalog_version_no AS catalog FROM pg_catalog.pg_control_system()'))[0] ?? [];
@@ -161,7 +161,11 @@ async function streamAndUnpack(connection: Connection, sink: UnpackingSink, majo
   return result;
 }
 
-async function checkSource(connection: Connection, spec: ServerSpec, systemId: string | null): Promise<void> {
+async function assertSourceIsCompatible(
+  connection: Connection,
+  spec: ServerSpec,
+  systemId: string | null,
+): Promise<void> {
   const [system] = await connection.query('IDENTIFY_SYSTEM');
   const [version] = await connection.query("SELECT pg_catalog.current_setting('server_version_num') AS version");
   const sourceSystemId = system?.[0]?.['systemid'];
@@ -209,7 +213,7 @@ class UnpackingSink implements BackupSink {
   readonly #tablespacePaths = new Map<string, string>();
   #resolvers: { readonly resolve: (result: CloneResult) => void; readonly reject: (error: unknown) => void } | null =
     null;
-  #resume: () => void = () => undefined;
+  #resumeStream: () => void = () => undefined;
   readonly #manifest: Buffer[] = [];
   readonly #onProgress: (progress: CloneProgress) => void;
   #manifestBytes = 0;
@@ -240,7 +244,7 @@ class UnpackingSink implements BackupSink {
   beginArchive(tablespace: Tablespace | null): void {
     this.#archive?.end(null);
     const archive = extract({ highWaterMark: ARCHIVE_BUFFER_BYTES });
-    archive.on('drain', () => this.#resume());
+    archive.on('drain', () => this.#resumeStream());
     // The loop that reads the archive's entries gets the same error and handles it.
     archive.on('error', () => undefined);
     this.#archive = archive;
@@ -271,7 +275,7 @@ class UnpackingSink implements BackupSink {
   }
 
   onDrain(resume: () => void): void {
-    this.#resume = resume;
+    this.#resumeStream = resume;
   }
 
   end(): void {
@@ -288,7 +292,10 @@ class UnpackingSink implements BackupSink {
     this.#resolvers?.reject(error);
   }
 
-  /** Unpacks the main data directory. Waits for the tablespaces first, because the links in pg_tblspc must point to the tablespaces' final locations. */
+  /**
+   * Unpacks the main data directory. Waits for the tablespaces first, because the links in pg_tblspc must point to the
+   * tablespaces' final locations.
+   */
   async #unpackDataDirectory(
     entries: TarEntryIterator,
     tablespacesUnpacked: readonly Promise<unknown>[],

@@ -8,12 +8,12 @@ import { writeManagedSettingsFiles } from '../config/settings-files.ts';
 import { type MemberPaths, stagingDirectoryPath } from '../formats/layout.ts';
 import type { PostgresProvider } from '../install/provider.ts';
 import { killLeftoverServer } from '../instance/fence.ts';
-import type { Account } from '../os/account.ts';
+import type { OsAccount } from '../os/account.ts';
 import { PostgresError } from '../os/errors.ts';
 import { exists, makePrivateDirectory, syncDirectory, syncTree } from '../os/files.ts';
 
-interface MemberLocation {
-  readonly account: Account | null;
+interface MemberAccountAndPaths {
+  readonly account: OsAccount | null;
   readonly paths: MemberPaths;
 }
 
@@ -23,7 +23,7 @@ interface MemberLocation {
  * Throws `data-directory-foreign` if the directory exists, and the errors of `populate`.
  */
 export async function createDataDirectoryAtomically<T>(
-  { account, paths }: MemberLocation,
+  { account, paths }: MemberAccountAndPaths,
   populate: (staging: string) => Promise<T>,
   signal?: AbortSignal,
 ): Promise<T> {
@@ -47,13 +47,13 @@ export async function createDataDirectoryAtomically<T>(
 }
 
 /** Writes the settings files for an isolated server, which has no upstream and cannot confirm commits to clients. */
-export async function writeSettingsWithoutReplication(
+export async function writeIsolatedServerSettings(
   {
     account,
     paths,
     provider,
     settings,
-  }: MemberLocation & { readonly provider: PostgresProvider; readonly settings: ServerSettings },
+  }: MemberAccountAndPaths & { readonly provider: PostgresProvider; readonly settings: ServerSettings },
   dataDirectory: string,
 ): Promise<void> {
   const passfile = passfilePath(paths.passfileDirectory, 'none');

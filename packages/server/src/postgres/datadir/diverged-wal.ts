@@ -13,7 +13,7 @@ import { PostgresError } from '../os/errors.ts';
 import { syncDirectory, syncTree } from '../os/files.ts';
 
 /** How many saved copies of diverged WAL are kept. The oldest copies are removed first. */
-const MAX_SAVED_ARCHIVES = 10;
+const MAX_SAVED_COPIES = 10;
 
 interface DivergedWal {
   /** The directory that the segments were copied to. */
@@ -27,17 +27,24 @@ interface DivergedWal {
   readonly bytes: number;
 }
 
-interface ArchiveOptions {
+interface SaveDivergedWalOptions {
   /** Where this server's history diverges from the cluster's. */
   readonly forkLsn: Lsn;
-  /** The name of the copy's directory, such as `term-7`. Each time a server rejoins the cluster it uses a new name. An existing copy of the same name is replaced. */
+  /**
+   * The name of the copy's directory, such as `term-7`. Each time a server rejoins the cluster it uses a new name. An
+   * existing copy of the same name is replaced.
+   */
   readonly name: string;
   /** The size limit of the copy. If the diverged WAL is larger, nothing is saved and `archive-too-large` is thrown. */
   readonly maxBytes: number;
 }
 
-/** Copies a stopped server's WAL, starting at the fork point, into `<member>/diverged/<name>`, and records the LSN range in `range.json`. Call this function before a rewind or a new clone destroys that WAL. Keeps the ten newest copies. Throws `archive-too-large` or `data-directory-corrupt`. */
-export async function archiveDivergedWal(spec: ServerSpec, options: ArchiveOptions): Promise<DivergedWal> {
+/**
+ * Copies a stopped server's WAL, starting at the fork point, into `<member>/diverged/<name>`, and records the LSN range
+ * in `range.json`. Call this function before a rewind or a new clone destroys that WAL. Keeps the ten newest copies.
+ * Throws `archive-too-large` or `data-directory-corrupt`.
+ */
+export async function archiveDivergedWal(spec: ServerSpec, options: SaveDivergedWalOptions): Promise<DivergedWal> {
   const { dataDirectory, divergedDirectory } = spec.paths;
   const control = await readControlFile(dataDirectory);
   const walDirectory = join(dataDirectory, 'pg_wal');
@@ -45,7 +52,7 @@ export async function archiveDivergedWal(spec: ServerSpec, options: ArchiveOptio
   const segmentBytes = await readWalSegmentBytes(walDirectory, names);
   const timeline = await readDataFilesTimeline(dataDirectory, control);
   const segments: string[] = [];
-  for (const name of selectDivergedSegments(names, timeline, options.forkLsn, segmentBytes))
+  for (const name of selectDivergedWalAndHistoryFiles(names, timeline, options.forkLsn, segmentBytes))
     if (!(await isPreallocated(walDirectory, name, segmentBytes))) segments.push(name);
   const bytes = segments.length * segmentBytes;
   if (bytes > options.maxBytes) {
@@ -65,7 +72,7 @@ export async function archiveDivergedWal(spec: ServerSpec, options: ArchiveOptio
   await rm(directory, { recursive: true, force: true });
   await rename(staging, directory);
   await syncDirectory(divergedDirectory);
-  await removeOldest(divergedDirectory);
+  await removeOldestCopies(divergedDirectory);
   return { directory, timeline, fromLsn: options.forkLsn, toLsn: control.checkpointLsn, segments, bytes };
 }
 
@@ -75,7 +82,7 @@ export async function archiveDivergedWal(spec: ServerSpec, options: ArchiveOptio
  * - All timeline history files.
  * - The WAL segments that belong to `timeline` or an earlier timeline, and that contain `fromLsn` or come after it.
  */
-export function selectDivergedSegments(
+export function selectDivergedWalAndHistoryFiles(
   names: readonly string[],
   timeline: number,
   fromLsn: Lsn,
@@ -104,14 +111,14 @@ async function isPreallocated(walDirectory: string, name: string, segmentBytes: 
   return walSegmentName(0, buffer.readBigUInt64LE(8), segmentBytes).slice(8) !== name.slice(8, 24);
 }
 
-async function removeOldest(divergedDirectory: string): Promise<void> {
+async function removeOldestCopies(divergedDirectory: string): Promise<void> {
   const archives = await Promise.all(
     (await readdir(divergedDirectory)).map(async name => ({
       name,
       modifiedAtMs: (await stat(join(divergedDirectory, name))).mtimeMs,
     })),
   );
-  for (const { name } of archives.sort((a, b) => b.modifiedAtMs - a.modifiedAtMs).slice(MAX_SAVED_ARCHIVES)) {
+  for (const { name } of archives.sort((a, b) => b.modifiedAtMs - a.modifiedAtMs).slice(MAX_SAVED_COPIES)) {
     await rm(join(divergedDirectory, name), { recursive: true, force: true });
   }
 }

@@ -182,7 +182,9 @@ interface StreamContext {
   /** The copy's application_name. */
   readonly applicationName: string;
   readonly postmaster: Postmaster;
-  /** The source's last known WAL position, carried over if the copy was restarted after a refused cutover. Otherwise 0. */
+  /**
+   * The source's last known WAL position, carried over if the copy was restarted after a refused cutover. Otherwise 0.
+   */
   readonly lastSourceLsn: Lsn;
   /** Returns the tail of the copy's log. */
   readonly readLogTail: () => Promise<string>;
@@ -223,7 +225,8 @@ async function pollUntilCutover(
     unresponsiveSinceMs = null;
     lastSourceLsn = status.sourceLsn;
     if (status.flushedLsn === null) {
-      // The copy is not streaming. That alone is no failure, because the copy first replays the WAL from the base backup, which may take a long time. Check its log for errors.
+      // The copy is not streaming. That alone is no failure, because the copy first replays the WAL from the base
+      // backup, which may take a long time. Check its log for errors.
       const logText = await readLogTail();
       if (logText.includes('has already been removed'))
         throw new PostgresError('clone-failed', WAL_REMOVED_MESSAGE, { detail: logText });

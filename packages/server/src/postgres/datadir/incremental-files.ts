@@ -13,7 +13,7 @@ export const BLOCK_BYTES = 8192;
 export const BLOCKS_PER_SEGMENT = 131_072;
 
 /** The first four bytes of an incremental file, as defined in basebackup_incremental.h. */
-const MAGIC = 0xd3ae1f0d;
+const INCREMENTAL_MAGIC = 0xd3ae1f0d;
 const FIXED_HEADER_BYTES = 12;
 /** Up to this many adjacent blocks are copied in one operation. */
 const MAX_RUN_BLOCKS = 128;
@@ -99,7 +99,7 @@ async function readIncrementalHeader(file: FileHandle, path: string): Promise<In
   const count = head.readUInt32LE(4);
   const dataOffset =
     count === 0 ? FIXED_HEADER_BYTES : Math.ceil((FIXED_HEADER_BYTES + 4 * count) / BLOCK_BYTES) * BLOCK_BYTES;
-  if (head.readUInt32LE(0) !== MAGIC || (await file.stat()).size !== dataOffset + count * BLOCK_BYTES)
+  if (head.readUInt32LE(0) !== INCREMENTAL_MAGIC || (await file.stat()).size !== dataOffset + count * BLOCK_BYTES)
     throw new PostgresError('clone-unverified', `${path} is not a file of an incremental backup`);
   const blockNumberBytes = await readAt(file, FIXED_HEADER_BYTES, 4 * count);
   const blockNumbers = Array.from({ length: count }, (_, i) => blockNumberBytes.readUInt32LE(4 * i));

@@ -3,7 +3,7 @@
 import { randomBytes } from 'node:crypto';
 import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
-import { AGENT_DATABASE, AGENT_ROLE, agentLogin, type Credentials, ROUTER_ROLE } from '../client/credentials.ts';
+import { AGENT_DATABASE, AGENT_ROLE, type Credentials, deriveAgentLogin, ROUTER_ROLE } from '../client/credentials.ts';
 import { REPLICATION_ROLE, type ServerSettings } from '../config/settings.ts';
 import { installSettingsFiles } from '../config/settings-files.ts';
 import type { MemberPaths } from '../formats/layout.ts';
@@ -14,17 +14,17 @@ import {
   managedSchemaStatements,
 } from '../instance/managed-roles.ts';
 import { quotePasswordLiteral, runSingleUser } from '../instance/single-user.ts';
-import type { Account } from '../os/account.ts';
+import type { OsAccount } from '../os/account.ts';
 import { runCommand } from '../os/command.ts';
 import { PostgresError } from '../os/errors.ts';
 import { writeFileAtomically } from '../os/files.ts';
-import { createDataDirectoryAtomically, writeSettingsWithoutReplication } from './create.ts';
+import { createDataDirectoryAtomically, writeIsolatedServerSettings } from './create.ts';
 
 const INITDB_TIMEOUT_MS = 120_000;
 
 export interface InitdbOptions {
   readonly provider: PostgresProvider;
-  readonly account: Account | null;
+  readonly account: OsAccount | null;
   readonly paths: MemberPaths;
   readonly settings: ServerSettings;
   readonly credentials: Credentials;
@@ -43,11 +43,15 @@ export async function initializeDataDirectory(options: InitdbOptions): Promise<v
     await runInitdb(options, staging);
     await createRoles(options, staging);
     await installSettingsFiles(account, staging, settings.tlsDirectory === null ? 'password' : 'certificate');
-    await writeSettingsWithoutReplication(options, staging);
+    await writeIsolatedServerSettings(options, staging);
   });
 }
 
-/** The WAL segment size. It is smaller than the default of 16 MB to speed up failover. Before a new primary can acknowledge its first commit, the promotion copies one segment (XLogInitNewTimeline in xlog.c) and each replica creates one (XLogFileInit). Every clone also has to transfer one or two segments. */
+/**
+ * The WAL segment size. It is smaller than the default of 16 MB to speed up failover. Before a new primary can
+ * acknowledge its first commit, the promotion copies one segment (XLogInitNewTimeline in xlog.c) and each replica
+ * creates one (XLogFileInit). Every clone also has to transfer one or two segments.
+ */
 const WAL_SEGMENT_MB = 4;
 
 async function runInitdb(options: InitdbOptions, directory: string): Promise<void> {
@@ -110,7 +114,7 @@ async function createRoles(
 
 function roleStatements(credentials: Credentials): readonly string[] {
   const { replication, router } = credentials;
-  const agentVerifier = createScramVerifier(agentLogin(credentials).password);
+  const agentVerifier = createScramVerifier(deriveAgentLogin(credentials).password);
   return [
     `CREATE ROLE ${AGENT_ROLE} SUPERUSER REPLICATION LOGIN PASSWORD '${agentVerifier}'`,
     `CREATE ROLE ${REPLICATION_ROLE} LOGIN REPLICATION PASSWORD ${quotePasswordLiteral(replication)}`,

@@ -4,7 +4,7 @@
 import { createReadStream } from 'node:fs';
 import { readdir, readFile, rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
-import { agentLogin, type Credentials, ROUTER_ROLE } from '../client/credentials.ts';
+import { type Credentials, deriveAgentLogin, ROUTER_ROLE } from '../client/credentials.ts';
 import { computeRecoverySettings } from '../config/recovery-settings.ts';
 import { REPLICATION_ROLE } from '../config/settings.ts';
 import type { ServerSpec } from '../config/spec.ts';
@@ -16,11 +16,11 @@ import { makePrivateDirectory } from '../os/files.ts';
 import {
   assertManifestMatches,
   BACKUP_FILES,
-  type BackupInfo,
+  type BackupMetadata,
   listBackupTablespaces,
-  readBackupInfo,
+  readBackupMetadata,
 } from './backup.ts';
-import { createDataDirectoryAtomically, writeSettingsWithoutReplication } from './create.ts';
+import { createDataDirectoryAtomically, writeIsolatedServerSettings } from './create.ts';
 import { unpackArchiveStream, unpackInPlaceTablespace } from './unpack.ts';
 
 /**
@@ -28,9 +28,9 @@ import { unpackArchiveStream, unpackInPlaceTablespace } from './unpack.ts';
  * this cluster's passwords, all in a staging directory that is renamed into place at the end. Throws
  * `data-directory-foreign`, `data-directory-version`, `clone-unverified` or `initdb-failed`.
  */
-export async function restoreBackup(spec: ServerSpec, backupDirectory: string): Promise<BackupInfo> {
+export async function restoreBackup(spec: ServerSpec, backupDirectory: string): Promise<BackupMetadata> {
   const { account, credentials, provider } = spec;
-  const info = await readBackupInfo(backupDirectory);
+  const info = await readBackupMetadata(backupDirectory);
   const major = Number.parseInt(info.serverVersion, 10);
   if (major !== provider.version.major) {
     throw new PostgresError(
@@ -43,7 +43,7 @@ export async function restoreBackup(spec: ServerSpec, backupDirectory: string): 
     await unpackBackup(spec, backupDirectory, staging);
     // standby.signal is present if the backup was taken from a replica.
     await rm(join(staging, 'standby.signal'), { force: true });
-    await writeSettingsWithoutReplication(spec, staging);
+    await writeIsolatedServerSettings(spec, staging);
     const settings = await computeRecoverySettings(spec, staging);
     await runSingleUser({
       account,
@@ -56,7 +56,10 @@ export async function restoreBackup(spec: ServerSpec, backupDirectory: string): 
   });
 }
 
-/** Returns the statements that turn a copy of another cluster's data into an independent cluster. The first statement sets the superuser's password, and the rest come from `postRestoreStatements`. */
+/**
+ * Returns the statements that turn a copy of another cluster's data into an independent cluster. The first statement
+ * sets the superuser's password, and the rest come from `postRestoreStatements`.
+ */
 export function restoreAsNewClusterStatements(credentials: Credentials): readonly string[] {
   const { superuser, superuserRole } = credentials;
   return [passwordStatement({ user: superuserRole, password: superuser }), ...postRestoreStatements(credentials)];
@@ -71,7 +74,7 @@ export function restoreAsNewClusterStatements(credentials: Credentials): readonl
 export function postRestoreStatements(credentials: Credentials): readonly string[] {
   const { replication, router } = credentials;
   const logins = [
-    agentLogin(credentials),
+    deriveAgentLogin(credentials),
     { user: REPLICATION_ROLE, password: replication },
     { user: ROUTER_ROLE, password: router },
   ];

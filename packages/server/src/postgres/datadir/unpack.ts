@@ -9,7 +9,7 @@ import type { Readable } from 'node:stream';
 import { pipeline } from 'node:stream/promises';
 import { type Extract, extract, type Header } from 'tar-stream';
 import type { FileDigest } from '../formats/backup-manifest.ts';
-import { type Account, chownToAccount } from '../os/account.ts';
+import { chownToAccount, type OsAccount } from '../os/account.ts';
 import { BlockWriter } from '../os/block-writer.ts';
 import { PostgresError } from '../os/errors.ts';
 import { tablespacePath } from './archive-digests.ts';
@@ -33,7 +33,7 @@ const SMALL_FILE_BYTES = 256 * 1024;
 export async function unpackArchive(
   archive: Extract | TarEntryIterator,
   directory: string,
-  account: Account | null,
+  account: OsAccount | null,
   tablespacePaths: ReadonlyMap<string, string | null> = new Map(),
 ): Promise<Map<string, FileDigest>> {
   const digests = new Map<string, FileDigest>();
@@ -75,7 +75,7 @@ export async function unpackArchive(
 export async function unpackArchiveStream(
   input: Readable,
   directory: string,
-  account: Account | null,
+  account: OsAccount | null,
   tablespacePaths: ReadonlyMap<string, string | null> = new Map(),
 ): Promise<Map<string, FileDigest>> {
   const archive = extract();
@@ -97,7 +97,7 @@ export async function unpackInPlaceTablespace(
   input: Readable,
   directory: string,
   oid: string,
-  account: Account | null,
+  account: OsAccount | null,
 ): Promise<Map<string, FileDigest>> {
   const name = tablespacePath(oid);
   for (const path of [dirname(name), name]) await makeDirectory(account, join(directory, path));
@@ -118,7 +118,7 @@ function validatedEntryPath(header: Header): string {
   return path;
 }
 
-async function makeDirectory(account: Account | null, path: string): Promise<void> {
+async function makeDirectory(account: OsAccount | null, path: string): Promise<void> {
   await mkdir(path, { recursive: true, mode: 0o700 });
   await chownToAccount(account, path);
 }
@@ -133,7 +133,7 @@ async function readAll(content: AsyncIterable<Buffer>): Promise<Buffer> {
  * Writes synchronously, because the four system calls only touch the page cache. Going through Node.js's thread pool
  * would make the calls twenty times slower.
  */
-function writeSmallFile(account: Account | null, path: string, content: Buffer): FileDigest {
+function writeSmallFile(account: OsAccount | null, path: string, content: Buffer): FileDigest {
   const fd = openSync(path, 'w', 0o600);
   try {
     if (account) fchownSync(fd, account.uid, account.gid);
@@ -145,7 +145,7 @@ function writeSmallFile(account: Account | null, path: string, content: Buffer):
 }
 
 async function writeLargeFile(
-  account: Account | null,
+  account: OsAccount | null,
   path: string,
   content: AsyncIterable<Buffer>,
   blockWriter: BlockWriter,

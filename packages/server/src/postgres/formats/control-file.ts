@@ -66,12 +66,12 @@ const LAYOUTS: Readonly<Record<number, ControlLayout>> = {
   1905: { nextXid: 72, minRecoveryPoint: 144, checksumVersion: 268 },
 };
 /** Field offsets relative to minRecoveryPoint. They are the same in all versions in `LAYOUTS`. */
-const FIELD_OFFSETS = { timeline: 8, backupStart: 16, walLogHints: 40, requiredSettings: 44 };
+const OFFSETS_FROM_MIN_RECOVERY_POINT = { timeline: 8, backupStart: 16, walLogHints: 40, requiredSettings: 44 };
 /** The maximum size of the data in pg_control, as defined in pg_control.h. The rest of the file is padding. */
-const USED_BYTES = 512;
+const PG_CONTROL_MAX_SAFE_SIZE = 512;
 
 const findLayout = (bytes: Buffer): ControlLayout | null =>
-  bytes.length < USED_BYTES ? null : (LAYOUTS[bytes.readUInt32LE(8)] ?? null);
+  bytes.length < PG_CONTROL_MAX_SAFE_SIZE ? null : (LAYOUTS[bytes.readUInt32LE(8)] ?? null);
 
 const STANDBY_SETTING_NAMES = [
   'max_connections',
@@ -90,7 +90,11 @@ function parseRequiredStandbySettings(bytes: Buffer): ControlFile['requiredStand
   const layout = findLayout(bytes);
   if (layout === null) return null;
   const values = STANDBY_SETTING_NAMES.map(
-    (name, i) => [name, bytes.readInt32LE(layout.minRecoveryPoint + FIELD_OFFSETS.requiredSettings + 4 * i)] as const,
+    (name, i) =>
+      [
+        name,
+        bytes.readInt32LE(layout.minRecoveryPoint + OFFSETS_FROM_MIN_RECOVERY_POINT.requiredSettings + 4 * i),
+      ] as const,
   );
   const isPlausible =
     values.every(([, value]) => value >= 0 && value <= MAX_BACKENDS) && values[0]![1] > 0 && values[4]![1] >= 10;
@@ -103,15 +107,18 @@ function parseRecoveryFields(bytes: Buffer): ControlFile['recovery'] {
   const minRecoveryOffset = layout.minRecoveryPoint;
   return {
     minRecoveryLsn: bytes.readBigUInt64LE(minRecoveryOffset),
-    minRecoveryTimeline: bytes.readUInt32LE(minRecoveryOffset + FIELD_OFFSETS.timeline),
-    isWithinBackup: bytes.readBigUInt64LE(minRecoveryOffset + FIELD_OFFSETS.backupStart) !== 0n,
-    walLogHints: bytes[minRecoveryOffset + FIELD_OFFSETS.walLogHints] === 1,
+    minRecoveryTimeline: bytes.readUInt32LE(minRecoveryOffset + OFFSETS_FROM_MIN_RECOVERY_POINT.timeline),
+    isWithinBackup: bytes.readBigUInt64LE(minRecoveryOffset + OFFSETS_FROM_MIN_RECOVERY_POINT.backupStart) !== 0n,
+    walLogHints: bytes[minRecoveryOffset + OFFSETS_FROM_MIN_RECOVERY_POINT.walLogHints] === 1,
     hasChecksums: bytes.readUInt32LE(layout.checksumVersion) === 1,
     nextXidOffset: layout.nextXid - CHECKPOINT_OFFSET,
   };
 }
 
-/** The oldest accepted pg_control_version, that of PostgreSQL 13 to 16. The first fields of the file are the same in later versions (1700 for PostgreSQL 17, 1800 for 18). */
+/**
+ * The oldest accepted pg_control_version, that of PostgreSQL 13 to 16. The first fields of the file are the same in
+ * later versions (1700 for PostgreSQL 17, 1800 for 18).
+ */
 const OLDEST_CONTROL_VERSION = 1300;
 
 /**
@@ -152,14 +159,14 @@ export async function readControlFile(dataDirectory: string): Promise<ControlFil
  * wrong.
  */
 export function withMinRecoveryPoint(bytes: Buffer, end: { readonly timeline: number; readonly lsn: Lsn }): Buffer {
-  const minRecoveryOffset = findLayout(bytes)?.minRecoveryPoint ?? USED_BYTES;
+  const minRecoveryOffset = findLayout(bytes)?.minRecoveryPoint ?? PG_CONTROL_MAX_SAFE_SIZE;
   // The checksum is the last field. Its offset depends on the version, so try each offset until the checksum matches.
-  for (let crcOffset = minRecoveryOffset; crcOffset < USED_BYTES; crcOffset += 4) {
+  for (let crcOffset = minRecoveryOffset; crcOffset < PG_CONTROL_MAX_SAFE_SIZE; crcOffset += 4) {
     if (crc32c(bytes.subarray(0, crcOffset)) !== bytes.readUInt32LE(crcOffset)) continue;
     const patched = Buffer.from(bytes);
     patched.writeInt32LE(DB_STATES.indexOf('in-archive-recovery'), 16);
     patched.writeBigUInt64LE(end.lsn, minRecoveryOffset);
-    patched.writeUInt32LE(end.timeline, minRecoveryOffset + FIELD_OFFSETS.timeline);
+    patched.writeUInt32LE(end.timeline, minRecoveryOffset + OFFSETS_FROM_MIN_RECOVERY_POINT.timeline);
     patched.writeUInt32LE(crc32c(patched.subarray(0, crcOffset)), crcOffset);
     return patched;
   }

@@ -4,7 +4,7 @@
 import { readFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { PostgresProvider } from '../install/provider.ts';
-import { type Account, canAccess } from '../os/account.ts';
+import { canAccessDirectory, type OsAccount } from '../os/account.ts';
 import { PostgresError } from '../os/errors.ts';
 import { exists } from '../os/files.ts';
 
@@ -29,12 +29,12 @@ export interface MemberPaths {
 }
 
 /** The location of an adopted server's data and configuration. */
-export type ServerLocation = Pick<MemberPaths, 'dataDirectory' | 'configFile' | 'hbaFile'>;
+export type AdoptedServerPaths = Pick<MemberPaths, 'dataDirectory' | 'configFile' | 'hbaFile'>;
 
 /**
  * Returns the paths of a member. `location` is given for an adopted server, and null for one that Understudy created.
  */
-export function memberPaths(memberDirectory: string, location: ServerLocation | null = null): MemberPaths {
+export function memberPaths(memberDirectory: string, location: AdoptedServerPaths | null = null): MemberPaths {
   const dataDirectory = location?.dataDirectory ?? join(memberDirectory, 'data');
   return {
     memberDirectory,
@@ -48,7 +48,10 @@ export function memberPaths(memberDirectory: string, location: ServerLocation | 
 }
 
 /** Returns the arguments that point `postgres` to its data directory and configuration file. */
-export function dataDirectoryArgs({ dataDirectory, configFile }: Omit<ServerLocation, 'hbaFile'>): readonly string[] {
+export function dataDirectoryAndConfigArgs({
+  dataDirectory,
+  configFile,
+}: Omit<AdoptedServerPaths, 'hbaFile'>): readonly string[] {
   return ['-D', dataDirectory, ...(configFile === null ? [] : ['-c', `config_file=${configFile}`])];
 }
 
@@ -63,7 +66,7 @@ export function stagingDirectoryPath(paths: MemberPaths): string {
   return `${paths.dataDirectory}${STAGING_SUFFIX}`;
 }
 
-export interface ClusterDirectory {
+export interface ChosenClusterDirectory {
   readonly path: string;
   /**
    * The reason why the default directory could not be used. Null if the default directory is used, or if the path was
@@ -81,17 +84,19 @@ export async function chooseClusterDirectory(options: {
   readonly explicitDirectory: string | null;
   readonly defaultDirectory: string;
   readonly cluster: string;
-  readonly account: Account | null;
-}): Promise<ClusterDirectory> {
+  readonly account: OsAccount | null;
+}): Promise<ChosenClusterDirectory> {
   const { explicitDirectory, defaultDirectory, cluster, account } = options;
   if (explicitDirectory !== null) {
-    if (await canAccess(account, explicitDirectory, 'enter')) return { path: explicitDirectory, fallbackReason: null };
+    if (await canAccessDirectory(account, explicitDirectory, 'enter'))
+      return { path: explicitDirectory, fallbackReason: null };
     throw new PostgresError(
       'data-directory-unreachable',
       `the account ${account?.name ?? 'of this process'}, which runs PostgreSQL, cannot enter ${explicitDirectory}`,
     );
   }
-  if (await canAccess(account, defaultDirectory, 'enter')) return { path: defaultDirectory, fallbackReason: null };
+  if (await canAccessDirectory(account, defaultDirectory, 'enter'))
+    return { path: defaultDirectory, fallbackReason: null };
   return {
     path: join('/var/lib/understudy', cluster),
     fallbackReason: `the account ${account?.name ?? 'of this process'}, which runs PostgreSQL, cannot enter ${defaultDirectory}`,

@@ -46,7 +46,7 @@ const CHECKSUM_WORD = 2;
 /**
  * Computes the checksum of a data page (pg_checksum_page in storage/checksum_impl.h). Assumes a little-endian machine.
  */
-export function pageChecksum(words: Uint32Array, blockNumber: number): number {
+export function computePageChecksum(words: Uint32Array, blockNumber: number): number {
   const sums = Uint32Array.from(BASE_OFFSETS);
   for (let i = 0; i < words.length; i++) {
     const word = i === CHECKSUM_WORD ? words[i]! & 0xffff0000 : words[i]!;
@@ -65,5 +65,5 @@ function mix(sums: Uint32Array, sumIndex: number, word: number): void {
 /** True if a page matches its checksum, or is all zeros because it was never written (PageIsVerified in bufpage.c). */
 export function isValidPage(words: Uint32Array, blockNumber: number): boolean {
   const stored = words[CHECKSUM_WORD]! & 0xffff;
-  return stored === pageChecksum(words, blockNumber) || words.every(word => word === 0);
+  return stored === computePageChecksum(words, blockNumber) || words.every(word => word === 0);
 }

@@ -42,11 +42,11 @@ export async function clearTablespaceLocations(
   // Leave a segment without a valid first page unchanged. PostgreSQL rejects it anyway.
   if (segment.readUInt32LE(PAGE_LAYOUT.blockSizeOffset) === 0) return segment;
   const previousSegment = mayStartInsideRecord(segment) ? await readPrevious() : null;
-  const continuesInNext = clearLocations(segment);
+  const continuesInNext = clearLocationsInBuffer(segment);
   const nextSegment = continuesInNext ? await readNext() : null;
   if (previousSegment === null && nextSegment === null) return segment;
   const joined = Buffer.concat([previousSegment, segment, nextSegment].filter(part => part !== null));
-  clearLocations(joined);
+  clearLocationsInBuffer(joined);
   const start = previousSegment?.length ?? 0;
   return joined.subarray(start, start + segment.length);
 }
@@ -71,7 +71,7 @@ function mayStartInsideRecord(segment: Buffer): boolean {
  * Patches the CREATE TABLESPACE records that lie entirely within `wal`. Returns true if the last record continues in
  * the next segment and may be a CREATE TABLESPACE.
  */
-function clearLocations(wal: Buffer): boolean {
+function clearLocationsInBuffer(wal: Buffer): boolean {
   const pages = new WalBuffer(wal);
   for (let offset = pages.firstRecord(); offset !== null; ) {
     const bytes = wal.readUInt32LE(offset);
@@ -84,7 +84,7 @@ function clearLocations(wal: Buffer): boolean {
     if (isCreate && bytes <= MAX_RECORD_BYTES) {
       const record = pages.read(offset, bytes);
       if (record.length < bytes) return true;
-      if (clearLocation(record)) pages.write(offset, record);
+      if (clearLocationInRecord(record)) pages.write(offset, record);
     }
     offset = pages.nextRecord(offset, bytes);
   }
@@ -95,7 +95,7 @@ function clearLocations(wal: Buffer): boolean {
  * Clears the record's path and updates its checksum. Changes nothing and returns false if the existing checksum is
  * wrong, which means that the bytes are stale file content.
  */
-function clearLocation(record: Buffer): boolean {
+function clearLocationInRecord(record: Buffer): boolean {
   const computeCrc = (): number =>
     crc32c(record.subarray(0, RECORD_LAYOUT.crcOffset), crc32c(record.subarray(RECORD_LAYOUT.headerBytes)));
   if (record.readUInt32LE(RECORD_LAYOUT.crcOffset) !== computeCrc()) return false;

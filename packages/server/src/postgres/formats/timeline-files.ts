@@ -3,7 +3,7 @@
 import { readdir, readFile, rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { parseLsn, type TimelineEnd, type TimelineHistory } from '@understudy/core/cluster';
-import type { Account } from '../os/account.ts';
+import type { OsAccount } from '../os/account.ts';
 import { errnoOf, PostgresError } from '../os/errors.ts';
 import { writeFileAtomically } from '../os/files.ts';
 import type { ControlFile } from './control-file.ts';
@@ -54,14 +54,17 @@ export async function readTimelineHistory(dataDirectory: string, timeline: numbe
  */
 const PLACEHOLDER_TEXT = '# understudy: this timeline was never written\n';
 
-interface HistoryFiles {
+interface HistoryFileSummary {
   /** The newest timeline with a real history file, or 1 if there is none. */
   readonly newestTimeline: number;
   readonly placeholderTimelines: readonly number[];
 }
 
-/** Reads the history files in pg_wal for timelines above `afterTimeline`. Returns the newest real timeline among them, and the timelines that have only a placeholder. */
-export async function listHistoryFiles(dataDirectory: string, afterTimeline = 0): Promise<HistoryFiles> {
+/**
+ * Reads the history files in pg_wal for timelines above `afterTimeline`. Returns the newest real timeline among them,
+ * and the timelines that have only a placeholder.
+ */
+export async function summarizeHistoryFiles(dataDirectory: string, afterTimeline = 0): Promise<HistoryFileSummary> {
   const directory = join(dataDirectory, 'pg_wal');
   const names = (await readdir(directory)).filter(
     name => HISTORY_FILE.test(name) && Number.parseInt(name, 16) > afterTimeline,
@@ -91,7 +94,7 @@ async function readIfExists(path: string): Promise<string | null> {
  * that file before any WAL, and a primary only has history files for the timelines it created and their ancestors.
  */
 export async function readStoppedPrimaryTimeline(dataDirectory: string, checkpointTimeline: number): Promise<number> {
-  const { newestTimeline } = await listHistoryFiles(dataDirectory, checkpointTimeline);
+  const { newestTimeline } = await summarizeHistoryFiles(dataDirectory, checkpointTimeline);
   if (newestTimeline <= checkpointTimeline) return checkpointTimeline;
   const ancestors = await readTimelineHistory(dataDirectory, newestTimeline);
   return ancestors.some(end => end.timeline === checkpointTimeline) ? newestTimeline : checkpointTimeline;
@@ -111,14 +114,18 @@ export async function readDataFilesTimeline(
     : await readStoppedPrimaryTimeline(dataDirectory, timeline);
 }
 
-/** Writes placeholder history files, so that the next promotion of a server on `currentTimeline` takes `targetTimeline`. Throws `timeline-unavailable` unless `targetTimeline` is above `currentTimeline` and above every timeline with a real history file. */
+/**
+ * Writes placeholder history files, so that the next promotion of a server on `currentTimeline` takes `targetTimeline`.
+ * Throws `timeline-unavailable` unless `targetTimeline` is above `currentTimeline` and above every timeline with a real
+ * history file.
+ */
 export async function reservePromotionTimeline(
-  account: Account | null,
+  account: OsAccount | null,
   dataDirectory: string,
   currentTimeline: number,
   targetTimeline: number,
 ): Promise<void> {
-  const { newestTimeline } = await listHistoryFiles(dataDirectory, currentTimeline);
+  const { newestTimeline } = await summarizeHistoryFiles(dataDirectory, currentTimeline);
   const highestKnown = Math.max(currentTimeline, newestTimeline);
   if (targetTimeline <= highestKnown)
     throw new PostgresError(
@@ -140,7 +147,7 @@ export async function reservePromotionTimeline(
  * history file is a placeholder, because that file does not list the server's current timeline as an ancestor.
  */
 export async function removeUnusedTimelinePlaceholders(dataDirectory: string): Promise<void> {
-  const { newestTimeline, placeholderTimelines } = await listHistoryFiles(dataDirectory);
+  const { newestTimeline, placeholderTimelines } = await summarizeHistoryFiles(dataDirectory);
   for (const timeline of placeholderTimelines.filter(number => number > newestTimeline)) {
     await rm(join(dataDirectory, 'pg_wal', `${timelineName(timeline)}.history`), { force: true });
   }

@@ -8,7 +8,7 @@ import type { Lsn } from '@understudy/core/cluster';
 import { errnoOf } from '../os/errors.ts';
 import { readControlFile } from './control-file.ts';
 import { crc32c } from './crc32c.ts';
-import { listHistoryFiles, readTimelineHistory } from './timeline-files.ts';
+import { readTimelineHistory, summarizeHistoryFiles } from './timeline-files.ts';
 import type { WalEnd } from './wal-end.ts';
 import { readWalSegmentBytes } from './wal-segments.ts';
 
@@ -37,7 +37,7 @@ const XLOG_SWITCH = 0x40;
  */
 export async function readWalEndFromFiles(dataDirectory: string): Promise<WalEnd | null> {
   const { redoLsn, systemId } = await readControlFile(dataDirectory);
-  const { newestTimeline } = await listHistoryFiles(dataDirectory);
+  const { newestTimeline } = await summarizeHistoryFiles(dataDirectory);
   const lineage = [
     ...(await readTimelineHistory(dataDirectory, newestTimeline)),
     { timeline: newestTimeline, endLsn: null },
@@ -46,8 +46,8 @@ export async function readWalEndFromFiles(dataDirectory: string): Promise<WalEnd
   const segmentBytes = await readWalSegmentBytes(directory, await readdir(directory));
   const end = await findEndOfRecords(new WalPageReader(directory, lineage, systemId, segmentBytes), redoLsn);
   // A concurrent restartpoint may have removed segments that had not been read yet.
-  const isUnchanged = (await readControlFile(dataDirectory)).redoLsn === redoLsn;
-  return end !== null && isUnchanged && isWithinTimelineRange(lineage, end) ? end : null;
+  const isRedoLsnUnchanged = (await readControlFile(dataDirectory)).redoLsn === redoLsn;
+  return end !== null && isRedoLsnUnchanged && isWithinTimelineRange(lineage, end) ? end : null;
 }
 
 /** A timeline and its ancestors, oldest first. `endLsn` is null for the newest timeline. */
@@ -59,8 +59,8 @@ type TimelineLineage = readonly { readonly timeline: number; readonly endLsn: Ls
  */
 function isWithinTimelineRange(lineage: TimelineLineage, { timeline, lsn }: WalEnd): boolean {
   const index = lineage.findIndex(entry => entry.timeline === timeline);
-  const [begin, end] = [lineage[index - 1]?.endLsn ?? 0n, lineage[index]?.endLsn ?? null];
-  return lsn > begin && (end === null || lsn <= end);
+  const [startLsn, end] = [lineage[index - 1]?.endLsn ?? 0n, lineage[index]?.endLsn ?? null];
+  return lsn > startLsn && (end === null || lsn <= end);
 }
 
 /**
@@ -90,7 +90,10 @@ export interface WalRecord {
   readonly bodyBytes: number;
 }
 
-/** This many bytes hold all block references of a record, and the whole of a small record. The rest is not kept, because a record can be a gigabyte long. */
+/**
+ * This many bytes hold all block references of a record, and the whole of a small record. The rest is not kept, because
+ * a record can be a gigabyte long.
+ */
 const MIN_RETAINED_BODY_BYTES = 1024;
 
 /**

@@ -9,7 +9,7 @@ import { DEFAULT_SUPERUSER } from '../client/credentials.ts';
 import { installSettingsFiles } from '../config/settings-files.ts';
 import type { ServerSpec } from '../config/spec.ts';
 import { type CloneProgress, receiveBaseBackup, toCloneError } from '../datadir/clone.ts';
-import { createDataDirectoryAtomically, writeSettingsWithoutReplication } from '../datadir/create.ts';
+import { createDataDirectoryAtomically, writeIsolatedServerSettings } from '../datadir/create.ts';
 import { type ImportStreamingOptions, streamImportUntilCutover } from '../datadir/import-streaming.ts';
 import { restoreAsNewClusterStatements } from '../datadir/restore.ts';
 import { stagingDirectoryPath } from '../formats/layout.ts';
@@ -145,7 +145,7 @@ export async function runPhysicalImport(
       followOptions === null
         ? null
         : await streamImportUntilCutover(spec, source, staging, followOptions, () => walRetention?.close());
-    await writeSettingsWithoutReplication(spec, staging);
+    await writeIsolatedServerSettings(spec, staging);
     // Archive recovery makes the copy start a new timeline, while the source continues on the old one.
     await writeFileAtomically(account, join(staging, 'recovery.signal'), '');
     await runSingleUser({
@@ -154,7 +154,7 @@ export async function runPhysicalImport(
       directory: staging,
       statements: [
         ...restoreAsNewClusterStatements(credentials),
-        superuserStatement(createScramVerifier(credentials.superuser)),
+        createOrAlterSuperuserSql(createScramVerifier(credentials.superuser)),
       ],
       // fsync can be off, because the whole directory is synced afterwards.
       settings: ['restore_command=false', 'hot_standby=off', 'fsync=off'],
@@ -188,7 +188,7 @@ async function retainWal(source: Endpoint): Promise<{ close(): void }> {
   }
 }
 
-function superuserStatement(verifier: string): string {
+function createOrAlterSuperuserSql(verifier: string): string {
   const attributes = `SUPERUSER LOGIN CONNECTION LIMIT -1 VALID UNTIL 'infinity' PASSWORD '${verifier}'`;
   return `DO $$ BEGIN
     IF EXISTS (SELECT FROM pg_catalog.pg_roles WHERE rolname = '${DEFAULT_SUPERUSER}') THEN ALTER ROLE ${DEFAULT_SUPERUSER} ${attributes};

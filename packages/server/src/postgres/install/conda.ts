@@ -4,7 +4,7 @@ import { existsSync } from 'node:fs';
 import { mkdir, readlink, rename, rm, symlink } from 'node:fs/promises';
 import { homedir } from 'node:os';
 import { basename, delimiter, dirname, join } from 'node:path';
-import type { Account } from '../os/account.ts';
+import type { OsAccount } from '../os/account.ts';
 import { type CommandResult, runCommand } from '../os/command.ts';
 import { PostgresError } from '../os/errors.ts';
 
@@ -16,7 +16,7 @@ const INSTALL_TIMEOUT_MS = 600_000;
  * Returns the path of the conda environment for this major version. When Understudy runs as root, the path is under
  * /var/lib, because PostgreSQL's account cannot enter root's home directory.
  */
-export function condaEnvironmentPath(major: number, account: Account | null): string {
+export function condaEnvironmentPath(major: number, account: OsAccount | null): string {
   const parent =
     account === null
       ? join(process.env['XDG_CACHE_HOME'] ?? join(homedir(), '.cache'), 'understudy')
@@ -34,7 +34,7 @@ export function findCondaInstaller(): string | null {
  * Returns the bin directory of conda-forge's PostgreSQL for this major version, installing the newest release on first
  * use. An existing installation is never updated automatically. Throws `binaries-not-found`.
  */
-export async function ensureCondaBinaries(major: number, account: Account | null): Promise<string> {
+export async function ensureCondaBinaries(major: number, account: OsAccount | null): Promise<string> {
   const environment = condaEnvironmentPath(major, account);
   const binDirectory = join(environment, 'bin');
   if (!existsSync(join(binDirectory, 'postgres'))) await installInto(environment, `postgresql=${major}`);

@@ -1,10 +1,14 @@
-// Creates the symbolic links of the embedded PostgreSQL package. This is needed if the package's npm install script did not run.
+// Creates the symbolic links of the embedded PostgreSQL package. This is needed if the package's npm install script did
+// not run.
 
 import { lstat, readFile, symlink } from 'node:fs/promises';
 import { dirname, join, relative } from 'node:path';
 import { errnoOf } from '../os/errors.ts';
 
-/** One entry of native/pg-symlinks.json. That file lists the package's symbolic links, because an npm package cannot contain links. */
+/**
+ * One entry of native/pg-symlinks.json. That file lists the package's symbolic links, because an npm package cannot
+ * contain links.
+ */
 interface SymlinkEntry {
   /** The existing file that the link points to, relative to the package. */
   readonly source: string;

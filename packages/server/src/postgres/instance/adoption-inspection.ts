@@ -110,7 +110,7 @@ export async function inspectServerForAdoption(
     settings,
     slots: observation.slots.map(({ name, kind, active, failover }) => ({ name, kind, active, failover })),
     patroniSessionCount: Number((await queryRows(connection, PATRONI_SESSIONS_SQL))[0]?.['sessions']),
-    superuserState: await checkSuperuser(connection, credentials),
+    superuserState: await querySuperuserState(connection, credentials),
     md5Roles: (await queryRows(connection, MD5_ROLES_SQL)).map(row => row['name'] ?? ''),
     configErrors: await findConfigErrors(connection),
     unreachableReason: await findConnectError(host, port),
@@ -122,7 +122,7 @@ async function queryRows(connection: Connection, text: string): Promise<readonly
   return (await connection.query(text))[0] ?? [];
 }
 
-async function checkSuperuser(
+async function querySuperuserState(
   connection: Connection,
   { superuser, superuserRole }: Credentials,
 ): Promise<InspectedServer['superuserState']> {

@@ -8,7 +8,7 @@ import type { Connection } from '../client/connection.ts';
  * differently, and an index then misses rows without any error. PostgreSQL 15 and later record the version per database
  * (see pg_database_collation_actual_version).
  */
-export async function findCollationMismatch(connection: Connection, major: number): Promise<string | null> {
+export async function describeCollationMismatches(connection: Connection, major: number): Promise<string | null> {
   if (major < 15) return null;
   const [rows] = await connection.query(
     `SELECT d.datname AS name, d.datcollversion AS built, v.version AS here

@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { setTimeout as delay } from 'node:timers/promises';
 import { type Connection, type Endpoint, withConnection } from '../client/connection.ts';
 import { isValidPage, PAGE_BYTES } from '../formats/page-checksum.ts';
-import { readLog } from './log-file.ts';
+import { readLogFromOffset } from './log-file.ts';
 
 /** A corrupt page or a missing file in a data directory. */
 export interface DataCorruption {
@@ -77,7 +77,7 @@ export async function verifyPageChecksums(
   const segment = Number(/\.(\d+)$/.exec(path)?.[1] ?? 0);
   try {
     for (let pageIndex = firstPage; pageIndex < firstPage + maxPages; pageIndex += CHUNK_PAGES) {
-      const words = await readWords(file, pageIndex, CHUNK_PAGES);
+      const words = await readPagesAsWords(file, pageIndex, CHUNK_PAGES);
       const pages = Math.floor(words.length / (PAGE_BYTES / 4));
       for (let i = 0; i < pages; i++) {
         const block = segment * SEGMENT_PAGES + pageIndex + i;
@@ -119,13 +119,13 @@ async function fileExists(dataDirectory: string, path: string): Promise<boolean>
 async function isStillCorrupt(file: FileHandle, pageIndex: number, block: number): Promise<boolean> {
   for (let attempt = 1; attempt < READ_ATTEMPTS; attempt++) {
     await delay(REREAD_DELAY_MS);
-    const words = await readWords(file, pageIndex, 1);
+    const words = await readPagesAsWords(file, pageIndex, 1);
     if (words.length < PAGE_BYTES / 4 || isValidPage(slicePage(words, 0), block)) return false;
   }
   return true;
 }
 
-async function readWords(file: FileHandle, pageIndex: number, pages: number): Promise<Uint32Array> {
+async function readPagesAsWords(file: FileHandle, pageIndex: number, pages: number): Promise<Uint32Array> {
   const bytes = new Uint8Array(pages * PAGE_BYTES);
   const { bytesRead } = await file.read(bytes, 0, bytes.length, pageIndex * PAGE_BYTES);
   return new Uint32Array(bytes.buffer, 0, Math.floor(bytesRead / 4));
@@ -135,20 +135,24 @@ function slicePage(words: Uint32Array, index: number): Uint32Array {
   return words.subarray((index * PAGE_BYTES) / 4, ((index + 1) * PAGE_BYTES) / 4);
 }
 
-const TIMEOUT_MS = 5000;
+const QUERY_TIMEOUT_MS = 5000;
 /** The maximum number of files from log messages that are checked in one step. */
 const MAX_LOGGED_PATHS = 20;
 
-export interface ChecksumScanOptions {
+export interface CorruptionScanOptions {
   readonly dataDirectory: string;
   readonly logFile: string;
   /** Returns an endpoint with superuser access. */
   readonly endpoint: () => Endpoint;
 }
 
-/** Scans a server's files for corruption. Each step first checks the files that PostgreSQL has logged errors about, and then continues a pass over all files. Once the scan has found corruption, each step only rechecks that relation, until the corruption disappears (for example, after the member is cloned again). */
-export class ChecksumScan {
-  readonly #options: ChecksumScanOptions;
+/**
+ * Scans a server's files for corruption. Each step first checks the files that PostgreSQL has logged errors about, and
+ * then continues a pass over all files. Once the scan has found corruption, each step only rechecks that relation,
+ * until the corruption disappears (for example, after the member is cloned again).
+ */
+export class CorruptionScan {
+  readonly #options: CorruptionScanOptions;
   #logOffset: number | null = null;
   #remainingFiles: string[] = [];
   #nextPage = 0;
@@ -159,7 +163,7 @@ export class ChecksumScan {
   #hasChecksums: boolean | null = null;
   #knownCorruption: { readonly corruption: DataCorruption; readonly message: string } | null = null;
 
-  constructor(options: ChecksumScanOptions) {
+  constructor(options: CorruptionScanOptions) {
     this.#options = options;
   }
 
@@ -197,7 +201,7 @@ export class ChecksumScan {
 
   async #checkLoggedPaths(): Promise<DataCorruption | null> {
     const { dataDirectory, logFile } = this.#options;
-    const { text, endOffset } = await readLog(logFile, this.#logOffset);
+    const { text, endOffset } = await readLogFromOffset(logFile, this.#logOffset);
     this.#logOffset = endOffset;
     for (const path of findRelationPathsInLog(text).slice(0, MAX_LOGGED_PATHS)) {
       const corruption = await verifyRelationFiles(dataDirectory, path);
@@ -240,7 +244,10 @@ export class ChecksumScan {
     return null;
   }
 
-  /** Returns true if a missing file still belongs to a relation, or is a pg_filenode.map. A missing file is harmless if its relation was dropped, in which case pg_filenode_relation finds nothing. */
+  /**
+   * Returns true if a missing file still belongs to a relation, or is a pg_filenode.map. A missing file is harmless if
+   * its relation was dropped, in which case pg_filenode_relation finds nothing.
+   */
   async #isStillReferenced({ path }: DataCorruption): Promise<boolean> {
     return path.endsWith('.map') ? true : (await this.#findRelationName(path)) !== null;
   }
@@ -279,6 +286,6 @@ export class ChecksumScan {
   async #queryValue(database: string | null, sql: string): Promise<string | null> {
     const endpoint = { ...this.#options.endpoint(), ...(database === null ? {} : { database }) };
     const runQuery = (connection: Connection): ReturnType<Connection['query']> => connection.query(sql);
-    return (await withConnection(endpoint, { timeoutMs: TIMEOUT_MS }, runQuery))[0]?.[0]?.['name'] ?? null;
+    return (await withConnection(endpoint, { timeoutMs: QUERY_TIMEOUT_MS }, runQuery))[0]?.[0]?.['name'] ?? null;
   }
 }

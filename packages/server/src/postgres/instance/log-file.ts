@@ -1,7 +1,7 @@
 // Opens, rotates and reads a server's log file.
 
 import { copyFile, type FileHandle, lstat, open, rm, stat, symlink, truncate } from 'node:fs/promises';
-import { type Account, chownToAccount } from '../os/account.ts';
+import { chownToAccount, type OsAccount } from '../os/account.ts';
 
 /** The size at which the log is rotated. One rotated file is kept. */
 const LOG_LIMIT_BYTES: number = 16 * 1024 * 1024;
@@ -11,7 +11,7 @@ const LOG_LIMIT_BYTES: number = 16 * 1024 * 1024;
  * running when the agent is dead, and must not block in write(2) when the agent is suspended. Append mode lets
  * rotateLog truncate the file while the server runs.
  */
-export async function openLog(account: Account | null, path: string): Promise<FileHandle> {
+export async function openPostmasterLog(account: OsAccount | null, path: string): Promise<FileHandle> {
   if ((await lstat(path).catch(() => null))?.isSymbolicLink()) await rm(path);
   const file = await open(path, 'a', 0o600);
   await chownToAccount(account, path);
@@ -64,7 +64,7 @@ const READ_LIMIT_BYTES = 256 * 1024;
  * Returns the text logged from `offset` on, and the offset for the next call. With a null offset, returns no text and
  * the current end.
  */
-export async function readLog(
+export async function readLogFromOffset(
   path: string,
   offset: number | null,
 ): Promise<{ readonly text: string; readonly endOffset: number }> {

@@ -5,7 +5,7 @@
 import { randomBytes } from 'node:crypto';
 import { deriveScramVerifier, formatScramVerifier, parseScramVerifier } from '@understudy/wire';
 import type { Connection, QueryRow } from '../client/connection.ts';
-import { AGENT_DATABASE, AGENT_ROLE, agentLogin, type Credentials, ROUTER_ROLE } from '../client/credentials.ts';
+import { AGENT_DATABASE, AGENT_ROLE, type Credentials, deriveAgentLogin, ROUTER_ROLE } from '../client/credentials.ts';
 import { REPLICATION_ROLE } from '../config/settings.ts';
 
 const USER_SECRET_SQL =
@@ -85,7 +85,7 @@ function managedRoles(credentials: Credentials): readonly ManagedRole[] {
       name: AGENT_ROLE,
       attributes: 'SUPERUSER REPLICATION',
       attributesCondition: 'r.rolsuper AND r.rolreplication',
-      password: agentLogin(credentials).password,
+      password: deriveAgentLogin(credentials).password,
     },
     {
       name: REPLICATION_ROLE,
@@ -99,23 +99,35 @@ function managedRoles(credentials: Credentials): readonly ManagedRole[] {
 
 const IS_SUPERUSER_SQL = 'SELECT rolsuper AS yes FROM pg_catalog.pg_roles WHERE rolname = current_user';
 
-/** Session settings for repairs. A repair must not wait for a synchronous standby, because the change that is being undone may have locked that standby out. A repair also waits only briefly for locks. */
+/**
+ * Session settings for repairs. A repair must not wait for a synchronous standby, because the change that is being
+ * undone may have locked that standby out. A repair also waits only briefly for locks.
+ */
 const REPAIR_SESSION_SQL = "SET synchronous_commit = local; SET lock_timeout = '500ms'";
 
-/** Returns a query with one row for each of the roles that exists. `secret` is the role's SCRAM verifier. `well` is true if the role can log in without limits, has its attributes, and has no settings of its own. */
+/**
+ * Returns a query with one row for each of the roles that exists. `secret` is the role's SCRAM verifier. `well` is true
+ * if the role can log in without limits, has its attributes, and has no settings of its own.
+ */
 const rolesCheckSql = (roles: readonly ManagedRole[]): string => `SELECT r.rolname AS name, r.rolpassword AS secret,
     r.rolcanlogin AND r.rolconnlimit = -1 AND coalesce(r.rolvaliduntil = 'infinity', true)
       AND NOT EXISTS (SELECT FROM pg_catalog.pg_db_role_setting s WHERE s.setrole = r.oid)
       AND CASE r.rolname ${roles.map(({ name, attributesCondition }) => `WHEN '${name}' THEN ${attributesCondition}`).join(' ')} END AS well
   FROM pg_catalog.pg_authid r WHERE r.rolname IN (${roles.map(({ name }) => `'${name}'`).join(', ')})`;
 
-/** Checks the agent database. `well` is true if its owner, settings and privileges are intact. `here` is true if the session is connected to that database. The managed roles must exist before this query runs. */
+/**
+ * Checks the agent database. `well` is true if its owner, settings and privileges are intact. `here` is true if the
+ * session is connected to that database. The managed roles must exist before this query runs.
+ */
 const DATABASE_CHECK_SQL = `SELECT pg_catalog.current_database() = d.datname AS here, d.datallowconn AND d.datconnlimit = -1 AND d.datistemplate AND d.datdba = '${AGENT_ROLE}'::pg_catalog.regrole
       AND pg_catalog.has_database_privilege('${ROUTER_ROLE}', d.oid, 'CONNECT') AND pg_catalog.has_database_privilege('${REPLICATION_ROLE}', d.oid, 'CONNECT')
       AND NOT EXISTS (SELECT FROM pg_catalog.pg_db_role_setting s WHERE s.setdatabase = d.oid AND s.setrole = 0) AS well
   FROM pg_catalog.pg_database d WHERE d.datname = '${AGENT_DATABASE}'`;
 
-/** Checks the functions in the `understudy` schema. `well` is true if the functions and the router's privileges are intact. `secret` is the SCRAM verifier in the body of `restore_agent()`. */
+/**
+ * Checks the functions in the `understudy` schema. `well` is true if the functions and the router's privileges are
+ * intact. `secret` is the SCRAM verifier in the body of `restore_agent()`.
+ */
 const FUNCTIONS_CHECK_SQL = `SELECT pg_catalog.pg_has_role('${ROUTER_ROLE}', 'pg_monitor', 'USAGE') AND pg_catalog.has_schema_privilege('${ROUTER_ROLE}', 'pg_catalog', 'USAGE')
     AND ${LOGIN_CATALOGS.map(name => `pg_catalog.has_table_privilege('${ROUTER_ROLE}', '${name}', 'SELECT')`).join(' AND ')} AND EXISTS (
     SELECT FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_namespace n ON n.oid = p.pronamespace
@@ -132,8 +144,11 @@ const FUNCTIONS_CHECK_SQL = `SELECT pg_catalog.pg_has_role('${ROUTER_ROLE}', 'pg
  */
 export class ManagedObjectReconciler {
   readonly #credentials: Credentials;
-  /** The last SCRAM verifier that matched the expected password, by role or function name. The result is cached because each check takes milliseconds. */
-  readonly #checkedVerifiers = new Map<string, string>();
+  /**
+   * The last SCRAM verifier that matched the expected password, by role or function name. The result is cached because
+   * each check takes milliseconds.
+   */
+  readonly #correctVerifiers = new Map<string, string>();
 
   constructor(credentials: Credentials) {
     this.#credentials = credentials;
@@ -155,7 +170,7 @@ export class ManagedObjectReconciler {
     const restored: string[] = [];
     for (const role of roles) {
       const row = rows.find(({ name }) => name === role.name);
-      if (row && this.#isCorrect(row, role)) continue;
+      if (row && this.#isIntactAndHasPassword(row, role)) continue;
       if (role.name === AGENT_ROLE)
         await applySuperuserPasswordRotation(connection, this.#credentials, row?.['secret'] ?? '');
       await restoreRole(connection, role, row !== undefined);
@@ -173,14 +188,17 @@ export class ManagedObjectReconciler {
     // Otherwise a call would reset the role to a password from before a rotation.
     if (
       !functions ||
-      !this.#isCorrect(functions, { name: 'restore_agent()', password: agentLogin(this.#credentials).password })
+      !this.#isIntactAndHasPassword(functions, {
+        name: 'restore_agent()',
+        password: deriveAgentLogin(this.#credentials).password,
+      })
     ) {
       const dropStatements = ['user_secret(pg_catalog.name)', 'restore_agent()'].map(
         signature => `DROP FUNCTION IF EXISTS understudy.${signature}`,
       );
       for (const statement of [
         ...dropStatements,
-        ...managedSchemaStatements(createScramVerifier(agentLogin(this.#credentials).password)),
+        ...managedSchemaStatements(createScramVerifier(deriveAgentLogin(this.#credentials).password)),
       ])
         await connection.query(statement);
       restored.push('the functions of the schema understudy, and who may use them');
@@ -188,20 +206,23 @@ export class ManagedObjectReconciler {
     return { restored, needsReconnect: false };
   }
 
-  #isCorrect(row: QueryRow, { name, password }: Pick<ManagedRole, 'name' | 'password'>): boolean {
+  #isIntactAndHasPassword(row: QueryRow, { name, password }: Pick<ManagedRole, 'name' | 'password'>): boolean {
     const secret = row['secret'] ?? '';
-    if (this.#checkedVerifiers.get(name) !== secret) {
+    if (this.#correctVerifiers.get(name) !== secret) {
       if (!passwordMatchesVerifier(secret, password)) return false;
-      this.#checkedVerifiers.set(name, secret);
+      this.#correctVerifiers.set(name, secret);
     }
     return row['well'] === 't';
   }
 }
 
 /**
- * Sets the superuser's new password after a password rotation. Administrators may change that password themselves, so it is set once per rotation and not restored afterwards.
+ * Sets the superuser's new password after a password rotation. Administrators may change that password themselves, so
+ * it is set once per rotation and not restored afterwards.
  *
- * The agent role's password shows whether this step is still due: it is due while that password is from before the rotation. The caller updates the agent role only after this function, so an interrupted rotation is resumed after a crash or failover. A superuser role that was dropped or has no password is left alone.
+ * The agent role's password shows whether this step is still due: it is due while that password is from before the
+ * rotation. The caller updates the agent role only after this function, so an interrupted rotation is resumed after a
+ * crash or failover. A superuser role that was dropped or has no password is left alone.
  */
 async function applySuperuserPasswordRotation(
   connection: Connection,

@@ -9,15 +9,15 @@ import {
   type WalReceiver,
   type WalSender,
 } from '@understudy/core/cluster';
-import { type Connection, OBSERVER_APPLICATION_NAME, type QueryRow } from '../client/connection.ts';
+import { ADMIN_APPLICATION_NAME, type Connection, type QueryRow } from '../client/connection.ts';
 import { parseConninfo } from '../client/conninfo.ts';
 import { STAT_ACTIVITY_SQL, STAT_REPLICATION_SQL } from '../client/stat-functions.ts';
 import { findSettingsLowerThanOnPrimary } from '../config/recovery-settings.ts';
 import { haveWalSendersLoadedStandbyNames } from '../config/synchronous-names.ts';
-import { listHistoryFiles, readTimelineHistory } from '../formats/timeline-files.ts';
+import { readTimelineHistory, summarizeHistoryFiles } from '../formats/timeline-files.ts';
 import { computeWalEnd } from '../formats/wal-end.ts';
 import { PostgresError } from '../os/errors.ts';
-import { parseSlotRows, type ReplicationSlot, slotsQuery } from './slots.ts';
+import { buildReplicationSlotsQuery, parseSlotRows, type ReplicationSlot } from './slots.ts';
 
 /** The fields of an observation that primaries and replicas have in common. */
 interface CommonObservation {
@@ -50,7 +50,11 @@ interface WalReceiverDetails {
 export type ServerObservation = CommonObservation &
   (PrimaryServerReport | (ReplicaServerReport & { readonly source: WalReceiverDetails | null }));
 
-/** The order in which the following statements run matters; see `readReplica`. The statements call functions instead of the usual views, because the views join pg_authid and pg_database and would block while either table is locked, for example by VACUUM FULL. */
+/**
+ * The order in which the following statements run matters; see `buildReplicaReport`. The statements call functions
+ * instead of the usual views, because the views join pg_authid and pg_database and would block while either table is
+ * locked, for example by VACUUM FULL.
+ */
 const IDENTITY_SQL = `SELECT pg_catalog.pg_is_in_recovery() AS in_recovery, (SELECT system_identifier FROM pg_catalog.pg_control_system()) AS system_id,
   (extract(epoch FROM pg_catalog.pg_postmaster_start_time()) * 1000)::pg_catalog.int8 AS started_at_ms,
   pg_catalog.current_setting('server_version_num') AS version, pg_catalog.current_setting('synchronous_standby_names') AS sync_names,
@@ -62,7 +66,7 @@ const REPLAY_SQL = `SELECT pg_catalog.pg_last_wal_replay_lsn() AS lsn, CASE WHEN
 const WAL_RECEIVER_SQL = `SELECT pid, status, last_msg_receipt_time::pg_catalog.text AS received_at, received_tli, conninfo,
   (extract(epoch FROM pg_catalog.clock_timestamp() - last_msg_receipt_time) * 1000)::pg_catalog.int8 AS age_ms FROM pg_catalog.pg_stat_wal_receiver`;
 const WAL_SENDERS_SQL = `SELECT application_name, w.state, sent_lsn, write_lsn, flush_lsn, replay_lsn, sync_priority FROM ${STAT_REPLICATION_SQL}
-  WHERE application_name <> '${OBSERVER_APPLICATION_NAME}' ORDER BY application_name LIMIT 100`;
+  WHERE application_name <> '${ADMIN_APPLICATION_NAME}' ORDER BY application_name LIMIT 100`;
 const WRITE_POSITION_SQL = `SELECT pg_catalog.pg_current_wal_insert_lsn() AS insert_lsn, pg_catalog.pg_current_wal_flush_lsn() AS flush_lsn,
   pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_insert_lsn()) AS segment WHERE NOT pg_catalog.pg_is_in_recovery()`;
 
@@ -88,7 +92,7 @@ async function tryObserve(
   dataDirectory: string,
   major: number,
 ): Promise<ServerObservation | null> {
-  const results = await runCachedStatements(connection, [
+  const results = await runObservationStatements(connection, [
     IDENTITY_SQL,
     STARTUP_WAIT_SQL,
     RECEIVE_LSN_SQL,
@@ -96,7 +100,7 @@ async function tryObserve(
     WAL_RECEIVER_SQL,
     WAL_SENDERS_SQL,
     WRITE_POSITION_SQL,
-    slotsQuery(major),
+    buildReplicationSlotsQuery(major),
   ]);
   const [identity, startupWait, receivePosition, replayPosition, receiver, senders, writePosition, slots] = results.map(
     rows => rows as readonly QueryRow[],
@@ -108,14 +112,14 @@ async function tryObserve(
     if (!writePosition?.[0]) return null;
     return {
       ...common,
-      ...(await readPrimary(dataDirectory, writePosition[0], (senders ?? []).map(readSender), common)),
+      ...(await buildPrimaryReport(dataDirectory, writePosition[0], (senders ?? []).map(readSender), common)),
     };
   }
   const [replayTimeline, stillReplica] = await readReplayTimeline(connection);
   if (!stillReplica) return null;
   const lacks =
     replayPosition?.[0]?.['paused'] === 't' ? await findSettingsLowerThanOnPrimary(connection, dataDirectory) : [];
-  const replica = await readReplica(dataDirectory, {
+  const replica = await buildReplicaReport(dataDirectory, {
     startupWait: startupWait?.[0],
     receivePosition: receivePosition?.[0],
     replayPosition: replayPosition?.[0],
@@ -133,7 +137,7 @@ const observationCounts = new WeakMap<Connection, number>();
  * Runs the statements, which must be the same on every call. From the second call on a connection, they run as prepared
  * statements, because planning them costs the server more than executing them.
  */
-async function runCachedStatements(
+async function runObservationStatements(
   connection: Connection,
   statements: readonly string[],
 ): Promise<readonly (readonly QueryRow[])[]> {
@@ -165,7 +169,7 @@ async function readReplayTimeline(connection: Connection): Promise<readonly [tim
   return [Number(system?.[0]?.['timeline']), recovery?.[0]?.['in_recovery'] === 't'];
 }
 
-async function readPrimary(
+async function buildPrimaryReport(
   dataDirectory: string,
   writePosition: QueryRow,
   senders: readonly WalSender[],
@@ -203,7 +207,7 @@ interface ReplicaRows {
  * - A timeline switch resets the received position to the start of a segment. The replay position read afterwards still
  *   covers the WAL received before the switch.
  */
-async function readReplica(
+async function buildReplicaReport(
   dataDirectory: string,
   rows: ReplicaRows,
 ): Promise<ReplicaServerReport & { source: WalReceiverDetails | null }> {
@@ -219,7 +223,7 @@ async function readReplica(
     // If a walreceiver reports the timeline, skip listing the history files. Every failover adds a file, so the listing
     // gets slower over time.
     newestTimeline:
-      source?.receivedTimeline ?? (await listHistoryFiles(dataDirectory, rows.replayTimeline)).newestTimeline,
+      source?.receivedTimeline ?? (await summarizeHistoryFiles(dataDirectory, rows.replayTimeline)).newestTimeline,
   });
   const timeline = end?.timeline ?? rows.replayTimeline;
   const history = await readTimelineHistory(dataDirectory, timeline);

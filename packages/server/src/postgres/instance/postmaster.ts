@@ -6,14 +6,14 @@ import { existsSync } from 'node:fs';
 import { readdir, realpath, rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { formatSocketDirectories, isSocketFile, socketDirectory } from '../client/unix-socket.ts';
-import { dataDirectoryArgs, type MemberPaths } from '../formats/layout.ts';
+import { dataDirectoryAndConfigArgs, type MemberPaths } from '../formats/layout.ts';
 import { readPostmasterPidFile } from '../formats/postmaster-pid.ts';
 import type { PostgresProvider } from '../install/provider.ts';
-import type { Account } from '../os/account.ts';
+import type { OsAccount } from '../os/account.ts';
 import { postgresEnvironment, spawnOptionsForAccount } from '../os/command.ts';
 import { PostgresError } from '../os/errors.ts';
 import { findProcess, listServerProcesses, type ProcessInfo } from '../os/processes.ts';
-import { openLog } from './log-file.ts';
+import { openPostmasterLog } from './log-file.ts';
 
 /**
  * How a postmaster exited. Exit code and signal are null if this process did not start the postmaster, because only the
@@ -41,12 +41,12 @@ const EXIT_POLL_MS = 20;
  */
 export async function spawnPostmaster(
   provider: PostgresProvider,
-  account: Account | null,
+  account: OsAccount | null,
   paths: MemberPaths,
   extraSocketDirectories: readonly string[],
   extraArgs: readonly string[],
 ): Promise<Postmaster> {
-  await removeSockets(paths.memberDirectory);
+  await removeSocketAndLockFiles(paths.memberDirectory);
   const memberSocketDirectory = socketDirectory(paths.memberDirectory);
   // A missing directory, such as one under /run after a reboot, would keep the server from starting.
   const existingDirectories = extraSocketDirectories.filter(
@@ -55,11 +55,11 @@ export async function spawnPostmaster(
   const socketDirectories = formatSocketDirectories(
     memberSocketDirectory === null ? existingDirectories : [memberSocketDirectory, ...existingDirectories],
   );
-  const log = await openLog(account, paths.logFile);
+  const log = await openPostmasterLog(account, paths.logFile);
   try {
     const child = spawn(
       provider.postgres,
-      [...dataDirectoryArgs(paths), '-c', `unix_socket_directories=${socketDirectories}`, ...extraArgs],
+      [...dataDirectoryAndConfigArgs(paths), '-c', `unix_socket_directories=${socketDirectories}`, ...extraArgs],
       {
         ...spawnOptionsForAccount(account),
         cwd: '/',
@@ -88,7 +88,7 @@ export async function spawnPostmaster(
  * Removes the socket and lock files of an earlier postmaster. An unrelated process may since have been given the PID
  * recorded in a lock file, and PostgreSQL would then refuse to start.
  */
-async function removeSockets(directory: string): Promise<void> {
+async function removeSocketAndLockFiles(directory: string): Promise<void> {
   const names = (await readdir(directory)).filter(isSocketFile);
   await Promise.all(names.map(name => rm(join(directory, name), { force: true })));
 }

@@ -97,8 +97,8 @@ export async function waitForPromotion(
  */
 async function readXidBoundary(connection: Connection): Promise<string | null> {
   const tryRead = async (): Promise<string | null> => {
-    const [hasReplayed, boundary] = await connection.query(`${REPLAY_IDLE_SQL}; ${XID_BOUNDARY_SQL}`);
-    return hasReplayed?.[0] ? (boundary?.[0]?.['xid'] ?? null) : null;
+    const [replayIdleRows, boundary] = await connection.query(`${REPLAY_IDLE_SQL}; ${XID_BOUNDARY_SQL}`);
+    return replayIdleRows?.[0] ? (boundary?.[0]?.['xid'] ?? null) : null;
   };
   return await pollUntil(tryRead, { intervalMs: POLL_MS, timeoutMs: XID_BOUNDARY_WAIT_MS });
 }

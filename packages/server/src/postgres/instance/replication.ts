@@ -66,7 +66,7 @@ async function writeSettingsAndPassfile(
 }
 
 /** Updates a replica's password file, so that its next connection to the upstream uses the current password. */
-export async function refreshStreamingPassword(spec: ServerSpec): Promise<void> {
+export async function refreshUpstreamPassfile(spec: ServerSpec): Promise<void> {
   const { upstream } = await loadReplicationSettings(spec.paths.dataDirectory);
   if (upstream) updatePassfile(spec.account, upstreamPassfile(spec, upstream), streamingPassword(spec, upstream));
 }
@@ -113,7 +113,10 @@ export async function setUpstreamNoWait(
   running.reload();
 }
 
-/** Counts the walreceivers. `left_alone` is the PID of a walreceiver that the startup process will not stop, because that process is waiting for recovery_min_apply_delay. */
+/**
+ * Counts the walreceivers. `left_alone` is the PID of a walreceiver that the startup process will not stop, because
+ * that process is waiting for recovery_min_apply_delay.
+ */
 const WAL_RECEIVERS_SQL = `SELECT pg_catalog.current_setting('primary_conninfo') AS conninfo,
   (SELECT count(*) FROM ${STAT_ACTIVITY_SQL} WHERE backend_type = 'walreceiver') AS receivers,
   (SELECT max(r.pid) FROM ${STAT_ACTIVITY_SQL} r, ${STAT_ACTIVITY_SQL} s
@@ -161,9 +164,12 @@ const SYNC_STATE_SQL = `SELECT pg_catalog.current_setting('synchronous_standby_n
   SELECT application_name, w.state, sync_priority FROM ${STAT_REPLICATION_SQL} LIMIT 200`;
 
 /**
- * Sets synchronous_standby_names. Resolves only when the postmaster and every walsender have loaded the value. On a replica only the postmaster matters, because no commits wait on a replica's walsenders.
+ * Sets synchronous_standby_names. Resolves only when the postmaster and every walsender have loaded the value. On a
+ * replica only the postmaster matters, because no commits wait on a replica's walsenders.
  *
- * When the setting was empty before, PostgreSQL can show the new value for a while before enforcing it. In that case this function first sets the blocked value, checks that a test commit waits, and only then sets `names`. A server that shows real standby names is therefore already enforcing them. Throws `settings-not-in-force`.
+ * When the setting was empty before, PostgreSQL can show the new value for a while before enforcing it. In that case
+ * this function first sets the blocked value, checks that a test commit waits, and only then sets `names`. A server
+ * that shows real standby names is therefore already enforcing them. Throws `settings-not-in-force`.
  */
 export async function setSynchronousNames(
   spec: ServerSpec,
@@ -195,7 +201,8 @@ async function applySynchronousNames(
     const row = setting?.[0];
     if (row?.['names'] !== expected) return false;
     return (
-      row['in_recovery'] === 't' || haveWalSendersLoadedStandbyNames(expected, (senders ?? []).map(parseSenderPriority))
+      row['in_recovery'] === 't' ||
+      haveWalSendersLoadedStandbyNames(expected, (senders ?? []).map(parseWalSenderSyncRow))
     );
   };
   await pollServerUntil(
@@ -223,7 +230,7 @@ export async function setSynchronousNamesNoWait(
   running.reload();
 }
 
-function parseSenderPriority(row: QueryRow): { applicationName: string; state: string; syncPriority: number } {
+function parseWalSenderSyncRow(row: QueryRow): { applicationName: string; state: string; syncPriority: number } {
   return {
     applicationName: row['application_name'] ?? '',
     state: row['state'] ?? '',
@@ -244,12 +251,12 @@ async function pollServerUntil(
   actionDescription: string,
   code: 'settings-not-in-force' | 'isolate-timeout' = 'settings-not-in-force',
 ): Promise<void> {
-  const deadlineMs = monotonicMs() + timeoutMs;
+  const deadlineAtMs = monotonicMs() + timeoutMs;
   let lastError: unknown;
   const done = await pollUntil(
     async () => {
       try {
-        const rows = await running.withConnection(Math.max(1, deadlineMs - monotonicMs()), connection =>
+        const rows = await running.withConnection(Math.max(1, deadlineAtMs - monotonicMs()), connection =>
           connection.query(sql),
         );
         return isDone(rows) ? true : null;

@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import type { Lsn, PostgresSettings, ReplicaServerReport, ServerReport } from '@understudy/core/cluster';
 import { type Connection, type Endpoint, withConnection } from '../client/connection.ts';
 import { ConnectionCache, type ConnectionCacheMode } from '../client/connection-cache.ts';
-import { type Credentials, superuserLogin } from '../client/credentials.ts';
+import { type Credentials, superuserLoginWithFallbacks } from '../client/credentials.ts';
 import { pingServer } from '../client/ping.ts';
 import { socketDirectory } from '../client/unix-socket.ts';
 import { reconcileHbaRules } from '../config/managed-hba.ts';
@@ -20,10 +20,10 @@ import { hasDataDirectory } from '../formats/layout.ts';
 import { readPostmasterPidFile } from '../formats/postmaster-pid.ts';
 import { readStoppedPrimaryTimeline } from '../formats/timeline-files.ts';
 import type { PostgresProvider } from '../install/provider.ts';
-import { DiskProbe, type DiskReport } from '../os/disk.ts';
+import { DiskProbe, type DiskProbeResult } from '../os/disk.ts';
 import { PostgresError } from '../os/errors.ts';
 import { monotonicMs, pollUntil, raceTimeout } from '../os/wait.ts';
-import { findCollationMismatch } from './collations.ts';
+import { describeCollationMismatches } from './collations.ts';
 import { fenceServer } from './fence.ts';
 import { readLogSize, readLogTail, relinkDeletedLog, rotateLog } from './log-file.ts';
 import { ManagedObjectReconciler } from './managed-roles.ts';
@@ -37,7 +37,7 @@ import {
 } from './postmaster.ts';
 import { type PromotionResult, promoteServer, waitForPromotion } from './promote.ts';
 import {
-  refreshStreamingPassword,
+  refreshUpstreamPassfile,
   setSynchronousNames,
   setSynchronousNamesNoWait,
   setUpstream,
@@ -50,7 +50,7 @@ import { advanceSlot, dropSlot, ensureSlot, listSlots, type ReplicationSlot } fr
 import { walEndsWithShutdownCheckpoint } from './standby-source.ts';
 import { classifyStartFailure, FENCE_TIMEOUT_MS, prepareServerStart, type ServerStartRole } from './start.ts';
 import { convertToUnmanagedServer, removeManagedFiles } from './unmanage.ts';
-import { promoteBySignal, UnqueryableReplica } from './unqueryable-replica.ts';
+import { promoteBySignal, UnqueryableReplicaTracker } from './unqueryable-replica.ts';
 
 export interface StopResult {
   /** False if the server had to be killed. */
@@ -88,7 +88,7 @@ export class PostgresServer {
   #postmaster: Postmaster | null = null;
   #logOffset = 0;
   /** Observes a replica through its files while the replica accepts no connections. */
-  #unqueryableReplica: UnqueryableReplica;
+  #unqueryableReplica: UnqueryableReplicaTracker;
   /** True if the postmaster accepts connections, but logins hang. */
   #isLoginBlocked = false;
 
@@ -97,7 +97,7 @@ export class PostgresServer {
     this.#spec = spec;
     this.#onExit = onExit;
     this.#objectReconciler = new ManagedObjectReconciler(spec.credentials);
-    this.#unqueryableReplica = new UnqueryableReplica(spec.paths, this.#logOffset, false);
+    this.#unqueryableReplica = new UnqueryableReplicaTracker(spec.paths, this.#logOffset, false);
     const { memberDirectory, dataDirectory } = spec.paths;
     this.#disk = new DiskProbe(
       spec.settings.adopted === null ? memberDirectory : dataDirectory,
@@ -143,8 +143,8 @@ export class PostgresServer {
    */
   get endpoint(): Endpoint {
     const { account, credentials, paths, settings } = this.spec;
-    const { fallbacks, ...agent } = superuserLogin(credentials);
-    const host = this.#address;
+    const { fallbacks, ...agent } = superuserLoginWithFallbacks(credentials);
+    const host = this.#tcpHost;
     const socketDir = settings.adopted === null ? socketDirectory(paths.memberDirectory) : null;
     if (socketDir === null) return { host, port: settings.port, ...agent, fallbacks };
     const tcpLogins = [agent, ...fallbacks].map(login => ({ ...login, host, peerAccount: null }));
@@ -157,7 +157,7 @@ export class PostgresServer {
     };
   }
 
-  get #address(): string {
+  get #tcpHost(): string {
     const { listenAddress } = this.spec.settings;
     return listenAddress === '0.0.0.0' || listenAddress === '*' ? '127.0.0.1' : listenAddress;
   }
@@ -231,7 +231,11 @@ export class PostgresServer {
       });
   }
 
-  /** Returns false if logins hang (see probeLogin), or if postmaster.pid shows that this postmaster is not ready. Returns true otherwise, even if that file is missing or has another PID. The method reads the file instead of trying to connect, because a starting server forks a process for every connection attempt. */
+  /**
+   * Returns false if logins hang (see probeLogin), or if postmaster.pid shows that this postmaster is not ready.
+   * Returns true otherwise, even if that file is missing or has another PID. The method reads the file instead of
+   * trying to connect, because a starting server forks a process for every connection attempt.
+   */
   async acceptsConnections(): Promise<boolean> {
     if (this.#isLoginBlocked) return false;
     const file = await readPostmasterPidFile(this.spec.paths.dataDirectory);
@@ -274,7 +278,7 @@ export class PostgresServer {
   }
 
   /** Reports the state of a replica that accepts no connections, from its files. */
-  async observeFromFiles(): Promise<ReplicaServerReport | Extract<ServerReport, { kind: 'starting' }>> {
+  async observeUnqueryableReplica(): Promise<ReplicaServerReport | Extract<ServerReport, { kind: 'starting' }>> {
     this.#requirePostmaster();
     return await this.#unqueryableReplica.observe();
   }
@@ -305,10 +309,13 @@ export class PostgresServer {
 
   /** True if the postmaster responds to a new connection within `timeoutMs`. No login is attempted. */
   async ping(timeoutMs: number): Promise<boolean> {
-    return await pingServer({ host: this.#address, port: this.spec.settings.port }, timeoutMs);
+    return await pingServer({ host: this.#tcpHost, port: this.spec.settings.port }, timeoutMs);
   }
 
-  /** Restores the HBA rules and settings that login and failover depend on, and reloads the server if needed. Also updates the password used for streaming. Returns descriptions of the restored rules and settings. */
+  /**
+   * Restores the HBA rules and settings that login and failover depend on, and reloads the server if needed. Also
+   * updates the password used for streaming. Returns descriptions of the restored rules and settings.
+   */
   async reconcileConfigFiles(): Promise<readonly string[]> {
     const { account, paths, provider } = this.#spec;
     const removedOverrides = await removeAutoConfOverrides(account, paths.dataDirectory, provider.version.major);
@@ -317,7 +324,7 @@ export class PostgresServer {
       ...(removedOverrides.length > 0 ? [`${removedOverrides.join(', ')}, which failover depends on`] : []),
     ];
     if (changed.length > 0 && this.#postmaster) this.reload();
-    await refreshStreamingPassword(this.#spec);
+    await refreshUpstreamPassfile(this.#spec);
     return changed;
   }
 
@@ -338,7 +345,7 @@ export class PostgresServer {
    * Reports the state of a server that is not running, from its files. Throws `data-directory-foreign`,
    * `data-directory-version` or `data-directory-corrupt`.
    */
-  async reportStopped(): Promise<Extract<ServerReport, { kind: 'absent' | 'stopped' }>> {
+  async observeStoppedServer(): Promise<Extract<ServerReport, { kind: 'absent' | 'stopped' }>> {
     const { paths, provider } = this.spec;
     if (!(await hasDataDirectory(paths, provider))) return { kind: 'absent' };
     const { state, timeline: checkpointTimeline, checkpointLsn } = await readControlFile(paths.dataDirectory);
@@ -374,11 +381,14 @@ export class PostgresServer {
     return await promoteServer(this.spec, this.#asRunningServer(), timeline, timeoutMs);
   }
 
-  /** Promotes a replica that accepts no connections, through the `promote` file. The result's `xidBoundary` is null, because the replica cannot be queried before the promotion. */
+  /**
+   * Promotes a replica that accepts no connections, through the `promote` file. The result's `xidBoundary` is null,
+   * because the replica cannot be queried before the promotion.
+   */
   async #promoteUnqueryable(timeline: number | null, timeoutMs: number): Promise<PromotionResult> {
-    const deadlineMs = monotonicMs() + timeoutMs;
+    const deadlineAtMs = monotonicMs() + timeoutMs;
     const { account, paths } = this.spec;
-    const report = await this.observeFromFiles();
+    const report = await this.observeUnqueryableReplica();
     if (report.kind !== 'replica')
       throw new PostgresError('server-not-accepting', 'a closed replica is promoted only when it follows nobody');
     await promoteBySignal(account, paths.dataDirectory, this.#requirePostmaster().pid, {
@@ -387,14 +397,16 @@ export class PostgresServer {
     });
     await this.waitUntilReady(timeoutMs);
     this.#isLoginBlocked = false;
-    const remainingMs = Math.max(1, deadlineMs - monotonicMs());
+    const remainingMs = Math.max(1, deadlineAtMs - monotonicMs());
     const promotionResult = await this.#withConnection(remainingMs, connection =>
       waitForPromotion(connection, paths.dataDirectory, timeline, remainingMs),
     );
     return { ...promotionResult, xidBoundary: null };
   }
 
-  /** As soon as `promotion` resolves, advances the sequences past the values that the old primary may have handed out. */
+  /**
+   * As soon as `promotion` resolves, advances the sequences past the values that the old primary may have handed out.
+   */
   async advanceSequences(promotion: Promise<unknown>, timeoutMs: number): Promise<void> {
     await advanceSequences(this.endpoint, promotion, timeoutMs);
   }
@@ -447,7 +459,7 @@ export class PostgresServer {
    * Returns the replication settings that were last written, whether or not they are in effect. Throws
    * `data-directory-corrupt`.
    */
-  async replicationSettings(): Promise<ReplicationSettings> {
+  async readReplicationSettings(): Promise<ReplicationSettings> {
     return await loadReplicationSettings(this.spec.paths.dataDirectory);
   }
 
@@ -480,7 +492,10 @@ export class PostgresServer {
     await this.#withConnection(timeoutMs, connection => connection.query('CHECKPOINT'));
   }
 
-  /** Returns the first transaction ID that this primary assigned after it was started. The ID is read from the latest checkpoint, so the result is null once the server has made a regular checkpoint. */
+  /**
+   * Returns the first transaction ID that this primary assigned after it was started. The ID is read from the latest
+   * checkpoint, so the result is null once the server has made a regular checkpoint.
+   */
   async readStartXidBoundary(timeoutMs: number): Promise<string | null> {
     return await this.#withConnection(
       timeoutMs,
@@ -538,7 +553,7 @@ export class PostgresServer {
    */
   async findCollationMismatch(timeoutMs: number): Promise<string | null> {
     return await this.#withConnection(timeoutMs, connection =>
-      findCollationMismatch(connection, this.spec.provider.version.major),
+      describeCollationMismatches(connection, this.spec.provider.version.major),
     );
   }
 
@@ -560,7 +575,7 @@ export class PostgresServer {
   }
 
   /** Checks whether the disk under the data directory accepts writes. Returns within `timeoutMs`. */
-  async probeDisk(timeoutMs: number): Promise<DiskReport> {
+  async probeDisk(timeoutMs: number): Promise<DiskProbeResult> {
     return await this.#disk.probe(timeoutMs);
   }
 
@@ -583,7 +598,7 @@ export class PostgresServer {
 
   #attach(postmaster: Postmaster, isIsolated: boolean): void {
     this.#postmaster = postmaster;
-    const unqueryableReplica = new UnqueryableReplica(this.spec.paths, this.#logOffset, isIsolated);
+    const unqueryableReplica = new UnqueryableReplicaTracker(this.spec.paths, this.#logOffset, isIsolated);
     this.#unqueryableReplica = unqueryableReplica;
     this.#isLoginBlocked = false;
     void postmaster.exited.then(exit => {

@@ -3,17 +3,20 @@
 
 import { AGENT_DATABASE } from '../client/credentials.ts';
 import type { PostgresProvider } from '../install/provider.ts';
-import type { Account } from '../os/account.ts';
+import type { OsAccount } from '../os/account.ts';
 import { runCommand } from '../os/command.ts';
 import { PostgresError } from '../os/errors.ts';
 
 const DEFAULT_DATABASES = [AGENT_DATABASE, 'postgres', 'template1'];
 
-/** The timeout of one single-user run. It is long because it includes recovery, which runs before the first statement and is slow for a large backup. */
+/**
+ * The timeout of one single-user run. It is long because it includes recovery, which runs before the first statement
+ * and is slow for a large backup.
+ */
 const TIMEOUT_MS = 3_600_000;
 
 /** Overrides role and database defaults, which may make the session read-only or write passwords to the log. */
-const SESSION_STATEMENTS = [
+const SESSION_SETUP_STATEMENTS = [
   'SET log_statement = none',
   'SET default_transaction_read_only = off',
   'SET statement_timeout = 0',
@@ -21,7 +24,7 @@ const SESSION_STATEMENTS = [
 
 export interface SingleUserOptions {
   readonly provider: PostgresProvider;
-  readonly account: Account | null;
+  readonly account: OsAccount | null;
   readonly directory: string;
   readonly statements: readonly string[];
   /** The statements run in the first of these databases that exists. */
@@ -56,7 +59,7 @@ export async function runSingleUser(options: SingleUserOptions): Promise<SingleU
     'synchronous_standby_names=',
     ...(options.settings ?? []),
   ];
-  const input = [...SESSION_STATEMENTS, ...statements].join(';\n\n').concat(';\n\n');
+  const input = [...SESSION_SETUP_STATEMENTS, ...statements].join(';\n\n').concat(';\n\n');
   let log = '';
   for (const database of databases) {
     const { exitCode, stdout, stderr } = await runCommand(

@@ -20,7 +20,7 @@ export interface ReplicationSlot {
 /** The function behind pg_replication_slots, which avoids the view's join with pg_database. */
 const SLOTS_FUNCTION = 'pg_catalog.pg_get_replication_slots()';
 
-export function slotsQuery(major: number): string {
+export function buildReplicationSlotsQuery(major: number): string {
   const failover = major >= 17 ? 'failover, synced' : 'false AS failover, false AS synced';
   return `SELECT slot_name, slot_type, active, restart_lsn, wal_status, ${failover} FROM ${SLOTS_FUNCTION} WHERE NOT temporary ORDER BY slot_name LIMIT 200`;
 }
@@ -83,6 +83,6 @@ export async function dropSlot(connection: Connection, name: string): Promise<vo
 
 /** Returns all slots except temporary ones. */
 export async function listSlots(connection: Connection, major: number): Promise<readonly ReplicationSlot[]> {
-  const [slots] = await connection.query(slotsQuery(major));
+  const [slots] = await connection.query(buildReplicationSlotsQuery(major));
   return parseSlotRows(slots ?? []);
 }

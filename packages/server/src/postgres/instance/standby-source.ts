@@ -39,7 +39,10 @@ export interface SourceServerRequirements {
   /** The system identifier in decimal, or null to accept any. */
   readonly systemId: string | null;
   readonly major: number;
-  /** This cluster's values of the settings that a hot standby needs at least as high as its primary, such as max_connections. The source's values must not exceed them. Null skips this check. */
+  /**
+   * This cluster's values of the settings that a hot standby needs at least as high as its primary, such as
+   * max_connections. The source's values must not exceed them. Null skips this check.
+   */
   readonly standbyLimits: Readonly<Record<string, number>> | null;
   readonly slotName: string;
 }
@@ -131,7 +134,7 @@ export class IncompatibleSourceError extends Error {
 }
 
 /** Classifies an error from observing a source server, for the member report. */
-export function classifySourceError({ host, port }: SourceServerAddress, error: unknown): SourceServerFault {
+export function toSourceServerFault({ host, port }: SourceServerAddress, error: unknown): SourceServerFault {
   const why = error instanceof Error ? error.message : String(error);
   if (error instanceof IncompatibleSourceError) return { host, port, code: error.code, why };
   const isLoginFailure = error instanceof PostgresError && error.code === 'authentication-failed';
@@ -151,7 +154,10 @@ export async function maintainSlotOnSourceServer(
   if (flushedLsn !== null) await advanceSlot(connection, slot, flushedLsn);
 }
 
-/** The most WAL that may follow the start of a shutdown checkpoint record if that record is the last one. The record is 120 bytes long, or 128 from PostgreSQL 19 on, so this limit leaves no room for another record. */
+/**
+ * The most WAL that may follow the start of a shutdown checkpoint record if that record is the last one. The record is
+ * 120 bytes long, or 128 from PostgreSQL 19 on, so this limit leaves no room for another record.
+ */
 const MAX_SHUTDOWN_RECORD_BYTES = 136n;
 const WAL_PAGE_BYTES = 8192n;
 const LONGEST_PAGE_HEADER_BYTES = 40n;

@@ -2,7 +2,7 @@
 
 import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
-import { reconcileHbaRules, restoreIncludeLines } from '../config/managed-hba.ts';
+import { reconcileHbaRules, restorePostgresqlConfIncludes } from '../config/managed-hba.ts';
 import { computeHotStandbyLimitArgs, computeRequiredStartupArgs } from '../config/recovery-settings.ts';
 import type { Upstream } from '../config/settings.ts';
 import { type ServerSpec } from '../config/spec.ts';
@@ -23,7 +23,10 @@ export type ServerStartRole =
   | { readonly role: 'primary'; readonly synchronousNames: SynchronousStandbyNames }
   | { readonly role: 'replica'; readonly upstream: Upstream | null };
 
-/** How long to wait for a server's processes to exit when the server is fenced (killed). This is long enough for SIGKILL to take effect on an overloaded machine, as long as its disk responds. */
+/**
+ * How long to wait for a server's processes to exit when the server is fenced (killed). This is long enough for SIGKILL
+ * to take effect on an overloaded machine, as long as its disk responds.
+ */
 export const FENCE_TIMEOUT_MS = 10_000;
 
 /**
@@ -34,9 +37,9 @@ export async function prepareServerStart(spec: ServerSpec, startRole: ServerStar
   const { account, paths } = spec;
   const { dataDirectory } = paths;
   if (startRole.role === 'primary') await assertNotStandby(dataDirectory);
-  await clearLeftovers(dataDirectory);
+  await clearLeftoverProcessesAndPidFile(dataDirectory);
   await removeUnusedTimelinePlaceholders(dataDirectory);
-  await Promise.all([reconcileHbaRules(spec), restoreIncludeLines(spec)]);
+  await Promise.all([reconcileHbaRules(spec), restorePostgresqlConfIncludes(spec)]);
   await writeReplicationSettings(spec, {
     synchronousNames: startRole.role === 'primary' ? startRole.synchronousNames : { kind: 'blocked' },
     upstream: startRole.role === 'primary' ? null : startRole.upstream,
@@ -72,7 +75,7 @@ async function assertNotStandby(dataDirectory: string): Promise<void> {
  * 1. Children of a dead postmaster, which still hold its shared memory.
  * 2. A postmaster.pid whose PID now belongs to an unrelated process or a zombie.
  */
-async function clearLeftovers(dataDirectory: string): Promise<void> {
+async function clearLeftoverProcessesAndPidFile(dataDirectory: string): Promise<void> {
   await fenceServer(dataDirectory, FENCE_TIMEOUT_MS);
   const file = await readPostmasterPidFile(dataDirectory);
   if (file && isPidInUse(file.pid)) await rm(join(dataDirectory, 'postmaster.pid'), { force: true });

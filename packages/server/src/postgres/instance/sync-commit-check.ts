@@ -9,7 +9,10 @@ import type { RunningServer } from './running-server.ts';
 
 const POLL_MS = 5;
 
-/** The test commit emits a logical message, because a commit waits only if its transaction wrote WAL. log_min_messages keeps the warning about the cancelled wait out of the log. */
+/**
+ * The test commit emits a logical message, because a commit waits only if its transaction wrote WAL. log_min_messages
+ * keeps the warning about the cancelled wait out of the log.
+ */
 const TEST_COMMIT_SQL = `BEGIN; SET LOCAL synchronous_commit = on; SET LOCAL log_min_messages = error;
   SELECT pg_logical_emit_message(true, 'understudy', ''); COMMIT`;
 

@@ -6,7 +6,7 @@ import { lchown, mkdir, readdir, readlink, rename, rm, symlink } from 'node:fs/p
 import { basename, dirname, isAbsolute, join, sep } from 'node:path';
 import { resolveDataDirectory } from '../config/adoption-record.ts';
 import type { MemberPaths } from '../formats/layout.ts';
-import { type Account, chownToAccount } from '../os/account.ts';
+import { chownToAccount, type OsAccount } from '../os/account.ts';
 import { errnoOf } from '../os/errors.ts';
 import { makePrivateDirectory } from '../os/files.ts';
 
@@ -36,13 +36,13 @@ export async function listLinkedTablespaces(dataDirectory: string): Promise<read
  * used. `versionDirectory` is the name of PostgreSQL's subdirectory, `PG_<major>_<catalog version>`.
  */
 export async function allocateTablespaceDirectory(
-  account: Account | null,
+  account: OsAccount | null,
   paths: Pick<MemberPaths, 'memberDirectory'>,
   { oid, location }: Tablespace,
   versionDirectory: string,
 ): Promise<string> {
   if (isAbsolute(location) && (await tryClaimLocation(account, location, versionDirectory))) return location;
-  const privateLocation = generatePrivateLocation(paths, oid);
+  const privateLocation = generateLocationInMemberDirectory(paths, oid);
   await makePrivateDirectory(account, privateLocation);
   await tryClaimLocation(account, privateLocation, versionDirectory);
   return privateLocation;
@@ -52,12 +52,19 @@ export async function allocateTablespaceDirectory(
  * Returns a new path for a tablespace inside the member directory. The random suffix avoids a collision with the files
  * of an earlier clone, which may still be needed.
  */
-function generatePrivateLocation({ memberDirectory }: Pick<MemberPaths, 'memberDirectory'>, oid: string): string {
+function generateLocationInMemberDirectory(
+  { memberDirectory }: Pick<MemberPaths, 'memberDirectory'>,
+  oid: string,
+): string {
   return join(memberDirectory, 'tablespaces', `${oid}-${randomBytes(3).toString('hex')}`);
 }
 
 /** Claims a location by creating its version subdirectory. Only one of several concurrent callers succeeds. */
-async function tryClaimLocation(account: Account | null, location: string, versionDirectory: string): Promise<boolean> {
+async function tryClaimLocation(
+  account: OsAccount | null,
+  location: string,
+  versionDirectory: string,
+): Promise<boolean> {
   const path = join(location, versionDirectory);
   try {
     await mkdir(path, { mode: 0o700 });
@@ -71,7 +78,7 @@ async function tryClaimLocation(account: Account | null, location: string, versi
 
 /** Atomically points the tablespace's link in pg_tblspc to `destination`. */
 async function linkTablespace(
-  account: Account | null,
+  account: OsAccount | null,
   dataDirectory: string,
   oid: string,
   destination: string,
@@ -84,7 +91,7 @@ async function linkTablespace(
 }
 
 /** Returns the tablespace locations of the members in sibling directories, or null if there are no siblings. */
-async function listSiblingLocations({
+async function listSiblingTablespaceLocations({
   memberDirectory,
 }: Pick<MemberPaths, 'memberDirectory'>): Promise<ReadonlySet<string> | null> {
   const parent = dirname(memberDirectory);
@@ -134,7 +141,7 @@ async function listExclusiveVersionDirectories(
   isOnlyMemberOnMachine: boolean,
   suffix: string = '',
 ): Promise<readonly string[]> {
-  const siblingLocations = isOnlyMemberOnMachine ? new Set<string>() : await listSiblingLocations(paths);
+  const siblingLocations = isOnlyMemberOnMachine ? new Set<string>() : await listSiblingTablespaceLocations(paths);
   const isExclusive = (location: string): boolean =>
     location.startsWith(`${paths.memberDirectory}${sep}`) || siblingLocations?.has(location) === false;
   const exclusive = (await listLinkedTablespaces(dataDirectory)).filter(({ location }) => isExclusive(location));
@@ -167,16 +174,16 @@ export type TablespaceRelocation = 'not-shared' | 'separated' | 'shared-files';
  * replica may already have written to the shared directory, in which case only a new clone is safe.
  */
 export async function relocateSharedTablespace(
-  account: Account | null,
+  account: OsAccount | null,
   paths: MemberPaths,
   { oid, location }: Tablespace,
   hasOpenFiles: (location: string) => Promise<boolean>,
 ): Promise<TablespaceRelocation> {
-  if (!(await listSiblingLocations(paths))?.has(location)) return 'not-shared';
+  if (!(await listSiblingTablespaceLocations(paths))?.has(location)) return 'not-shared';
   const versionDirectoryNames = (await readdir(location).catch(() => [])).filter(
     name => name.startsWith('PG_') && !name.endsWith(REPLACED_SUFFIX),
   );
-  const privateLocation = generatePrivateLocation(paths, oid);
+  const privateLocation = generateLocationInMemberDirectory(paths, oid);
   await makePrivateDirectory(account, privateLocation);
   for (const versionDirectory of versionDirectoryNames)
     await tryClaimLocation(account, privateLocation, versionDirectory);

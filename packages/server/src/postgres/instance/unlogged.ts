@@ -13,7 +13,10 @@ const ALTER_TIMEOUT_MS = 60_000;
 
 export const CONNECTABLE_DATABASES_SQL =
   'SELECT datname AS name FROM pg_catalog.pg_database WHERE datallowconn AND NOT datistemplate ORDER BY 1 LIMIT 200';
-/** Lists the non-empty unlogged tables and sequences. A sequence owned by a column is omitted, because setting its table to LOGGED or UNLOGGED also changes the sequence. */
+/**
+ * Lists the non-empty unlogged tables and sequences. A sequence owned by a column is omitted, because setting its table
+ * to LOGGED or UNLOGGED also changes the sequence.
+ */
 const UNLOGGED_RELATIONS_SQL = `SELECT pg_catalog.format('%I.%I', n.nspname, c.relname) AS name, c.relkind AS kind, pg_catalog.pg_total_relation_size(c.oid) AS bytes
   FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
   WHERE c.relpersistence = 'u' AND pg_catalog.pg_relation_size(c.oid) > 0 AND (c.relkind = 'r' OR c.relkind = 'S' AND NOT EXISTS (
@@ -35,17 +38,17 @@ export interface UnloggedRelation {
   readonly kind: 'TABLE' | 'SEQUENCE';
 }
 
-/** `formatNameList` shows at most this many names, followed by the number of remaining ones. */
+/** `formatTruncatedNameList` shows at most this many names, followed by the number of remaining ones. */
 const MAX_LISTED_NAMES = 10;
 
-export function formatNameList(names: readonly string[]): string {
+export function formatTruncatedNameList(names: readonly string[]): string {
   const rest = names.length - MAX_LISTED_NAMES;
   return `${names.slice(0, MAX_LISTED_NAMES).join(', ')}${rest > 0 ? ` and ${rest} more` : ''}`;
 }
 
 /** Formats relation names for a message. */
 export function formatRelationNames(relations: readonly UnloggedRelation[]): string {
-  return formatNameList(relations.map(({ database, name }) => `${name} (database ${database})`));
+  return formatTruncatedNameList(relations.map(({ database, name }) => `${name} (database ${database})`));
 }
 
 /**
@@ -156,6 +159,6 @@ export async function listSwitchoverWarnings(endpoint: Endpoint): Promise<readon
     ...tempTableWarnings.flat(),
     ...(prepared.length === 0
       ? []
-      : [`Prepared transactions stay open, with all their locks: ${formatNameList(prepared)}.`]),
+      : [`Prepared transactions stay open, with all their locks: ${formatTruncatedNameList(prepared)}.`]),
   ];
 }

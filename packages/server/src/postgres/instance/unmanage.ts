@@ -1,4 +1,6 @@
-// Performs one server's part of `understudy release`, the command that hands the servers back to their operator. Converts the server's configuration into that of a plain PostgreSQL server without a restart, and then removes Understudy's files.
+// Performs one server's part of `understudy release`, the command that hands the servers back to their operator.
+// Converts the server's configuration into that of a plain PostgreSQL server without a restart, and then removes
+// Understudy's files.
 
 import { readFile, rm } from 'node:fs/promises';
 import { join } from 'node:path';
@@ -10,7 +12,7 @@ import { type AdoptionRecord, readAdoptionRecord, removeAdoptionRecord } from '.
 import { renderAutoConfForUnmanagedServer } from '../config/auto-conf.ts';
 import { withManagedBlock, withoutManagedBlock } from '../config/managed-block.ts';
 import { removePassfiles } from '../config/passfile.ts';
-import { rewriteFile } from '../config/rewrite-file.ts';
+import { rewriteFileAtomically } from '../config/rewrite-file.ts';
 import { REPLICATION_ROLE, type Upstream } from '../config/settings.ts';
 import { loadReplicationSettings, managedHbaLines, renderHba } from '../config/settings-files.ts';
 import type { ServerSpec } from '../config/spec.ts';
@@ -25,7 +27,10 @@ const DEFAULTS_FILE = 'understudy-defaults.conf';
 const LEFTOVER_HBA_BLOCK_COMMENT = 'left by `understudy release`: replicas stream under this role';
 const POLL_MS = 50;
 
-/** Reads the settings from understudy.conf that only a restart can change. Their values are preserved, so that the server still uses them when it is next started without Understudy. */
+/**
+ * Reads the settings from understudy.conf that only a restart can change. Their values are preserved, so that the
+ * server still uses them when it is next started without Understudy.
+ */
 const RESTART_ONLY_SETTINGS_SQL = `SELECT name, pg_catalog.current_setting(name) AS value FROM pg_catalog.pg_settings
   WHERE sourcefile LIKE '%/understudy.conf' AND context = 'postmaster'`;
 
@@ -52,7 +57,7 @@ export async function convertToUnmanagedServer(
   const record = await readAdoptionRecord(paths.memberDirectory);
   const autoFile = join(paths.dataDirectory, 'postgresql.auto.conf');
   await running.withConnection(timeoutMs, async connection => {
-    const settings = await computeStandaloneSettings(spec, record, upstream, connection);
+    const settings = await computeUnmanagedSettings(spec, record, upstream, connection);
     const auto = (await exists(autoFile)) ? await readFile(autoFile, 'utf8') : '';
     await writeFileAtomically(
       account,
@@ -65,7 +70,7 @@ export async function convertToUnmanagedServer(
       throw new PostgresError('release-failed', `PostgreSQL rejected its config files: ${configErrors.join('; ')}`);
   });
   running.reload();
-  if (upstream !== null) await waitForStreaming(running, standaloneConninfo(spec, upstream), timeoutMs);
+  if (upstream !== null) await waitForStreaming(running, buildUnmanagedConninfo(spec, upstream), timeoutMs);
   await running.withConnection(timeoutMs, connection =>
     dropInactiveMemberSlots(connection, spec.provider.version.major),
   );
@@ -97,7 +102,7 @@ export async function removeManagedFiles({ paths }: ServerSpec): Promise<void> {
     await rm(join(dataDirectory, name), { force: true });
 }
 
-async function computeStandaloneSettings(
+async function computeUnmanagedSettings(
   { credentials, settings }: ServerSpec,
   record: AdoptionRecord | null,
   upstream: Upstream | null,
@@ -105,21 +110,21 @@ async function computeStandaloneSettings(
 ): Promise<ReadonlyMap<string, string>> {
   const [restartOnlyRows] = await connection.query(RESTART_ONLY_SETTINGS_SQL);
   const [syncNamesRows] = await connection.query(USER_SYNC_NAMES_SQL);
-  const standaloneSettings = new Map<string, string>(record === null ? [] : Object.entries(settings.operatorSettings));
-  for (const row of restartOnlyRows ?? []) standaloneSettings.set(row['name'] ?? '', row['value'] ?? '');
-  if (syncNamesRows?.[0]?.['setting']) standaloneSettings.set('synchronous_standby_names', '');
+  const unmanagedSettings = new Map<string, string>(record === null ? [] : Object.entries(settings.operatorSettings));
+  for (const row of restartOnlyRows ?? []) unmanagedSettings.set(row['name'] ?? '', row['value'] ?? '');
+  if (syncNamesRows?.[0]?.['setting']) unmanagedSettings.set('synchronous_standby_names', '');
   if (upstream !== null) {
-    standaloneSettings.set('primary_conninfo', standaloneConninfo({ credentials }, upstream));
-    standaloneSettings.set('primary_slot_name', upstream.slotName ?? '');
+    unmanagedSettings.set('primary_conninfo', buildUnmanagedConninfo({ credentials }, upstream));
+    unmanagedSettings.set('primary_slot_name', upstream.slotName ?? '');
   }
-  return standaloneSettings;
+  return unmanagedSettings;
 }
 
 /**
  * Builds primary_conninfo as pg_basebackup -R would. The application_name is the member's ID, which then identifies the
  * replica in pg_stat_replication and synchronous_standby_names.
  */
-function standaloneConninfo(
+function buildUnmanagedConninfo(
   { credentials }: Pick<ServerSpec, 'credentials'>,
   { host, port, applicationName }: Upstream,
 ): string {
@@ -173,7 +178,7 @@ export function removeManagedIncludes(config: string, defaults: string): string 
 }
 
 async function editFile(path: string, transform: (text: string) => string): Promise<void> {
-  await rewriteFile(path, transform(await readFile(path, 'utf8')));
+  await rewriteFileAtomically(path, transform(await readFile(path, 'utf8')));
 }
 
 async function waitForStreaming(running: RunningServer, conninfo: string, timeoutMs: number): Promise<void> {

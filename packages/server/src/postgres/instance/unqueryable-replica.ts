@@ -8,9 +8,9 @@ import { readControlFile } from '../formats/control-file.ts';
 import type { MemberPaths } from '../formats/layout.ts';
 import { readTimelineHistory, reservePromotionTimeline } from '../formats/timeline-files.ts';
 import { readWalEndFromFiles } from '../formats/wal-reader.ts';
-import type { Account } from '../os/account.ts';
+import type { OsAccount } from '../os/account.ts';
 import { exists, writeFileAtomically } from '../os/files.ts';
-import { readLog } from './log-file.ts';
+import { readLogFromOffset } from './log-file.ts';
 
 /**
  * Tracks a standby through its files while it accepts no connections. One instance covers one run of the postmaster.
@@ -19,7 +19,7 @@ import { readLog } from './log-file.ts';
  * tracks in memory. No snapshot can be built until that transaction ends (ProcArrayApplyRecoveryInfo in procarray.c).
  * The standby still has all of its data, so it can be promoted.
  */
-export class UnqueryableReplica {
+export class UnqueryableReplicaTracker {
   readonly #paths: MemberPaths;
   /** The offset in the log file at which the output of this postmaster run starts. */
   readonly #logOffset: number;
@@ -70,7 +70,7 @@ export class UnqueryableReplica {
 }
 
 async function logShowsConsistency(logFile: string, offset: number): Promise<boolean> {
-  const { text } = await readLog(logFile, offset);
+  const { text } = await readLogFromOffset(logFile, offset);
   const start = text.lastIndexOf('starting PostgreSQL');
   return start >= 0 && text.includes('consistent recovery state reached', start);
 }
@@ -97,7 +97,7 @@ async function readReportFromFiles(dataDirectory: string): Promise<ReplicaServer
  * Promotes a replica that accepts no connections, as pg_ctl does: writes the `promote` file and signals the postmaster.
  */
 export async function promoteBySignal(
-  account: Account | null,
+  account: OsAccount | null,
   dataDirectory: string,
   postmasterPid: number,
   timelines: { readonly currentTimeline: number; readonly targetTimeline: number | null },

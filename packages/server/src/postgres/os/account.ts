@@ -6,17 +6,20 @@ import { dirname, resolve } from 'node:path';
 import { errnoOf, PostgresError } from './errors.ts';
 
 /** The operating-system account that PostgreSQL runs as. */
-export interface Account {
+export interface OsAccount {
   readonly name: string;
   readonly uid: number;
   readonly gid: number;
 }
 
-/** PostgreSQL refuses to run as root. When Understudy runs as root, it runs PostgreSQL as the first of these accounts that exists. */
+/**
+ * PostgreSQL refuses to run as root. When Understudy runs as root, it runs PostgreSQL as the first of these accounts
+ * that exists.
+ */
 const UNPRIVILEGED_ACCOUNTS = ['postgres', 'nobody'];
 
 /** Finds an account in the text of /etc/passwd. Returns null if there is none of that name. */
-export function findAccount(passwd: string, name: string): Account | null {
+export function findAccount(passwd: string, name: string): OsAccount | null {
   for (const line of passwd.split('\n')) {
     const [user, , uid, gid] = line.split(':');
     if (user === name && uid !== undefined && gid !== undefined) return { name, uid: Number(uid), gid: Number(gid) };
@@ -29,7 +32,7 @@ export function findAccount(passwd: string, name: string): Account | null {
  * returns the account `postgres`, or `nobody` if `postgres` does not exist. Throws `no-unprivileged-account` if neither
  * exists.
  */
-export async function chooseAccount(): Promise<Account | null> {
+export async function choosePostgresOsAccount(): Promise<OsAccount | null> {
   if (process.getuid?.() !== 0) return null;
   const passwd = await readFile('/etc/passwd', 'utf8');
   for (const name of UNPRIVILEGED_ACCOUNTS) {
@@ -51,7 +54,11 @@ const ACCESS_BITS: Record<AccessMode, number> = { enter: 1, read: 5, write: 7 };
  * `access` on the path itself. Directories that do not exist yet are skipped, because Understudy creates them. Access
  * control lists are not read; real access is tested when the binaries first run.
  */
-export async function canAccess(account: Account | null, path: string, access: AccessMode): Promise<boolean> {
+export async function canAccessDirectory(
+  account: OsAccount | null,
+  path: string,
+  access: AccessMode,
+): Promise<boolean> {
   const target = resolve(path);
   const directories = [target];
   for (let ancestor = target; dirname(ancestor) !== ancestor; ancestor = dirname(ancestor))
@@ -70,11 +77,11 @@ export async function canAccess(account: Account | null, path: string, access: A
   return true;
 }
 
-function currentAccount(): Account {
+function currentAccount(): OsAccount {
   return { name: 'self', uid: process.getuid?.() ?? 0, gid: process.getgid?.() ?? 0 };
 }
 
-function hasPermission(info: { uid: number; gid: number; mode: number }, account: Account, bits: number): boolean {
+function hasPermission(info: { uid: number; gid: number; mode: number }, account: OsAccount, bits: number): boolean {
   if (account.uid === 0) return true;
   const shift = info.uid === account.uid ? 6 : info.gid === account.gid ? 3 : 0;
   return ((info.mode >> shift) & bits) === bits;
@@ -84,7 +91,7 @@ function hasPermission(info: { uid: number; gid: number; mode: number }, account
  * Makes the account the owner of a file or directory. Does nothing if the account is null. Never follows a symbolic
  * link.
  */
-export async function chownToAccount(account: Account | null, path: string): Promise<void> {
+export async function chownToAccount(account: OsAccount | null, path: string): Promise<void> {
   if (!account) return;
   const info = await lstat(path);
   if (info.isSymbolicLink() || (info.uid === account.uid && info.gid === account.gid)) return;

@@ -20,7 +20,10 @@ export class BlockWriter {
   #pendingWrite: Promise<void> = Promise.resolve();
 
   #unsyncedBytes = 0;
-  /** The fdatasync in progress, the last one if it failed, or null. A failed sync is kept so that end() reports it: the kernel reports a lost write only once, so a later sync would succeed and hide the failure. */
+  /**
+   * The fdatasync in progress, the last one if it failed, or null. A failed sync is kept so that end() reports it: the
+   * kernel reports a lost write only once, so a later sync would succeed and hide the failure.
+   */
   #pendingSync: Promise<void> | null = null;
 
   /** Directs further writes to this file. Call waitForPendingIo for the previous file first. */

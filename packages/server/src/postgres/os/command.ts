@@ -1,7 +1,7 @@
 // Runs PostgreSQL's programs and other tools as child processes, under the right account and with a clean environment.
 
 import { spawn } from 'node:child_process';
-import type { Account } from './account.ts';
+import type { OsAccount } from './account.ts';
 
 export interface CommandResult {
   readonly exitCode: number | null;
@@ -28,7 +28,7 @@ export function postgresEnvironment(): NodeJS.ProcessEnv {
 }
 
 /** Returns the spawn options that run a child as the account. They are empty if the account is null. */
-export function spawnOptionsForAccount(account: Account | null): { uid?: number; gid?: number } {
+export function spawnOptionsForAccount(account: OsAccount | null): { uid?: number; gid?: number } {
   return account ? { uid: account.uid, gid: account.gid } : {};
 }
 
@@ -37,7 +37,7 @@ export function spawnOptionsForAccount(account: Account | null): { uid?: number;
  * stream, and kills the program after `timeoutMs` or on abort. Rejects only if the program cannot be started.
  */
 export function runCommand(
-  account: Account | null,
+  account: OsAccount | null,
   file: string,
   args: readonly string[],
   options: {

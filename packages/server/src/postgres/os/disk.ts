@@ -3,13 +3,13 @@
 import { closeSync, constants, fstatSync, ftruncateSync, openSync, rmSync } from 'node:fs';
 import { open, statfs } from 'node:fs/promises';
 import { join } from 'node:path';
-import type { Account } from './account.ts';
+import type { OsAccount } from './account.ts';
 import { chownToAccount } from './account.ts';
 import { errnoOf } from './errors.ts';
 import { monotonicMs, raceTimeout } from './wait.ts';
 
 /** The result of a test write and fsync on the disk of a data directory. */
-export type DiskReport =
+export type DiskProbeResult =
   | { readonly kind: 'healthy'; readonly freeBytes: number; readonly fsyncMs: number }
   | { readonly kind: 'full'; readonly freeBytes: number }
   /** The write or the fsync failed with `errno`. */
@@ -19,7 +19,10 @@ export type DiskReport =
 
 /** The file that the probe writes. It also reserves some disk space; see freeReservedSpace. */
 const PROBE_FILE = 'understudy.probe';
-/** The flags for opening the probe file. This process may be root while another account owns the directory. The flags keep that account from redirecting the write with a symbolic link, or blocking the write with a FIFO. */
+/**
+ * The flags for opening the probe file. This process may be root while another account owns the directory. The flags
+ * keep that account from redirecting the write with a symbolic link, or blocking the write with a FIFO.
+ */
 const PROBE_FLAGS =
   constants.O_WRONLY | constants.O_CREAT | constants.O_TRUNC | constants.O_NOFOLLOW | constants.O_NONBLOCK;
 const PROBE_BYTES = 8192;
@@ -40,17 +43,17 @@ export class DiskProbe {
   readonly #directory: string;
   /** The location of pg_wal, whose free space is checked too, because it may be on a separate disk. */
   readonly #walDirectory: string;
-  readonly #account: Account | null;
-  #pendingProbe: { readonly probeStartedAtMs: number; readonly report: Promise<DiskReport> } | null = null;
+  readonly #account: OsAccount | null;
+  #pendingProbe: { readonly probeStartedAtMs: number; readonly report: Promise<DiskProbeResult> } | null = null;
 
-  constructor(directory: string, walDirectory: string, account: Account | null) {
+  constructor(directory: string, walDirectory: string, account: OsAccount | null) {
     this.#directory = directory;
     this.#walDirectory = walDirectory;
     this.#account = account;
   }
 
   /** Returns within `timeoutMs`, even if the disk hangs. */
-  async probe(timeoutMs: number): Promise<DiskReport> {
+  async probe(timeoutMs: number): Promise<DiskProbeResult> {
     this.#pendingProbe ??= this.#startProbe();
     const { report, probeStartedAtMs } = this.#pendingProbe;
     return (
@@ -70,8 +73,8 @@ export class DiskProbe {
     if (!truncateOneBlock(path)) rmSync(path, { force: true });
   }
 
-  #startProbe(): { probeStartedAtMs: number; report: Promise<DiskReport> } {
-    const report = writeAndSync(this.#directory, this.#walDirectory, this.#account).finally(() => {
+  #startProbe(): { probeStartedAtMs: number; report: Promise<DiskProbeResult> } {
+    const report = checkFreeSpaceAndTestWrite(this.#directory, this.#walDirectory, this.#account).finally(() => {
       this.#pendingProbe = null;
     });
     return { probeStartedAtMs: monotonicMs(), report };
@@ -118,7 +121,11 @@ async function freeBytesAt(path: string): Promise<number> {
   return bavail * bsize;
 }
 
-async function writeAndSync(directory: string, walDirectory: string, account: Account | null): Promise<DiskReport> {
+async function checkFreeSpaceAndTestWrite(
+  directory: string,
+  walDirectory: string,
+  account: OsAccount | null,
+): Promise<DiskProbeResult> {
   const startedAtMs = monotonicMs();
   try {
     const freeBytes = Math.min(

@@ -6,7 +6,7 @@ import { lchownSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { chmod, type FileHandle, mkdir, open, readdir, rename, rm, stat } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 import { promisify } from 'node:util';
-import { type Account, chownToAccount } from './account.ts';
+import { chownToAccount, type OsAccount } from './account.ts';
 import { errnoOf } from './errors.ts';
 
 /**
@@ -14,7 +14,7 @@ import { errnoOf } from './errors.ts';
  * has mode 0600 and is owned by the account.
  */
 export async function writeFileAtomically(
-  account: Account | null,
+  account: OsAccount | null,
   path: string,
   content: string | Buffer,
 ): Promise<void> {
@@ -43,7 +43,7 @@ export async function writeFileAtomically(
  * Meant for files that change during a failover, when an fsync or a thread pool round trip would add to the downtime.
  * Use it only for files that are rewritten at every server start.
  */
-export function replaceFileWithoutFsync(account: Account | null, path: string, content: string): void {
+export function replaceFileWithoutFsync(account: OsAccount | null, path: string, content: string): void {
   const tempPath = `${path}.${randomBytes(4).toString('hex')}.tmp`;
   try {
     writeFileSync(tempPath, content, { mode: 0o600, flag: 'wx' });
@@ -76,7 +76,7 @@ export async function syncDirectory(path: string): Promise<void> {
  * Creates a directory that only the account may enter. Missing parent directories are created with mode 0711, so that
  * the account can pass through them.
  */
-export async function makePrivateDirectory(account: Account | null, path: string): Promise<void> {
+export async function makePrivateDirectory(account: OsAccount | null, path: string): Promise<void> {
   await mkdir(dirname(path), { recursive: true, mode: 0o711 });
   await mkdir(path, { recursive: true, mode: 0o700 });
   await chownToAccount(account, path);

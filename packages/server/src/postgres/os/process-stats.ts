@@ -31,7 +31,9 @@ export function readServerProcessStats(postmasterPid: number): ServerProcessStat
   if (stat === null || children === null) return null;
   const pids = [String(postmasterPid), ...children.split(' ').filter(Boolean).slice(0, MAX_CHILDREN)];
   const tasks = [...pids.map(pid => `/proc/${pid}`), ...listCurrentProcessThreads()];
-  const cpuWaitMsByTask = new Map(tasks.map(task => [task, parseSchedstat(tryRead(`${task}/schedstat`) ?? '')]));
+  const cpuWaitMsByTask = new Map(
+    tasks.map(task => [task, parseSchedstatCpuWaitMs(tryRead(`${task}/schedstat`) ?? '')]),
+  );
   const waitsForDisk = pids.some(pid => parseProcessState(tryRead(`/proc/${pid}/stat`) ?? '') === 'D');
   return { stopped: isStoppedState(stat), waitsForDisk, cpuWaitMsByTask };
 }
@@ -43,7 +45,7 @@ export function readServerProcessStats(postmasterPid: number): ServerProcessStat
 export function findWalFileBeingReplayed(postmasterPid: number): string | null {
   const children = tryRead(`/proc/${postmasterPid}/task/${postmasterPid}/children`) ?? '';
   for (const pid of children.split(' ').filter(Boolean).slice(0, MAX_CHILDREN)) {
-    const file = parseRecoveryTitle(tryRead(`/proc/${pid}/cmdline`) ?? '');
+    const file = parseWalFileFromProcessTitle(tryRead(`/proc/${pid}/cmdline`) ?? '');
     if (file !== null) return file;
   }
   return null;
@@ -53,7 +55,7 @@ export function findWalFileBeingReplayed(postmasterPid: number): string | null {
  * Extracts the WAL file name from a process title such as `postgres: main: startup recovering
  * 000000010000000000000007`. PostgreSQL pads the title with zero bytes.
  */
-export function parseRecoveryTitle(title: string): string | null {
+export function parseWalFileFromProcessTitle(title: string): string | null {
   return /\bstartup recovering ([0-9A-F]{24})/.exec(title)?.[1] ?? null;
 }
 
@@ -61,7 +63,7 @@ export function parseRecoveryTitle(title: string): string | null {
  * True if the process was stopped by a signal. False if it was not, or if its state cannot be read. The check reads
  * only one small file, so the agent can afford it in every iteration of its loop.
  */
-export function isProcessStopped(pid: number): boolean {
+export function isProcessSuspended(pid: number): boolean {
   return isStoppedState(tryRead(`/proc/${pid}/stat`) ?? '');
 }
 
@@ -86,7 +88,7 @@ function listCurrentProcessThreads(): readonly string[] {
  * Returns the total time in milliseconds that the tasks in the `later` sample have waited for a CPU since the `earlier`
  * one.
  */
-export function cpuWaitBetweenMs(earlier: ServerProcessStats, later: ServerProcessStats): number {
+export function cpuWaitMsBetweenSamples(earlier: ServerProcessStats, later: ServerProcessStats): number {
   let sumMs = 0;
   for (const [task, ms] of later.cpuWaitMsByTask) sumMs += Math.max(0, ms - (earlier.cpuWaitMsByTask.get(task) ?? 0));
   return sumMs;
@@ -96,7 +98,7 @@ export function cpuWaitBetweenMs(earlier: ServerProcessStats, later: ServerProce
  * Returns the run queue wait time from /proc/PID/schedstat, in milliseconds. The second number in the file is that time
  * in nanoseconds (Documentation/scheduler/sched-stats.rst).
  */
-export function parseSchedstat(text: string): number {
+export function parseSchedstatCpuWaitMs(text: string): number {
   const waitedNs = Number(text.split(' ')[1]);
   return Number.isFinite(waitedNs) ? waitedNs / 1e6 : 0;
 }

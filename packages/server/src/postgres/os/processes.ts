@@ -9,7 +9,7 @@ import { promisify } from 'node:util';
 const execFileAsync = promisify(execFile);
 
 /** The number of processes that are read per turn of the event loop. */
-const BATCH_SIZE = 200;
+const PROCESSES_PER_TURN = 200;
 
 /** A live operating-system process. Zombies are excluded, because they hold no resources. */
 export interface ProcessInfo {
@@ -17,7 +17,10 @@ export interface ProcessInfo {
   readonly parentPid: number;
   /** The short program name. It is `postgres` for every PostgreSQL process, whatever its title. */
   readonly command: string;
-  /** The start time, as the operating system reports it. It distinguishes this process from a later one with the same PID. */
+  /**
+   * The start time, as the operating system reports it. It distinguishes this process from a later one with the same
+   * PID.
+   */
   readonly startedAt: string;
 }
 
@@ -31,8 +34,8 @@ export async function listServerProcesses(dataDirectory: string): Promise<readon
   const allProcesses = await listProcesses();
   const pidsInDirectory =
     process.platform === 'linux'
-      ? await findPidsByCwd(directory, allProcesses)
-      : await findPidsByCwdWithLsof(directory);
+      ? await findPostgresPidsByCwd(directory, allProcesses)
+      : await findPostgresPidsByCwdWithLsof(directory);
   const serverProcesses = new Map(
     allProcesses.filter(p => p.command === 'postgres' && pidsInDirectory.has(p.pid)).map(p => [p.pid, p]),
   );
@@ -63,8 +66,8 @@ async function listProcesses(): Promise<readonly ProcessInfo[]> {
     return parsePsOutput((await execFileAsync('ps', ['-axo', 'pid=,ppid=,state=,lstart=,ucomm='])).stdout);
   const pids = (await readdir('/proc')).filter(name => /^\d+$/.test(name)).map(Number);
   const found: ProcessInfo[] = [];
-  for (let batchStart = 0; batchStart < pids.length; batchStart += BATCH_SIZE) {
-    found.push(...pids.slice(batchStart, batchStart + BATCH_SIZE).flatMap(pid => readProcess(pid) ?? []));
+  for (let batchStart = 0; batchStart < pids.length; batchStart += PROCESSES_PER_TURN) {
+    found.push(...pids.slice(batchStart, batchStart + PROCESSES_PER_TURN).flatMap(pid => readProcess(pid) ?? []));
     await nextTurn();
   }
   return found;
@@ -118,7 +121,10 @@ export function parsePsOutput(text: string): readonly ProcessInfo[] {
   return found;
 }
 
-async function findPidsByCwd(directory: string, processes: readonly ProcessInfo[]): Promise<ReadonlySet<number>> {
+async function findPostgresPidsByCwd(
+  directory: string,
+  processes: readonly ProcessInfo[],
+): Promise<ReadonlySet<number>> {
   const found = await Promise.all(
     processes
       .filter(info => info.command === 'postgres')
@@ -127,8 +133,11 @@ async function findPidsByCwd(directory: string, processes: readonly ProcessInfo[
   return new Set(found.filter(pid => pid !== null));
 }
 
-/** Returns the PIDs of the PostgreSQL processes whose working directory is `directory`. The exit status of lsof is ignored, because lsof exits with 1 if it finds nothing or prints a warning. */
-async function findPidsByCwdWithLsof(directory: string): Promise<ReadonlySet<number>> {
+/**
+ * Returns the PIDs of the PostgreSQL processes whose working directory is `directory`. The exit status of lsof is
+ * ignored, because lsof exits with 1 if it finds nothing or prints a warning.
+ */
+async function findPostgresPidsByCwdWithLsof(directory: string): Promise<ReadonlySet<number>> {
   const output = await execFileAsync('lsof', ['-t', '-a', '-c', 'postgres', '-d', 'cwd', directory]).then(
     result => result.stdout,
     (error: { stdout?: string }) => error.stdout ?? '',

@@ -2,7 +2,7 @@
 
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
-import type { Account } from './account.ts';
+import type { OsAccount } from './account.ts';
 import { postgresEnvironment, spawnOptionsForAccount } from './command.ts';
 
 const OUTPUT_TAIL_CHARS = 500;
@@ -19,7 +19,7 @@ const WRAPPER_SCRIPT = 'exec 3<&0; { cat <&3; kill -KILL 0; } >/dev/null 2>&1 & 
  * command fails, throws an error that contains the end of the output. If `signal` is aborted, throws the abort reason.
  */
 export async function runConfiguredShellCommand(
-  account: Account | null,
+  account: OsAccount | null,
   command: string,
   env: NodeJS.ProcessEnv,
   signal: AbortSignal,

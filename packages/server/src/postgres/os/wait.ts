@@ -15,12 +15,12 @@ export async function pollUntil<T>(
   probe: () => Promise<T | null>,
   options: { readonly intervalMs: number; readonly timeoutMs: number; readonly signal?: AbortSignal },
 ): Promise<T | null> {
-  const deadlineMs = monotonicMs() + options.timeoutMs;
+  const deadlineAtMs = monotonicMs() + options.timeoutMs;
   for (;;) {
     options.signal?.throwIfAborted();
     const result = await probe();
     if (result !== null) return result;
-    if (monotonicMs() + options.intervalMs > deadlineMs) return null;
+    if (monotonicMs() + options.intervalMs > deadlineAtMs) return null;
     await delay(options.intervalMs, undefined, options.signal ? { signal: options.signal } : {});
   }
 }

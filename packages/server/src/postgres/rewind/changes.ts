@@ -47,9 +47,14 @@ export function isCheckpointRecord({ resourceManager, info }: WalRecord): boolea
 }
 
 /**
- * Throws `rewind-impossible` if the record commits a transaction that began before the last common checkpoint. `checkpointXid` is the nextXid of that checkpoint. Call this for each record that either server wrote after the two servers diverged.
+ * Throws `rewind-impossible` if the record commits a transaction that began before the last common checkpoint.
+ * `checkpointXid` is the nextXid of that checkpoint. Call this for each record that either server wrote after the two
+ * servers diverged.
  *
- * The two servers may disagree on whether such a transaction committed, so the transaction's rows may carry hint bits with the wrong outcome. A standby sets hint bits without writing WAL, so the rewind cannot tell which pages are affected. Replay rewrites the rows written after the checkpoint, but not the older rows. For a reproduction, see findings/rewind-keeps-a-lost-commit.sh.
+ * The two servers may disagree on whether such a transaction committed, so the transaction's rows may carry hint bits
+ * with the wrong outcome. A standby sets hint bits without writing WAL, so the rewind cannot tell which pages are
+ * affected. Replay rewrites the rows written after the checkpoint, but not the older rows. For a reproduction, see
+ * findings/rewind-keeps-a-lost-commit.sh.
  */
 export function assertNotCommitOfPreCheckpointXid(
   { resourceManager, info, xid }: WalRecord,
@@ -73,7 +78,7 @@ export function assertReplayableAfterRewind({ resourceManager, info }: WalRecord
 }
 
 /** Collects the changes made by the records that are to be undone. */
-export class ChangeCollector implements RelationChanges {
+export class RelationChangeCollector implements RelationChanges {
   readonly blocks: Map<RelationKey, Set<number>> = new Map();
   readonly firstInvalidBlock: Map<RelationKey, number> = new Map();
   readonly databases: Set<number> = new Set();
@@ -102,8 +107,9 @@ export class ChangeCollector implements RelationChanges {
           throw rewindImpossibleError('a prepared transaction was ended');
         return assertNotCommitOfPreCheckpointXid(record, this.#checkpointXid);
       case RMGR.storage:
-        if (recordType === STORAGE.create) return this.#addTruncation(readRelationKey(data, 0), 0);
-        if (recordType === STORAGE.truncate) return this.#addTruncation(readRelationKey(data, 4), data.readUInt32LE(0));
+        if (recordType === STORAGE.create) return this.#invalidateBlocksFrom(readRelationKey(data, 0), 0);
+        if (recordType === STORAGE.truncate)
+          return this.#invalidateBlocksFrom(readRelationKey(data, 4), data.readUInt32LE(0));
         throw unknownRecordError(record);
       case RMGR.database:
         this.databases.add(data.readUInt32LE(0));
@@ -123,7 +129,7 @@ export class ChangeCollector implements RelationChanges {
     if (++this.#blockCount > MAX_BLOCKS) throw rewindImpossibleError(`more than ${MAX_BLOCKS} blocks differ`);
   }
 
-  #addTruncation(relation: RelationKey, block: number): void {
+  #invalidateBlocksFrom(relation: RelationKey, block: number): void {
     this.firstInvalidBlock.set(relation, Math.min(block, this.firstInvalidBlock.get(relation) ?? block));
   }
 }

@@ -11,9 +11,9 @@ import { exists } from '../os/files.ts';
 import {
   assertNotCommitOfPreCheckpointXid,
   assertReplayableAfterRewind,
-  ChangeCollector,
   decodeRecordBody,
   isCheckpointRecord,
+  RelationChangeCollector,
   type RelationChanges,
   rewindImpossibleError,
 } from './changes.ts';
@@ -66,7 +66,7 @@ export async function analyzeDivergence(directory: string, major: number, source
   if (data[FULL_PAGE_WRITES_OFFSET] !== 1) throw rewindImpossibleError('it ran without full_page_writes');
 
   const [redoLsn, checkpointXid] = [data.readBigUInt64LE(0), data.readUInt32LE(recovery.nextXidOffset)];
-  const changes = new ChangeCollector(major, checkpointXid);
+  const changes = new RelationChangeCollector(major, checkpointXid);
   let endLsn = redoLsn;
   for await (const record of readWalRecords(pages, redoLsn)) {
     if (record.lsn < forkLsn) assertReplayableAfterRewind(record);
@@ -85,7 +85,11 @@ export async function analyzeDivergence(directory: string, major: number, source
   };
 }
 
-/** Checks that the WAL which the source wrote after the fork is safe to replay on the rewound server. That WAL must already have been fetched into `walDirectory`. Returns the end position of the last complete record. Throws `rewind-impossible`. */
+/**
+ * Checks that the WAL which the source wrote after the fork is safe to replay on the rewound server. That WAL must
+ * already have been fetched into `walDirectory`. Returns the end position of the last complete record. Throws
+ * `rewind-impossible`.
+ */
 export async function verifySourceWal(
   walDirectory: string,
   source: RewindSource,

@@ -91,7 +91,11 @@ function parseRelationFile(path: string): RelationFile | null {
   };
 }
 
-/** Plans a rewind. For the main forks of tables and indexes, the plan fetches the blocks that were changed on the target (`local`) and the blocks that only the source has. All other files are fetched completely. Blocks that only the source changed are updated later, when the target replays the source's WAL. */
+/**
+ * Plans a rewind. For the main forks of tables and indexes, the plan fetches the blocks that were changed on the target
+ * (`local`) and the blocks that only the source has. All other files are fetched completely. Blocks that only the
+ * source changed are updated later, when the target replays the source's WAL.
+ */
 export function planRewind(
   local: FileListing,
   source: FileListing,
@@ -107,7 +111,9 @@ export function planRewind(
     if (size === null) continue;
     const file = parseRelationFile(path);
     const localSize = local.get(path) ?? null;
-    // Fetch the whole file unless the target's WAL records every block that changed in the file. The WAL has no such records for a table that is unlogged on the target, and the source may have reused that table's file number for a different table (findings/rewind-keeps-unlogged-rows.sh).
+    // Fetch the whole file unless the target's WAL records every block that changed in the file. The WAL has no such
+    // records for a table that is unlogged on the target, and the source may have reused that table's file number for a
+    // different table (findings/rewind-keeps-unlogged-rows.sh).
     if (
       file?.fork !== 'main' ||
       localSize === null ||
@@ -165,7 +171,10 @@ interface WalLayout {
   readonly walSegmentBytes: number;
 }
 
-/** Returns the name of the WAL file from which recovery reads `lsn`. For the segment in which a timeline ends, this is the next timeline's file, because a new timeline starts with a copy of that segment. */
+/**
+ * Returns the name of the WAL file from which recovery reads `lsn`. For the segment in which a timeline ends, this is
+ * the next timeline's file, because a new timeline starts with a copy of that segment.
+ */
 export function walFileNameForLsn({ timeline, history, walSegmentBytes }: WalLayout, lsn: Lsn): string {
   const ancestor = history.find(({ endLsn }) => lsn < walSegmentStart(endLsn, walSegmentBytes));
   return walSegmentName(ancestor?.timeline ?? timeline, lsn, walSegmentBytes);

@@ -12,7 +12,7 @@ import { dirname, join } from 'node:path';
 import { walSegmentName } from '@understudy/core/archive';
 import { formatLsn, type Lsn, type SourceServerAddress } from '@understudy/core/cluster';
 import { openConnection } from '../client/connection.ts';
-import { superuserLogin } from '../client/credentials.ts';
+import { superuserLoginWithFallbacks } from '../client/credentials.ts';
 import { memberTlsFiles } from '../config/settings.ts';
 import type { ServerSpec } from '../config/spec.ts';
 import { withMinRecoveryPoint } from '../formats/control-file.ts';
@@ -39,12 +39,12 @@ import {
   inspectRewindSource,
   listSourceFiles,
   type RewindSource,
-  readSourceRanges,
+  readSourceFileRanges,
   readSourceWalPositions,
-  type SourceQuery,
+  type SourceQueryRunner,
 } from './source.ts';
 import { spoolRangesToFile } from './spool.ts';
-import { applyRewindPlan, listTargetFiles, type RangeReader, type RewindTarget } from './target.ts';
+import { applyRewindPlan, type FileRangeReader, listRewindTargetFiles, type RewindTarget } from './target.ts';
 
 const CONNECT_TIMEOUT_MS = 10_000;
 const QUERY_TIMEOUT_MS = 30_000;
@@ -59,12 +59,12 @@ interface RewindOptions {
 }
 
 /** Everything that is fetched and checked before the data directory is changed. */
-interface FetchedData {
+interface PreparedRewind {
   readonly source: RewindSource;
   readonly divergence: Divergence;
   readonly filePlan: RewindPlan;
   /** Reads the fetched file ranges back from the temporary file. */
-  readonly readSpooled: RangeReader;
+  readonly readSpooled: FileRangeReader;
   /**
    * The directory that holds the source's timeline history files and WAL, starting with the segment that contains the
    * fork.
@@ -99,11 +99,11 @@ export async function rewindServer(
   const endpoint = {
     host: address.host,
     port: address.port,
-    ...superuserLogin(spec.credentials),
+    ...superuserLoginWithFallbacks(spec.credentials),
     tls: memberTlsFiles(spec.settings),
   };
   const connection = await openConnection(endpoint, connectionOptions(CONNECT_TIMEOUT_MS));
-  const query: SourceQuery = async text =>
+  const query: SourceQueryRunner = async text =>
     (await connection.runWithTimeout(connectionOptions(QUERY_TIMEOUT_MS), () => connection.query(text)))[0] ?? [];
   try {
     // JIT-compiling the file listing query would take longer than all the rest.
@@ -123,7 +123,7 @@ export async function rewindServer(
 
 async function fetchAndApply(
   spec: ServerSpec,
-  query: SourceQuery,
+  query: SourceQueryRunner,
   source: RewindSource,
   divergence: Divergence,
 ): Promise<number> {
@@ -135,7 +135,7 @@ async function fetchAndApply(
     ...source.tablespaces.map(oid => `pg_tblspc/${oid}/${source.tablespaceVersionDirectory}`),
   ];
   const [localFiles, sourceFiles] = await Promise.all([
-    listTargetFiles(dataDirectory, folders),
+    listRewindTargetFiles(dataDirectory, folders),
     listSourceFiles(query, folders),
   ]);
   const filePlan = planRewind(localFiles, sourceFiles, divergence.changes, source);
@@ -146,7 +146,7 @@ async function fetchAndApply(
   await mkdir(directory, { mode: 0o700 });
   const spoolFile = await open(join(directory, 'blocks'), 'ax+', 0o600);
   try {
-    const fetch: RangeReader = ranges => readSourceRanges(query, ranges);
+    const fetch: FileRangeReader = ranges => readSourceFileRanges(query, ranges);
     const readSpooled = await spoolRangesToFile(spoolFile, filePlan.fetch, fetch);
     const { wal, lastCheckpointLsn } = await planWalFetch(query, source, divergence);
     const walBytes = await applyRewindPlan({ account: null, directory }, wal, fetch);
@@ -154,7 +154,10 @@ async function fetchAndApply(
     const endLsn = await verifySourceWal(walDirectory, source, divergence);
     if (walBytes < wal.fetch.reduce((sum, { length }) => sum + length, 0) || endLsn <= lastCheckpointLsn)
       throw rewindImpossibleError('the WAL of the source cannot be read to its end');
-    return walBytes + (await applyInStaging(spec, { source, divergence, filePlan, readSpooled, walDirectory, endLsn }));
+    return (
+      walBytes +
+      (await applyChangesInStagingDirectory(spec, { source, divergence, filePlan, readSpooled, walDirectory, endLsn }))
+    );
   } finally {
     await spoolFile.close();
     await rm(directory, { recursive: true, force: true });
@@ -165,7 +168,7 @@ async function fetchAndApply(
  * Plans the fetch of the source's timeline histories and its WAL from the fork up to now. Throws `rewind-impossible`.
  */
 async function planWalFetch(
-  query: SourceQuery,
+  query: SourceQueryRunner,
   source: RewindSource,
   { forkLsn }: Divergence,
 ): Promise<{ wal: RewindPlan; lastCheckpointLsn: Lsn }> {
@@ -188,7 +191,10 @@ async function planWalFetch(
  * Renames the data directory to the staging path, applies the changes, and renames it back. A half-rewound directory is
  * therefore never mistaken for a valid data directory.
  */
-async function applyInStaging({ account, paths }: ServerSpec, fetched: FetchedData): Promise<number> {
+async function applyChangesInStagingDirectory(
+  { account, paths }: ServerSpec,
+  fetched: PreparedRewind,
+): Promise<number> {
   const directory = stagingDirectoryPath(paths);
   await rm(directory, { recursive: true, force: true });
   await rename(paths.dataDirectory, directory);
@@ -208,14 +214,14 @@ async function applyInStaging({ account, paths }: ServerSpec, fetched: FetchedDa
 
 async function applyChanges(
   target: RewindTarget,
-  { source, divergence, filePlan, readSpooled, walDirectory, endLsn }: FetchedData,
+  { source, divergence, filePlan, readSpooled, walDirectory, endLsn }: PreparedRewind,
 ): Promise<number> {
   const { account, directory } = target;
-  const transientFiles = [...(await listTargetFiles(directory, REWIND_EMPTIED_FOLDERS)).keys()].filter(
+  const transientFiles = [...(await listRewindTargetFiles(directory, REWIND_EMPTIED_FOLDERS)).keys()].filter(
     path => !REWIND_EMPTIED_FOLDERS.includes(path),
   );
   const forkSegment = walFileNameForLsn(source, divergence.forkLsn).slice(8);
-  const divergedWalFiles = [...(await listTargetFiles(directory, ['pg_wal'])).keys()].filter(
+  const divergedWalFiles = [...(await listRewindTargetFiles(directory, ['pg_wal'])).keys()].filter(
     path => path.includes('.history') || (/\/[0-9A-F]{8}([0-9A-F]{16})/.exec(path)?.[1] ?? '') >= forkSegment,
   );
   const bytes = await applyRewindPlan(

@@ -8,7 +8,7 @@ import { rewindImpossibleError } from './changes.ts';
 import type { BlockAndSegmentSizes, FileListing, FileRange } from './plan.ts';
 
 /** Runs a query on the source as a superuser, with a timeout. */
-export type SourceQuery = (text: string) => Promise<readonly QueryRow[]>;
+export type SourceQueryRunner = (text: string) => Promise<readonly QueryRow[]>;
 
 /** The primary that a server is rewound to. */
 export interface RewindSource extends BlockAndSegmentSizes {
@@ -30,7 +30,7 @@ export interface RewindSource extends BlockAndSegmentSizes {
  * Reads the source's identity, timelines and storage layout. Throws `rewind-impossible` if it is not a primary or runs
  * without full_page_writes.
  */
-export async function inspectRewindSource(query: SourceQuery): Promise<RewindSource> {
+export async function inspectRewindSource(query: SourceQueryRunner): Promise<RewindSource> {
   const [controlData = {}] = await query(
     `SELECT *, pg_is_in_recovery() AS is_standby, current_setting('full_page_writes') AS images, current_setting('data_checksums') AS checksums,
       current_setting('server_version_num')::int / 10000 AS major FROM pg_control_init(), pg_control_system()`,
@@ -55,7 +55,7 @@ export async function inspectRewindSource(query: SourceQuery): Promise<RewindSou
 }
 
 /** Recursively lists these folders of the source's data directory, following symbolic links. */
-export async function listSourceFiles(query: SourceQuery, folders: readonly string[]): Promise<FileListing> {
+export async function listSourceFiles(query: SourceQueryRunner, folders: readonly string[]): Promise<FileListing> {
   const rows = await query(`WITH RECURSIVE found (path, size, isdir) AS (
       SELECT unnest(ARRAY[${folders.map(pg.escapeLiteral).join()}]), 0::bigint, true
     UNION ALL
@@ -69,8 +69,8 @@ export async function listSourceFiles(query: SourceQuery, folders: readonly stri
  * Returns the content of each range. An entry is shorter than requested if the file has shrunk, and null if the file
  * was removed.
  */
-export async function readSourceRanges(
-  query: SourceQuery,
+export async function readSourceFileRanges(
+  query: SourceQueryRunner,
   ranges: readonly FileRange[],
 ): Promise<readonly (Buffer | null)[]> {
   const values = ranges.map(({ path, offset, length }, i) => `(${i}, ${pg.escapeLiteral(path)}, ${offset}, ${length})`);
@@ -84,7 +84,7 @@ export async function readSourceRanges(
  * That position may be in the middle of a WAL record.
  */
 export async function readSourceWalPositions(
-  query: SourceQuery,
+  query: SourceQueryRunner,
 ): Promise<{ readonly flushLsn: Lsn; readonly lastCheckpointLsn: Lsn }> {
   const [row = {}] = await query(
     'SELECT checkpoint_lsn, pg_current_wal_flush_lsn() AS flushed FROM pg_control_checkpoint()',

@@ -3,7 +3,7 @@
 
 import type { FileHandle } from 'node:fs/promises';
 import { batchFileRanges, type FileRange } from './plan.ts';
-import { FETCH_BATCH_BYTES, type RangeReader } from './target.ts';
+import { FETCH_BATCH_BYTES, type FileRangeReader } from './target.ts';
 
 /**
  * Fetches the ranges in batches and appends them to `file`, which must be empty. Returns a reader that reads them back:
@@ -12,8 +12,8 @@ import { FETCH_BATCH_BYTES, type RangeReader } from './target.ts';
 export async function spoolRangesToFile(
   file: FileHandle,
   ranges: readonly FileRange[],
-  read: RangeReader,
-): Promise<RangeReader> {
+  read: FileRangeReader,
+): Promise<FileRangeReader> {
   const batchLengths: (readonly (number | null)[])[] = [];
   for (const batch of batchFileRanges(ranges, FETCH_BATCH_BYTES)) {
     const contents = await read(batch);

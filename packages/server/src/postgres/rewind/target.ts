@@ -3,7 +3,7 @@
 import { constants } from 'node:fs';
 import { type FileHandle, open, readdir, rm, stat } from 'node:fs/promises';
 import { join } from 'node:path';
-import type { Account } from '../os/account.ts';
+import type { OsAccount } from '../os/account.ts';
 import { exists, makePrivateDirectory } from '../os/files.ts';
 import { batchFileRanges, type FileListing, type FileRange, type RewindPlan } from './plan.ts';
 
@@ -14,17 +14,17 @@ const FILE_CONCURRENCY = 64;
 /** The data directory to rewind, and the account that owns its files. */
 export interface RewindTarget {
   readonly directory: string;
-  readonly account: Account | null;
+  readonly account: OsAccount | null;
 }
 
 /**
  * Returns the content of each range. An entry is shorter than requested if the file ends early, and null if the file
  * does not exist.
  */
-export type RangeReader = (ranges: readonly FileRange[]) => Promise<readonly (Buffer | null)[]>;
+export type FileRangeReader = (ranges: readonly FileRange[]) => Promise<readonly (Buffer | null)[]>;
 
 /** Recursively lists these folders of a local directory, like listSourceFiles. Missing folders are skipped. */
-export async function listTargetFiles(directory: string, folders: readonly string[]): Promise<FileListing> {
+export async function listRewindTargetFiles(directory: string, folders: readonly string[]): Promise<FileListing> {
   const listing = new Map<string, number | null>();
   const pendingFolders = [...folders];
   for (const folder of pendingFolders) {
@@ -40,7 +40,7 @@ export async function listTargetFiles(directory: string, folders: readonly strin
 }
 
 /** Executes the plan without calling fsync. Returns the number of bytes fetched. */
-export async function applyRewindPlan(target: RewindTarget, plan: RewindPlan, read: RangeReader): Promise<number> {
+export async function applyRewindPlan(target: RewindTarget, plan: RewindPlan, read: FileRangeReader): Promise<number> {
   const { account, directory } = target;
   for (const path of plan.remove) await rm(join(directory, path), { recursive: true, force: true });
   for (const path of plan.createDirectories) await makePrivateDirectory(account, join(directory, path));

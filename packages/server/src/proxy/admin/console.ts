@@ -3,7 +3,7 @@
 import type { RouterTableName } from '@understudy/core/sql';
 import type { LocalStatementResult } from '@understudy/router';
 import type { WorkerContext } from '../workers/worker-context.ts';
-import { type AdminRowProviders, collectTableRows, formatAdminTable } from './tables.ts';
+import { type AdminRowProviders, collectAdminTableRows, formatAdminTable } from './tables.ts';
 
 /**
  * Serves `SHOW understudy.clients`, `servers`, `pools` and `stats` by combining this worker's rows with those of the
@@ -18,8 +18,8 @@ export class AdminConsole {
     this.#worker = workerContext;
   }
 
-  localRows(table: RouterTableName): ReturnType<typeof collectTableRows> {
-    return collectTableRows(table, this.#rowProviders);
+  localRows(table: RouterTableName): ReturnType<typeof collectAdminTableRows> {
+    return collectAdminTableRows(table, this.#rowProviders);
   }
 
   show(table: RouterTableName): LocalStatementResult | Promise<LocalStatementResult> {

@@ -44,7 +44,7 @@ export type AdminRowProviders = { readonly [T in RouterTableName]: () => Iterabl
 const MAX_ROWS = 10_000;
 
 /** Returns one worker's rows for a table. */
-export function collectTableRows(
+export function collectAdminTableRows(
   table: RouterTableName,
   rowProviders: AdminRowProviders,
 ): AdminRowByTable[RouterTableName][] {

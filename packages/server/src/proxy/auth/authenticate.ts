@@ -17,7 +17,7 @@ import {
 import type { ScramVerifierStore } from './verifier-store.ts';
 
 /** No legitimate password message is larger than this. */
-const MAX_PASSWORD_BYTES = 10_000;
+const MAX_PASSWORD_MESSAGE_BYTES = 10_000;
 
 export interface AuthenticationResult {
   readonly identity: ClientIdentity;
@@ -101,7 +101,7 @@ class PasswordMessageReader {
     if (this.#data[0] !== FrontendMessageType.password)
       throw new ProtocolError(`expected SASL response, got message type ${this.#data[0]}`);
     const bytes = 1 + this.#data.readInt32BE(1);
-    if (bytes < FRAME_HEADER_BYTES || bytes > MAX_PASSWORD_BYTES)
+    if (bytes < FRAME_HEADER_BYTES || bytes > MAX_PASSWORD_MESSAGE_BYTES)
       throw new ProtocolError('a password message of impossible length');
     if (this.#data.length < bytes) return null;
     const frame = this.#data.subarray(0, bytes);

@@ -159,12 +159,12 @@ export class ClientAcceptor {
   }
 
   /** Replaces the TLS configuration for new connections. Established connections are not affected. */
-  useTls(tls: ClientTls | null): void {
+  replaceTls(tls: ClientTls | null): void {
     this.#tls = tls;
   }
 
   /** Records a login that failed on another worker of this proxy. */
-  recordPeerLoginFailure(address: string, user: string): void {
+  recordLoginFailureFromOtherWorker(address: string, user: string): void {
     this.#throttle.recordFailure(address, user, performance.now());
   }
 

@@ -6,7 +6,10 @@ import { connectAsRouterRole, LoginRefused } from '@understudy/router';
 import { deriveScramVerifier, type ScramVerifier } from '@understudy/wire';
 import type { ProxyOptions } from '../options.ts';
 
-/** PostgreSQL's default iteration count (SCRAM_SHA_256_DEFAULT_ITERATIONS) and salt length. They are used if the server requires no password and therefore sends no salt. */
+/**
+ * PostgreSQL's default iteration count (SCRAM_SHA_256_DEFAULT_ITERATIONS) and salt length. They are used if the server
+ * requires no password and therefore sends no salt.
+ */
 const ITERATIONS = 4096;
 const SALT_BYTES = 16;
 /** The SQLSTATE class for invalid authorization. */

@@ -28,7 +28,11 @@ interface FailureBucket {
   atMs: number;
 }
 
-/** Tracks failed logins in one leaky bucket per (address, role) pair. The role is part of the key so that one misconfigured service does not lock out other services behind the same address. Only failed logins are delayed, but a pair that has reached `maxFailures` is rejected even with the correct password. */
+/**
+ * Tracks failed logins in one leaky bucket per (address, role) pair. The role is part of the key so that one
+ * misconfigured service does not lock out other services behind the same address. Only failed logins are delayed, but a
+ * pair that has reached `maxFailures` is rejected even with the correct password.
+ */
 export class LoginThrottle {
   readonly #options: LoginThrottleOptions;
   readonly #buckets = new Map<string, FailureBucket>();

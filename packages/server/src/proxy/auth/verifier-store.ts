@@ -39,7 +39,7 @@ const verifierQuery = (user: string, database: string, kind: 'function' | 'catal
      FROM ${VERIFIER_FROM_ITEMS[kind](quoteUntrusted(user))} AS s, ${roleAndDatabaseFromClause(user, database)}
       AND (s.valid_until IS NULL OR s.valid_until OPERATOR(pg_catalog.>) pg_catalog.now())`;
 
-const profileQuery = (user: string, database: string): string =>
+const loginProfileQuery = (user: string, database: string): string =>
   `SELECT ${LOGIN_PROFILE_COLUMNS} FROM ${roleAndDatabaseFromClause(user, database)}`;
 
 /** Quotes untrusted text with every character as a Unicode escape, so that none can have a special meaning. */
@@ -62,7 +62,7 @@ interface CacheEntry {
 }
 
 /** The secret that a client is authenticated against, with the role's connection limit and login properties. */
-export interface RoleAuthInfo {
+export interface RoleSecretAndLoginProperties {
   readonly secret: ScramSecret;
   /** The role's connection limit, or -1 for none. */
   readonly connectionLimit: number;
@@ -97,7 +97,7 @@ export class ScramVerifierStore {
    * on every login, so that new roles and passwords work immediately. If no server is reachable, a recently cached
    * secret is used, and the promise rejects if none is cached.
    */
-  async lookup(user: string, database: string): Promise<RoleAuthInfo> {
+  async lookup(user: string, database: string): Promise<RoleSecretAndLoginProperties> {
     const role = await this.#lookupCoalesced(user, database).catch((error: unknown) =>
       this.#getCachedOrThrow(user, database, error as Error),
     );
@@ -185,7 +185,7 @@ export class ScramVerifierStore {
     if (password === undefined) return null;
     const verifier = await this.#deriveVerifier(user, database, password);
     if (verifier === null) return null;
-    const [row] = await this.#query(profileQuery(user, database));
+    const [row] = await this.#query(loginProfileQuery(user, database));
     return { verifier, connectionLimit: -1, login: parseLoginProfile(row) };
   }
 

@@ -8,7 +8,9 @@ import type { ProxyOptions } from '../options.ts';
 /**
  * Commits a WAL message, which the synchronous standbys must acknowledge, and returns synchronous_standby_names.
  *
- * Each standby's name contains the term (election number) of the primary that it streams from. A new primary is elected only after enough standbys have stopped streaming to leave the old primary unable to commit. Therefore, if the names contain the expected term and the commit succeeds, the server was still the primary when the commit was sent.
+ * Each standby's name contains the term (election number) of the primary that it streams from. A new primary is elected
+ * only after enough standbys have stopped streaming to leave the old primary unable to commit. Therefore, if the names
+ * contain the expected term and the commit succeeds, the server was still the primary when the commit was sent.
  */
 const LEADERSHIP_CHECK_SQL = `SELECT pg_catalog.pg_logical_emit_message(true, 'understudy', ''), pg_catalog.current_setting('synchronous_standby_names')`;
 

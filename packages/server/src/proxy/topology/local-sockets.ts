@@ -14,10 +14,10 @@ export function withUnixSockets(topology: Topology, membersDirectory: string): T
     return socket === null ? server : { ...server, socket };
   };
   const { primary, replicas } = topology;
-  return { ...topology, primary: mapPrimary(primary, addSocket), replicas: replicas.map(addSocket) };
+  return { ...topology, primary: addSocketsToPrimary(primary, addSocket), replicas: replicas.map(addSocket) };
 }
 
-function mapPrimary(
+function addSocketsToPrimary(
   primary: Topology['primary'],
   addSocket: (server: RoutableServer) => RoutableServer,
 ): Topology['primary'] {

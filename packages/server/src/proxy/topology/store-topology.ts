@@ -35,7 +35,10 @@ export interface TopologyConfirmationOptions {
 export interface StoreTopologyOptions {
   /** The directory of this machine's members. If null, servers are reached over TCP only. */
   readonly membersDirectory: string | null;
-  /** How the view is confirmed. Null if it needs no confirmation, because the store is on this machine and cannot become unreachable. */
+  /**
+   * How the view is confirmed. Null if it needs no confirmation, because the store is on this machine and cannot become
+   * unreachable.
+   */
   readonly confirmation: TopologyConfirmationOptions | null;
 }
 
@@ -43,8 +46,8 @@ export interface StoreTopologyOptions {
  * The primary is asked directly once the view has gone unconfirmed for `ttlMs / LEADERSHIP_CHECK_TTL_DIVISOR`. The
  * view's age is checked every `ttlMs / CHECKS_PER_TTL`.
  */
-const LEADERSHIP_CHECK_TTL_DIVISOR = 3;
-const CHECKS_PER_TTL = 10;
+const PRIMARY_CHECK_TTL_DIVISOR = 3;
+const AGE_CHECKS_PER_TTL = 10;
 
 /** Derives the topology from the store. All times are on this process's clock. */
 export class StoreTopologySource implements ProxyTopologySource {
@@ -75,7 +78,7 @@ export class StoreTopologySource implements ProxyTopologySource {
     this.#confirmation = confirmation;
     this.#confirmedAtMs = now();
     this.#ageTimer = confirmation
-      ? setInterval(() => this.#checkAge(confirmation), confirmation.ttlMs / CHECKS_PER_TTL)
+      ? setInterval(() => this.#checkAge(confirmation), confirmation.ttlMs / AGE_CHECKS_PER_TTL)
       : null;
     this.#unwatch = store.watch({
       onState: versioned => {
@@ -157,7 +160,7 @@ export class StoreTopologySource implements ProxyTopologySource {
     const startedAtMs = this.#now();
     const rule = this.#versionedState?.state.rule;
     const { primary } = this.#topology;
-    if (rule && primary.kind !== 'absent' && startedAtMs - this.#confirmedAtMs > ttlMs / LEADERSHIP_CHECK_TTL_DIVISOR) {
+    if (rule && primary.kind !== 'absent' && startedAtMs - this.#confirmedAtMs > ttlMs / PRIMARY_CHECK_TTL_DIVISOR) {
       void isStillPrimary(primary.server, rule.term, ttlMs / 2).then(isConfirmed => {
         if (isConfirmed && this.#versionedState?.state.rule?.term === rule.term) this.confirmUpToDate(startedAtMs);
       });
@@ -165,7 +168,10 @@ export class StoreTopologySource implements ProxyTopologySource {
     if (this.#isStale && !this.#topology.isStale) this.#update();
   }
 
-  /** Rebuilds the topology, and notifies the listeners if it has changed. Most reports change only WAL positions, and so cause no notification. */
+  /**
+   * Rebuilds the topology, and notifies the listeners if it has changed. Most reports change only WAL positions, and so
+   * cause no notification.
+   */
   #update(): void {
     if (!this.#versionedState) return;
     const derived = buildTopology(this.#versionedState.state, this.#reports, this.#drainDeadline);

@@ -1,7 +1,7 @@
 // Combines the statistics, events and drain reports of several workers into those of one proxy.
 
 import type { UnsavedEvent } from '@understudy/core/cluster';
-import { clearTrafficGauges, sumCountsByName, sumTrafficMetrics } from '@understudy/core/routing';
+import { sumCountsByName, sumTrafficMetrics, withTrafficGaugesCleared } from '@understudy/core/routing';
 import type { ProxyStats } from '../proxy-stats.ts';
 
 /**
@@ -20,7 +20,7 @@ export class WorkerStatsAggregator {
     const last = this.#statsByWorker.get(workerIndex);
     this.#statsByWorker.delete(workerIndex);
     if (last === undefined) return;
-    const exited = { ...last, ...clearTrafficGauges(last), clients: 0, held: 0 };
+    const exited = { ...last, ...withTrafficGaugesCleared(last), clients: 0, held: 0 };
     // Fold all exited workers into one entry.
     this.#exitedWorkerStats.splice(0, this.#exitedWorkerStats.length, this.#exitedWorkerStats.reduce(addStats, exited));
   }
@@ -52,7 +52,9 @@ export class WorkerEventDeduplicator {
   readonly #workersAwaitingPrimary = new Set<number>();
   #lastReportedPrimaryTerm = 0;
 
-  /** Returns the event if it should be reported, or null if another worker's event of the same kind is reported instead. */
+  /**
+   * Returns the event if it should be reported, or null if another worker's event of the same kind is reported instead.
+   */
   filter(workerIndex: number, event: UnsavedEvent): UnsavedEvent | null {
     switch (event.kind) {
       case 'router-switched': {
@@ -102,7 +104,7 @@ export class WorkerDrainTracker {
       this.#drainedWorkers.clear();
     }
     this.#drainedWorkers.add(workerIndex);
-    return this.#shouldReport();
+    return this.#markReportedIfAllDrained();
   }
 
   /**
@@ -111,12 +113,12 @@ export class WorkerDrainTracker {
    */
   onWorkerExit(workerIndex: number): string | null {
     this.#drainedWorkers.delete(workerIndex);
-    return this.#switchoverId !== null && this.#drainedWorkers.size > 0 && this.#shouldReport()
+    return this.#switchoverId !== null && this.#drainedWorkers.size > 0 && this.#markReportedIfAllDrained()
       ? this.#switchoverId
       : null;
   }
 
-  #shouldReport(): boolean {
+  #markReportedIfAllDrained(): boolean {
     if (this.#reported || !this.#getRunningWorkers().every(workerIndex => this.#drainedWorkers.has(workerIndex)))
       return false;
     this.#reported = true;

@@ -96,12 +96,12 @@ export class WorkerHub {
       descriptors.forEach((fd, workerIndex) => this.#startWorker(workerIndex, fd));
       this.#statsTimer = setInterval(() => this.#sendStats(), STATS_INTERVAL_MS);
     } catch (error) {
-      this.#fail((error as Error).message);
+      this.#failAndExit((error as Error).message);
     }
   }
 
   /** Reports the failure and exits. The supervisor restarts the process. */
-  #fail(message: string): void {
+  #failAndExit(message: string): void {
     this.#stopping = true;
     this.#sendToSupervisor({ kind: 'failed', message });
     setTimeout(() => this.#exit(1), EXIT_FLUSH_MS);
@@ -128,7 +128,7 @@ export class WorkerHub {
       case 'stop':
         this.#stopping = true;
         this.#broadcast(incoming);
-        return this.#exitWhenStopped();
+        return this.#exitIfAllWorkersStopped();
       default:
         incoming satisfies never;
     }
@@ -138,7 +138,7 @@ export class WorkerHub {
     for (const { controlChannel } of this.#workers.values()) controlChannel.send(message);
   }
 
-  #exitWhenStopped(): void {
+  #exitIfAllWorkersStopped(): void {
     if (!this.#stopping || this.#workers.size > 0) return;
     clearInterval(this.#statsTimer);
     this.#socket?.close();
@@ -202,9 +202,9 @@ export class WorkerHub {
     this.#peerRequests.onWorkerExit(workerIndex);
     const drainedIntentId = this.#drainTracker.onWorkerExit(workerIndex);
     if (drainedIntentId !== null) this.#sendToSupervisor({ kind: 'drained', intentId: drainedIntentId });
-    if (this.#stopping) return this.#exitWhenStopped();
+    if (this.#stopping) return this.#exitIfAllWorkersStopped();
     const reason = failure ?? 'it has ended';
-    if (!this.#hasReportedListening) return this.#fail(reason);
+    if (!this.#hasReportedListening) return this.#failAndExit(reason);
     const waitMs =
       performance.now() - startedAtMs > BACKOFF_RESET_MS
         ? MIN_RESTART_DELAY_MS
@@ -222,7 +222,7 @@ export class WorkerHub {
       const [fd] = await this.#socket.duplicateDescriptors(1);
       if (!this.#stopping && fd !== undefined) this.#startWorker(workerIndex, fd);
     } catch (error) {
-      this.#fail((error as Error).message);
+      this.#failAndExit((error as Error).message);
     }
   }
 

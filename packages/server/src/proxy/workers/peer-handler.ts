@@ -57,7 +57,7 @@ export class WorkerPeerHandler implements PeerMessageHandler {
         this.#context.databases.closeCatalogConnections();
         return;
       case 'login-failed':
-        this.#acceptor.recordPeerLoginFailure(notification.address, notification.user);
+        this.#acceptor.recordLoginFailureFromOtherWorker(notification.address, notification.user);
         return;
       default:
         notification satisfies never;

@@ -114,7 +114,10 @@ function createStoreTopology(
   });
 }
 
-/** Turns statement sampling on and off. `active` holds the parent's latest request, which can arrive before the router has started. `apply` passes a request on to the router's sampler, and does nothing until the router has started. */
+/**
+ * Turns statement sampling on and off. `active` holds the parent's latest request, which can arrive before the router
+ * has started. `apply` passes a request on to the router's sampler, and does nothing until the router has started.
+ */
 interface SamplingControl {
   active: boolean;
   apply: (active: boolean) => void;

@@ -56,7 +56,10 @@ const NON_RETRYABLE_CODES: ReadonlySet<number> = new Set([GRPC_INVALID_ARGUMENT,
 const STALE_TOKEN_ERROR = /auth token|revision of auth store is old|user name is empty/;
 
 const MAX_RESPONSE_BYTES = 8 * 1024 * 1024;
-/** The path of the login request. This request has its own timeout, `LOGIN_TIMEOUT_MS`, because etcd checks the password with bcrypt, which is slow on purpose. */
+/**
+ * The path of the login request. This request has its own timeout, `LOGIN_TIMEOUT_MS`, because etcd checks the password
+ * with bcrypt, which is slow on purpose.
+ */
 const LOGIN_PATH = 'auth/authenticate';
 const LOGIN_TIMEOUT_MS = 5000;
 
@@ -100,7 +103,7 @@ export class EtcdGateway {
    */
   async useTls(tls: EtcdTls): Promise<void> {
     createSecureContext(tlsOptions(tls));
-    await Promise.any(this.#options.endpoints.map(endpoint => this.#tryTls(endpoint, tls))).catch(
+    await Promise.any(this.#options.endpoints.map(endpoint => this.#testCertificates(endpoint, tls))).catch(
       (error: AggregateError) => {
         throw error.errors.at(-1);
       },
@@ -123,7 +126,7 @@ export class EtcdGateway {
    * Tests whether a node accepts the certificates. Any HTTP response counts as success, because a node that rejects a
    * certificate closes the connection without responding.
    */
-  #tryTls(endpoint: string, tls: EtcdTls): Promise<void> {
+  #testCertificates(endpoint: string, tls: EtcdTls): Promise<void> {
     return new Promise((resolve, reject) => {
       const options = { ...tlsOptions(tls), agent: false as const, timeout: this.#options.attemptTimeoutMs };
       const request = httpsRequest(new URL('/version', endpoint), options, response => {
@@ -154,7 +157,11 @@ export class EtcdGateway {
     throw lastError;
   }
 
-  /** Fetches etcd's member list and appends any new nodes to the list of endpoints. This finds replacement machines, which are missing from configuration files written before they joined. Endpoints that are neither configured nor in the member list are dropped. Throws `EtcdError`. */
+  /**
+   * Fetches etcd's member list and appends any new nodes to the list of endpoints. This finds replacement machines,
+   * which are missing from configuration files written before they joined. Endpoints that are neither configured nor in
+   * the member list are dropped. Throws `EtcdError`.
+   */
   async discoverEndpoints(): Promise<void> {
     const { members } = await this.call<{ members?: readonly { readonly clientURLs?: readonly string[] }[] }>(
       'cluster/member/list',
@@ -291,14 +298,14 @@ export class EtcdGateway {
  * Matches loopback and wildcard hosts, which an etcd node advertises by default. On another machine, such an address
  * would reach the wrong node.
  */
-const LOOPBACK = /^(localhost|127\..*|\[::1\]|0\.0\.0\.0|\[::\])$/;
+const LOOPBACK_OR_WILDCARD_HOST = /^(localhost|127\..*|\[::1\]|0\.0\.0\.0|\[::\])$/;
 
 function isUsableEndpoint(url: string, configuredUrl: string): boolean {
   if (!URL.canParse(url)) return false;
   const { hostname, protocol } = new URL(url);
   return (
     protocol === new URL(configuredUrl).protocol &&
-    (!LOOPBACK.test(hostname) || LOOPBACK.test(new URL(configuredUrl).hostname))
+    (!LOOPBACK_OR_WILDCARD_HOST.test(hostname) || LOOPBACK_OR_WILDCARD_HOST.test(new URL(configuredUrl).hostname))
   );
 }
 

@@ -4,7 +4,7 @@ import { type ClusterState, type MemberReport, UnderstudyError, type VersionedSt
 import { parseClusterState } from '@understudy/core/schemas';
 import { StoreCache } from '../cache.ts';
 import { notifyListeners } from '../listeners.ts';
-import { decodeEtcdValue, type EtcdKeyValue, fromBase64, type StampedValue, type WriteStamp } from './values.ts';
+import { decodeEtcdValue, type EtcdKeyValue, type EtcdValueEnvelope, fromBase64, type WriteStamp } from './values.ts';
 import type { EtcdKeyEvent } from './watch.ts';
 
 /**
@@ -38,7 +38,7 @@ export class EtcdKeyCache {
   readonly #topicMessages = new Map<string, TopicMessage>();
   readonly #listeners = new Set<TopicMessageListener>();
   /** The writer ID and sequence number of each key's latest value, used to ignore puts that arrive out of order. */
-  readonly #stamps = new Map<string, WriteStamp>();
+  readonly #lastWriteByKey = new Map<string, WriteStamp>();
 
   constructor(prefix: string) {
     this.#prefix = prefix;
@@ -74,7 +74,7 @@ export class EtcdKeyCache {
     for (const keyValue of keyValues) {
       const relativeKey = this.#relativeKey(keyValue);
       if (isFirstSnapshot && relativeKey.startsWith('news/'))
-        this.#stamps.set(relativeKey, decodeEtcdValue(keyValue.value ?? '').stamp);
+        this.#lastWriteByKey.set(relativeKey, decodeEtcdValue(keyValue.value ?? '').stamp);
       else this.applyEvent({ keyValue, deleted: false });
     }
   }
@@ -111,10 +111,10 @@ export class EtcdKeyCache {
     return fromBase64(key).slice(this.#prefix.length);
   }
 
-  #applyValue(relativeKey: string, { stamp, content }: StampedValue<unknown>): void {
-    const previous = this.#stamps.get(relativeKey);
+  #applyValue(relativeKey: string, { stamp, content }: EtcdValueEnvelope<unknown>): void {
+    const previous = this.#lastWriteByKey.get(relativeKey);
     if (previous?.by === stamp.by && previous.n >= stamp.n) return;
-    this.#stamps.set(relativeKey, stamp);
+    this.#lastWriteByKey.set(relativeKey, stamp);
     const [kind, topic, from] = relativeKey.split('/') as [string, string | undefined, string | undefined];
     if (kind === 'members') this.cache.applyReport(content as MemberReport);
     else if (kind === 'notices' && topic !== undefined && from !== undefined) {

@@ -61,7 +61,10 @@ export class EtcdLease {
     return ID;
   }
 
-  /** Renews the lease. The caller does not wait for the renewal, so its write is not delayed. A failed renewal is retried with the next write. */
+  /**
+   * Renews the lease. The caller does not wait for the renewal, so its write is not delayed. A failed renewal is
+   * retried with the next write.
+   */
   async #renew(id: string): Promise<void> {
     const previousRenewalMs = this.#renewedAtMs;
     this.#renewedAtMs = this.#now();

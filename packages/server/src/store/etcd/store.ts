@@ -41,7 +41,7 @@ const LEASE_TTL_SECONDS = 5;
  */
 const WATCH_LAG_TIMEOUT_FACTOR = 2;
 /** How often etcd's member list is refreshed. */
-const ENDPOINTS_INTERVAL_MS = 30_000;
+const ENDPOINT_REFRESH_INTERVAL_MS = 30_000;
 const MIN_BACKOFF_MS = 50;
 /**
  * The backoff stays short. etcd nodes reject requests while they elect a new etcd leader, and a PostgreSQL failover may
@@ -135,7 +135,10 @@ export class EtcdStore implements Store {
     return this.#keyCache.cache.state!;
   }
 
-  /** The send time (monotonic clock) of this process's latest write that has come back through the watch. This process has received everything that any process stored before that time. */
+  /**
+   * The send time (monotonic clock) of this process's latest write that has come back through the watch. This process
+   * has received everything that any process stored before that time.
+   */
   get syncedAtMs(): number {
     return this.#syncedAtMs;
   }
@@ -166,12 +169,12 @@ export class EtcdStore implements Store {
   }
 
   async publishReport(report: MemberReport): Promise<void> {
-    await this.#put(`members/${report.id}`, report);
+    await this.#putCoalesced(`members/${report.id}`, report);
   }
 
   /** Publishes a message under a topic. The message stays in etcd until this process replaces it or exits. */
   async publishTopicMessage(topic: string, from: string, content: unknown): Promise<void> {
-    await this.#put(`notices/${topic}/${from}`, content);
+    await this.#putCoalesced(`notices/${topic}/${from}`, content);
   }
 
   /**
@@ -230,18 +233,21 @@ export class EtcdStore implements Store {
     };
   }
 
-  /** Writes a value under the lease and waits until the watch has delivered it. Concurrent writes to the same key are coalesced, so a newer value may be written instead. */
-  #put(name: string, content: unknown): Promise<void> {
+  /**
+   * Writes a value under the lease and waits until the watch has delivered it. Concurrent writes to the same key are
+   * coalesced, so a newer value may be written instead.
+   */
+  #putCoalesced(name: string, content: unknown): Promise<void> {
     if (this.#closed) return Promise.reject(new Error('the store is closed'));
     let writer = this.#writers.get(name);
     if (!writer) {
-      writer = new CoalescingWriter<unknown>(value => this.#write(name, value));
+      writer = new CoalescingWriter<unknown>(value => this.#putAndWaitForWatch(name, value));
       this.#writers.set(name, writer);
     }
     return writer.put(content);
   }
 
-  async #write(name: string, content: unknown): Promise<void> {
+  async #putAndWaitForWatch(name: string, content: unknown): Promise<void> {
     const sentAtMs = monotonicMs();
     const value = encodeEtcdValue({ stamp: this.#nextStamp(), content });
     const key = toBase64(`${this.#options.prefix}${name}`);
@@ -250,10 +256,13 @@ export class EtcdStore implements Store {
     );
     await this.#waitForWatch(Number(header.revision));
     this.#syncedAtMs = Math.max(this.#syncedAtMs, sentAtMs);
-    if (sentAtMs - this.#endpointsRefreshedAtMs > ENDPOINTS_INTERVAL_MS) this.#discoverEndpoints(sentAtMs);
+    if (sentAtMs - this.#endpointsRefreshedAtMs > ENDPOINT_REFRESH_INTERVAL_MS) this.#discoverEndpoints(sentAtMs);
   }
 
-  /** Refreshes the list of etcd endpoints in the background. Failures are ignored, because the known endpoints are sufficient for now. */
+  /**
+   * Refreshes the list of etcd endpoints in the background. Failures are ignored, because the known endpoints are
+   * sufficient for now.
+   */
   #discoverEndpoints(nowMs: number): void {
     this.#endpointsRefreshedAtMs = nowMs;
     this.#gateway.discoverEndpoints().catch(() => undefined);
@@ -271,7 +280,7 @@ export class EtcdStore implements Store {
     for (let retryMs = MIN_BACKOFF_MS; !this.#closed && this.#queuedBroadcasts.length > 0; ) {
       const sent = [...this.#queuedBroadcasts];
       try {
-        await this.#put(`news/${from}`, sent);
+        await this.#putCoalesced(`news/${from}`, sent);
         this.#queuedBroadcasts = this.#queuedBroadcasts.filter(message => !sent.includes(message));
         retryMs = MIN_BACKOFF_MS;
       } catch {
@@ -340,16 +349,16 @@ export class EtcdStore implements Store {
       range_end: toBase64(prefixRangeEnd(prefix)),
     });
     this.#keyCache.applySnapshot(response.kvs ?? [], this.#revisionTracker.revision === 0);
-    this.#advance(Number(response.header.revision));
+    this.#recordReceivedRevision(Number(response.header.revision));
   }
 
   #applyEvents(events: readonly EtcdKeyEvent[], revision: number): void {
     if (this.#closed) return;
     for (const event of events) this.#keyCache.applyEvent(event);
-    this.#advance(revision);
+    this.#recordReceivedRevision(revision);
   }
 
-  #advance(revision: number): void {
+  #recordReceivedRevision(revision: number): void {
     this.#receivedAtMs = monotonicMs();
     this.#revisionTracker.advance(revision);
   }

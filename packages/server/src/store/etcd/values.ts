@@ -9,14 +9,17 @@ export interface EtcdKeyValue {
   readonly mod_revision?: string;
 }
 
-/** Identifies a write by the process instance that made it (`by`) and a sequence number (`n`). etcd can apply a timed-out put after a later put, so readers compare these stamps and ignore the older value. */
+/**
+ * Identifies a write by the process instance that made it (`by`) and a sequence number (`n`). etcd can apply a
+ * timed-out put after a later put, so readers compare these stamps and ignore the older value.
+ */
 export interface WriteStamp {
   readonly by: string;
   readonly n: number;
 }
 
 /** The envelope of every value below the cluster's prefix. */
-export interface StampedValue<Content> {
+export interface EtcdValueEnvelope<Content> {
   readonly stamp: WriteStamp;
   readonly content: Content;
 }
@@ -29,15 +32,15 @@ export function fromBase64(text: string): string {
   return Buffer.from(text, 'base64').toString('utf8');
 }
 
-export function encodeEtcdValue(value: StampedValue<unknown>): string {
+export function encodeEtcdValue(value: EtcdValueEnvelope<unknown>): string {
   return toBase64(stringifyWithLsns(value));
 }
 
 /** Decodes a base64 value from etcd. Throws `SyntaxError` or `RangeError` for a value that Understudy did not write. */
-export function decodeEtcdValue(value: string): StampedValue<unknown> {
-  const decoded = parseJsonWithLsns(fromBase64(value)) as Partial<StampedValue<unknown>> | null;
+export function decodeEtcdValue(value: string): EtcdValueEnvelope<unknown> {
+  const decoded = parseJsonWithLsns(fromBase64(value)) as Partial<EtcdValueEnvelope<unknown>> | null;
   if (typeof decoded?.stamp?.by !== 'string') throw new RangeError('it was not written by Understudy');
-  return decoded as StampedValue<unknown>;
+  return decoded as EtcdValueEnvelope<unknown>;
 }
 
 /** Returns the first key after all keys with the prefix, for etcd's `range_end`. */

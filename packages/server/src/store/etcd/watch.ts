@@ -19,7 +19,7 @@ export interface EtcdWatchHandlers {
   onEnd(error: Error, compacted: boolean): void;
 }
 
-interface WatchLine {
+interface WatchResponseLine {
   readonly result?: {
     readonly created?: boolean;
     readonly canceled?: boolean;
@@ -30,7 +30,10 @@ interface WatchLine {
   readonly error?: { readonly message?: string };
 }
 
-/** Watches all keys with the prefix through one etcd node, starting at `fromRevision`, until the watch fails or is closed. The watch fails if etcd does not confirm it within `createTimeoutMs`. */
+/**
+ * Watches all keys with the prefix through one etcd node, starting at `fromRevision`, until the watch fails or is
+ * closed. The watch fails if etcd does not confirm it within `createTimeoutMs`.
+ */
 export async function watchPrefix(
   gateway: EtcdGateway,
   prefix: string,
@@ -49,7 +52,7 @@ export async function watchPrefix(
   };
   const stream: EtcdStream = await gateway.stream('watch', request, {
     onLine: line => {
-      const { result, error } = line as WatchLine;
+      const { result, error } = line as WatchResponseLine;
       if (error || !result) return stream.close(new Error(error?.message ?? 'a line of a watch that says nothing'));
       if (result.created) clearTimeout(timer);
       if (result.canceled) {

@@ -234,13 +234,13 @@ test('failed repairs are counted until one succeeds, or the member streams or is
   const none = { attempts: 0, lastAttemptAtMs: 0, failureCause: 'unknown' };
   const twice = (): LocalAgentStateTracker => {
     const facts = makeTracker('n2');
-    facts.recordRepair('failed', 300);
-    facts.recordRepair('failed', 400, 'environment');
+    facts.recordRepairOutcome('failed', 300);
+    facts.recordRepairOutcome('failed', 400, 'environment');
     expect(local(facts).repair).toEqual({ attempts: 2, lastAttemptAtMs: 400, failureCause: 'environment' });
     return facts;
   };
   const repaired = twice();
-  repaired.recordRepair('done', 500);
+  repaired.recordRepairOutcome('done', 500);
   expect(local(repaired).repair).toEqual(none);
 
   const receiver = { applicationName: 'n2_t7', streaming: true, lastMessageAgeMs: 0 };

@@ -26,15 +26,15 @@ import {
 } from '../../../../../test/support/postgres-fixture.ts';
 import { Archive } from '../../../src/archive/archive.ts';
 import { Archiver } from '../../../src/archive/archiver.ts';
-import { takeBaseBackup } from '../../../src/archive/base-backup.ts';
+import { takeBackupToArchive } from '../../../src/archive/base-backup.ts';
 import { compressArchiveObject, decompressArchiveObject } from '../../../src/archive/compression.ts';
 import { findTableDropsNewestFirst } from '../../../src/archive/dropped-tables.ts';
 import type { ArchiverServerAddress, MessageFromArchiver } from '../../../src/archive/messages.ts';
-import { type RecoveryOutcome, restoreToPointInTime } from '../../../src/archive/point-in-time-recovery.ts';
+import { type RecoveryStopPoint, restoreToPointInTime } from '../../../src/archive/point-in-time-recovery.ts';
 import { openArchiveStorage } from '../../../src/archive/storage/open.ts';
 import { ArchiveError, type ArchiveStorage } from '../../../src/archive/storage/storage.ts';
 import { type VerifyRestoreOptions, verifyRestore } from '../../../src/archive/verify-restore.ts';
-import { takeBackup, verifyBackup } from '../../../src/postgres/datadir/backup.ts';
+import { takeBackupToDirectory, verifyBackup } from '../../../src/postgres/datadir/backup.ts';
 import { restoreBackup } from '../../../src/postgres/datadir/restore.ts';
 import { cloneServer } from '../../../src/postgres/index.ts';
 import { makePrivateDirectory } from '../../../src/postgres/os/files.ts';
@@ -366,14 +366,14 @@ describe('a cluster archive in an S3 bucket', () => {
     await check(await restored('replayed'));
     // So far the tablespace was restored from WAL. This base backup contains its files.
     const { endpoint } = n1.server;
-    const record = await takeBaseBackup(archive, { id: 'n1', endpoint }, new AbortController().signal);
+    const record = await takeBackupToArchive(archive, { id: 'n1', endpoint }, new AbortController().signal);
     expect(record.tablespaces).toHaveLength(1);
     await check(await restored('unpacked'));
     // Settings that a DBA might make before maintenance must not prevent a copy.
     await sql(n1, 'ALTER SYSTEM SET default_transaction_read_only = on');
     await sql(n1, 'ALTER SYSTEM SET log_min_messages = panic');
     const directory = join(sandbox.directory, 'backup');
-    await takeBackup(endpoint, 'shop', directory);
+    await takeBackupToDirectory(endpoint, 'shop', directory);
     await verifyBackup(directory);
     const copy = await sandbox.member('from-backup');
     await restoreBackup(copy.spec, directory);
@@ -421,7 +421,7 @@ describe('a cluster archive in an S3 bucket', () => {
     if (!result.ok) throw new Error(result.error.kind);
     const { plan } = result;
     const copy = await sandbox.member('taken-over');
-    const restore = async (read: (name: string) => Promise<Buffer | null>): Promise<RecoveryOutcome> => {
+    const restore = async (read: (name: string) => Promise<Buffer | null>): Promise<RecoveryStopPoint> => {
       const from = new FaultyStorage(storage);
       from.read = read;
       return await restoreToPointInTime(copy.spec, (await Archive.openIfExists(from))!, {

@@ -12,7 +12,7 @@ import { type ClusterPaths, clusterPaths, memberDirectory } from '../../../src/c
 import { startSupervisor } from '../../../src/node/start-supervisor.ts';
 import { type Supervisor } from '../../../src/node/supervisor.ts';
 import { listServerProcesses } from '../../../src/postgres/index.ts';
-import { prepareCluster } from '../../../src/provision/prepare-cluster.ts';
+import { prepareNewOrExistingCluster } from '../../../src/provision/prepare-cluster.ts';
 import { loadSettings } from '../../../src/settings/load.ts';
 
 const root = mkdtempSync(join(tmpdir(), 'understudy-test-'));
@@ -157,9 +157,9 @@ describe('a cluster directory', () => {
   beforeEach(newDirectory);
 
   test('that another supervisor has locked is not touched, even with different ports', async () => {
-    const cluster = await prepareCluster(settings(), paths.root);
+    const cluster = await prepareNewOrExistingCluster(settings(), paths.root);
     const before = readFileSync(paths.marker, 'utf8');
-    const again = prepareCluster(settings({ port: await freePort() }), paths.root);
+    const again = prepareNewOrExistingCluster(settings({ port: await freePort() }), paths.root);
     await expect(again).rejects.toMatchObject({ code: 'already-running', details: { pid: process.pid } });
     expect(readFileSync(paths.marker, 'utf8')).toBe(before);
     expect(findLockHolderPid(paths.lock)).toBe(process.pid);
@@ -167,14 +167,14 @@ describe('a cluster directory', () => {
   });
 
   test('is read only while its lock is held', async () => {
-    const first = await prepareCluster(settings(), paths.root);
+    const first = await prepareNewOrExistingCluster(settings(), paths.root);
     first.lock.release();
     const lock = lockDirectory(paths.lock);
-    await expect(prepareCluster(settings(), paths.root)).rejects.toThrow(UnderstudyError);
+    await expect(prepareNewOrExistingCluster(settings(), paths.root)).rejects.toThrow(UnderstudyError);
     const { revision, state } = first.store.current;
     await first.store.compareAndSwap(revision, { ...state, paused: { atMs: 1 } });
     lock.release();
-    const second = await prepareCluster(settings(), paths.root);
+    const second = await prepareNewOrExistingCluster(settings(), paths.root);
     expect(second.store.current).toEqual(first.store.current);
     expect([first.isNewCluster, second.isNewCluster]).toEqual([true, false]);
     expect(second.secrets).toEqual(first.secrets);
@@ -184,7 +184,7 @@ describe('a cluster directory', () => {
   test('can be traversed by the PostgreSQL account and keeps its secrets private, under any umask', async () => {
     const umask = process.umask(0o077);
     try {
-      const cluster = await prepareCluster(settings(), paths.root);
+      const cluster = await prepareNewOrExistingCluster(settings(), paths.root);
       cluster.lock.release();
     } finally {
       process.umask(umask);
@@ -198,12 +198,12 @@ describe('a cluster directory', () => {
     // A backup that has its metadata file but no data.
     const directory = mkdtempSync(join(root, 'backup-'));
     writeFileSync(join(directory, 'backup.json'), JSON.stringify({ schema: 1, serverVersion: '18.0' }));
-    const restoring = prepareCluster(settings(), paths.root, {
+    const restoring = prepareNewOrExistingCluster(settings(), paths.root, {
       origin: { kind: 'backup', directory },
       progress: () => undefined,
     });
     await expect(restoring).rejects.toThrow(/ENOENT/);
-    await expect(prepareCluster(settings(), paths.root)).rejects.toMatchObject({
+    await expect(prepareNewOrExistingCluster(settings(), paths.root)).rejects.toMatchObject({
       code: 'copy-unfinished',
       details: { server: directory },
     });
@@ -211,15 +211,17 @@ describe('a cluster directory', () => {
   });
 
   test('is not created when a port of the new cluster is in use', async () => {
-    const holder = await prepareCluster(settings(), paths.root);
+    const holder = await prepareNewOrExistingCluster(settings(), paths.root);
     holder.lock.release();
     const elsewhere = clusterPaths(join(root, 'never-made'));
     const server = (await import('node:net')).createServer();
     await new Promise<void>(resolve => server.listen(Number(flags['port']), '127.0.0.1', resolve));
     onTestFinished(() => void server.close());
-    await expect(prepareCluster(settings({ data: elsewhere.root }), elsewhere.root)).rejects.toMatchObject({
-      code: 'port-taken',
-    });
+    await expect(prepareNewOrExistingCluster(settings({ data: elsewhere.root }), elsewhere.root)).rejects.toMatchObject(
+      {
+        code: 'port-taken',
+      },
+    );
     expect(existsSync(elsewhere.root)).toBe(false);
   });
 });

@@ -60,7 +60,7 @@ describe('a clone', () => {
         detail: expect.stringMatching(/checksum is wrong/),
       });
       expect(relay.corruptionCount()).toBeGreaterThan(0);
-      expect(await n2.server.reportStopped()).toEqual({ kind: 'absent' });
+      expect(await n2.server.observeStoppedServer()).toEqual({ kind: 'absent' });
     } finally {
       await relay.close();
     }
@@ -77,7 +77,7 @@ describe('a clone', () => {
       onProgress: ({ bytesDone }) => bytesDone > 0 && abort.abort(),
     });
     await expect(attempt).rejects.toMatchObject({ code: 'clone-aborted' });
-    expect(await n3.server.reportStopped()).toEqual({ kind: 'absent' });
+    expect(await n3.server.observeStoppedServer()).toEqual({ kind: 'absent' });
     await eventually(
       async () => (await sql(n1, 'SELECT 1 FROM pg_stat_replication')).length === 0,
       'the walsender has exited',
@@ -87,7 +87,7 @@ describe('a clone', () => {
     await writeFile(join(unfinished, 'PG_VERSION'), '18\n');
     await cloneServer(n3.spec, { source: sourceOf(n1), systemId: await n1.server.systemId(), slotName: null });
     await expect(readFile(join(unfinished, 'PG_VERSION'))).rejects.toMatchObject({ code: 'ENOENT' });
-    expect(await n3.server.reportStopped()).toMatchObject({ kind: 'stopped' });
+    expect(await n3.server.observeStoppedServer()).toMatchObject({ kind: 'stopped' });
     await expect(n3.server.start({ role: 'primary', synchronousNames: { kind: 'none' } })).rejects.toMatchObject({
       code: 'standby-data-directory',
     });

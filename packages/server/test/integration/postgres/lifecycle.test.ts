@@ -14,7 +14,7 @@ import {
   type TestMember,
 } from '../../../../../test/support/postgres-fixture.ts';
 import { has } from '../../../../../test/support/requirements.ts';
-import { agentLogin, type Credentials } from '../../../src/postgres/client/credentials.ts';
+import { type Credentials, deriveAgentLogin } from '../../../src/postgres/client/credentials.ts';
 import { listServerProcesses, PostgresServer } from '../../../src/postgres/index.ts';
 
 describe.each(availableProviders())('a single server from the %s provider', kind => {
@@ -144,7 +144,7 @@ describe.each(availableProviders())('a single server from the %s provider', kind
     const rotated = {
       ...CREDENTIALS,
       superuser: 'rotated',
-      agentPasswordsBeforeSuperuserRotation: [agentLogin(CREDENTIALS).password],
+      agentPasswordsBeforeSuperuserRotation: [deriveAgentLogin(CREDENTIALS).password],
     };
     const reconcileWith = (credentials: Credentials): Promise<unknown> => {
       member.server.setCredentials(credentials);
@@ -309,7 +309,7 @@ describe.each(availableProviders())('a single server from the %s provider', kind
     process.kill(pid, 'SIGKILL');
     await eventually(async () => member.server.pid === null, 'the exit');
     expect(member.exits.at(-1)).toMatchObject({ pid, signal: 'SIGKILL' });
-    expect(await member.server.reportStopped()).toMatchObject({
+    expect(await member.server.observeStoppedServer()).toMatchObject({
       kind: 'stopped',
       cleanShutdown: false,
       crashed: true,
@@ -338,7 +338,11 @@ describe.each(availableProviders())('a single server from the %s provider', kind
     await member.server.start({ role: 'primary', synchronousNames: { kind: 'none' } });
     await member.server.waitUntilReady(20_000);
     expect(await member.server.stop(10_000)).toEqual({ clean: true });
-    expect(await member.server.reportStopped()).toMatchObject({ kind: 'stopped', cleanShutdown: true, crashed: false });
+    expect(await member.server.observeStoppedServer()).toMatchObject({
+      kind: 'stopped',
+      cleanShutdown: true,
+      crashed: false,
+    });
   });
 
   test('reports a port that is already in use', async () => {

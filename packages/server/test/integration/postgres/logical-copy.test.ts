@@ -82,20 +82,20 @@ describe.runIf(has('postgresql-15', 'micromamba'))('a logical copy into a newer 
   /** Starts a copy, and resolves once it has begun to follow the source. */
   async function follow(
     member: TestMember,
-  ): Promise<{ wish: ImportCutoverCommand; notes: string[]; ended: Promise<unknown> }> {
+  ): Promise<{ command: ImportCutoverCommand; notes: string[]; ended: Promise<unknown> }> {
     const state = {
-      wish: 'follow' as ImportCutoverCommand,
+      command: 'follow' as ImportCutoverCommand,
       notes: [] as string[],
       ended: Promise.resolve<unknown>(null),
     };
     const onCutoverRefused = (why: string): void => {
-      state.wish = 'follow';
+      state.command = 'follow';
       state.notes.push(why);
     };
     await new Promise<void>((onBegin, fail) => {
       state.ended = copy(
         member,
-        { onBegin, onCutoverRefused, onLag: () => undefined, getCommand: () => state.wish },
+        { onBegin, onCutoverRefused, onLag: () => undefined, getCommand: () => state.command },
         state.notes,
       );
       state.ended.catch(fail);
@@ -124,13 +124,13 @@ describe.runIf(has('postgresql-15', 'micromamba'))('a logical copy into a newer 
     const copying = await follow(member);
     expect(copying.notes).toEqual([expect.stringContaining('public.audit')]);
     await sql(old, "BEGIN; INSERT INTO orders (total) VALUES (7); PREPARE TRANSACTION 'open'", SHOP);
-    copying.wish = 'switch';
+    copying.command = 'switch';
     await eventually(async () => copying.notes.at(-1)?.includes('prepared transactions'), 'a refusal');
     await sql(old, "COMMIT PREPARED 'open'", SHOP);
     const last = `SET synchronous_commit = off; UPDATE orders SET total = 0 WHERE id < 9; DELETE FROM audit WHERE id = 1; UPDATE "a*" SET id = id + 5;
       UPDATE parts SET id = id + 10; INSERT INTO cache VALUES (1); SELECT lo_put(7000, 0, 'later'), lo_create(7001); REFRESH MATERIALIZED VIEW sums`;
     await sql(old, `${last}; TRUNCATE tags CASCADE; ALTER ROLE app NOLOGIN`, SHOP);
-    copying.wish = 'switch';
+    copying.command = 'switch';
     await copying.ended;
     await expectSame(member);
     const app = await connect(member, 'app', 'app', SHOP);
@@ -150,7 +150,7 @@ describe.runIf(has('postgresql-15', 'micromamba'))('a logical copy into a newer 
     const member = await newer.member('migrated');
     const copying = await follow(member);
     await sql(old, 'ALTER TABLE "a*" ALTER id TYPE int USING id * 100', SHOP);
-    copying.wish = 'switch';
+    copying.command = 'switch';
     await expect(copying.ended).rejects.toThrow(`the schema of ${SHOP} changed`);
     expect([existsSync(member.spec.paths.dataDirectory), await sql(old, LEFTOVER_OBJECTS, SHOP)]).toEqual([false, []]);
   });

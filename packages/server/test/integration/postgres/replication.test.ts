@@ -15,7 +15,7 @@ import {
 import { TablespaceWatcher } from '../../../src/agent/maintenance/tablespace-watcher.ts';
 import {
   archiveDivergedWal,
-  ChecksumScan,
+  CorruptionScan,
   cloneServer,
   listLinkedTablespaces,
   memberPaths,
@@ -173,7 +173,7 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     const { dataDirectory, logFile } = n2.spec.paths;
     const path = join(dataDirectory, String(row?.['path']));
     const intact = await readFile(path);
-    const search = new ChecksumScan({ dataDirectory, logFile, endpoint: () => n2.server.endpoint });
+    const search = new CorruptionScan({ dataDirectory, logFile, endpoint: () => n2.server.endpoint });
     expect(await search.step(0)).toBeNull();
     const corrupted = Buffer.from(intact);
     corrupted.fill(7, 10 * 8192 + 100, 10 * 8192 + 4000);
@@ -182,7 +182,7 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     await expect(sql(n2, 'SELECT count(*) FROM d')).rejects.toThrow(/invalid page/);
     const expectedMessage = `Block 10 of public.d in database postgres (${row?.['path']}) is damaged`;
     expect(await search.step(0)).toBe(expectedMessage);
-    const fullScan = new ChecksumScan({ dataDirectory, logFile, endpoint: () => n2.server.endpoint });
+    const fullScan = new CorruptionScan({ dataDirectory, logFile, endpoint: () => n2.server.endpoint });
     await fullScan.beginPass();
     await eventually(async () => (await fullScan.step(64)) === expectedMessage, 'the pass finds it');
     await writeFile(path, intact);
@@ -224,7 +224,7 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     await expect(cloneServer(n3.spec, { source, systemId: '1', slotName: null })).rejects.toMatchObject({
       code: 'system-identifier-mismatch',
     });
-    expect(await n3.server.reportStopped()).toEqual({ kind: 'absent' });
+    expect(await n3.server.observeStoppedServer()).toEqual({ kind: 'absent' });
   });
 
   test('sets the synchronous standby, and waits until every walsender has applied the setting', async () => {
@@ -288,7 +288,7 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     await n4.server.waitUntilReady(20_000);
     expect((await n4.server.promote(7, 60_000)).timeline).toBe(7);
     await n4.server.fence();
-    expect(await n4.server.reportStopped()).toMatchObject({ kind: 'stopped', timeline: 7, crashed: true });
+    expect(await n4.server.observeStoppedServer()).toMatchObject({ kind: 'stopped', timeline: 7, crashed: true });
   });
 
   test('promotes to the given timeline, and replicas follow across the skipped numbers', async () => {

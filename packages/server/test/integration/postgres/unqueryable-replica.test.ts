@@ -42,7 +42,11 @@ test('a replica that never accepted connections reports the end of its WAL, and 
 
   await n2.server.start({ role: 'replica', upstream: { ...source, applicationName: 'n2_t1', slotName: 'slot_n2' } });
   await eventually(() => n2.server.isUnqueryableReplica(), 'n2 is closed');
-  expect(await n2.server.observeFromFiles()).toEqual({ kind: 'starting', sinceMs: 0, closed: { followsAs: 'n2_t1' } });
+  expect(await n2.server.observeUnqueryableReplica()).toEqual({
+    kind: 'starting',
+    sinceMs: 0,
+    closed: { followsAs: 'n2_t1' },
+  });
 
   // Cross page and segment boundaries, with records that are longer than a page.
   await sql(n1, "SELECT pg_logical_emit_message(false, 'understudy', repeat('x', 30000)) FROM generate_series(1, 400)");
@@ -56,7 +60,7 @@ test('a replica that never accepted connections reports the end of its WAL, and 
   await n2.server.fence();
   await n2.server.start({ role: 'replica', upstream: null });
   await eventually(() => n2.server.isUnqueryableReplica(), 'n2 is closed again');
-  const isolated = await n2.server.observeFromFiles();
+  const isolated = await n2.server.observeUnqueryableReplica();
   if (isolated.kind !== 'replica') throw new Error(`n2 is ${isolated.kind}`);
   expect(isolated).toMatchObject({
     followsAs: null,

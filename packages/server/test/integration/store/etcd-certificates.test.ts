@@ -11,8 +11,8 @@ import {
   createCertificateAuthority,
   issueMachineCertificate,
 } from '../../../src/certificates/authority.ts';
-import { currentEtcdOptions, watchEtcdCertificate } from '../../../src/provision/etcd-certificate.ts';
-import { waitForStore } from '../../../src/provision/open-store.ts';
+import { etcdOptionsWithCurrentCertificates, watchEtcdCertificate } from '../../../src/provision/etcd-certificate.ts';
+import { openStoreWithRetry } from '../../../src/provision/open-store.ts';
 import type { EtcdStore } from '../../../src/store/etcd/store.ts';
 import { makeReport, threeMembers, until } from '../../store/fixture.ts';
 
@@ -124,7 +124,7 @@ test.runIf(has('etcd'))(
       attemptTimeoutMs: 5000,
     };
     const config = { etcd: etcdSettings, etcdTls };
-    const store = (await waitForStore(
+    const store = (await openStoreWithRetry(
       config,
       { kind: 'create', createState: async () => threeMembers() },
       AbortSignal.timeout(30_000),
@@ -170,7 +170,7 @@ test.runIf(has('etcd'))(
       await reportWithRetry(store, 5);
       await expect(store.read()).resolves.toMatchObject({ state: { name: 'main' } });
       // A starting member reads the current files, not the contents that were loaded with its settings.
-      expect(currentEtcdOptions(config).tls?.cert).toBe(renewed.cert);
+      expect(etcdOptionsWithCurrentCertificates(config).tls?.cert).toBe(renewed.cert);
     } finally {
       unfollow();
       await store.close();

@@ -7,7 +7,7 @@ import {
   ISOLATED_REPLICATION_SETTINGS,
   managedSettingNames,
   parseReplicationSettings,
-  quoteSetting,
+  quoteConfigFileValue,
   type ReplicationSettings,
   renderDefaultsConf,
   renderUnderstudyConf,
@@ -65,7 +65,7 @@ describe('renderConfig', () => {
 });
 
 test('quoting a setting escapes quotes and backslashes', () => {
-  expect(quoteSetting("it's C:\\x")).toBe("'it''s C:\\\\x'");
+  expect(quoteConfigFileValue("it's C:\\x")).toBe("'it''s C:\\\\x'");
 });
 
 describe('conninfo', () => {

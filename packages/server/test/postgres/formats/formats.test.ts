@@ -1,7 +1,7 @@
 import { createHash } from 'node:crypto';
 import { describe, expect, test } from 'vitest';
 import { BackupStreamReader, baseBackupCommand } from '../../../src/postgres/datadir/backup-stream.ts';
-import { selectDivergedSegments } from '../../../src/postgres/datadir/diverged-wal.ts';
+import { selectDivergedWalAndHistoryFiles } from '../../../src/postgres/datadir/diverged-wal.ts';
 import { findManifestMismatches, parseManifest } from '../../../src/postgres/formats/backup-manifest.ts';
 import { parseControlFile } from '../../../src/postgres/formats/control-file.ts';
 import { parsePostmasterPidFile } from '../../../src/postgres/formats/postmaster-pid.ts';
@@ -217,12 +217,12 @@ test('diverged WAL is every segment from the fork on, on this and earlier timeli
     '00000002.history',
     'archive_status',
   ];
-  expect(selectDivergedSegments(names, 1, 0x3000148n, 16 << 20)).toEqual([
+  expect(selectDivergedWalAndHistoryFiles(names, 1, 0x3000148n, 16 << 20)).toEqual([
     '000000010000000000000003',
     '000000010000000100000000',
     '00000002.history',
   ]);
-  expect(selectDivergedSegments(names, 1, 0xc00148n, 4 << 20)).toEqual(
-    selectDivergedSegments(names, 1, 0x3000148n, 16 << 20),
+  expect(selectDivergedWalAndHistoryFiles(names, 1, 0xc00148n, 4 << 20)).toEqual(
+    selectDivergedWalAndHistoryFiles(names, 1, 0x3000148n, 16 << 20),
   );
 });

@@ -1,10 +1,10 @@
 import { expect, test } from 'vitest';
-import { isValidPage, pageChecksum } from '../../../src/postgres/formats/page-checksum.ts';
+import { computePageChecksum, isValidPage } from '../../../src/postgres/formats/page-checksum.ts';
 import { findRelationPathsInLog } from '../../../src/postgres/instance/corruption.ts';
 
 test('a page is valid if its checksum matches at its block number, or if it is all zeros', () => {
   const page = Uint32Array.from({ length: 2048 }, (_, i) => i * 7919);
-  page[2] = (page[2]! & 0xffff0000) | pageChecksum(page, 5);
+  page[2] = (page[2]! & 0xffff0000) | computePageChecksum(page, 5);
   expect([isValidPage(page, 5), isValidPage(page, 6), isValidPage(new Uint32Array(2048), 5)]).toEqual([
     true,
     false,

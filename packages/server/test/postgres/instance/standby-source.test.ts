@@ -1,9 +1,9 @@
 import { expect, test } from 'vitest';
 import { DEFAULT_SETTINGS, primaryConninfo, renderUnderstudyConf } from '../../../src/postgres/config/settings.ts';
 import {
-  classifySourceError,
   IncompatibleSourceError,
   isShutdownCheckpointLastRecord,
+  toSourceServerFault,
 } from '../../../src/postgres/instance/standby-source.ts';
 import { PostgresError } from '../../../src/postgres/os/errors.ts';
 
@@ -54,11 +54,11 @@ test('a standby leader does not synchronize logical slots from the source', () =
 
 test('classifies errors from a source server', () => {
   const at = { host: 'a.test', port: 5432 };
-  expect(classifySourceError(at, new IncompatibleSourceError('other-version', 'it is PostgreSQL 15'))).toEqual({
+  expect(toSourceServerFault(at, new IncompatibleSourceError('other-version', 'it is PostgreSQL 15'))).toEqual({
     ...at,
     code: 'other-version',
     why: 'it is PostgreSQL 15',
   });
-  expect(classifySourceError(at, new PostgresError('authentication-failed', 'no')).code).toBe('login');
-  expect(classifySourceError(at, new PostgresError('connection-refused', 'no')).code).toBe('unreachable');
+  expect(toSourceServerFault(at, new PostgresError('authentication-failed', 'no')).code).toBe('login');
+  expect(toSourceServerFault(at, new PostgresError('connection-refused', 'no')).code).toBe('unreachable');
 });

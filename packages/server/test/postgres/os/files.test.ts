@@ -6,12 +6,12 @@ import { has } from '../../../../../test/support/requirements.ts';
 import { passfilePath, removePassfiles, writePassfile } from '../../../src/postgres/config/passfile.ts';
 import { chooseClusterDirectory } from '../../../src/postgres/formats/layout.ts';
 import {
-  listHistoryFiles,
   removeUnusedTimelinePlaceholders,
   reservePromotionTimeline,
+  summarizeHistoryFiles,
 } from '../../../src/postgres/formats/timeline-files.ts';
 import { readLogTail, rotateLog } from '../../../src/postgres/instance/log-file.ts';
-import { canAccess } from '../../../src/postgres/os/account.ts';
+import { canAccessDirectory } from '../../../src/postgres/os/account.ts';
 import { writeFileAtomically } from '../../../src/postgres/os/files.ts';
 
 let directory: string;
@@ -30,22 +30,22 @@ describe('canAccess', () => {
     await mkdir(join(directory, 'closed', 'open'), { recursive: true });
     await chmod(join(directory, 'closed', 'open'), 0o777);
     await chmod(join(directory, 'closed'), 0o700);
-    expect(await canAccess(otherAccount, join(directory, 'closed', 'open'), 'enter')).toBe(false);
+    expect(await canAccessDirectory(otherAccount, join(directory, 'closed', 'open'), 'enter')).toBe(false);
     await chmod(join(directory, 'closed'), 0o711);
-    expect(await canAccess(otherAccount, join(directory, 'closed', 'open'), 'write')).toBe(true);
-    expect(await canAccess(otherAccount, join(directory, 'closed'), 'read')).toBe(false);
+    expect(await canAccessDirectory(otherAccount, join(directory, 'closed', 'open'), 'write')).toBe(true);
+    expect(await canAccessDirectory(otherAccount, join(directory, 'closed'), 'read')).toBe(false);
   });
 
   test('checks a missing path by its nearest existing parent', async () => {
-    expect(await canAccess(otherAccount, join(directory, 'a', 'b'), 'enter')).toBe(true);
+    expect(await canAccessDirectory(otherAccount, join(directory, 'a', 'b'), 'enter')).toBe(true);
     await chmod(directory, 0o700);
-    expect(await canAccess(otherAccount, join(directory, 'a', 'b'), 'enter')).toBe(false);
+    expect(await canAccessDirectory(otherAccount, join(directory, 'a', 'b'), 'enter')).toBe(false);
   });
 
   test.runIf(has('root'))("uses the owner's permission bits for the owner", async () => {
     await chmod(directory, 0o700);
     await chown(directory, otherAccount.uid, otherAccount.gid);
-    expect(await canAccess(otherAccount, directory, 'write')).toBe(true);
+    expect(await canAccessDirectory(otherAccount, directory, 'write')).toBe(true);
   });
 });
 
@@ -106,7 +106,7 @@ describe('timelines', () => {
   test('reserving a timeline skips the numbers in between, and rejects a number that is in use', async () => {
     await history('00000002.history', '1\t0/3000148\tx\n');
     await reservePromotionTimeline(null, directory, 2, 5);
-    expect(await listHistoryFiles(directory)).toMatchObject({
+    expect(await summarizeHistoryFiles(directory)).toMatchObject({
       newestTimeline: 2,
       placeholderTimelines: expect.arrayContaining([3, 4]),
     });
@@ -120,7 +120,7 @@ describe('timelines', () => {
     await history('00000004.history', '1\t0/3000148\tx\n');
     await reservePromotionTimeline(null, directory, 4, 7);
     await removeUnusedTimelinePlaceholders(directory);
-    const { newestTimeline, placeholderTimelines } = await listHistoryFiles(directory);
+    const { newestTimeline, placeholderTimelines } = await summarizeHistoryFiles(directory);
     expect([newestTimeline, [...placeholderTimelines].sort()]).toEqual([4, [2, 3]]);
   });
 });

@@ -3,10 +3,10 @@ import { once } from 'node:events';
 import { expect, test } from 'vitest';
 import { has } from '../../../../../test/support/requirements.ts';
 import {
-  cpuWaitBetweenMs,
-  isProcessStopped,
-  parseRecoveryTitle,
-  parseSchedstat,
+  cpuWaitMsBetweenSamples,
+  isProcessSuspended,
+  parseSchedstatCpuWaitMs,
+  parseWalFileFromProcessTitle,
   readServerProcessStats,
 } from '../../../src/postgres/os/process-stats.ts';
 
@@ -15,7 +15,7 @@ test.each([
   ['', 0],
   ['garbage', 0],
 ])('parses the schedstat %j', (text, expected) => {
-  expect(parseSchedstat(text)).toBe(expected);
+  expect(parseSchedstatCpuWaitMs(text)).toBe(expected);
 });
 
 test.each([
@@ -23,7 +23,7 @@ test.each([
   ['postgres: startup waiting for 0000000100000000000000FE', null],
   ['postgres: checkpointer ', null],
 ])('parses the WAL file from the process title %j', (title, expected) => {
-  expect(parseRecoveryTitle(title)).toBe(expected);
+  expect(parseWalFileFromProcessTitle(title)).toBe(expected);
 });
 
 test.runIf(process.platform === 'linux')(
@@ -35,10 +35,10 @@ test.runIf(process.platform === 'linux')(
     expect(readServerProcessStats(pid)).toMatchObject({ stopped: false });
     child.kill('SIGSTOP');
     await expect.poll(() => readServerProcessStats(pid)?.stopped).toBe(true);
-    expect(isProcessStopped(pid)).toBe(true);
+    expect(isProcessSuspended(pid)).toBe(true);
     child.kill('SIGKILL');
     await once(child, 'exit');
-    expect([readServerProcessStats(pid), isProcessStopped(pid)]).toEqual([null, false]);
+    expect([readServerProcessStats(pid), isProcessSuspended(pid)]).toEqual([null, false]);
   },
 );
 
@@ -52,7 +52,7 @@ test.runIf(has('taskset'))('includes the CPU wait time of children', async () =>
   try {
     const before = readServerProcessStats(pid)!;
     await expect
-      .poll(() => cpuWaitBetweenMs(before, readServerProcessStats(pid)!), { timeout: 20_000 })
+      .poll(() => cpuWaitMsBetweenSamples(before, readServerProcessStats(pid)!), { timeout: 20_000 })
       .toBeGreaterThan(50);
   } finally {
     process.kill(-pid, 'SIGKILL');

@@ -3,7 +3,7 @@
 import { join, resolve } from 'node:path';
 import { EXIT_CODES, type ExitCode, formatBytes, UnderstudyError } from '@understudy/core/cluster';
 import { toBackupError } from '../../../cluster-dir/user-errors.ts';
-import { takeBackup } from '../../../postgres/index.ts';
+import { takeBackupToDirectory } from '../../../postgres/index.ts';
 import { printPlan } from '../../client/run-operation.ts';
 import { connectToApi, resolvePostgresTlsOptions } from '../../client/target.ts';
 import type { CommandContext } from '../../context/command-context.ts';
@@ -38,11 +38,13 @@ export async function run(context: CommandContext, options: BackupCreateOptions)
     password: url.password,
     tls,
   };
-  const metadata = await takeBackup(endpoint, status.cluster, directory).catch((error: NodeJS.ErrnoException) => {
-    if (error.code === 'EACCES' || error.code === 'ENOSPC')
-      throw new UnderstudyError('backup-failed', { why: error.message }, { cause: error });
-    throw toBackupError(error, directory);
-  });
+  const metadata = await takeBackupToDirectory(endpoint, status.cluster, directory).catch(
+    (error: NodeJS.ErrnoException) => {
+      if (error.code === 'EACCES' || error.code === 'ENOSPC')
+        throw new UnderstudyError('backup-failed', { why: error.message }, { cause: error });
+      throw toBackupError(error, directory);
+    },
+  );
   const text = `${directory}\n${formatBytes(metadata.bytes)} in ${metadata.files} files of PostgreSQL ${metadata.serverVersion}, every file checked.\n`;
   context.terminal.out(options.json ? `${JSON.stringify({ directory, ...metadata })}\n` : text);
   return EXIT_CODES.ok;

@@ -3,11 +3,11 @@
 import { existsSync, readdirSync } from 'node:fs';
 import { join, resolve } from 'node:path';
 import { EXIT_CODES, type ExitCode, formatBytes } from '@understudy/core/cluster';
-import { type BackupInfo, readBackupInfo } from '../../../postgres/index.ts';
+import { type BackupMetadata, readBackupMetadata } from '../../../postgres/index.ts';
 import type { CommandContext } from '../../context/command-context.ts';
 import { type BackupCommandOptions, DEFAULT_BACKUP_DIRECTORY } from './options.ts';
 
-interface ListedBackup extends BackupInfo {
+interface ListedBackup extends BackupMetadata {
   readonly directory: string;
 }
 
@@ -26,7 +26,7 @@ async function findBackups(backupsDirectory: string): Promise<readonly ListedBac
   const subdirectories = readdirSync(backupsDirectory, { withFileTypes: true }).filter(entry => entry.isDirectory());
   const pendingReads = subdirectories.map(async ({ name }) => {
     const directory = join(backupsDirectory, name);
-    return await readBackupInfo(directory).then(
+    return await readBackupMetadata(directory).then(
       metadata => ({ directory, ...metadata }),
       () => null,
     );

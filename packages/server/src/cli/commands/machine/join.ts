@@ -3,9 +3,9 @@
 import type { ExitCode } from '@understudy/core/cluster';
 import { planMachineJoin } from '../../../machine/join.ts';
 import type { CommandContext } from '../../context/command-context.ts';
-import { loadMachineConfig, type MachineCommandOptions, runSteps } from './steps.ts';
+import { loadMachineConfig, type MachineCommandOptions, runMachineSetupSteps } from './steps.ts';
 
 export async function run(context: CommandContext, options: MachineCommandOptions): Promise<ExitCode> {
   const { steps, operatorNotes } = await planMachineJoin(loadMachineConfig(context, options), false);
-  return await runSteps(context, options, steps, operatorNotes);
+  return await runMachineSetupSteps(context, options, steps, operatorNotes);
 }

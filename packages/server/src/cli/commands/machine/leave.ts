@@ -11,7 +11,7 @@ import { planMachineLeave, type RemoveMemberCallback } from '../../../machine/le
 import { loadServiceSettings } from '../../../settings/service.ts';
 import { ApiClient } from '../../client/api-client.ts';
 import type { CommandContext } from '../../context/command-context.ts';
-import { loadMachineConfig, type MachineCommandOptions, requireConfirmation, runSteps } from './steps.ts';
+import { loadMachineConfig, type MachineCommandOptions, requireConfirmation, runMachineSetupSteps } from './steps.ts';
 
 const OPERATION_TIMEOUT_MS = 60_000;
 
@@ -25,10 +25,14 @@ export async function run(context: CommandContext, options: MachineCommandOption
       '`understudy machine leave`',
       'This machine leaves its cluster, and its data is deleted. Go on?',
     );
-  return await runSteps(context, options, steps);
+  return await runMachineSetupSteps(context, options, steps);
 }
 
-/** Returns a callback that removes this machine's member from the cluster, after a switchover if the member is the primary. The callback prefers the API of another running member, because the local member's service exits during the removal. Returns null if the machine has no member, or if the member was already removed. */
+/**
+ * Returns a callback that removes this machine's member from the cluster, after a switchover if the member is the
+ * primary. The callback prefers the API of another running member, because the local member's service exits during the
+ * removal. Returns null if the machine has no member, or if the member was already removed.
+ */
 async function planMemberRemoval(
   { env }: CommandContext,
   { directory, components, tls }: MachineConfig,

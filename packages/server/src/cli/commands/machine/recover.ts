@@ -5,25 +5,27 @@ import { join } from 'node:path';
 import { type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { createRecoveredState } from '@understudy/core/failover';
 import { clusterPaths } from '../../../cluster-dir/paths.ts';
-import { readPersistedState } from '../../../cluster-dir/state-copy.ts';
+import { readPersistedMemberState } from '../../../cluster-dir/state-copy.ts';
 import { loadServiceSettings, type ServiceSettings } from '../../../settings/service.ts';
 import { EtcdError } from '../../../store/etcd/gateway.ts';
 import { EtcdStore } from '../../../store/etcd/store.ts';
 import { sleep } from '../../../waiting.ts';
 import type { CommandContext } from '../../context/command-context.ts';
-import { loadMachineConfig, type MachineCommandOptions, runSteps } from './steps.ts';
+import { loadMachineConfig, type MachineCommandOptions, runMachineSetupSteps } from './steps.ts';
 
 /** How long to retry connecting to etcd. This allows a newly started etcd cluster to elect a leader. */
 const ETCD_TIMEOUT_MS = 30_000;
 const RETRY_MS = 250;
 
-/** Writes this member's saved copy of the cluster state into etcd. Does nothing if etcd already holds a cluster state. */
+/**
+ * Writes this member's saved copy of the cluster state into etcd. Does nothing if etcd already holds a cluster state.
+ */
 export async function run(context: CommandContext, options: MachineCommandOptions): Promise<ExitCode> {
   const { directory } = loadMachineConfig(context, options);
   const { name, etcd, settings } = loadServiceSettings(directory, join(directory, 'member.yaml'), context.env);
   if (await checkOrInitializeState(etcd, null))
-    return await runSteps(context, options, [], ['etcd already has the state of the cluster.']);
-  const { savedState } = readPersistedState(clusterPaths(settings.data), name);
+    return await runMachineSetupSteps(context, options, [], ['etcd already has the state of the cluster.']);
+  const { savedState } = readPersistedMemberState(clusterPaths(settings.data), name);
   if (!savedState?.rule) throw new UnderstudyError('no-state-copy', { name });
   const step = {
     description: `Write the state of the cluster ${savedState.name} into etcd, from the copy of ${name} (term ${savedState.rule.term}).`,
@@ -31,7 +33,7 @@ export async function run(context: CommandContext, options: MachineCommandOption
       void (await checkOrInitializeState(etcd, () => createRecoveredState(savedState, name, Date.now()))),
   };
   const nextStepsNote = `A primary is elected when all members answer: ${Object.keys(savedState.members).join(', ')}. \`understudy status\` shows who is missing.`;
-  return await runSteps(context, options, [step], savedState.standby ? [] : [nextStepsNote]);
+  return await runMachineSetupSteps(context, options, [step], savedState.standby ? [] : [nextStepsNote]);
 }
 
 /**
@@ -42,14 +44,14 @@ async function checkOrInitializeState(
   etcd: ServiceSettings['etcd'],
   createInitialState: Parameters<typeof EtcdStore.open>[1],
 ): Promise<boolean> {
-  for (const deadlineMs = performance.now() + ETCD_TIMEOUT_MS; ; await sleep(RETRY_MS)) {
+  for (const deadlineAtMs = performance.now() + ETCD_TIMEOUT_MS; ; await sleep(RETRY_MS)) {
     try {
       const store = await EtcdStore.open(etcd, createInitialState);
       await store?.close();
       return store !== null;
     } catch (error) {
       if (!(error instanceof EtcdError)) throw error;
-      if (performance.now() > deadlineMs)
+      if (performance.now() > deadlineAtMs)
         throw new UnderstudyError('store-unreachable', { why: error.message }, { cause: error });
     }
   }

@@ -4,11 +4,11 @@
 import type { ExitCode } from '@understudy/core/cluster';
 import { planMachineJoin } from '../../../machine/join.ts';
 import type { CommandContext } from '../../context/command-context.ts';
-import { loadMachineConfig, type MachineCommandOptions, requireConfirmation, runSteps } from './steps.ts';
+import { loadMachineConfig, type MachineCommandOptions, requireConfirmation, runMachineSetupSteps } from './steps.ts';
 
 export async function run(context: CommandContext, options: MachineCommandOptions): Promise<ExitCode> {
   const { steps, operatorNotes } = await planMachineJoin(loadMachineConfig(context, options), true);
   const question = 'The machine that had these names must never be started again as it was. Go on?';
   if (steps.length > 0) await requireConfirmation(context, options, '`understudy machine replace`', question);
-  return await runSteps(context, options, steps, operatorNotes);
+  return await runMachineSetupSteps(context, options, steps, operatorNotes);
 }

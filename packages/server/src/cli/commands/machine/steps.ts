@@ -28,8 +28,11 @@ export async function requireConfirmation(
   if (!(await context.confirm(question))) throw new UnderstudyError('not-confirmed', { what });
 }
 
-/** Prints and runs the steps in order, and then prints `remarks`. With --dry-run, the steps are not run. With --json, the output is one object at the end. */
-export async function runSteps(
+/**
+ * Prints and runs the steps in order, and then prints `remarks`. With --dry-run, the steps are not run. With --json,
+ * the output is one object at the end.
+ */
+export async function runMachineSetupSteps(
   { terminal }: CommandContext,
   { dryRun = false, json = false }: MachineCommandOptions,
   steps: readonly MachineSetupStep[],

@@ -45,8 +45,11 @@ const SYSTEM_DATABASES = [
 
 export const USER_DATABASES_SQL: string = `SELECT datname FROM pg_database WHERE datname <> ALL ('{${SYSTEM_DATABASES.join()}}') ORDER BY oid`;
 
-/** The FROM and WHERE clauses that select user tables. These are the tables with an OID of at least FirstNormalObjectId, except temporary tables and tables that belong to an extension. */
-const USER_TABLES_FROM = `pg_class c WHERE c.oid >= 16384 AND relkind = 'r' AND relpersistence <> 't'
+/**
+ * The FROM and WHERE clauses that select user tables. These are the tables with an OID of at least FirstNormalObjectId,
+ * except temporary tables and tables that belong to an extension.
+ */
+const USER_TABLES_FROM_CLAUSE = `pg_class c WHERE c.oid >= 16384 AND relkind = 'r' AND relpersistence <> 't'
   AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e')`;
 
 /**
@@ -60,14 +63,14 @@ export const USER_TABLES_SQL: string = `SELECT c.oid::regclass::text AS name, pg
     SELECT FROM pg_index WHERE indrelid = c.oid AND indimmediate AND indisvalid
       AND CASE relreplident WHEN 'i' THEN indisreplident WHEN 'n' THEN false ELSE indisprimary END
       AND NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attgenerated <> '' AND (relreplident = 'f' OR attnum = ANY (indkey)))
-  ) AS followed FROM ${USER_TABLES_FROM} ORDER BY 2 DESC, 1`;
+  ) AS followed FROM ${USER_TABLES_FROM_CLAUSE} ORDER BY 2 DESC, 1`;
 
 /**
  * Computes a hash of the catalog rows of all user columns. The hash also detects DDL that changes the data but leaves
  * the schema the same, such as dropping and recreating a table, or ALTER COLUMN … TYPE … USING.
  */
 export const COLUMNS_DIGEST_SQL: string = `SELECT sha256(convert_to(string_agg(concat_ws(' ', attrelid, attnum, xmin), ',' ORDER BY attrelid, attnum), 'UTF8'))
-  FROM pg_attribute WHERE attnum > 0 AND attrelid IN (SELECT c.oid FROM ${USER_TABLES_FROM})`;
+  FROM pg_attribute WHERE attnum > 0 AND attrelid IN (SELECT c.oid FROM ${USER_TABLES_FROM_CLAUSE})`;
 
 export const POPULATED_MATVIEWS_SQL =
   "SELECT oid::regclass::text FROM pg_class WHERE relkind = 'm' AND relispopulated ORDER BY oid";
@@ -80,7 +83,7 @@ export const POPULATED_MATVIEWS_SQL =
  * 2. Foreign keys of `deferredTables`, the tables that stay empty until they are copied at the cutover. These keys
  *    would make a replicated TRUNCATE of the referenced table fail.
  */
-export function importBlockingConstraintsSql(deferredTables: readonly string[]): string {
+export function constraintsThatBlockImportSql(deferredTables: readonly string[]): string {
   return `SELECT format('ALTER %s %s DROP CONSTRAINT %I', kind, name, conname) AS drop,
       format('ALTER %s %s ADD CONSTRAINT %I %s; COMMENT ON CONSTRAINT %3$I ON %5$s %2$s IS %6$L', kind, name, conname, pg_get_constraintdef(oid), nullif(kind, 'TABLE'), obj_description(oid, 'pg_constraint')) AS add
     FROM pg_constraint, LATERAL (SELECT 'TABLE', conrelid::regclass::text WHERE conrelid <> 0 UNION SELECT 'DOMAIN', contypid::regtype::text WHERE contypid <> 0) owner (kind, name)

@@ -10,17 +10,20 @@ import { DEFAULT_SUPERUSER } from '../../client/credentials.ts';
 import { sourceClusterTlsConninfo } from '../../config/settings.ts';
 import { ensureCondaBinaries, findCondaInstaller } from '../../install/conda.ts';
 import { detectPostgresVersion, type PostgresProvider } from '../../install/provider.ts';
-import type { Account } from '../../os/account.ts';
+import type { OsAccount } from '../../os/account.ts';
 import { postgresEnvironment } from '../../os/command.ts';
 import { PostgresError } from '../../os/errors.ts';
 
-const OUTPUT_TAIL_CHARS = 4000;
+const STDERR_TAIL_CHARS = 4000;
 
-/** Returns a directory with a pg_dump that is new enough to read the source server, but not newer than this cluster's PostgreSQL. If none is installed, installs one from conda if possible. Otherwise throws `binaries-not-found`. */
+/**
+ * Returns a directory with a pg_dump that is new enough to read the source server, but not newer than this cluster's
+ * PostgreSQL. If none is installed, installs one from conda if possible. Otherwise throws `binaries-not-found`.
+ */
 export async function findPgDumpDirectory(
   sourceMajor: number,
   { binDirectory, version }: PostgresProvider,
-  account: Account | null,
+  account: OsAccount | null,
 ): Promise<string> {
   const majors = Array.from({ length: version.major - sourceMajor + 1 }, (_, i) => version.major - i);
   const packageDirectories = majors.flatMap(major => [`/usr/lib/postgresql/${major}/bin`, `/usr/pgsql-${major}/bin`]);
@@ -56,7 +59,10 @@ export function buildImportConninfo(
   };
 }
 
-/** Session settings for psql during a restore. Triggers must not fire, because they already fired for these rows on the source server. */
+/**
+ * Session settings for psql during a restore. Triggers must not fire, because they already fired for these rows on the
+ * source server.
+ */
 const RESTORE_SETTINGS = ['session_replication_role=replica', 'default_transaction_read_only=off'];
 
 const PSQL_ARGS = ['-X', '-q', '-v', 'ON_ERROR_STOP=1'];
@@ -65,7 +71,7 @@ const PSQL_ARGS = ['-X', '-q', '-v', 'ON_ERROR_STOP=1'];
  * Runs pg_dump, pg_dumpall and psql. If a program fails, the methods throw `clone-failed` with its error output. If the
  * signal is aborted, they throw the signal's reason.
  */
-export class DumpPrograms {
+export class DumpProgramRunner {
   readonly #directory: string;
   readonly #signal: AbortSignal | undefined;
 
@@ -87,7 +93,10 @@ export class DumpPrograms {
     await exited;
   }
 
-  /** Pipes pg_dump into psql. pg_restore is not used, because pg_restore 18 rejects a newer server. Tablespaces are omitted, since their paths belong to another machine. */
+  /**
+   * Pipes pg_dump into psql. pg_restore is not used, because pg_restore 18 rejects a newer server. Tablespaces are
+   * omitted, since their paths belong to another machine.
+   */
   async dumpAndRestore(from: Endpoint, to: Endpoint, dumpArgs: readonly string[]): Promise<void> {
     const dump = this.#start('pg_dump', from, [], ['--no-tablespaces', ...dumpArgs], Readable.from([]));
     const restore = this.#start('psql', to, RESTORE_SETTINGS, PSQL_ARGS, dump.output);
@@ -126,7 +135,7 @@ export class DumpPrograms {
     input.pipe(child.stdin).on('error', () => undefined);
     let stderrTail = '';
     child.stderr.setEncoding('utf8').on('data', (text: string) => {
-      stderrTail = (stderrTail + text).slice(-OUTPUT_TAIL_CHARS);
+      stderrTail = (stderrTail + text).slice(-STDERR_TAIL_CHARS);
     });
     const exited = once(child, 'close').then(([code]) => {
       if (code !== 0)

@@ -18,8 +18,8 @@ import { PostgresError } from '../../os/errors.ts';
 import { syncTree } from '../../os/files.ts';
 import { pollUntil } from '../../os/wait.ts';
 import { queryColumn, runStatements, USER_DATABASES_SQL } from './catalog.ts';
-import { DumpPrograms } from './dump-programs.ts';
-import { areDumpsEquivalent, canReadPasswords, dumpRoles } from './roles.ts';
+import { DumpProgramRunner } from './dump-programs.ts';
+import { areDumpsEquivalent, canReadRolePasswords, dumpRoles } from './roles.ts';
 import { createChangedDuringImportError, DatabaseSubscription } from './subscription.ts';
 import { countClientSessions, replicateUntilCutover, waitForInitialSync } from './sync-monitor.ts';
 
@@ -47,14 +47,14 @@ interface ImportContext extends LogicalImportOptions {
   readonly source: Endpoint;
   readonly target: Endpoint;
   readonly databases: readonly string[];
-  readonly programs: DumpPrograms;
+  readonly programs: DumpProgramRunner;
 }
 
 /**
  * Checks that the source's login role can connect to every database to be imported. Throws the errors of
  * withConnection.
  */
-export async function assertDatabasesReadable(source: Endpoint): Promise<void> {
+export async function assertCanConnectToAllDatabases(source: Endpoint): Promise<void> {
   for (const database of await queryColumn(source, USER_DATABASES_SQL))
     await runStatements({ ...source, database }, []);
 }
@@ -63,7 +63,7 @@ export async function assertDatabasesReadable(source: Endpoint): Promise<void> {
  * Checks that the source is a primary that is configured for logical replication. Throws `clone-failed`, and the errors
  * of withConnection.
  */
-export async function assertCanPublish(source: Endpoint): Promise<void> {
+export async function assertReadyForLogicalReplication(source: Endpoint): Promise<void> {
   const [row] = await runStatements(source, [
     `SELECT current_setting('wal_level') AS level, pg_is_in_recovery() AS replica,
     least(current_setting('max_replication_slots')::int, current_setting('max_wal_senders')::int) AS room`,
@@ -107,7 +107,7 @@ export async function runLogicalImport(
     target,
     databases,
     signal: workSignal,
-    programs: new DumpPrograms(options.pgDumpDirectory, workSignal),
+    programs: new DumpProgramRunner(options.pgDumpDirectory, workSignal),
   };
   try {
     await initializeDataDirectory({ ...spec, signal });
@@ -136,7 +136,10 @@ export async function runLogicalImport(
   }
 }
 
-/** Returns the postmaster arguments for the import. The limits allow one worker and one replication origin per database, plus spare ones for the initial table sync. fsync is off, because the data directory is synced after the import. */
+/**
+ * Returns the postmaster arguments for the import. The limits allow one worker and one replication origin per database,
+ * plus spare ones for the initial table sync. fsync is off, because the data directory is synced after the import.
+ */
 function bulkLoadArgs(databaseCount: number, major: number): readonly string[] {
   const limitSettings = [
     'max_logical_replication_workers',
@@ -170,13 +173,13 @@ async function importDatabases(context: ImportContext): Promise<number | null> {
     });
   const rolesScript = await dumpRoles(programs, source);
   await programs.runScript(target, rolesScript);
-  if (!(await canReadPasswords(source)))
+  if (!(await canReadRolePasswords(source)))
     onNote(
       'Roles are copied without their passwords, which the server does not show: set them with ALTER ROLE name PASSWORD',
     );
   if (followOptions === null) {
     for (const database of databases)
-      await loadDatabase(context, database, () => createDatabase(context, database, []));
+      await populateAndAnalyzeDatabase(context, database, () => dumpAndRestoreDatabase(context, database, []));
     return null;
   }
   const sessions = await replicateDatabases(context, followOptions);
@@ -187,7 +190,7 @@ async function importDatabases(context: ImportContext): Promise<number | null> {
   return sessions;
 }
 
-function createDatabase(
+function dumpAndRestoreDatabase(
   { source, target, programs }: ImportContext,
   database: string,
   dumpArgs: readonly string[],
@@ -201,7 +204,7 @@ function createDatabase(
 }
 
 /** Reports the size of the copy while `populate` fills a database, and runs ANALYZE afterwards. */
-async function loadDatabase(
+async function populateAndAnalyzeDatabase(
   { target, onCopySize, signal }: ImportContext,
   database: string,
   populate: () => Promise<void>,
@@ -248,8 +251,8 @@ async function replicateDatabases(context: ImportContext, followOptions: ImportS
       await subscription.cleanUp();
       const deferredTables = await subscription.inspectSource();
       if (deferredTables.length > 0) onNote(formatDeferredTables(deferredTables));
-      await loadDatabase(context, database, async () => {
-        await createDatabase(context, database, ['--schema-only']);
+      await populateAndAnalyzeDatabase(context, database, async () => {
+        await dumpAndRestoreDatabase(context, database, ['--schema-only']);
         await subscription.subscribe(passfilePath(paths.passfileDirectory, 'source'));
         await waitForInitialSync(subscription, paths.logFile, signal);
       });

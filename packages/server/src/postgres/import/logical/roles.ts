@@ -5,12 +5,12 @@ import type { Endpoint } from '../../client/connection.ts';
 import { AGENT_ROLE, DEFAULT_SUPERUSER, ROUTER_ROLE } from '../../client/credentials.ts';
 import { REPLICATION_ROLE } from '../../config/settings.ts';
 import { queryColumn } from './catalog.ts';
-import type { DumpPrograms } from './dump-programs.ts';
+import type { DumpProgramRunner } from './dump-programs.ts';
 
 const MANAGED_ROLES_PATTERN = [AGENT_ROLE, ROUTER_ROLE, REPLICATION_ROLE].join('|');
 
 /** True if the role that logs in to the source can read pg_authid. Managed services usually do not allow that. */
-export async function canReadPasswords(source: Endpoint): Promise<boolean> {
+export async function canReadRolePasswords(source: Endpoint): Promise<boolean> {
   return (await queryColumn(source, "SELECT has_table_privilege('pg_authid', 'SELECT')"))[0] === 't';
 }
 
@@ -20,8 +20,8 @@ export async function canReadPasswords(source: Endpoint): Promise<boolean> {
  * memberships. From PostgreSQL 16 on, any other grantor must hold the ADMIN option, and a grantor recorded by an
  * earlier version may lack it.
  */
-export async function dumpRoles(programs: DumpPrograms, source: Endpoint): Promise<string> {
-  const passwordArgs = (await canReadPasswords(source)) ? [] : ['--no-role-passwords'];
+export async function dumpRoles(programs: DumpProgramRunner, source: Endpoint): Promise<string> {
+  const passwordArgs = (await canReadRolePasswords(source)) ? [] : ['--no-role-passwords'];
   const script = await programs.dump('pg_dumpall', source, [
     '--roles-only',
     `--database=${source.database ?? 'postgres'}`,

@@ -1,4 +1,6 @@
-// Manages the publication and subscription that replicate one database during a logical import, from the external server (the "source") to the new cluster (the "target"). Everything that logical replication does not cover is copied at the cutover, when the application switches to the target.
+// Manages the publication and subscription that replicate one database during a logical import, from the external
+// server (the "source") to the new cluster (the "target"). Everything that logical replication does not cover is copied
+// at the cutover, when the application switches to the target.
 
 import pg from 'pg';
 import type { Endpoint } from '../../client/connection.ts';
@@ -6,13 +8,13 @@ import { formatConninfo } from '../../client/conninfo.ts';
 import { PostgresError } from '../../os/errors.ts';
 import {
   COLUMNS_DIGEST_SQL,
-  importBlockingConstraintsSql,
+  constraintsThatBlockImportSql,
   POPULATED_MATVIEWS_SQL,
   queryColumn,
   runStatements,
   USER_TABLES_SQL,
 } from './catalog.ts';
-import { buildImportConninfo, type DumpPrograms } from './dump-programs.ts';
+import { buildImportConninfo, type DumpProgramRunner } from './dump-programs.ts';
 import { areDumpsEquivalent } from './roles.ts';
 
 /** Identifies one database on the source and the target. */
@@ -21,7 +23,7 @@ export interface SubscriptionOptions {
   readonly target: Endpoint;
   /** The name of the publication, the slot and the subscription. */
   readonly name: string;
-  readonly programs: DumpPrograms;
+  readonly programs: DumpProgramRunner;
   /** The target's major version. */
   readonly targetMajor: number;
   readonly onNote: (note: string) => void;
@@ -53,7 +55,10 @@ export class DatabaseSubscription {
   #schemaDump = '';
   #columnsDigest: string | undefined;
   #publishedTables: readonly string[] = [];
-  /** Statements that re-enable the target's ALWAYS and REPLICA triggers. These triggers are disabled during the import, because they have already fired on the source, and the rows that they changed there are replicated too. */
+  /**
+   * Statements that re-enable the target's ALWAYS and REPLICA triggers. These triggers are disabled during the import,
+   * because they have already fired on the source, and the rows that they changed there are replicated too.
+   */
   #enableTriggerStatements: readonly string[] = [];
   #unpublishedTables: readonly string[] = [];
   #addConstraintStatements: readonly string[] = [];
@@ -63,7 +68,7 @@ export class DatabaseSubscription {
   }
 
   /** The slot's name, or null if the database has no table that can be published. */
-  get slot(): string | null {
+  get slotName(): string | null {
     return this.#publishedTables.length > 0 ? this.#options.name : null;
   }
 
@@ -95,7 +100,7 @@ export class DatabaseSubscription {
    */
   async subscribe(passfile: string): Promise<void> {
     const { source, target, name, targetMajor, onNote, signal } = this.#options;
-    const constraints = await runStatements(target, [importBlockingConstraintsSql(this.#unpublishedTables)]);
+    const constraints = await runStatements(target, [constraintsThatBlockImportSql(this.#unpublishedTables)]);
     await runStatements(target, [DISABLE_TRIGGERS_SQL, ...constraints.map(({ drop }) => drop!)]);
     this.#addConstraintStatements = constraints.map(({ add }) => add!);
     const replicaTriggersSql = "pg_trigger WHERE tgenabled IN ('A', 'R')";
@@ -106,7 +111,7 @@ export class DatabaseSubscription {
     await runStatements(target, [
       `UPDATE pg_trigger SET tgenabled = 'D' WHERE oid IN (SELECT oid FROM ${replicaTriggersSql})`,
     ]);
-    if (this.slot === null) return;
+    if (this.slotName === null) return;
     await runStatements(
       source,
       [`CREATE PUBLICATION ${name} FOR TABLE ${this.#publishedTables.map(table => `ONLY ${table}`).join(', ')}`],
@@ -173,7 +178,7 @@ export class DatabaseSubscription {
       ],
       signal,
     );
-    await this.#refreshViews(await queryColumn(source, POPULATED_MATVIEWS_SQL));
+    await this.#refreshMaterializedViews(await queryColumn(source, POPULATED_MATVIEWS_SQL));
   }
 
   /** Removes the subscription, slot and publication of this import, or of an earlier one that was killed. */
@@ -198,7 +203,7 @@ export class DatabaseSubscription {
    * A view fails in every pass if its functions rely on a particular search_path. Guessing the path could resolve names
    * to the wrong tables, so the operator is asked to refresh such a view.
    */
-  async #refreshViews(views: readonly string[]): Promise<void> {
+  async #refreshMaterializedViews(views: readonly string[]): Promise<void> {
     const { target, onNote, signal } = this.#options;
     const failures = new Map<string, Error>();
     for (const view of views)
@@ -208,13 +213,16 @@ export class DatabaseSubscription {
         signal,
       ).catch((error: Error) => failures.set(view, error));
     signal.throwIfAborted();
-    if (failures.size < views.length) return await this.#refreshViews([...failures.keys()]);
+    if (failures.size < views.length) return await this.#refreshMaterializedViews([...failures.keys()]);
     // Until the operator refreshes such a view, reading it raises an error, so no client gets wrong results.
     for (const [view, { message }] of failures)
       onNote(`Refresh the materialized view ${target.database}.${view} yourself. It failed here: ${message}`);
   }
 
-  /** Dumps the source's schema. The dump omits the settings and privileges of the database itself, because operators change those to lock the application out before the cutover. */
+  /**
+   * Dumps the source's schema. The dump omits the settings and privileges of the database itself, because operators
+   * change those to lock the application out before the cutover.
+   */
   #dumpSchema(): Promise<string> {
     return this.#options.programs.dump('pg_dump', this.#options.source, ['--schema-only', '--no-publications']);
   }

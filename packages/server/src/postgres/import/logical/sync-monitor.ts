@@ -73,13 +73,13 @@ export async function replicateUntilCutover(
   options: ImportStreamingOptions,
 ): Promise<number> {
   const { onLag, onCutoverRefused, signal, getCommand } = options;
-  const slots = subscriptions.flatMap(({ slot }) => slot ?? []);
+  const slots = subscriptions.flatMap(({ slotName }) => slotName ?? []);
   const stallDetector = new StallDetector(logFile);
   let cutover: { readonly lsn: Lsn; readonly sessions: number } | null = null;
   let checkedAtMs = Number.NEGATIVE_INFINITY;
   let schemaCheckedAtMs = monotonicMs();
   const checkProgress = async (isCutoverRequested: boolean): Promise<number | null> => {
-    const { lsn, confirmedLsn, sessions, prepared } = await readSlotStatus(source, slots);
+    const { lsn, confirmedLsn, sessions, prepared } = await readSourceStatus(source, slots);
     onLag(Number(lsn > confirmedLsn ? lsn - confirmedLsn : 0n));
     await stallDetector.recordProgress(confirmedLsn);
     if (monotonicMs() - schemaCheckedAtMs > SCHEMA_CHECK_INTERVAL_MS) {
@@ -124,7 +124,7 @@ export async function replicateUntilCutover(
 }
 
 export async function countClientSessions(source: Endpoint): Promise<number> {
-  return (await readSlotStatus(source, [])).sessions;
+  return (await readSourceStatus(source, [])).sessions;
 }
 
 /**
@@ -136,8 +136,11 @@ async function emitWalMarker(source: Endpoint): Promise<Lsn> {
   return parseLsn(lsn);
 }
 
-/** Returns the source's WAL position, the lowest LSN confirmed by any of `slots`, and the numbers of client sessions and prepared transactions. Throws `clone-failed` if a slot is missing or lost. */
-async function readSlotStatus(
+/**
+ * Returns the source's WAL position, the lowest LSN confirmed by any of `slots`, and the numbers of client sessions and
+ * prepared transactions. Throws `clone-failed` if a slot is missing or lost.
+ */
+async function readSourceStatus(
   source: Endpoint,
   slots: readonly string[],
 ): Promise<{ lsn: Lsn; confirmedLsn: Lsn; sessions: number; prepared: number }> {
