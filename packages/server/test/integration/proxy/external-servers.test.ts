@@ -231,7 +231,7 @@ describe('a proxy that discovers the roles of external servers', () => {
       await fixture.replica.server.fence();
       expect(await evaluate(superuser)).toMatchObject({
         kind: 'wait',
-        why: expect.stringContaining(nameOf(fixture.replica)),
+        reason: expect.stringContaining(nameOf(fixture.replica)),
       });
     });
   });
