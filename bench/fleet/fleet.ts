@@ -11,8 +11,8 @@ import {
   type RouterView,
   recordCommit,
   recordPrimaryPosition,
+  recordProbeResult,
   recordProbeSent,
-  recordReplayObservation,
   recordReplicaRead,
   recordRequestFinish,
   recordRequestStart,
@@ -336,7 +336,7 @@ export class Fleet {
       const probeId = recordProbeSent(server.state.probes);
       const position = { timeline: 1, lsn: server.replayed };
       const seen = { position, primaryLsn: this.#lsn, lagMs, replayPaused: false, probeId };
-      recordReplayObservation(server.state, seen, this.#nowMs, this.#view.policy.balance);
+      recordProbeResult(server.state, seen, this.#nowMs, this.#view.policy.balance);
     }
     this.#events.add(this.#nowMs + POLL_MS, { kind: 'poll' });
   }

@@ -14,8 +14,8 @@ import {
   type RoutableServer,
   type RouterView,
   recordPrimaryPosition,
+  recordProbeResult,
   recordProbeSent,
-  recordReplayObservation,
   recordRequestFinish,
   recordRequestStart,
   STRONG_CONSISTENCY,
@@ -117,7 +117,7 @@ function createView(count: number, freshShare: number): RouterView {
       replayPaused: false,
       probeId: recordProbeSent(replica.probes),
     };
-    recordReplayObservation(replica, seen, 0, DEFAULT_READ_POLICY.balance);
+    recordProbeResult(replica, seen, 0, DEFAULT_READ_POLICY.balance);
     recordRequestFinish(replica, 1 + (i % 7) / 10, 0);
     return replica;
   });

@@ -11,15 +11,15 @@ import pg from 'pg';
 import {
   type Credentials,
   choosePostgresOsAccount,
-  createEmbeddedProvider,
-  createSystemProvider,
   DEFAULT_SETTINGS,
   initializeDataDirectory,
+  inspectSystemInstallation,
   memberPaths,
   type OsAccount,
   type PostgresProvider,
   PostgresServer,
   type PostmasterExit,
+  prepareEmbeddedInstallation,
   type ServerSettings,
   type ServerSpec,
 } from '../../packages/server/src/postgres/index.ts';
@@ -54,7 +54,7 @@ export const CREDENTIALS: Credentials = {
 };
 
 async function embedded(account: OsAccount | null): Promise<PostgresProvider> {
-  return await createEmbeddedProvider({ account, copyDirectory: '/var/lib/understudy/bin' });
+  return await prepareEmbeddedInstallation({ account, copyDirectory: '/var/lib/understudy/bin' });
 }
 
 /** Returns the embedded provider, and the system's if Debian's PostgreSQL is installed. */
@@ -64,7 +64,7 @@ export function availableProviders(): readonly PostgresProvider['kind'][] {
 
 export async function createSandbox(kind: 'embedded' | 'system'): Promise<Sandbox> {
   const account = await choosePostgresOsAccount();
-  const provider = kind === 'embedded' ? await embedded(account) : await createSystemProvider(DEBIAN_BIN, account);
+  const provider = kind === 'embedded' ? await embedded(account) : await inspectSystemInstallation(DEBIAN_BIN, account);
   const directory = await mkdtemp(join(tmpdir(), 'understudy-test-'));
   await chmod(directory, 0o711);
   const members: TestMember[] = [];

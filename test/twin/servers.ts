@@ -7,11 +7,11 @@ import { stringify } from 'yaml';
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
 import {
   choosePostgresOsAccount,
-  createEmbeddedProvider,
   DEFAULT_SETTINGS,
   initializeDataDirectory,
   memberPaths,
   PostgresServer,
+  prepareEmbeddedInstallation,
   type ServerSpec,
 } from '../../packages/server/src/postgres/index.ts';
 import { listServerProcesses } from '../../packages/server/src/postgres/os/processes.ts';
@@ -171,7 +171,7 @@ export class TwinServers {
 
   async #startPlain(): Promise<void> {
     const account = await choosePostgresOsAccount();
-    const provider = await createEmbeddedProvider({ account, copyDirectory: '/var/lib/understudy/bin' });
+    const provider = await prepareEmbeddedInstallation({ account, copyDirectory: '/var/lib/understudy/bin' });
     const operatorSettings = Object.fromEntries(Object.entries(POSTGRES).map(([name, value]) => [name, String(value)]));
     const spec: ServerSpec = {
       provider,

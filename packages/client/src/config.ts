@@ -40,7 +40,9 @@ export interface ResolvedClientConfig {
   readonly maxHeld: number;
   readonly idleTimeoutMs: number;
   readonly lanes: boolean;
+  /** The value of `RoutingConfig.functions.allow`: volatile functions that are safe on a replica. */
   readonly allow: readonly string[];
+  /** The value of `RoutingConfig.functions.deny`: functions that must run on the primary. */
   readonly deny: readonly string[];
 }
 

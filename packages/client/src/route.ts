@@ -15,6 +15,7 @@ export interface RouteInfo {
   readonly waitedMs: number;
   /** 1 for the first attempt. Higher if a server was lost or rejected the statement. */
   readonly attempt: number;
+  /** The statement's SQL text. */
   readonly text: string;
 }
 
@@ -53,6 +54,7 @@ export function routeAttributes(info: RouteInfo): Record<string, string | number
 
 /** The result of `Pool.explain`: where a statement would be routed now. */
 export interface Explanation {
+  /** The role of the server that would run the statement, or `wait` if no server can take it yet. */
   readonly role: 'primary' | 'replica' | 'wait';
   /** ID of the server, or null if no server can take the statement yet. */
   readonly server: string | null;

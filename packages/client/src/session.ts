@@ -78,8 +78,8 @@ export class Session {
   get token(): string | null {
     this.#applyInitialToken();
     const { freshness } = this.#router.startedRouter?.context ?? {};
-    // Updates the session's floor with the positions that the servers have reported.
-    freshness?.sessionFloor(this.#consistencyState);
+    // Called for its side effect: it updates the session's floor with the positions that the servers have reported.
+    freshness?.getSessionFloor(this.#consistencyState);
     const { floor } = this.#consistencyState;
     if (!freshness?.systemIdentifier || floor.lsn === 0n) return this.#initialToken;
     return formatConsistencyToken({ systemIdentifier: freshness.systemIdentifier, floor });
@@ -105,7 +105,7 @@ export class Session {
   /** @internal Waits until the WAL positions of all the session's reads and writes are known, or until a timeout. */
   async waitForPositions(): Promise<void> {
     this.#applyInitialToken();
-    await this.#router.startedRouter?.context.freshness.resolveSessionFloor(
+    await this.#router.startedRouter?.context.freshness.waitForSessionFloor(
       this.#consistencyState,
       POSITION_WAIT_TIMEOUT_MS,
     );

@@ -9,7 +9,7 @@ import { formatBytes, formatDuration, formatList, formatPercent, formatRate } fr
 import { computeReplicationStageLags, findSlowestStage, isLagging, parseOptionalLsn } from '../src/model/lag.ts';
 import { buildHealthNotices } from '../src/model/notices.ts';
 import { buildOperationPreview } from '../src/model/preview.ts';
-import { describeDelayAndCascade, findUpstream } from '../src/model/replica-config.ts';
+import { describeApplyDelayAndUpstream, findUpstream } from '../src/model/replica-config.ts';
 import { makeEvents, makeMember, makeStatus } from './fixtures.ts';
 
 const LIVE = { kind: 'live' } as const;
@@ -150,7 +150,7 @@ describe('a delayed or cascading replica', () => {
     [{ cascade: { upstream: 'n2', from: 'n1' } }, 'streams from n1 instead of n2'],
     [{ cascade: { upstream: 'n2', from: null }, applyDelayMs: 1000 }, '1.00 s delayed · waits for n2'],
   ])('is described (%#)', (change, words) => {
-    expect(describeDelayAndCascade(makeMember('n4', change))).toBe(words);
+    expect(describeApplyDelayAndUpstream(makeMember('n4', change))).toBe(words);
   });
 
   it('has its current or configured upstream as its source', () => {

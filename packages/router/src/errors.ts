@@ -90,7 +90,7 @@ export const standbyClusterWriteError = (primaryClusterAddress: string): RouterF
  * Rejects a read at consistency level `strong` or `session` in a standby cluster, which cannot know the newest commits
  * of the cluster that it replicates from.
  */
-export const standbyClusterReadLevelError = (primaryClusterAddress: string): RouterFailure =>
+export const consistencyUnsupportedOnStandbyError = (primaryClusterAddress: string): RouterFailure =>
   error(
     '55000',
     `this standby cluster follows ${primaryClusterAddress} and cannot know its newest commits, so it has no reads at level strong or session`,

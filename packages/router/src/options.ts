@@ -40,8 +40,8 @@ export interface RouterOptions {
   readonly onStale: ReadPolicy['onStale'];
   /**
    * Which commits a read at the `strong` consistency level must see: all commits (`everybody`), or only those made
-   * through this router (`this-router`). `this-router` saves queries to the primary, but is correct only if all writes
-   * go through this router.
+   * through this router (`this-router`). `this-router` needs fewer queries to the primary, but is correct only if all
+   * writes go through this router.
    */
   readonly strongSees: 'everybody' | 'this-router';
   /**
@@ -82,7 +82,10 @@ export interface RouterOptions {
   readonly serverIdleMs: number;
   /** A backend connection older than this is closed as soon as it is free. */
   readonly serverLifetimeMs: number;
-  /** Whether to use lanes. A lane is a backend connection that carries the quick reads of several clients at once. */
+  /**
+   * Whether to multiplex reads, so that one backend connection (a "lane") carries the quick reads of several clients at
+   * once.
+   */
   readonly lanes: 'on' | 'off';
   /** Maximum number of prepared statements kept on one backend connection. */
   readonly maxServerStatements: number;

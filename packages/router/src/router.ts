@@ -31,7 +31,7 @@ const INITIAL_POSITIONS_TIMEOUT_MS = 500;
 export interface RouterDependencies {
   /**
    * Components read these options on every use. The owner may change them in place, and must then call {@link
-   * Router.onOptions}.
+   * Router.onOptionsChanged}.
    */
   readonly options: RouterOptions;
   readonly topologySource: TopologySource;

@@ -35,7 +35,7 @@ export class ScramClient {
   #expectedSignature: Buffer | null = null;
   #awaiting: 'challenge' | 'signature' | 'nothing' = 'nothing';
   /** The salt and iteration count from the server's challenge, or null before the challenge has arrived. */
-  salt: ScramSaltAndIterations | null = null;
+  saltAndIterations: ScramSaltAndIterations | null = null;
 
   /** @param nonce at least 18 random bytes in base64. SCRAM allows only printable ASCII without commas here. */
   constructor(credential: ScramCredential, nonce: string) {
@@ -63,8 +63,8 @@ export class ScramClient {
       throw new ProtocolError('SCRAM nonce of the server does not extend ours');
     if (Number(iterations) < 1 || Number(iterations) > MAX_ITERATIONS)
       throw new ProtocolError('SCRAM iteration count out of range');
-    this.salt = { salt: Buffer.from(salt, 'base64'), iterations: Number(iterations) };
-    const keys = this.#getKeys(this.salt);
+    this.saltAndIterations = { salt: Buffer.from(salt, 'base64'), iterations: Number(iterations) };
+    const keys = this.#getKeys(this.saltAndIterations);
     const withoutProof = `c=biws,r=${nonce}`;
     const authMessage = `${this.#clientFirstBare},${text},${withoutProof}`;
     const proof = xor(keys.clientKey, hmac(sha256(keys.clientKey), authMessage));

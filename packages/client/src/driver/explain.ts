@@ -14,7 +14,7 @@ import {
   describeDestinationReason,
   SessionSettings,
   SessionState,
-  SettingsSet,
+  SettingValueMap,
   toConsistencyLevel,
 } from '@understudy/router';
 import type { Explanation } from '../route.ts';
@@ -30,7 +30,7 @@ export async function explainRoute(sharedRouter: SharedRouter, text: string): Pr
   addSqlTextToRequest(request, databases.get(database, identity).classifier.classifyText(text), true);
   const session = new SessionState(
     { route: 'auto', consistency, continuity: 'on', maxLagMs },
-    new SessionSettings(SettingsSet.EMPTY, identity.user),
+    new SessionSettings(SettingValueMap.EMPTY, identity.user),
   );
   const clusterMode = getStandbyClusterSource(topology) === null ? 'read-write' : 'standby';
   const route = decideRoute(request, session, {

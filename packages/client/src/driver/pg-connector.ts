@@ -15,7 +15,7 @@ interface PgClientInternals {
   readonly secretKey: number;
 }
 
-/** Parameters that pg sends in the startup message. All others are set after the login. */
+/** Parameters that pg sends in the startup message. The connector sets all other parameters after the login. */
 const PARAMETERS_SET_BY_PG: ReadonlySet<string> = new Set(['user', 'database', 'application_name', 'client_encoding']);
 
 /**

@@ -3,7 +3,7 @@
 
 import { createSessionConsistencyState, type SessionConsistencyState } from '@understudy/core/routing';
 import type { RouteListener, Session as RouterSession } from '@understudy/router';
-import { encodeStartupError, SettingsSet } from '@understudy/router';
+import { encodeStartupError, SettingValueMap } from '@understudy/router';
 import { backend, readStartupPacket } from '@understudy/wire';
 import pg from 'pg';
 import { firstConfiguredAddress, pgConfigForServer } from '../config.ts';
@@ -97,7 +97,7 @@ export class RoutedClient extends pg.Client implements CancellableClient {
         socket: routerSide,
         user: sharedRouter.user,
         // Empty, because the settings from pg's options are already applied when each backend connection is opened.
-        settings: SettingsSet.EMPTY,
+        settings: SettingValueMap.EMPTY,
         routerSettings: { route: 'auto', consistency, continuity, maxLagMs },
         token: null,
         onRoute: this.#onRoute,
@@ -203,8 +203,8 @@ export class RoutedClient extends pg.Client implements CancellableClient {
   }
 
   /**
-   * Wraps a query callback. If the query may have committed, the callback is delayed until the token of `appSession`
-   * (the encoded WAL position that its later reads must see) includes the commit.
+   * Wraps a query callback. If the query may have committed, the callback is delayed until the consistency token of
+   * `appSession` includes the commit. The callback also waits for any token update of an earlier query.
    */
   #deferUntilTokenIncludesCommit(text: string, appSession: Session, onResult: QueryCallback): QueryCallback {
     return (error, result) => {
@@ -252,8 +252,9 @@ async function queryOnNewConnection(target: pg.ClientConfig, query: PgQueryConfi
 }
 
 /**
- * Fails the client's connection attempt. Errors that pg raised while connecting to a server are passed on unchanged;
- * others are sent as an ErrorResponse.
+ * Fails the client's connection attempt. If `error` wraps another error, such as one that pg raised while connecting to
+ * a server, the client gets the wrapped error. A plain Error or AggregateError is passed on unchanged. Any other error
+ * is sent as an ErrorResponse.
  */
 function failConnection(routerSide: RouterSideSocket, error: Error): void {
   const { cause, name } = error;

@@ -142,9 +142,9 @@ export class SharedRouter {
   }
 
   /**
-   * Checks the configuration if no server of the cluster is known yet, so that a misconfigured client fails fast
-   * instead of waiting for a failover. With a list of addresses, rejects if a connection to the first address fails.
-   * With any other topology source, rejects without trying to connect.
+   * Lets a misconfigured client fail fast instead of waiting for a failover. Does nothing once a server of the cluster
+   * is known. Until then, if the topology source is a list of addresses, rejects if a connection to the first address
+   * fails. With any other topology source, rejects without trying to connect.
    */
   async checkReachable(): Promise<void> {
     if (this.#router?.context.topologyTracker.topology.term !== 0) return;

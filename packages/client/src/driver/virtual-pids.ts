@@ -54,8 +54,8 @@ export interface QueryWithRealPids {
 }
 
 /**
- * Replaces virtual process IDs in the text and parameters of a query. Returns null if the query calls neither
- * pg_cancel_backend nor pg_terminate_backend, or contains no virtual ID.
+ * Replaces virtual process IDs in the text and parameters of a query with the PIDs of those clients' backends. Returns
+ * null unless the query mentions pg_cancel_backend or pg_terminate_backend and also contains a virtual ID.
  */
 export function translateVirtualPids(text: string, values: unknown): QueryWithRealPids | null {
   if (!SIGNAL_FUNCTION_PATTERN.test(text)) return null;

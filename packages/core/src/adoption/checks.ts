@@ -33,7 +33,7 @@ export function checkAdoption(inputs: AdoptionInputs): readonly AdoptionCheckRes
     ...checkClusterMembership(inputs),
     ...checkBinariesAndDataDirectory(inputs),
     ...checkOtherManagementTools(inputs),
-    ...checkPortSuperuserAndConfigErrors(inputs),
+    ...checkAccessAndConfig(inputs),
     ...checkReplicationSettings(inputs),
     ...checkRolesSlotsAndArchiving(inputs),
     ...checkOverriddenSettings(inputs),
@@ -81,7 +81,7 @@ function checkPrimaryMembership({ server, options, state }: AdoptionInputs): rea
   return [primaryRoleResult, passedResult(`The cluster knows it as its primary already (term ${rule.term}).`)];
 }
 
-/** True if `understudy release` has taken the cluster out of Understudy's management. */
+/** True once `understudy release` has begun to take the cluster out of Understudy's management. */
 function isClusterNoLongerManaged(state: ClusterState): boolean {
   return state.released != null;
 }
@@ -249,7 +249,7 @@ function checkOtherManagementTools({ server }: AdoptionInputs): readonly Adoptio
   return checks;
 }
 
-function checkPortSuperuserAndConfigErrors({ server, options }: AdoptionInputs): readonly AdoptionCheckResult[] {
+function checkAccessAndConfig({ server, options }: AdoptionInputs): readonly AdoptionCheckResult[] {
   const checks: AdoptionCheckResult[] = [];
   if (server.unreachableReason !== null)
     checks.push(

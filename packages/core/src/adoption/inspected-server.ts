@@ -91,6 +91,7 @@ export interface PlannedServerSetup {
    */
   readonly directory: string;
   readonly canEnterDirectory: boolean;
+  /** True if `machineTls` is configured, so that traffic between the cluster's machines is encrypted. */
   readonly hasTls: boolean;
   readonly isDelayedReplica: boolean;
   /** The highest term (election epoch) in which this member voted, if Understudy has managed the member before. */

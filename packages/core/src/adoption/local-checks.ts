@@ -13,7 +13,7 @@ import { checkAdoption } from './checks.ts';
 import type { InspectedServer, PlannedServerSetup } from './inspected-server.ts';
 
 /** The parts of a server's configuration that matter when its data directory is copied on the same machine. */
-export interface ConfigFileLayout {
+export interface ConfigFileSummary {
   /**
    * Settings from the server's configuration files. Excludes ALTER SYSTEM settings, which every copy includes anyway.
    */
@@ -33,7 +33,7 @@ const PER_SERVER_SETTINGS = ['data_directory', 'hba_file', 'external_pid_file'];
 export function checkSingleMachineAdoption(
   server: InspectedServer,
   options: PlannedServerSetup,
-  layout: ConfigFileLayout,
+  layout: ConfigFileSummary,
 ): readonly AdoptionCheckResult[] {
   if (server.replication.kind === 'replica')
     return [blockingResult('This server is a replica.', 'Adopt its primary instead.')];

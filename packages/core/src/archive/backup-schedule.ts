@@ -24,8 +24,8 @@ export function isBackupDue(
 }
 
 /**
- * Maximum age of a full backup that new incremental backups are based on. It is shorter than the ten days for which
- * PostgreSQL keeps WAL summaries by default (wal_summary_keep_time).
+ * Maximum age of the full backup on which a new incremental backup is based. This limit is shorter than the ten days
+ * for which PostgreSQL keeps WAL summaries by default (wal_summary_keep_time).
  */
 const FULL_BACKUP_INTERVAL_MS = 7 * 86_400_000;
 

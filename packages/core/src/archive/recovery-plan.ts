@@ -33,8 +33,8 @@ export interface ArchivedBackup {
 }
 
 /**
- * Records an in-place restore: at `atMs`, the cluster was rolled back to an earlier point. `timeline` is the new
- * timeline on which it continued.
+ * A record of an in-place restore: at `atMs`, the cluster was rolled back to an earlier point. `timeline` is the new
+ * timeline on which the cluster continued.
  */
 export interface InPlaceRestoreRecord {
   readonly timeline: number;

@@ -36,7 +36,7 @@ export interface PrimaryServerReport {
   readonly senders: readonly WalSender[];
   /** synchronous_standby_names as a new connection sees it. */
   readonly synchronousNames: string;
-  /** True if every walsender has loaded `synchronousNames` (its sync_priority matches). */
+  /** True if every walsender has loaded `synchronousNames`, as shown by the walsender's sync_priority. */
   readonly synchronousNamesInForce: boolean;
   /**
    * Names of the logical failover slots, which are synchronized to the replicas (PostgreSQL 17+). Absent in reports
@@ -60,8 +60,8 @@ export interface ReplicaServerReport {
   readonly receiver: WalReceiver | null;
   readonly replayPaused: boolean;
   /**
-   * The settings, such as max_connections, that are lower here than on the primary, with one description each. Present
-   * only if PostgreSQL has paused replay because of them.
+   * One description for each setting, such as max_connections, that is lower here than on the primary. Present only if
+   * PostgreSQL has paused replay because of those settings.
    */
   readonly lacks?: readonly string[];
   /** The application_name in primary_conninfo, or null if the replica has no upstream configured. */

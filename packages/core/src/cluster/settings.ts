@@ -33,6 +33,7 @@ export interface RoutingSettings {
   readonly readsOnPrimary: 'never' | 'fallback' | 'share';
   /** A replica that lags by more than this gets no reads until its lag has fallen to half of this limit. */
   readonly replicaMaxLagMs: number | null;
+  /** Like `replicaMaxLagMs`, but measured in bytes of WAL. */
   readonly replicaMaxLagBytes: number | null;
   readonly zone: string | null;
   /** Functions that may run on a replica although they are volatile or unknown. */
@@ -62,6 +63,7 @@ export interface StandbyClusterSettings {
    * passwords.
    */
   readonly secrets: string | null;
+  /** File with the password of the role that streams from the source cluster. */
   readonly passwordFile: string | null;
 }
 

@@ -163,16 +163,16 @@ export interface SourceClusterReport {
   /** Age of the observation when the report was sent, in milliseconds. Null if the source has not been observed yet. */
   readonly ageMs: number | null;
   /**
-   * The furthest position that this agent has ever seen on the source, and the age of that observation. Null if there
-   * is none.
+   * The furthest WAL position that this member's agent has ever seen on the source, and the age of that observation.
+   * Null if it has seen none.
    */
   readonly newest: { readonly timeline: number; readonly lsn: Lsn; readonly ageMs: number } | null;
   /** Milliseconds since this agent last saw a primary on the source, or null if it never has. */
   readonly primarySeenMs: number | null;
   /**
    * True if this member's WAL ends with a shutdown checkpoint, which shows that the source's primary wrote no further
-   * WAL. Null if the current end of WAL has not been checked. The check is skipped while the source's primary still
-   * responds or has only just stopped.
+   * WAL. Null if the current end of WAL has not been checked, or the check was inconclusive. The check is skipped while
+   * the source's primary still responds or has only just stopped.
    */
   readonly endsWithShutdown: boolean | null;
 }

@@ -124,22 +124,31 @@ export interface ClusterState {
   readonly members: Readonly<Record<MemberId, MemberSpec>>;
   /** The pending operator request, if any. */
   readonly intent: PendingOperatorRequest | null;
-  /** Present during a rolling restart of all members: the start time of each postmaster that is to be replaced. */
+  /**
+   * Present during a rolling restart of all members. Maps each member to the start time of the postmaster that must be
+   * restarted.
+   */
   readonly restarting?: Readonly<Record<MemberId, number>> | undefined;
+  /** Set while an operator has paused automatic failover. `atMs` is when the pause began. */
   readonly paused: { readonly atMs: number } | null;
   /** Present once an operator has run `understudy release`, which takes the cluster out of Understudy's management. */
   readonly released?: ReleaseCommandProgress | undefined;
   readonly durability: DurabilitySettings;
   /** Absent if the cluster has never had an archive. */
   readonly archive?: ArchiveSpec | undefined;
-  /** Distinguishes a multi-machine cluster from another one that was created from the same data. */
+  /**
+   * The ID of a multi-machine cluster. It distinguishes the cluster from others that were created from the same data.
+   */
   readonly id?: string | undefined;
   /**
    * Present if the store was lost and then recovered from a member's copy of the state. The value is the term recorded
    * in that copy. See `failover/store-recovery.ts`.
    */
   readonly recoveredFromTerm?: number | undefined;
-  /** The generation of the machines' secrets.json that is in use. Absent means 0. */
+  /**
+   * Which generation of the passwords and API token in secrets.json is in use. Each rotation adds a generation. Absent
+   * means 0.
+   */
   readonly secretsGeneration?: number | undefined;
   readonly history: readonly TermRecord[];
 }
@@ -168,7 +177,10 @@ export interface DurabilitySettings {
   readonly mode: 'quorum' | 'async';
   /** In `quorum` mode, the number of replicas that must have a commit before it is acknowledged. */
   readonly acks: number;
-  /** In `quorum` mode with no replica left: continue without synchronous replication, or block writes. */
+  /**
+   * What the primary does in `quorum` mode when no replica is left: `continue` without synchronous replication, or
+   * `block` writes.
+   */
   readonly whenAlone: 'continue' | 'block';
   /**
    * Which replicas may acknowledge commits. With `other-zones`, only replicas outside the primary's zone qualify; if
@@ -197,6 +209,7 @@ export interface MemberReport {
   readonly server: ServerReport;
   readonly operation: MemberOperation | null;
   readonly postmasterPid: number | null;
+  /** server_version_num of the running server, or null if it is unknown. */
   readonly serverVersion: number | null;
   /**
    * The start time of the postmaster by the server's wall clock. It identifies one run of the server. Reports from
@@ -244,8 +257,8 @@ export interface MemberReport {
    */
   readonly isDamaged?: true;
   /**
-   * Set if the cluster was paused in the last cluster state that this agent received. While paused, the agent does not
-   * fence (kill) its primary when the lease expires.
+   * Set if the cluster was paused in the last cluster state that this agent received. While the cluster is paused, the
+   * agent does not kill its primary after losing contact with the store for longer than `leaseMs`.
    */
   readonly isPaused?: true;
   /**

@@ -12,7 +12,7 @@ import type { QuorumRule } from '../cluster/index.ts';
 import { bootstrapCluster } from './election/bootstrap.ts';
 import { participateInElection } from './election/election.ts';
 import { decideSplitBrainSafeguards } from './election/fencing.ts';
-import { startElectionIfPrimaryFailed } from './election/triggers.ts';
+import { decideElectionIfPrimaryFailed } from './election/triggers.ts';
 import type { AgentDecision } from './model/action.ts';
 import { createAlarmDecision } from './model/alarms.ts';
 import type { AgentView } from './model/view.ts';
@@ -26,11 +26,11 @@ import {
 } from './model/view-queries.ts';
 import { handleFailoverRequest, rejectOperatorRequest } from './operations/operator-requests.ts';
 import { decideReleaseFromManagement } from './operations/release.ts';
-import { handleRestartOnReplica } from './operations/restart-request.ts';
-import { becomePrimary, handlePrimaryDiskFull } from './primary/become-primary.ts';
-import { runAsPrimary } from './primary/running-primary.ts';
+import { decideRestartOnReplica } from './operations/restart-request.ts';
+import { decideForElectedPrimary, handlePrimaryDiskFull } from './primary/become-primary.ts';
+import { decideAsRunningPrimary } from './primary/running-primary.ts';
 import { followPrimary } from './replication/follow.ts';
-import { restartIfHotStandbySettingsTooLow } from './replication/hot-standby-limits.ts';
+import { decideRestartForHotStandbySettings } from './replication/hot-standby-limits.ts';
 import { reconcileSlots } from './replication/slots.ts';
 import { bootstrapStandbyCluster } from './standby/bootstrap.ts';
 import { decideStandbyClusterActions } from './standby/decide.ts';
@@ -49,12 +49,12 @@ export function decideNextActions(view: AgentView, nowMs: number): readonly Agen
     return [createAlarmDecision('foreign-data', { systemId: report.systemId, expected: view.state.systemId })];
   if (view.state.released !== undefined) return decideReleaseFromManagement(view, view.state.released);
   if (view.state.paused !== null) return decideWhilePaused(view);
-  if (view.state.members[view.self] === undefined) return leaveCluster(view, 'It is not a member of this cluster.');
+  if (view.state.members[view.self] === undefined) return decideLeave(view, 'It is not a member of this cluster.');
   const rule = view.state.rule;
   const isStandby = view.state.standby != null;
   if (rule === null)
     return view.local.busy ? [] : isStandby ? bootstrapStandbyCluster(view, nowMs) : bootstrapCluster(view, nowMs);
-  const restartDecisions = restartIfHotStandbySettingsTooLow(view, nowMs);
+  const restartDecisions = decideRestartForHotStandbySettings(view, nowMs);
   if (isStandby) return restartDecisions.length > 0 ? restartDecisions : decideStandbyClusterActions(view, rule, nowMs);
   const safetyDecisions = decideSplitBrainSafeguards(view, nowMs);
   if (view.local.busy) return safetyDecisions;
@@ -91,11 +91,14 @@ function decideAsPrimary(view: AgentView, rule: QuorumRule, nowMs: number): read
   const report = getLocalMemberReport(view)!;
   const server = getActivePrimary(report, rule);
   if (server === null)
-    return [...handleFailoverRequestIfAny(view, rule, nowMs), ...becomePrimary(view, rule, report.server, nowMs)];
+    return [
+      ...decideOnFailoverRequest(view, rule, nowMs),
+      ...decideForElectedPrimary(view, rule, report.server, nowMs),
+    ];
   const diskFullDecision = handlePrimaryDiskFull(view, rule, nowMs);
   if (diskFullDecision?.action.kind === 'change-store') return [diskFullDecision];
   return [
-    ...runAsPrimary(view, rule, server, nowMs),
+    ...decideAsRunningPrimary(view, rule, server, nowMs),
     ...reconcileSlots(view, rule, nowMs),
     ...(diskFullDecision === null ? [] : [diskFullDecision]),
   ];
@@ -104,25 +107,28 @@ function decideAsPrimary(view: AgentView, rule: QuorumRule, nowMs: number): read
 function decideAsReplica(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
   const spec = view.state.members[view.self]!;
   if (spec.lifecycle === 'leaving' && rule.established && !rule.cohort.includes(view.self))
-    return leaveCluster(view, 'It was asked to leave and no longer counts.');
+    return decideLeave(view, 'It was asked to leave and no longer counts.');
   return [
-    ...handleFailoverRequestIfAny(view, rule, nowMs),
-    ...handleRestartOnReplica(view, rule, nowMs),
-    ...startElectionIfPrimaryFailed(view, rule, nowMs),
+    ...decideOnFailoverRequest(view, rule, nowMs),
+    ...decideRestartOnReplica(view, rule, nowMs),
+    ...decideElectionIfPrimaryFailed(view, rule, nowMs),
     ...followPrimary(view, rule, nowMs),
     ...reconcileSlots(view, rule, nowMs),
   ];
 }
 
-/** Handles an operator's failover request. Any member may do so, without waiting for the primary's agent. */
-function handleFailoverRequestIfAny(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
+/**
+ * Returns the decisions for an operator's pending failover request, if there is one. Any member may handle the request,
+ * without waiting for the primary's agent.
+ */
+function decideOnFailoverRequest(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
   const { intent } = view.state;
   if (intent === null || intent.kind !== 'failover') return [];
   if (intent.fromTerm < rule.term && !isMemberLive(view, rule.primary, nowMs)) return [];
   return handleFailoverRequest(view, rule, intent, nowMs);
 }
 
-function leaveCluster(view: AgentView, reason: string): readonly AgentDecision[] {
+function decideLeave(view: AgentView, reason: string): readonly AgentDecision[] {
   const kind = getLocalMemberReport(view)?.server.kind;
   if (view.local.busy || kind === 'absent' || kind === 'stopped') return [];
   return [createDecision({ kind: 'leave' }, reason)];

@@ -30,6 +30,7 @@ export interface RouterConsistencyState {
 
 /** Tracks what one session has written and read. The functions in this file mutate this state in place. */
 export interface SessionConsistencyState {
+  /** The WAL position that a replica must have replayed to serve this session's reads. */
   floor: LsnFloor;
   /**
    * ID of the probe that will return a position at or past everything this session wrote or read on the primary. 0 if

@@ -5,9 +5,9 @@ import { type Lsn, maxLsn, minLsn } from '../cluster/lsn.ts';
 import type { Topology } from './topology.ts';
 
 /**
- * The minimum WAL position that a read must see. To make a commit visible, the position is sampled on the primary after
- * the commit has completed, so the position is never before the end of the commit record. Timeline 0 stands for the
- * primary's current timeline.
+ * The minimum WAL position that a read must see. The floor for seeing a commit is sampled on the primary after that
+ * commit has completed, so the floor is never before the end of the commit record. Timeline 0 stands for the primary's
+ * current timeline.
  */
 export interface LsnFloor {
   readonly timeline: number;

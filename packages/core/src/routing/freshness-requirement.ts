@@ -76,9 +76,10 @@ export function computeFreshnessRequirement(
   // primary is therefore not a valid floor.
   if (level.kind === 'strong' && view.topology.isStale)
     return { kind: 'pending', probeId: nextProbeId(routerConsistency.probes) };
-  // A `strong` read must see the commits that other sessions made before the read began. The read's barrier identifies
-  // the probe that covers those commits, so later commits do not prolong the wait. The read must also see the session's
-  // own writes and reads, so it waits for the later of the barrier's probe and the session's probe.
+  // A `strong` read must see the commits that other sessions made before the read began. `view.barrier` names the probe
+  // that covers those commits, so later commits do not prolong the wait. Without a barrier, the read must see every
+  // commit acknowledged so far. The read must also see the session's own writes and reads, so it waits for the
+  // session's probe if that probe is later.
   const barrier = view.barrier ?? routerConsistency;
   const probeId = level.kind === 'strong' ? Math.max(barrier.probeId, session.primaryProbeId) : session.primaryProbeId;
   if (!isProbeAnswered(routerConsistency.probes, probeId)) return { kind: 'pending', probeId };

@@ -11,8 +11,9 @@ const MAX_SAMPLES = 1024;
 
 interface PositionSample {
   readonly lsn: Lsn;
-  /** When the primary was first and last seen at this LSN. */
+  /** When the primary was first seen at this LSN. */
   readonly firstSeenAtMs: number;
+  /** When the primary was last seen at this LSN. */
   lastSeenAtMs: number;
 }
 

@@ -80,8 +80,8 @@ function pickById(context: PickContext, id: MemberId | null): ReplicaState | nul
 }
 
 /**
- * Returns any replica that could serve reads once it has caught up, or null if there is none. Delayed replicas do not
- * count, because they stay behind on purpose.
+ * Returns any replica that may take reads, without checking its position against a floor. Returns null if there is
+ * none. Delayed replicas do not count, because they stay behind on purpose and will not catch up.
  */
 export function findUsableReplica(view: RouterView, nowMs: number): ReplicaState | null {
   const canCatchUp = ({ server }: ReplicaState): boolean => server.applyDelayMs === undefined;
@@ -94,8 +94,8 @@ export function findUsableReplica(view: RouterView, nowMs: number): ReplicaState
 }
 
 /**
- * Picks a replica when all replicas are ejected. Among the replicas that are fresh enough, returns the replica whose
- * ejection ends first. Returns null if none is fresh enough.
+ * Picks a replica without regard to ejection, for use when all replicas are ejected. Among the replicas that are fresh
+ * enough, returns the one whose ejection ends first. Returns null if none is fresh enough.
  */
 export function pickEjectedReplicaAsLastResort(
   view: RouterView,

@@ -57,7 +57,7 @@ export interface ReplicaState {
   /** The last reported lag behind the primary. */
   lagMs: number;
   lagBytes: number;
-  /** When the last report arrived, or -Infinity before the first. */
+  /** When the last probe result arrived, or -Infinity before the first. */
   observedAtMs: number;
   /** True if an operator paused replay or the server is being cloned. The replica then takes no reads. */
   replayPaused: boolean;
@@ -129,20 +129,20 @@ export function createReplicaState(server: RoutableServer, nowMs: number, startM
  * Updates a replica's position and lag from a probe result. A replica that stops being paused or lagging goes through
  * slow start again.
  */
-export function recordReplayObservation(
+export function recordProbeResult(
   replica: ReplicaState,
-  observation: ReplicaProbeResult,
+  result: ReplicaProbeResult,
   nowMs: number,
   policy: LoadBalancingPolicy,
 ): void {
   const wasExcluded = replica.replayPaused || replica.exceedsLagLimit;
-  replica.position = observation.position;
-  replica.lagMs = observation.lagMs;
-  replica.lagBytes = lagBytes(observation.primaryLsn, observation.position.lsn);
+  replica.position = result.position;
+  replica.lagMs = result.lagMs;
+  replica.lagBytes = lagBytes(result.primaryLsn, result.position.lsn);
   replica.observedAtMs = nowMs;
-  replica.replayPaused = observation.replayPaused;
+  replica.replayPaused = result.replayPaused;
   replica.exceedsLagLimit = isLagging(replica, policy);
-  recordProbeAnswered(replica.probes, observation.probeId);
+  recordProbeAnswered(replica.probes, result.probeId);
   if (wasExcluded && !replica.replayPaused && !replica.exceedsLagLimit) replica.admittedAtMs = nowMs;
 }
 
@@ -172,9 +172,9 @@ const FAST_RESPONSE_WEIGHT = 0.5;
 const LATENCY_HALF_LIFE_MS = 5_000;
 
 /**
- * The latency counts as unknown until this many responses have arrived. The first responses are slow, because they come
- * over new connections and from cold caches. An estimate based on those responses would keep the replica idle for as
- * long as the other replicas can handle the load.
+ * {@link expectedLatencyMs} treats the latency as unknown until this many responses have arrived. The first responses
+ * are slow, because they come over new connections and from cold caches. An estimate based on those responses would
+ * keep the replica idle for as long as the other replicas can handle the load.
  */
 const WARMUP_RESPONSES = 4;
 

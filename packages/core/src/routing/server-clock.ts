@@ -38,7 +38,8 @@ export class ClockOffsetEstimator {
 }
 
 /**
- * Returns the most by which `clock` can be behind `other`, in milliseconds. Returns 0 if either clock has no readings.
+ * Returns an upper bound on how far `clock` is behind `other`, in milliseconds. Returns 0 if either clock has no
+ * readings.
  */
 export function maxClockLagMs(clock: ClockOffsetEstimator, other: ClockOffsetEstimator): number {
   const behindMs = other.maxOffsetMs - clock.minOffsetMs;

@@ -94,8 +94,10 @@ export interface Topology {
    */
   readonly startedAtMs?: number;
   /**
-   * The timeline of a primary that is restarting now. Absent at all other times. The field gives early warning of the
-   * restart, because the restarted server may reuse transaction IDs before a member report shows the new `startedAtMs`.
+   * Set only while the primary is restarting. The value is the primary's timeline.
+   *
+   * This field warns routers early: the restarted server may reuse transaction IDs before a member report shows the new
+   * `startedAtMs`.
    */
   readonly restartsOn?: number;
   /** The fork points of the primary's timeline: where each older timeline ended, newest last. */

@@ -12,8 +12,8 @@ import {
   type RouterConsistencyState,
   type RouterView,
   recordPrimaryPosition,
+  recordProbeResult,
   recordProbeSent,
-  recordReplayObservation,
   type Topology,
 } from '../../src/routing/index.ts';
 
@@ -58,7 +58,7 @@ export function report(
     replayPaused: part.paused ?? false,
     probeId: recordProbeSent(replica.probes),
   };
-  recordReplayObservation(replica, observation, nowMs, policy.balance);
+  recordProbeResult(replica, observation, nowMs, policy.balance);
 }
 
 /** Simulates a probe of the primary that is answered immediately. */

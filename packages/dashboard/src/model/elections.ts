@@ -28,18 +28,14 @@ export interface Election {
   readonly outcome: 'complete' | 'under-way' | 'superseded';
   readonly from: string | null;
   readonly to: string | null;
-  /**
-   * `startedAtMs` is the wall clock time of the operator's request or of the first sign of a failure. `endedAtMs` is
-   * the end of the last completed phase.
-   */
+  /** The wall-clock time of the operator's request or of the first sign of a failure. */
   readonly startedAtMs: number;
+  /** The wall-clock time at which the last completed phase ended. */
   readonly endedAtMs: number;
   readonly phases: readonly ElectionPhase[];
-  /**
-   * `reason` explains why the election started, and `winnerReason` why the new primary was chosen. Both are messages
-   * for display.
-   */
+  /** Why the election started, as a message for display. */
   readonly reason: string;
+  /** Why the new primary was chosen, as a message for display. Null if the event log does not record the choice. */
   readonly winnerReason: string | null;
   readonly lostBytes: number;
   /** The routers' messages about the client work that this change of primary interrupted. */
@@ -146,7 +142,7 @@ function reconstructElection(
         candidate.kind === 'router-released' && establishedEvent !== undefined && candidate.id > establishedEvent.id,
     );
   const origin = findCauseAndStartTime(events, termStartEvent, from);
-  const milestones = dropUndefined({
+  const phaseEndTimes = dropUndefined({
     detect: termStartEvent.atMs,
     recruit: lastPromiseEvent?.atMs,
     choose: electedEvent?.atMs,
@@ -161,7 +157,7 @@ function reconstructElection(
     outcome: establishedEvent ? 'complete' : isSuperseded ? 'superseded' : 'under-way',
     from,
     to: electedEvent?.member ?? null,
-    ...computePhases(origin.atMs, milestones),
+    ...computePhases(origin.atMs, phaseEndTimes),
     reason: termStartEvent.message,
     winnerReason: electedEvent?.message ?? null,
     lostBytes: typeof lostBytesInput === 'number' ? lostBytesInput : 0,
@@ -218,7 +214,7 @@ function findCauseAndStartTime(
 }
 
 function electionFromHistoryRecord(record: TermRecord, from: string | null): Election {
-  const milestones = dropUndefined({
+  const phaseEndTimes = dropUndefined({
     detect: record.raisedAtMs,
     choose: record.electedAtMs,
     promote: record.promotedAtMs ?? undefined,
@@ -230,7 +226,7 @@ function electionFromHistoryRecord(record: TermRecord, from: string | null): Ele
     outcome: record.establishedAtMs === null ? 'under-way' : 'complete',
     from,
     to: record.primary,
-    ...computePhases(record.raisedAtMs - (record.detectMs ?? 0), milestones),
+    ...computePhases(record.raisedAtMs - (record.detectMs ?? 0), phaseEndTimes),
     reason: record.reason,
     winnerReason: null,
     lostBytes: record.lostBytes,
@@ -244,12 +240,12 @@ function electionFromHistoryRecord(record: TermRecord, from: string | null): Ele
  */
 function computePhases(
   startedAtMs: number,
-  milestones: PhaseEndTimes,
+  phaseEndTimes: PhaseEndTimes,
 ): Pick<Election, 'startedAtMs' | 'endedAtMs' | 'phases'> {
   const phases: ElectionPhase[] = [];
   let reachedMs = startedAtMs;
   for (const name of PHASES) {
-    const atMs = milestones[name];
+    const atMs = phaseEndTimes[name];
     if (atMs === undefined) continue;
     phases.push({ name, ms: Math.max(0, atMs - reachedMs) });
     reachedMs = Math.max(reachedMs, atMs);
@@ -257,6 +253,6 @@ function computePhases(
   return { startedAtMs, endedAtMs: reachedMs, phases };
 }
 
-function dropUndefined(milestones: { readonly [name in ElectionPhaseName]?: number | undefined }): PhaseEndTimes {
-  return Object.fromEntries(Object.entries(milestones).filter(([, atMs]) => atMs !== undefined));
+function dropUndefined(phaseEndTimes: { readonly [name in ElectionPhaseName]?: number | undefined }): PhaseEndTimes {
+  return Object.fromEntries(Object.entries(phaseEndTimes).filter(([, atMs]) => atMs !== undefined));
 }

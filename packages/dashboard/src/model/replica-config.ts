@@ -7,7 +7,7 @@ import { formatDuration } from './format.ts';
  * Describes a replica's apply delay and cascading setup, for example `1 h delayed · streams from n2`. Returns null if
  * the replica has neither.
  */
-export function describeDelayAndCascade({ applyDelayMs, cascade }: MemberStatus): string | null {
+export function describeApplyDelayAndUpstream({ applyDelayMs, cascade }: MemberStatus): string | null {
   const delay =
     applyDelayMs === undefined ? [] : [`${formatDuration(applyDelayMs).replace(/ 0 (?:s|min|h)$/, '')} delayed`];
   const cascading = cascade === undefined ? [] : [describeCascade(cascade)];

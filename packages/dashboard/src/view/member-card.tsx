@@ -5,7 +5,7 @@ import type { JSX } from 'preact';
 import type { MemberStatus, StatusDocument } from '../../../server/src/api/types.ts';
 import { formatBytes, formatDuration, formatList } from '../model/format.ts';
 import { computeReplicationStageLags, findSlowestStage, isLagging, type ReplicationStageLag } from '../model/lag.ts';
-import { describeDelayAndCascade, findUpstream } from '../model/replica-config.ts';
+import { describeApplyDelayAndUpstream, findUpstream } from '../model/replica-config.ts';
 import { isCompactCard, type Rect } from '../model/topology.ts';
 import { activeDialog, requestOperation } from '../state/store.ts';
 import { GlossaryTerm } from './glossary-tooltip.tsx';
@@ -195,7 +195,7 @@ function SyncStandbyBadge({
           : 'A commit waits for no replica.'}
       </p>
     );
-  const configuration = describeDelayAndCascade(member);
+  const configuration = describeApplyDelayAndUpstream(member);
   if (configuration !== null)
     return (
       <p class="cohort standing" title="By choice; no commit waits for it">

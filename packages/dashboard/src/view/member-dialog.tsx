@@ -4,7 +4,7 @@ import type { JSX } from 'preact';
 import type { MemberStatus, StatusDocument } from '../../../server/src/api/types.ts';
 import { formatBytes, formatCount, formatDuration } from '../model/format.ts';
 import { computeReplicationStageLags } from '../model/lag.ts';
-import { describeDelayAndCascade } from '../model/replica-config.ts';
+import { describeApplyDelayAndUpstream } from '../model/replica-config.ts';
 import { closeDialog, clusterEvents } from '../state/store.ts';
 import { EventEntry } from './events.tsx';
 import { Modal } from './modal.tsx';
@@ -40,7 +40,9 @@ function Details({ member, status }: { readonly member: MemberStatus; readonly s
   const rows: readonly (readonly [string, string | number | null])[] = [
     ['Role', member.role],
     ['State', member.detail === null ? member.state : `${member.state} (${member.detail})`],
-    ...(describeDelayAndCascade(member) === null ? [] : [['By choice', describeDelayAndCascade(member)] as const]),
+    ...(describeApplyDelayAndUpstream(member) === null
+      ? []
+      : [['By choice', describeApplyDelayAndUpstream(member)] as const]),
     ['Address', `${member.host}:${member.port}`],
     ['Timeline', member.timeline],
     ['WAL received to', member.receiveLsn],

@@ -78,7 +78,7 @@ function buildFlows(
   const formerPrimaryIndex =
     cluster.primary === null ? members.findIndex(member => member.id === elections.value[0]?.from) : -1;
   return members.flatMap((member, i) => {
-    if (i === formerPrimaryIndex) return [noPrimaryWritesFlow(layout, i, cluster.router.held)];
+    if (i === formerPrimaryIndex) return [blockedWritesFlow(layout, i, cluster.router.held)];
     const isPrimary = i === primaryIndex;
     const readsPerSecond = rates === null ? null : (rates.reads[member.id] ?? 0);
     const flows: Flow[] = [];
@@ -108,7 +108,7 @@ function writesFlow(
 }
 
 /** A broken arrow to the former primary, shown while the cluster has no primary. */
-function noPrimaryWritesFlow(layout: DiagramLayout, index: number, queuedStatements: number): Flow {
+function blockedWritesFlow(layout: DiagramLayout, index: number, queuedStatements: number): Flow {
   const label = queuedStatements > 0 ? `no writes · ${pluralize(queuedStatements, 'statement')} held` : 'no writes';
   return { key: 'writes', kind: 'writes', arrow: computeRouterArrow(layout, index, 'writes'), state: 'broken', label };
 }

@@ -2,7 +2,7 @@
 
 import type { BackendConnection } from './connection.ts';
 import { StatementRefused } from './errors.ts';
-import { buildSettingsSql, SettingsSet } from './settings-set.ts';
+import { buildSettingsSql, SettingValueMap } from './settings-set.ts';
 
 /**
  * PL/pgSQL and SQL functions cache the plans of their statements. The constants in a plan were parsed under the
@@ -23,13 +23,13 @@ export async function discardPlans(connection: BackendConnection): Promise<void>
  * Applies `wanted` again after the connection's current client has reset the settings to the server's defaults. Cached
  * plans are kept, as they would be on a direct connection to PostgreSQL.
  */
-export async function reapplySettings(connection: BackendConnection, wanted: SettingsSet): Promise<void> {
+export async function reapplySettings(connection: BackendConnection, wanted: SettingValueMap): Promise<void> {
   await connection.query(buildSettingsSql(connection.appliedSettings, wanted) ?? '');
   connection.appliedSettings = wanted;
 }
 
 /** Changes the connection's settings to `wanted`, and discards cached plans if they may depend on the old settings. */
-export async function applySettings(connection: BackendConnection, wanted: SettingsSet): Promise<void> {
+export async function applySettings(connection: BackendConnection, wanted: SettingValueMap): Promise<void> {
   const settingsSql = buildSettingsSql(connection.appliedSettings, wanted);
   if (settingsSql === null) return connection.hasStalePlans ? discardPlans(connection) : undefined;
   for (const name of wanted.values.keys()) if (name.includes('.')) connection.customSettingNames.add(name);
@@ -58,6 +58,6 @@ export async function applySettings(connection: BackendConnection, wanted: Setti
 export async function resetSettings(connection: BackendConnection): Promise<void> {
   await connection.query(`RESET SESSION AUTHORIZATION; RESET ROLE; RESET ALL; ${DISCARD_PLANS}`);
   connection.hasStalePlans = false;
-  connection.appliedSettings = SettingsSet.EMPTY;
+  connection.appliedSettings = SettingValueMap.EMPTY;
   connection.mayHaveUntrackedSettings = false;
 }

@@ -34,7 +34,7 @@ import { type PendingResponse, PendingResponses, type ResponseProgress } from '.
 import { serverAcceptsConnections } from './ping.ts';
 import { BackendStatementCache } from './prepared-statements.ts';
 import { NO_REPORTED_PARAMETERS, updateReportedParameters } from './reported-parameters.ts';
-import { SettingsSet } from './settings-set.ts';
+import { SettingValueMap } from './settings-set.ts';
 import { dialServer, type ServerAddress } from './socket.ts';
 import { type BackendTlsCredentials, startBackendTls } from './tls.ts';
 import { WriteBuffer } from './write-buffer.ts';
@@ -79,7 +79,10 @@ export interface BackendConnectionPool extends BackendConnectionOwner {
   readonly waitingCount: number;
   /** Number of checked-out connections. */
   readonly busyCount: number;
-  /** True if lanes should give a connection back to the pool, because sessions are waiting for one. */
+  /**
+   * True if sessions are waiting for a connection and lanes hold too large a share of the pool. Lanes must then give a
+   * connection back.
+   */
   readonly lanesMustReleaseConnection: boolean;
   /** Records that a lane has started (1) or ended (-1) on a connection of this pool. */
   adjustLaneCount(change: 1 | -1): void;
@@ -97,8 +100,8 @@ export interface BackendConnectionPool extends BackendConnectionOwner {
 }
 
 /**
- * The session whose sequence values currval() and lastval() return on a connection. Until that session has ended, it
- * may still need those values.
+ * The session whose values currval() and lastval() return on a connection. Until that session has ended, it may still
+ * need those values.
  */
 export interface SequenceStateOwner {
   readonly hasEnded: boolean;
@@ -120,6 +123,7 @@ const MAX_INTERNAL_ROWS = 1000;
  * query's implicit transaction.
  */
 const READ_COMMITTED_SQL = 'SET TRANSACTION ISOLATION LEVEL READ COMMITTED';
+/** Matches the internal queries that take no snapshot, and therefore never wait for one. */
 const SNAPSHOT_FREE_SQL_PATTERN = /^(?:$|ROLLBACK|DISCARD ALL)/;
 
 /** Cache of the encoded messages of {@link BackendConnection.prependStatement}, by SQL text. */
@@ -144,7 +148,7 @@ export class BackendConnection implements FrameHandler {
   readonly pendingResponses: PendingResponses = new PendingResponses();
   readonly statementCache: BackendStatementCache = new BackendStatementCache();
   /** Settings that have been changed on this connection since its login. */
-  appliedSettings: SettingsSet = SettingsSet.EMPTY;
+  appliedSettings: SettingValueMap = SettingValueMap.EMPTY;
   /** Names of the custom settings that have been set, and are therefore defined, on this backend. */
   readonly customSettingNames: Set<string> = new Set();
   /**
@@ -164,12 +168,15 @@ export class BackendConnection implements FrameHandler {
   isNew = true;
   readonly openedAtMs: number = performance.now();
   /**
-   * True from checkout until the session receives its first response on this connection. If the backend is terminated
-   * during that time, the termination was meant for a session that used the connection earlier.
+   * True from checkout until the session receives its first response on this connection. A termination of the backend
+   * during that time is assumed to be meant for a session that used the connection earlier.
    */
   isAwaitingFirstResponse = true;
-  /** True if the connection has responded to a query since the current session checked it out. */
-  isConfirmedAlive = false;
+  /**
+   * True once the router has sent an empty query to check that the connection did not die while it was idle in the
+   * pool. Reset at each checkout.
+   */
+  hasSentLivenessCheck = false;
   /** The session that used this connection last. */
   lastSession: object | null = null;
   /**
@@ -182,15 +189,15 @@ export class BackendConnection implements FrameHandler {
    * discover by querying the backend (custom settings of extensions). Only RESET ALL reverts those.
    */
   mayHaveUntrackedSettings = false;
-  /** True if functions on this backend may hold cached plans that were made under different settings. */
+  /** True if functions on this backend may hold cached plans that were made under other settings or another role. */
   hasStalePlans = false;
   /**
    * The search path of the first session that sent a request on this connection, or null if the connection is unused. A
    * server-side function keeps the table types that it resolved on its first run, so the connection may not suit a
    * session with another search path.
    *
-   * The special value `several` matches no session. It is set once the connection has been used with different search
-   * paths, in a database whose functions can be affected by the difference.
+   * The special value `several` matches no session. It is set when the connection is used with a second search path, if
+   * that difference can affect the database's functions.
    */
   firstUsedSearchPath: string | null = null;
   /**
@@ -226,7 +233,7 @@ export class BackendConnection implements FrameHandler {
    * settings and the user name (`$user` in a search path).
    */
   readonly #startupParametersKey: string;
-  #cachedNameResolutionKey: { readonly applied: SettingsSet; readonly name: string } | null = null;
+  #cachedNameResolutionKey: { readonly applied: SettingValueMap; readonly name: string } | null = null;
   /**
    * True while the router pings the server after the socket has closed, to find out whether the whole server is down.
    */
@@ -234,8 +241,8 @@ export class BackendConnection implements FrameHandler {
   #isMidRow = false;
   #lastResponse: PendingResponse | undefined;
   /**
-   * Set by {@link abandonWithin}. If more data then arrives from the server, the data is discarded and this function is
-   * called to close the connection.
+   * Set by {@link destroyAfterGracePeriod}. If more data then arrives from the server, the data is discarded and this
+   * function is called to close the connection.
    */
   #abandonNow: (() => void) | null = null;
 

@@ -51,7 +51,7 @@ export class BackendLogin {
    * The salt of the role's stored verifier. Null if the server requires no password or has not sent its challenge yet.
    */
   get salt(): ScramSaltAndIterations | null {
-    return this.#scram.salt;
+    return this.#scram.saltAndIterations;
   }
 
   handleMessage(type: number, frame: Buffer): LoginStep {

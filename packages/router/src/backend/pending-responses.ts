@@ -184,7 +184,10 @@ export class PendingResponses {
     this.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND.sync);
   }
 
-  /** Returns and resets the number of Syncs that got no response before the last ReadyForQuery. */
+  /**
+   * Returns the number of Syncs that the server ignored during a COPY, and resets the count. Call this after a
+   * ReadyForQuery, which also completes the requests that ended in those Syncs.
+   */
   takeIgnoredSyncs(): number {
     const ignored = this.#ignoredSyncs;
     this.#ignoredSyncs = 0;

@@ -38,7 +38,7 @@ export interface ClientPreparedStatement {
    * statement's backend name.
    */
   readonly deallocates: ClientPreparedStatement | null;
-  /** Whether a backend has accepted the Parse. */
+  /** The outcome of the client's Parse. `refused` means that the Parse failed or was skipped. */
   state: 'pending' | 'accepted' | 'refused';
   /** True if the Parse was not sent, because a backend had parsed the same text very recently. */
   parsedFromCache: boolean;

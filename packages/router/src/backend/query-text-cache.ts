@@ -64,8 +64,8 @@ export class BackendPreparedStatement {
   }
 
   /**
-   * The Parse message that prepares this statement under its backend name. It specifies the parameter types that the
-   * server chose when the statement was first parsed.
+   * The Parse message that prepares this statement under its backend name. Once the statement has a description, the
+   * message specifies the parameter types that the server chose. Until then, it specifies the client's types.
    */
   get parseMessage(): Buffer {
     if (this.description === null)
@@ -92,6 +92,7 @@ export class BackendPreparedStatement {
 /** The result of parsing a text on a backend, and when it was obtained. */
 interface ParseResult {
   readonly statement: BackendPreparedStatement;
+  /** The cache's `catalogVersion` when the Parse was sent. */
   readonly catalogVersion: number;
   readonly atMs: number;
 }
@@ -150,6 +151,7 @@ export class QueryTextCache {
   #recentBytes = 0;
   /** Incremented whenever the database's schema may have changed. */
   #catalogVersion = 0;
+  /** Incremented only when the database's schema has definitely changed, unlike `#catalogVersion`. */
   #epoch = 0;
 
   /**
@@ -255,7 +257,10 @@ export class QueryTextCache {
       : null;
   }
 
-  /** Returns the statement that parsing the text will most likely produce. */
+  /**
+   * Returns the statement that parsing the text will most likely produce. If the text has no statement for these parser
+   * settings, adds a shared one without a description.
+   */
   predictStatement(
     text: CachedQueryText,
     parserSettingsKey: string,

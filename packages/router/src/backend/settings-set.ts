@@ -15,9 +15,9 @@ const MAX_INTERNED = 5_000;
  * Maps each lowercase setting name to its value, in the form that the server reports. Instances are immutable and
  * shared between sessions and backends.
  */
-export class SettingsSet {
-  static readonly #interned = new Map<string, SettingsSet>();
-  static readonly EMPTY: SettingsSet = SettingsSet.of(new Map());
+export class SettingValueMap {
+  static readonly #interned = new Map<string, SettingValueMap>();
+  static readonly EMPTY: SettingValueMap = SettingValueMap.of(new Map());
 
   readonly values: ReadonlyMap<string, string>;
   /** A key that is equal for equal sets. */
@@ -50,29 +50,29 @@ export class SettingsSet {
     );
   }
 
-  static of(values: ReadonlyMap<string, string>): SettingsSet {
+  static of(values: ReadonlyMap<string, string>): SettingValueMap {
     const signature = computeSignature([...values]);
-    let found = SettingsSet.#interned.get(signature);
+    let found = SettingValueMap.#interned.get(signature);
     if (found === undefined) {
-      if (SettingsSet.#interned.size >= MAX_INTERNED) SettingsSet.#interned.clear();
-      found = new SettingsSet(new Map(values), signature);
-      SettingsSet.#interned.set(signature, found);
+      if (SettingValueMap.#interned.size >= MAX_INTERNED) SettingValueMap.#interned.clear();
+      found = new SettingValueMap(new Map(values), signature);
+      SettingValueMap.#interned.set(signature, found);
     }
     return found;
   }
 
-  equals(other: SettingsSet): boolean {
+  equals(other: SettingValueMap): boolean {
     return this === other || this.signature === other.signature;
   }
 
   /** Returns the set with these changes applied. A null value removes a setting. */
-  with(changes: Iterable<readonly [name: string, value: string | null]>): SettingsSet {
+  with(changes: Iterable<readonly [name: string, value: string | null]>): SettingValueMap {
     const values = new Map(this.values);
     for (const [name, value] of changes) {
       if (value === null) values.delete(name);
       else values.set(name, value);
     }
-    return SettingsSet.of(values);
+    return SettingValueMap.of(values);
   }
 }
 
@@ -85,7 +85,7 @@ function computeSignature(entries: readonly (readonly [string, string])[]): stri
  * Returns a key for the session's settings that determine its effective search path. The role is included because the
  * path can refer to the role's schema.
  */
-export const searchPathKey = ({ values }: SettingsSet): string =>
+export const searchPathKey = ({ values }: SettingValueMap): string =>
   ['search_path', 'role', 'session_authorization'].map(name => values.get(name) ?? '').join('\n');
 
 /** True if changing this setting can change how names are resolved. */
@@ -146,9 +146,9 @@ export const decodeHexText = (hex: string | null | undefined): string | null =>
  * Builds a set_config() call. The `IS NULL` keeps the server from returning the new value, which the client encoding
  * may be unable to represent.
  */
-const setConfigCall = (name: string, value: string): string =>
+const buildSetConfigCall = (name: string, value: string): string =>
   `pg_catalog.set_config(${quoteAsciiLiteral(name)}, ${quoteAsciiLiteral(value)}, false) IS NULL`;
-const resetStatement = (name: string): string =>
+const buildResetSql = (name: string): string =>
   name === 'session_authorization' ? 'RESET SESSION AUTHORIZATION' : `RESET ${quoteSettingName(name)}`;
 
 /**
@@ -156,24 +156,25 @@ const resetStatement = (name: string): string =>
  * selects whose privileges are used to change the settings: the login user's, or those of the session's role.
  */
 export function buildSettingsSql(
-  applied: SettingsSet,
-  wanted: SettingsSet,
+  applied: SettingValueMap,
+  wanted: SettingValueMap,
   runAs: 'user' | 'role' = 'user',
 ): string | null {
   if (applied.equals(wanted)) return null;
   const resets: string[] = [];
   const setConfigCalls: string[] = [];
-  for (const name of IDENTITY_SETTINGS) if (applied.values.has(name)) resets.push(resetStatement(name));
+  for (const name of IDENTITY_SETTINGS) if (applied.values.has(name)) resets.push(buildResetSql(name));
   for (const [name, value] of applied.values) {
     const needsReset = PARTIAL_VALUE_SETTINGS.has(name) ? wanted.values.get(name) !== value : !wanted.values.has(name);
-    if (needsReset && !isRoleSetting(name)) resets.push(resetStatement(name));
+    if (needsReset && !isRoleSetting(name)) resets.push(buildResetSql(name));
   }
   for (const [name, value] of wanted.values) {
-    if (!isRoleSetting(name) && applied.values.get(name) !== value) setConfigCalls.push(setConfigCall(name, value));
+    if (!isRoleSetting(name) && applied.values.get(name) !== value)
+      setConfigCalls.push(buildSetConfigCall(name, value));
   }
   const identityCalls = IDENTITY_SETTINGS.flatMap(name => {
     const value = wanted.values.get(name);
-    return value === undefined ? [] : [setConfigCall(name, value)];
+    return value === undefined ? [] : [buildSetConfigCall(name, value)];
   });
   setConfigCalls.splice(runAs === 'role' ? 0 : setConfigCalls.length, 0, ...identityCalls);
   return [...resets, ...(setConfigCalls.length === 0 ? [] : [`SELECT ${setConfigCalls.join(', ')}`])].join('; ');

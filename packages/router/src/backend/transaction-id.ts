@@ -1,9 +1,9 @@
 // Two internal queries that let the router find out, after losing a connection, whether a transaction committed.
 //
-// 1. The transaction ID query fetches the ID of the open transaction.
-// 2. The connection info query fetches the client address as the server sees it, and two timestamps. The address shows
-//    whether a proxy sits between the router and the server. The timestamps show later whether the server has
-//    restarted.
+// 1. `XID_QUERY` fetches the ID of the open transaction.
+// 2. `ADDRESS_AND_SERVER_RUN_ID_QUERY` fetches the client address as the server sees it, and two timestamps. The
+//    address shows whether a proxy sits between the router and the server. The timestamps form the `ServerRunId`, which
+//    shows later whether the server has restarted.
 
 import { frontend } from '@understudy/wire';
 import type { BackendNetworkPath } from './close-reason.ts';
@@ -15,8 +15,8 @@ import { STATEMENT_NAME_PREFIX } from './query-text-cache.ts';
 const XID_QUERY = encodeQuery('transaction_id', 'SELECT pg_catalog.pg_current_xact_id_if_assigned()');
 /**
  * The client address and port as the server sees them, and two timestamps that change when the server restarts or
- * recovers from a crash. The agent (the process that manages the server) computes the start time in the same way, so
- * the two values can be compared. Parsed by {@link recordConnectionInfo}.
+ * recovers from a crash. The server's agent computes the start time in the same way, so the two values can be compared.
+ * Parsed by {@link recordAddressAndServerRunId}.
  */
 export const ADDRESS_AND_SERVER_RUN_ID_COLUMNS = `pg_catalog.host(pg_catalog.inet_client_addr()), pg_catalog.inet_client_port(),
      (extract(epoch FROM pg_catalog.pg_postmaster_start_time()) OPERATOR(pg_catalog.*) 1000)::pg_catalog.int8,
@@ -83,8 +83,8 @@ export function requestTransactionId(
 }
 
 /**
- * Parses a row of {@link CONNECTION_INFO_COLUMNS}. Stores on the connection whether a proxy sits between the router and
- * the server, and the timestamps that identify the server's current run.
+ * Parses a row of {@link ADDRESS_AND_SERVER_RUN_ID_COLUMNS}. Stores on the connection whether a proxy sits between the
+ * router and the server, and the timestamps that identify the server's current run.
  */
 export function recordAddressAndServerRunId(
   connection: BackendConnection,
@@ -95,8 +95,8 @@ export function recordAddressAndServerRunId(
 }
 
 /**
- * Queries {@link CONNECTION_INFO_COLUMNS}, unless the connection already has these values. The server flushes the
- * result before it processes the following messages.
+ * Queries {@link ADDRESS_AND_SERVER_RUN_ID_COLUMNS}, unless the connection already has these values. The server flushes
+ * the result before it processes the following messages.
  */
 export function requestAddressAndServerRunId(connection: BackendConnection): void {
   if (connection.serverRunId !== null) return;

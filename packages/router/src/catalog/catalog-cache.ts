@@ -25,10 +25,7 @@ const POLL_INTERVAL_MS = 1_000;
 const POLL_BACKOFF_FACTOR = 20;
 /** The pause between reloads is at least this many times the duration of the last reload. */
 const RELOAD_BACKOFF_FACTOR = 1;
-/**
- * When estimating whether a reload is worth waiting for, assume that it may be up to this many times faster than the
- * previous reload.
- */
+/** `mayFinishLoadingWithin` assumes that a reload can be up to this many times faster than the previous one. */
 const MAX_RELOAD_SPEEDUP = 3;
 /** Names that were not found are looked up again after this long. */
 const MISSING_NAMES_TTL_MS = 10_000;
@@ -56,8 +53,8 @@ const AMBIGUOUS_COLLATIONS_SQL = `WITH columns AS NOT MATERIALIZED (
   WHERE own.attcollation <> other.attcollation LIMIT 1`;
 
 /**
- * Like the query above, but for domains. A RowDescription reports a domain as its base type, so two domains over the
- * same type look alike. The query finds two things:
+ * Finds domains that a RowDescription cannot tell apart, because it reports a domain as its base type. The query finds
+ * two things:
  *
  * 1. Columns of same-named relations that differ in their domain.
  * 2. Domain names that exist in several schemas, since a cast or function may return such a domain.
@@ -88,7 +85,7 @@ export interface CatalogCacheOptions {
  */
 export class CatalogCache {
   /** Answers the SQL classifier's questions about functions, relations and other objects from the current snapshot. */
-  readonly facts: LatestCatalogLookup = new LatestCatalogLookup();
+  readonly lookup: LatestCatalogLookup = new LatestCatalogLookup();
   readonly #options: CatalogCacheOptions;
   readonly #functionSourceCache: FunctionSourceAnalysisCache = new Map();
   #fingerprint: string | null = null;
@@ -155,7 +152,7 @@ export class CatalogCache {
 
   /** Names of the custom settings that the database's functions set. */
   get customSettingNames(): ReadonlySet<string> {
-    return this.facts.snapshot?.customSettingNames ?? NO_SETTINGS;
+    return this.lookup.snapshot?.customSettingNames ?? NO_SETTINGS;
   }
 
   /**
@@ -180,8 +177,8 @@ export class CatalogCache {
   }
 
   /**
-   * Takes names that the snapshot lacks, and returns true if all of them have been looked up recently and no reload is
-   * unfinished. Such names are temporary tables or typos.
+   * Returns true if all the names have been looked up recently and no reload is unfinished. The caller passes names
+   * that the snapshot lacks, so true means that they are temporary tables or typos.
    */
   areKnownMissing(names: readonly string[]): boolean {
     return names.every(name => this.#loadingSinceMs === null && this.#lookedUpNames.has(name));
@@ -210,7 +207,7 @@ export class CatalogCache {
     return (this.#loadingSinceMs ?? now) + this.#lastLoadDurationMs - now <= MAX_RELOAD_SPEEDUP * ms;
   }
 
-  /** Resolves when the catalog has been loaded, when loading fails, or after `timeoutMs`. */
+  /** Resolves when a poll has brought the snapshot up to date, when a poll fails, or after `timeoutMs`. */
   waitForLoad(timeoutMs: number): Promise<void> {
     // A stopped cache never loads again. Wait for the timeout anyway, so that a caller that retries in a loop does not
     // starve the event loop.
@@ -236,7 +233,7 @@ export class CatalogCache {
     this.#stopped = true;
     this.#interruptSleep?.();
     this.#connection?.destroy(new Error('nobody asks for the database any more'));
-    this.facts.snapshot = null;
+    this.lookup.snapshot = null;
     for (const done of this.#loadWaiters) done();
   }
 
@@ -261,7 +258,7 @@ export class CatalogCache {
       }
       const failed = this.#connection === null;
       this.#lastPollFailed = failed;
-      if (failed || !this.#isReloadNeeded) for (const done of this.#loadWaiters) done();
+      if (failed || !this.#isPollUrgent) for (const done of this.#loadWaiters) done();
       if (!this.#stopped) await this.#pause(pollDurationMs, failed);
     }
     this.#connection?.end();
@@ -331,13 +328,13 @@ export class CatalogCache {
    * True if the snapshot is stale or names are waiting to be looked up. Statements may then be waiting for the next
    * poll.
    */
-  get #isReloadNeeded(): boolean {
+  get #isPollUrgent(): boolean {
     return this.isStale || this.#requestedNames.size > 0;
   }
 
   /**
-   * Reloads the snapshot. If the reload fails, marks the old snapshot as stale and rethrows. Other failures of a poll
-   * do not mark the snapshot, but here a catalog change has already been detected.
+   * Reloads the snapshot. If the reload fails, marks the old snapshot as stale and rethrows, because the catalog is
+   * known to have changed. A poll that fails before it detects a change does not mark the snapshot as stale.
    */
   async #loadOrMarkStale(connection: BackendConnection): Promise<void> {
     try {
@@ -364,7 +361,7 @@ export class CatalogCache {
       (await connection.query(AMBIGUOUS_COLLATIONS_SQL)).length > 0 ||
       (await connection.query(AMBIGUOUS_DOMAINS_SQL)).length > 0;
     this.#fingerprint = step.value.fingerprint;
-    this.facts.snapshot = new CatalogSnapshot(step.value);
+    this.lookup.snapshot = new CatalogSnapshot(step.value);
     this.#lastLoadAtMs = performance.now();
     this.#lastLoadDurationMs = this.#lastLoadAtMs - beganAtMs;
     this.#loadingSinceMs = null;
@@ -392,7 +389,7 @@ export class CatalogCache {
    */
   async #pause(pollDurationMs: number, failed: boolean): Promise<void> {
     if (failed) return await this.#sleep(POLL_INTERVAL_MS, 'uninterruptible');
-    if (!this.#isReloadNeeded)
+    if (!this.#isPollUrgent)
       await this.#sleep(Math.max(POLL_INTERVAL_MS, POLL_BACKOFF_FACTOR * pollDurationMs), 'interruptible');
     const backoffMs = this.#lastLoadAtMs + RELOAD_BACKOFF_FACTOR * this.#lastLoadDurationMs - performance.now();
     if (backoffMs > 0) await this.#sleep(backoffMs, 'uninterruptible');

@@ -73,8 +73,8 @@ export class DatabaseRegistry {
   }
 
   /**
-   * Returns the caches of the database that a client has logged in to. On first use, creates the caches and starts
-   * loading the catalog.
+   * Returns the caches of the database that a client has logged in to, and records that client as `lastClient`. On
+   * first use, creates the caches and starts loading the catalog.
    */
   get(name: string, lastClient: ClientIdentity): DatabaseCaches {
     const existing = this.#databases.get(name);
@@ -88,18 +88,18 @@ export class DatabaseRegistry {
     }
     const catalog = new CatalogCache({
       servers: this.#getServers,
-      open: address => this.#open(address, name, database),
+      open: address => this.#openCatalogConnection(address, name, database),
       onUpdate: () => {
         classifier.invalidate();
         queryTexts.invalidateStatements();
       },
     });
-    const classifier = new SqlClassifier({ parser: this.#parser, facts: catalog.facts, overrides: this.#overrides });
+    const classifier = new SqlClassifier({ parser: this.#parser, facts: catalog.lookup, overrides: this.#overrides });
     const queryTexts = new QueryTextCache(
       classifier,
       () => ++this.#lastStatementId,
       this.parseCounts,
-      () => catalog.typesDependOnSearchPath || catalog.facts.snapshot?.hasSessionDependentPlans === true,
+      () => catalog.typesDependOnSearchPath || catalog.lookup.snapshot?.hasSessionDependentPlans === true,
     );
     const database: DatabaseCaches = { classifier, queryTexts, catalog, lastClient };
     this.#databases.set(name, database);
@@ -152,7 +152,11 @@ export class DatabaseRegistry {
     database?.classifier.invalidate();
   }
 
-  async #open(address: ServerAddress, name: string, { lastClient }: DatabaseCaches): Promise<BackendConnection> {
+  async #openCatalogConnection(
+    address: ServerAddress,
+    name: string,
+    { lastClient }: DatabaseCaches,
+  ): Promise<BackendConnection> {
     const { router } = this.#options;
     try {
       return await connectAsRouterRole(address, {

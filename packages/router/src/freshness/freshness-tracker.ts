@@ -57,7 +57,7 @@ import {
   recordDuration,
   recordPrimaryPosition,
   recordPrimaryRead,
-  recordReplayObservation,
+  recordProbeResult,
   recordReplicaFailure,
   recordReplicaRead,
   recordRequestAbandonedByClient,
@@ -146,9 +146,9 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
   /** Histograms of wait times, by reason. One read may wait first for a probe of the primary and then for a replica. */
   readonly waitHistograms: Map<RouteReason, Histogram> = new Map();
   /**
-   * The cluster's system identifier from pg_control, in decimal. Session tokens (which carry a session's floor to
-   * another connection) include the identifier, so that a token from another cluster is rejected. Null until a primary
-   * has reported it.
+   * The cluster's system identifier from pg_control, in decimal, or null until a primary has reported it. A session
+   * token carries a session's floor to another connection. The token includes this identifier, so that a token from
+   * another cluster is rejected.
    */
   systemIdentifier: string | null = null;
 
@@ -464,7 +464,7 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
    * written. Returns null if that position is not known until a probe completes. The caller should then try again after
    * {@link waitForNextProbe}.
    */
-  sessionFloor(session: SessionConsistencyState): LsnFloor | null {
+  getSessionFloor(session: SessionConsistencyState): LsnFloor | null {
     const required = computeFreshnessRequirement({ kind: 'session' }, session, this.#view, performance.now());
     if (required.kind === 'floor' && required.requiredReplicaId === null && required.floor.lsn > 0n)
       return required.floor;
@@ -505,7 +505,7 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
   /**
    * Resolves when the servers have reported all positions that the session's floor depends on, or after `timeoutMs`.
    */
-  async resolveSessionFloor(session: SessionConsistencyState, timeoutMs: number): Promise<void> {
+  async waitForSessionFloor(session: SessionConsistencyState, timeoutMs: number): Promise<void> {
     const deadlineAtMs = performance.now() + timeoutMs;
     for (;;) {
       computeFreshnessRequirement({ kind: 'session' }, session, this.#view, performance.now());
@@ -533,12 +533,15 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
     return Math.max(0, ...remotePollers.map(({ clock }) => maxClockLagMs(clock, primary.clock)));
   }
 
-  /** The state of each replica, for display. */
+  /**
+   * The state of each server that takes part in load balancing, for display. Includes the primary if `readsOnPrimary`
+   * is `share`.
+   */
   get replicas(): readonly ReplicaState[] {
     return this.#view.candidates;
   }
 
-  /** Number of reads that are waiting for a fresh replica. */
+  /** Number of waits in progress, either for a probe of the primary or for a replica to catch up. */
   get waitingCount(): number {
     return this.#waiters.size;
   }
@@ -572,7 +575,7 @@ export class FreshnessTracker implements PrimaryProberOwner, ReplicaPollerOwner 
       replayPaused: paused,
       probeId,
     };
-    recordReplayObservation(state, observation, now, this.#policy.balance);
+    recordProbeResult(state, observation, now, this.#policy.balance);
     // Progress of an unusable replica does not help any waiting read.
     if (isReplicaUsable(state, EVENTUAL_CONSISTENCY, now, this.#policy.balance)) this.#waiters.onReplay(lsn);
   }

@@ -27,7 +27,7 @@ const NON_WRITING_PIDS_SQL = `SET LOCAL lock_timeout = 1;
     OR backend_type = 'walsender' AND datid IS NULL AND usesysid IS NOT NULL
     OR backend_type IN ('client backend', 'walsender') AND (usename = current_user OR usename IN ('${AGENT_ROLE}', '${REPLICATION_ROLE}') AND datname = current_database())`;
 
-/** An inventory costs more than a probe, so a new one is taken only after this many probes. */
+/** An inventory costs more than a probe, so the detector runs at least this many probes between two inventories. */
 const PROBES_PER_INVENTORY = 100;
 /**
  * Minimum delay before the next inventory after a failed one. An inventory fails if, for example, it finds an unknown
@@ -49,7 +49,7 @@ export class IdlePrimaryDetector {
   readonly #monitor: WalPositionMonitor;
   readonly #getPooledConnections: () => Iterable<BackendConnection>;
   #inventory: ProcessInventory | null = null;
-  /** The last probe result, and the value of {@link countMessages} just before that probe was sent. */
+  /** The last probe result, and the value of {@link countSentMessagesIfIdle} just before that probe was sent. */
   #lastProbe: { readonly position: TimelinePosition; readonly messageCount: number } | null = null;
   #probesSinceInventory = 0;
   #nextInventoryAtMs = 0;

@@ -156,7 +156,7 @@ export class WalPositionMonitor {
     this.#connection = null;
   }
 
-  /** Runs a single-row query, and samples the server's clock if a sample is due. */
+  /** Runs a position query and returns its only row. Also samples the server's clock if a sample is due. */
   async #queryPosition({ plain, withClock }: PositionQuery): Promise<(string | null)[] | undefined> {
     // Connect first, so that connection setup does not count as round-trip time.
     if (this.#connection === null) await this.#open();

@@ -8,9 +8,12 @@ import { WaitQueue } from '@understudy/core/routing';
 type WakeCallback = () => void;
 
 /**
- * Holds the reads that are waiting for one of two events: a probe (a query for the primary's WAL position) completes,
- * or a replica reaches the minimum LSN that the read must see. Each reported position wakes only the reads that were
- * waiting for it or for an earlier one.
+ * Holds reads until one of two events occurs:
+ *
+ * - A probe completes. A probe is a query for the primary's WAL position.
+ * - A replica reaches the minimum LSN that the read must see.
+ *
+ * An event wakes only the reads that wait for that probe or LSN, or for an earlier one.
  */
 export class ReadWaiters {
   readonly #probeWaiters: WaitQueue<number, WakeCallback>;

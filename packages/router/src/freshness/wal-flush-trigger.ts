@@ -10,8 +10,9 @@ import type { WalPositionMonitor } from './position-monitor.ts';
 const FLUSH_DELAY_MS = 5;
 
 /**
- * SQL for a transaction that takes an ID but changes nothing. Its asynchronous commit makes the WAL writer flush all
- * earlier WAL (XLogSetAsyncXactLSN in xlog.c). The commit does not wait for standbys.
+ * Returns SQL for a transaction that changes nothing, but takes a transaction ID if the WAL is not yet flushed up to
+ * `lsn`. Its asynchronous commit then makes the WAL writer flush all earlier WAL (XLogSetAsyncXactLSN in xlog.c). The
+ * commit does not wait for standbys.
  */
 const flushSql = (lsn: Lsn): string =>
   `SET LOCAL synchronous_commit = off; SELECT pg_current_xact_id() WHERE pg_current_wal_flush_lsn() < '${formatLsn(lsn)}'`;
@@ -19,7 +20,8 @@ const flushSql = (lsn: Lsn): string =>
 /**
  * Triggers a WAL flush when a read has waited for the same position for `FLUSH_DELAY_MS`. Replicas receive only flushed
  * WAL, and the WAL before that position may include unflushed records of an open transaction. On a quiet server, those
- * records would stay unflushed until the next commit, or for up to 15 seconds.
+ * records would stay unflushed until the next commit, or until the background writer next logs the running
+ * transactions, which it does every 15 seconds.
  */
 export class WalFlushTrigger {
   readonly #monitor: WalPositionMonitor;

@@ -133,7 +133,7 @@ const EXTENDED_ONLY_MESSAGES: ReadonlySet<number> = new Set([
  * Returns true if part of the request may have started to execute: a BindComplete is among the withheld messages, or
  * the response is not being withheld.
  */
-function hasStartedExecuting({ withheldMessages }: InFlightRequest): boolean {
+function mayHaveStartedExecuting({ withheldMessages }: InFlightRequest): boolean {
   return withheldMessages?.some(message => message[0] === BackendMessageType.bindComplete) ?? true;
 }
 
@@ -285,7 +285,7 @@ export class InFlightQueue implements BackendConnectionOwner {
     const mayRetry = entry.withheldMessages !== null && entry.request.attempts < MAX_REQUEST_ATTEMPTS;
     const isOutsideTransaction =
       entry.statusBefore === 'I' && (entry.connection.role === 'replica' || this.#entries.size === 1);
-    if (mayRetry && isOutsideTransaction && !hasStartedExecuting(entry) && markForReparse(entry.request)) {
+    if (mayRetry && isOutsideTransaction && !mayHaveStartedExecuting(entry) && markForReparse(entry.request)) {
       this.#markForRetry();
       return;
     }
@@ -496,7 +496,8 @@ export class InFlightQueue implements BackendConnectionOwner {
   /**
    * Returns true if a pg_terminate_backend() was probably aimed at another client that used the pooled connection
    * earlier. An operator chooses the backend from pg_stat_activity some time before terminating it, so a statement that
-   * has only just started is unlikely to be the target.
+   * has only just started is unlikely to be the target. If no request is in flight, this session counts as the target
+   * only if it has state on the connection.
    */
   #isTerminationMeantForOtherClient(from: BackendConnection): boolean {
     const entry = this.#entries.peek();

@@ -15,9 +15,9 @@ import { RECONNECT_DELAY_MS } from './session-startup.ts';
 const PERMANENT_LOGIN_ERRORS: ReadonlySet<string> = new Set(['28P01', '28000', '42501', '3D000']);
 
 /**
- * Opens a new connection to the primary for an idle session that has LISTEN channels. Such a client sends nothing that
- * would trigger a checkout, but must still receive notifications. If the server rejects the login permanently,
- * `endSession` is called, so that the client does not miss notifications silently.
+ * Opens a new connection to the primary for an idle session that has LISTEN channels but no such connection. The client
+ * sends nothing that would trigger a checkout, but must still receive notifications. If the server rejects the login
+ * permanently, `endSession` is called, so that the client does not miss notifications silently.
  */
 export function reconnectIdleListeningSession(
   { context, state, backends, queue, inFlight }: SessionComponents,

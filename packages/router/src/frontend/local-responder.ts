@@ -16,7 +16,7 @@ import {
 import {
   commandTagResult,
   encodeLocalResponse,
-  isSynchronousResult,
+  isImmediateResult,
   type LocalStatementResult,
 } from '../requests/local-response.ts';
 import type { SessionState } from '../state/session-state.ts';
@@ -74,7 +74,7 @@ export class LocalResponder {
     const results = runRouterCommands(request, this.#state, this.#context);
     if (results === 'wait') return freshness.waitForNextProbe(options.freshWaitMs).then(() => null);
     if (results instanceof RouterFailure) return this.abortBackendTransaction(request).then(() => results);
-    if (!results.every(isSynchronousResult)) return Promise.all(results);
+    if (!results.every(isImmediateResult)) return Promise.all(results);
     this.sendResults(request, results);
     return null;
   }
@@ -83,7 +83,7 @@ export class LocalResponder {
     if (this.#state.status === 'I') this.#client.flushNotifications();
     for (const message of encodeLocalResponse(request, results, this.#state.status)) this.#client.add(message);
     for (const { statement } of request.messages) if (statement !== null) statement.state = 'accepted';
-    // The request has no Sync yet, and its remaining messages may be meant for a backend. Reset the request, so that
+    // If the request has no Sync yet, its remaining messages may be meant for a backend. Reset the request, so that
     // those messages are routed as a new request.
     if (!request.complete)
       Object.assign(request, createRequest(request.kind, request.arrivedAtMs), { queuedBytes: request.queuedBytes });
@@ -131,7 +131,7 @@ export class LocalResponder {
       status !== 'I' && request.complete && request.sentMessageCount === 0 ? getCommitOrRollback(request) : null;
     this.#state.markRequestRejected(request);
     if (endKind === 'rollback' || (endKind === 'commit' && status === 'E')) return void this.respond(request);
-    if (endKind === 'commit') this.#state.markLossReported('I');
+    if (endKind === 'commit') this.#state.markFailureReported('I');
     this.sendError(request, failure, this.#state.status);
   }
 

@@ -1,15 +1,15 @@
 // Caches the ParameterStatus values that a new session receives, so that most logins need no backend connection.
 
 import type { ReportedParameters } from '../backend/reported-parameters.ts';
-import type { SettingsSet } from '../backend/settings-set.ts';
+import type { SettingValueMap } from '../backend/settings-set.ts';
 import type { PoolUser } from '../pool/pool-users.ts';
 
 const MAX_ENTRIES = 10_000;
 interface CacheEntry {
   readonly parameters: ReportedParameters;
   /**
-   * When the server had last loaded its configuration at the time this entry was stored. A reload may change the
-   * reported values, so the entry is valid only while the server's load time stays the same.
+   * The server's configuration load time, as known when this entry was stored. A reload may change the reported values,
+   * so the entry is valid only while the load time stays the same.
    */
   readonly configLoadTime: string;
 }
@@ -21,15 +21,15 @@ interface CacheEntry {
 export class ParameterStatusCache {
   readonly #entries = new Map<string, CacheEntry>();
 
-  find(user: PoolUser, settings: SettingsSet): ReportedParameters | null {
+  find(user: PoolUser, settings: SettingValueMap): ReportedParameters | null {
     const found = this.#entries.get(cacheKey(user, settings));
     return found?.configLoadTime === user.profile.configLoadTime ? found.parameters : null;
   }
 
-  store(user: PoolUser, settings: SettingsSet, parameters: ReportedParameters): void {
+  store(user: PoolUser, settings: SettingValueMap, parameters: ReportedParameters): void {
     if (this.#entries.size >= MAX_ENTRIES) this.#entries.delete(this.#entries.keys().next().value as string);
     this.#entries.set(cacheKey(user, settings), { parameters, configLoadTime: user.profile.configLoadTime });
   }
 }
 
-const cacheKey = (user: PoolUser, settings: SettingsSet): string => `${user.signature} ${settings.signature}`;
+const cacheKey = (user: PoolUser, settings: SettingValueMap): string => `${user.signature} ${settings.signature}`;

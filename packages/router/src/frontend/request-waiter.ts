@@ -99,8 +99,9 @@ export class RequestWaiter {
   }
 
   /**
-   * Waits for a topology change, for at most `maxWaitMs`. Fails the request if too many requests are waiting, or if it
-   * arrived more than `holdTimeoutMs` ago (the longest time that a request may wait for a primary).
+   * Waits for a topology change, for at most `maxWaitMs`. Fails the request if too many requests are waiting, or if the
+   * request has used up `holdTimeoutMs`. That option limits how long a request may wait for a primary, counted from its
+   * arrival.
    */
   async waitForTopology(request: ClientRequest, maxWaitMs: number = Number.POSITIVE_INFINITY): Promise<void> {
     const { topologyTracker, options, stats } = this.#components.context;

@@ -12,10 +12,10 @@ import {
 } from '@understudy/core/routing';
 import type { RouterCommand } from '@understudy/core/sql';
 import {
+  consistencyUnsupportedOnStandbyError,
   inFailedTransactionError,
   RouterFailure,
   routerCommandNotAloneError,
-  standbyClusterReadLevelError,
 } from '../errors.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
 import { commandTagResult, type LocalStatementResult } from '../requests/local-response.ts';
@@ -30,8 +30,8 @@ const commandError = (sqlState: string, message: string): RouterFailure =>
 type CommandResult = LocalStatementResult | Promise<LocalStatementResult>;
 
 /**
- * Runs a request that consists of router commands. Returns `wait` if the router must first query (probe) the primary
- * for its current WAL position.
+ * Runs a request that consists of router commands. Returns `wait` if `SHOW understudy.token` must wait for the next
+ * probe, the query that reads the primary's current WAL position.
  */
 export function runRouterCommands(
   request: ClientRequest,
@@ -68,7 +68,8 @@ function runRouterCommand(
       const sourceCluster = getStandbyClusterSource(context.topologyTracker.topology);
       // A standby cluster replicates from a source cluster, where the newest commits happen. No WAL position in the
       // standby cluster covers everything that the session may have seen, so no token can be issued.
-      if (command.variable === 'token' && sourceCluster !== null) return standbyClusterReadLevelError(sourceCluster);
+      if (command.variable === 'token' && sourceCluster !== null)
+        return consistencyUnsupportedOnStandbyError(sourceCluster);
       const token = command.variable === 'token' ? formatSessionConsistencyToken(state, context) : '';
       return token === null
         ? 'wait'
@@ -104,7 +105,7 @@ export function setConsistencyToken(
  * unknown; the next probe of the primary supplies them.
  */
 function formatSessionConsistencyToken(state: SessionState, { freshness }: SessionContext): string | null {
-  const floor = freshness.sessionFloor(state.consistencyState);
+  const floor = freshness.getSessionFloor(state.consistencyState);
   const { systemIdentifier } = freshness;
   return floor === null || systemIdentifier === null ? null : formatConsistencyToken({ systemIdentifier, floor });
 }

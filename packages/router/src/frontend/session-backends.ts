@@ -7,7 +7,7 @@
 import type { RoutableServer } from '@understudy/core/routing';
 import type { BackendConnection, BackendConnectionOwner } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
-import { SettingsSet } from '../backend/settings-set.ts';
+import { SettingValueMap } from '../backend/settings-set.ts';
 import type { ServerRole } from '../pool/open-connection.ts';
 import type { PendingCheckout } from '../pool/pool.ts';
 import { derivePoolUserWithSettings, type PoolUser } from '../pool/pool-users.ts';
@@ -36,7 +36,7 @@ export class SessionBackends {
    * The settings that the session's connections pass to the server at login, taken from the client's startup message.
    * Null if the session uses the ordinary shared connections, which log in without client settings.
    */
-  #loginSettings: SettingsSet | null = null;
+  #loginSettings: SettingValueMap | null = null;
   #primary: BackendConnection | null = null;
   #replica: BackendConnection | null = null;
   #pendingCheckout: PendingCheckout | null = null;
@@ -63,11 +63,11 @@ export class SessionBackends {
   }
 
   /**
-   * Returns true if the session's connections log in with exactly these settings. A session's startup settings can stop
-   * matching its login settings: when a role or database default changes on the server, the router adds the old default
-   * to the startup settings.
+   * Returns true if the session's connections log in with exactly these settings. The session's startup settings can
+   * come to differ from those used at login, because the router adds the old value to them when a role or database
+   * default changes on the server.
    */
-  usesLoginSettings(settings: SettingsSet): boolean {
+  usesLoginSettings(settings: SettingValueMap): boolean {
     return this.#loginSettings?.equals(settings) === true;
   }
 
@@ -75,7 +75,7 @@ export class SessionBackends {
    * Switches to connections that log in with these settings. The current connections go back to their pools, so the
    * caller must ensure that they hold no session state.
    */
-  switchLoginSettings(settings: SettingsSet): void {
+  switchLoginSettings(settings: SettingValueMap): void {
     this.forEach(connection => this.release(connection));
     this.#loginUser = derivePoolUserWithSettings(this.#user, settings.values);
     this.#loginSettings = settings;
@@ -108,7 +108,7 @@ export class SessionBackends {
     server: RoutableServer,
     role: ServerRole,
     term: number,
-    settings: SettingsSet,
+    settings: SettingValueMap,
     isSuitable?: (connection: BackendConnection) => boolean,
   ): BackendConnection | null {
     if (this.#roleNeedingNewConnection === role) return null;
@@ -129,7 +129,7 @@ export class SessionBackends {
   tryAcquirePrimary(
     server: RoutableServer,
     term: number,
-    settings: SettingsSet,
+    settings: SettingValueMap,
     isSuitable: (connection: BackendConnection) => boolean,
   ): BackendConnection | null {
     if (this.#roleNeedingNewConnection === 'primary' || this.#prefersNewPrimaryConnection) return null;
@@ -169,7 +169,7 @@ export class SessionBackends {
   #attach(connection: BackendConnection): BackendConnection {
     connection.owner = this.#owner;
     connection.isAwaitingFirstResponse = true;
-    connection.isConfirmedAlive = false;
+    connection.hasSentLivenessCheck = false;
     this.#requestsSinceCheckout = 0;
     if (this.#roleNeedingNewConnection === connection.role) this.#roleNeedingNewConnection = null;
     if (connection.role === 'primary') this.#prefersNewPrimaryConnection = false;
@@ -209,10 +209,12 @@ export class SessionBackends {
   }
 
   /**
-   * Disposes of the connections after the client has disconnected. The replica connection is released to its pool, and
-   * so is a clean primary connection. A busy primary connection is closed, which PostgreSQL handles like any lost
-   * client. An idle one that holds session state is reset and then pooled, or closed if a reset may not remove the
-   * state.
+   * Disposes of the connections after the client has disconnected. The replica connection is released to its pool. What
+   * happens to the primary connection depends on its state:
+   *
+   * - If it is idle and holds no session state, it is released to its pool.
+   * - If it is busy, it is closed, which PostgreSQL handles like any lost client.
+   * - Otherwise it is reset and then released, or closed if a reset might leave some state behind.
    */
   end(state: SessionState): void {
     if (!this.#ended) this.#user.clientCount -= 1;
@@ -248,7 +250,7 @@ async function resetAndRelease(connection: BackendConnection, { pools }: Session
     await connection.query('DISCARD ALL');
     connection.statementCache.forgetAll();
     connection.statementCache.onTransactionEnd();
-    connection.appliedSettings = SettingsSet.EMPTY;
+    connection.appliedSettings = SettingValueMap.EMPTY;
     connection.mayHaveUntrackedSettings = false;
     pools.release(connection);
   } catch (error) {

@@ -6,7 +6,7 @@ import { applySettings } from '../backend/apply-settings.ts';
 import { StatementRefused } from '../backend/errors.ts';
 import { LoginRefused } from '../backend/login.ts';
 import type { ReportedParameters } from '../backend/reported-parameters.ts';
-import type { SettingsSet } from '../backend/settings-set.ts';
+import type { SettingValueMap } from '../backend/settings-set.ts';
 import { noServerAvailableError, RouterFailure, tooManyWaitingForPrimaryError } from '../errors.ts';
 import type { SessionBackends } from './session-backends.ts';
 import type { SessionContext } from './session-context.ts';
@@ -34,14 +34,14 @@ export function encodeStartupError(error: Error): Buffer {
 }
 
 /**
- * Returns the parameters to report to a new session. Tries the cache, then the primary, then the replicas, so that
- * clients can still log in and read while there is no primary. Throws `RouterFailure`, or the error with which a server
- * rejected the login or the settings.
+ * Returns the parameters to report to a new session. Tries the cache (unless the user has dedicated connections), then
+ * the primary, then the replicas, so that clients can still log in and read while there is no primary. Throws
+ * `RouterFailure`, or the error with which a server rejected the login or the settings.
  */
 export async function getInitialParameterStatus(
   context: SessionContext,
   backends: SessionBackends,
-  settings: SettingsSet,
+  settings: SettingValueMap,
   isClientGone: () => boolean,
 ): Promise<ReportedParameters> {
   const { user } = backends;
@@ -57,7 +57,7 @@ export async function getInitialParameterStatus(
 async function fetchInitialParameterStatus(
   context: SessionContext,
   backends: SessionBackends,
-  settings: SettingsSet,
+  settings: SettingValueMap,
   isClientGone: () => boolean,
 ): Promise<ReportedParameters> {
   const deadline = performance.now() + context.options.holdTimeoutMs;

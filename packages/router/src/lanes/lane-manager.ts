@@ -12,7 +12,7 @@ import type { StatementCacheEntry } from '@understudy/core/sql';
 import { FrontendMessageType } from '@understudy/wire';
 import { applySettings, resetSettings } from '../backend/apply-settings.ts';
 import type { BackendConnection } from '../backend/connection.ts';
-import type { SettingsSet } from '../backend/settings-set.ts';
+import type { SettingValueMap } from '../backend/settings-set.ts';
 import { RouterFailure } from '../errors.ts';
 import type { RouterOptions } from '../options.ts';
 import { CheckoutSuperseded, type ServerRole } from '../pool/open-connection.ts';
@@ -23,8 +23,8 @@ import type { ClientRequest } from '../requests/client-request.ts';
 import type { SendContext } from '../requests/send-request.ts';
 import { MultiplexedLane, type MultiplexedLaneRead, type MultiplexedReadListener } from './lane.ts';
 
-/** Maximum number of lanes to one server for the same user, database and settings. */
-const MAX_LANES = 4;
+/** Once a group has this many lanes, another lane is opened only if none of them has capacity. */
+const PREFERRED_MAX_LANES = 4;
 /** Another lane is opened when the best available lane has this many reads in flight. */
 const READS_IN_FLIGHT_BEFORE_NEW_LANE = 64;
 /** An idle lane goes back to the pool after this time. */
@@ -54,12 +54,12 @@ export interface MultiplexedReadSubmission {
   readonly server: RoutableServer;
   readonly role: ServerRole;
   /**
-   * The election term of the current primary; the number increases with each election. Connections opened to the
-   * primary of an earlier term are not used.
+   * The current primary's term, which increases with each election. Connections to the primary of an earlier term are
+   * not used.
    */
   readonly term: number;
   readonly user: PoolUser;
-  readonly settings: SettingsSet;
+  readonly settings: SettingValueMap;
   readonly sendContext: SendContext;
 }
 
@@ -110,7 +110,7 @@ export type MultiplexedLaneOpenResult = 'open' | 'cancelled' | 'failed';
  */
 async function replaceIfOtherClientsDefinedSettings(
   connection: BackendConnection,
-  { values }: SettingsSet,
+  { values }: SettingValueMap,
   pool: BackendPool,
 ): Promise<BackendConnection> {
   if ([...connection.customSettingNames].every(name => values.has(name))) return connection;
@@ -122,7 +122,7 @@ async function replaceIfOtherClientsDefinedSettings(
  * Applies the lane's settings. If server-side code may have changed settings without the router's knowledge, resets all
  * settings first.
  */
-async function applyLaneSettings(connection: BackendConnection, settings: SettingsSet): Promise<void> {
+async function applyLaneSettings(connection: BackendConnection, settings: SettingValueMap): Promise<void> {
   if (connection.mayHaveUntrackedSettings) await resetSettings(connection);
   await applySettings(connection, settings);
 }
@@ -137,7 +137,7 @@ const TIMEOUT_SETTINGS = ['statement_timeout', 'transaction_timeout'] as const;
  * Returns true if a request may share a connection with other clients' reads. It must be one complete, plain read,
  * executed once, of a statement known to be quick and small.
  */
-export function canMultiplex(request: ClientRequest, settings: SettingsSet): boolean {
+export function canMultiplex(request: ClientRequest, settings: SettingValueMap): boolean {
   if (
     !request.complete ||
     request.needsDedicatedConnection ||
@@ -265,8 +265,11 @@ export class MultiplexedLaneManager {
       batchTarget !== null && group.lanes.includes(batchTarget) && batchTarget.hasCapacity(now)
         ? batchTarget
         : findLeastLoadedLane(group, now);
-    if (best === null || (best.inFlightCount >= READS_IN_FLIGHT_BEFORE_NEW_LANE && group.lanes.length < MAX_LANES)) {
-      this.#open(group, submission);
+    if (
+      best === null ||
+      (best.inFlightCount >= READS_IN_FLIGHT_BEFORE_NEW_LANE && group.lanes.length < PREFERRED_MAX_LANES)
+    ) {
+      this.#startOpeningLane(group, submission);
     }
     if (best === null) return group.opening?.result ?? null;
     const read = best.send(submission.request, submission.listener, now);
@@ -280,7 +283,7 @@ export class MultiplexedLaneManager {
    * Returns the server that the current batch of reads goes to, if the batch is for this user and these settings and
    * can take another read. Otherwise returns null.
    */
-  getBatchServer(user: PoolUser, settings: SettingsSet): MemberId | null {
+  getBatchServer(user: PoolUser, settings: SettingValueMap): MemberId | null {
     const batch = this.#batch;
     if (batch === null || batch.user !== user || !batch.settings.equals(settings)) return null;
     return batchHasCapacity(batch) ? batch.lane.connection.member : null;
@@ -334,7 +337,10 @@ export class MultiplexedLaneManager {
    * Starts opening a lane on a connection from the pool. Does nothing if the group is already opening a lane, or if the
    * pool cannot spare a connection.
    */
-  #open(group: LaneGroup, { server, role, term, user, settings, sendContext }: MultiplexedReadSubmission): void {
+  #startOpeningLane(
+    group: LaneGroup,
+    { server, role, term, user, settings, sendContext }: MultiplexedReadSubmission,
+  ): void {
     if (group.opening !== null) return;
     const pool = this.#pools.getPool(server, role, term, user);
     if (!pool.canSpareForLane) return;
@@ -402,8 +408,8 @@ export class MultiplexedLaneManager {
   }
 
   /**
-   * Returns true if clients are waiting for a connection from the lane's pool, or for a free connection slot on the
-   * lane's server. Checking once per sweep is often enough.
+   * Returns true if clients are waiting for a connection from the lane's pool. Also true if the server's connection
+   * limit is reached and clients are waiting in another of its pools. Checking once per sweep is often enough.
    */
   #isNeededByPool({ connection }: MultiplexedLane): boolean {
     return connection.pool?.isExhausted ?? false;

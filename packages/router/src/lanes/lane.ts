@@ -30,7 +30,7 @@ export interface MultiplexedReadListener {
   onLaneResponse(read: MultiplexedLaneRead, from: BackendConnection, serviceMs: number): void;
   /**
    * The server rejected the read with an error that is specific to that server, so the read might succeed on another
-   * one.
+   * one. Also called if the result type of a prepared statement has changed.
    */
   onLaneRefusal(read: MultiplexedLaneRead, from: BackendConnection, cause: ErrorFields): void;
   /** The read was removed from the lane and must be retried on a dedicated connection. */

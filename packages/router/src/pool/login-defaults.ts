@@ -3,7 +3,7 @@
 
 import type { BackendConnection } from '../backend/connection.ts';
 import { LoginRefused } from '../backend/login.ts';
-import { decodeHexText, hexEncodeSqlExpression, SettingsSet } from '../backend/settings-set.ts';
+import { decodeHexText, hexEncodeSqlExpression, SettingValueMap } from '../backend/settings-set.ts';
 import { ADDRESS_AND_SERVER_RUN_ID_COLUMNS, recordAddressAndServerRunId } from '../backend/transaction-id.ts';
 
 const DATABASE_OID_SQL =
@@ -14,7 +14,7 @@ const ROLE_SETTINGS_SQL = `SELECT * FROM pg_catalog.pg_db_role_setting AS s
     AND s.setrole OPERATOR(pg_catalog.=) ANY (ARRAY[0, (SELECT r.oid FROM pg_catalog.pg_roles AS r WHERE r.rolname OPERATOR(pg_catalog.=) SESSION_USER)])`;
 /**
  * Selects a hash of the `ROLE_SETTINGS_SQL` rows, which serves as the version of the defaults. Also selects the
- * database's OID, and the columns that {@link recordConnectionInfo} parses.
+ * database's OID, and the columns that {@link recordAddressAndServerRunId} parses.
  */
 const DEFAULTS_VERSION_SQL = `SELECT pg_catalog.hashtextextended(pg_catalog.json_agg(s ORDER BY s.setdatabase, s.setrole)::pg_catalog.text, 0), ${DATABASE_OID_SQL}, ${ADDRESS_AND_SERVER_RUN_ID_COLUMNS}
   FROM (${ROLE_SETTINGS_SQL}) AS s`;
@@ -50,7 +50,10 @@ export class DatabaseReplacedError extends LoginRefused {
   }
 }
 
-/** Default values by setting name. `isGiven` is true if the value comes from ALTER ROLE or ALTER DATABASE. */
+/**
+ * Default values by setting name. `isGiven` is true if the value comes from ALTER ROLE or ALTER DATABASE. `isCustom` is
+ * true for a custom setting, which pg_settings does not list.
+ */
 type DefaultValues = Readonly<Record<string, readonly [value: string | null, isGiven: boolean, isCustom?: boolean]>>;
 
 interface VersionedDefaults {
@@ -67,7 +70,7 @@ interface VersionedDefaults {
  */
 export class LoginDefaults {
   #original: VersionedDefaults | null = null;
-  #overrides: SettingsSet = SettingsSet.EMPTY;
+  #overrides: SettingValueMap = SettingValueMap.EMPTY;
   #latest: VersionedDefaults | null = null;
   readonly #parent: LoginDefaults | null;
   /** True if a connection of a derived pool (see the constructor) had defaults that differ from the original ones. */
@@ -83,7 +86,7 @@ export class LoginDefaults {
   }
 
   /** Settings to apply to connections opened after a change, to restore the original defaults. */
-  get overrides(): SettingsSet {
+  get overrides(): SettingValueMap {
     return this.#overrides;
   }
 
@@ -111,12 +114,12 @@ export class LoginDefaults {
     // Record the connection's network path (direct, or through a proxy or NAT) right away. If the connection is lost
     // during its first commit, the router uses the path to decide whether all of the backend's output has arrived.
     recordAddressAndServerRunId(connection, connectionInfo);
-    const knownDefaults = [this.#original, this.#latest].find(snapshot => snapshot?.version === version);
-    const { values } = knownDefaults ?? (await this.#loadSnapshot(connection, version));
-    for (const [name, [, isExplicit]] of Object.entries(values)) if (isExplicit) connection.loginSettingNames.add(name);
+    const knownDefaults = [this.#original, this.#latest].find(defaults => defaults?.version === version);
+    const { values } = knownDefaults ?? (await this.#loadDefaults(connection, version));
+    for (const [name, [, isGiven]] of Object.entries(values)) if (isGiven) connection.loginSettingNames.add(name);
   }
 
-  async #loadSnapshot(connection: BackendConnection, version: string | null): Promise<VersionedDefaults> {
+  async #loadDefaults(connection: BackendConnection, version: string | null): Promise<VersionedDefaults> {
     const values = JSON.parse(
       decodeHexText((await connection.query(`SELECT ${hexEncodeSqlExpression(DEFAULT_VALUES_SQL)}`))[0]?.[0]) ?? '{}',
     ) as DefaultValues;
@@ -124,16 +127,16 @@ export class LoginDefaults {
     this.#original ??= this.#latest;
     // Keep the earlier overrides, because connections opened between two changes may still exist.
     this.#overrides = this.#overrides.with(diffLoginDefaults(this.#original.values, values));
-    if (this.#parent !== null) this.#parent.#onDerivedPoolSnapshot(this.#latest);
+    if (this.#parent !== null) this.#parent.#onDerivedPoolDefaults(this.#latest);
     return this.#latest;
   }
 
-  #onDerivedPoolSnapshot({ version, values }: VersionedDefaults): void {
+  #onDerivedPoolDefaults({ version, values }: VersionedDefaults): void {
     if (this.#original === null || this.#original.version === version) return;
     this.#changedInDerivedPool = true;
-    // Always treat DateStyle as explicitly set. DateStyle has two components, the output format and the field order,
-    // and the client may have specified only one. The other then comes from the role's or database's default, although
-    // pg_settings.source does not show that.
+    // Always treat DateStyle as given by ALTER ROLE or ALTER DATABASE. DateStyle has two components, the output format
+    // and the field order, and the client may have specified only one. The other then comes from the role's or
+    // database's default, although pg_settings.source does not show that.
     const current: DefaultValues = { ...values, datestyle: [values['datestyle']?.[0] ?? null, true] };
     this.#overrides = this.#overrides.with(diffLoginDefaults(this.#original.values, current));
   }
@@ -142,10 +145,10 @@ export class LoginDefaults {
 /** Returns the settings that restore the `original` defaults on a connection whose defaults are `current`. */
 export function diffLoginDefaults(original: DefaultValues, current: DefaultValues): ReadonlyMap<string, string> {
   const overrides = new Map<string, string>();
-  for (const [name, [value, wasExplicit]] of Object.entries(original)) {
+  for (const [name, [value, wasGiven]] of Object.entries(original)) {
     // A custom setting disappears when its default is removed.
-    const [currentValue, isExplicit] = current[name] ?? [name.includes('.') ? null : value, false];
-    if (value !== null && currentValue !== value && (wasExplicit || isExplicit)) overrides.set(name, value);
+    const [currentValue, isGiven] = current[name] ?? [name.includes('.') ? null : value, false];
+    if (value !== null && currentValue !== value && (wasGiven || isGiven)) overrides.set(name, value);
   }
   // A custom setting that was added after the original login cannot be removed from the connection, so set it to ''.
   for (const [name, [, , isCustom]] of Object.entries(current))

@@ -42,8 +42,8 @@ export class ReplicaLacksRoleChangesError extends CheckoutSuperseded {
 
 /**
  * Opens a connection that any client of the pool can use. Before connecting to a replica, waits until the replica has
- * replayed recent changes to the role and the role's settings. After connecting, records how the connection's default
- * settings differ from those of the pool's other connections.
+ * replayed recent changes to the role and the role's settings. If clients share the pool's connections, also records
+ * how the new connection's default settings differ from those of the others.
  *
  * Rejects with ReplicaLacksRoleChangesError, DatabaseReplacedError, or any error of {@link BackendConnection.open}.
  */

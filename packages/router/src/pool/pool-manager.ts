@@ -27,9 +27,9 @@ const PREWARM_CONNECTIONS_PER_POOL = 2;
 const MAX_PREWARMED_POOLS = 16;
 
 /**
- * Owns the pools of all servers. A pool is identified by its server, the server's role, and the pool user (a group of
- * clients with equivalent logins). A primary's pool is also identified by the term, a number that increases with each
- * change of primary.
+ * Owns the pools of all servers. A pool is identified by its server, by whether that server is the primary or a
+ * replica, and by its `PoolUser`, which stands for a group of clients with equivalent logins. A primary's pool is also
+ * identified by the term, a number that increases with each change of primary.
  */
 export class PoolManager {
   readonly #options: RouterOptions;
@@ -112,7 +112,10 @@ export class PoolManager {
     if (nextPrimary !== undefined) this.#prewarm(nextPrimary, term);
   }
 
-  /** Opening a connection takes longer than a write, so connect to the new primary while it is still being promoted. */
+  /**
+   * Opens connections to the new primary for the users in `#usersToPrewarm`. Connecting takes longer than a write, so
+   * this is done as early as possible, even while the server is still being promoted.
+   */
   #prewarm(server: RoutableServer, term: number): void {
     for (const user of this.#usersToPrewarm.values())
       this.getPool(server, 'primary', term, user).openInAdvance(PREWARM_CONNECTIONS_PER_POOL);

@@ -83,16 +83,15 @@ export class PoolUserRegistry {
   /** The most recent user for each combination of role, database and startup parameters. */
   readonly #latestByLogin = new Map<string, PoolUser>();
   readonly #roles = new Map<string, RoleIdentity>();
-  readonly #onNewLogin: () => ReadBarrier | null;
+  readonly #createLoginBarrier: () => ReadBarrier | null;
   #lastId = 0;
 
   /**
-   * @param onNewLogin Called whenever a new `PoolUser` is created. The role may just have been changed, and the change
-   *   may not have reached the replicas yet. The callback therefore returns a barrier: the WAL position that a replica
-   *   must reach before it serves the new `PoolUser`.
+   * @param createLoginBarrier Returns the WAL position that a replica must reach before it serves a new `PoolUser`. The
+   *   position is needed because the role may just have been changed on the primary.
    */
-  constructor(onNewLogin: () => ReadBarrier | null) {
-    this.#onNewLogin = onNewLogin;
+  constructor(createLoginBarrier: () => ReadBarrier | null) {
+    this.#createLoginBarrier = createLoginBarrier;
   }
 
   /** Returns the pool user for a client that has just authenticated. */
@@ -119,7 +118,7 @@ export class PoolUserRegistry {
         ...commonFields,
         signature: `${this.#lastId} ${loginKey}`,
         connectionSharing: 'dedicated',
-        loginBarrier: this.#onNewLogin(),
+        loginBarrier: this.#createLoginBarrier(),
       };
     }
     const signature = `${profile.signature} ${loginKey}`;
@@ -133,7 +132,7 @@ export class PoolUserRegistry {
         ...commonFields,
         signature: `${this.#lastId} ${signature}`,
         connectionSharing: 'shared',
-        loginBarrier: this.#onNewLogin(),
+        loginBarrier: this.#createLoginBarrier(),
       };
       setWithEviction(this.#bySignature, signature, user);
     }

@@ -6,7 +6,7 @@ import { performance } from 'node:perf_hooks';
 import type { BackendConnection, BackendConnectionPool, SequenceStateOwner } from '../backend/connection.ts';
 import { Deque } from '../backend/deque.ts';
 import { LoginRefused } from '../backend/login.ts';
-import type { SettingsSet } from '../backend/settings-set.ts';
+import type { SettingValueMap } from '../backend/settings-set.ts';
 import { poolQueueFullError } from '../errors.ts';
 import type { RouterOptions } from '../options.ts';
 import {
@@ -102,6 +102,7 @@ export class BackendPool implements BackendConnectionPool {
   #isServingWaiters = false;
   #openBackoffUntilMs = 0;
   #laneCount = 0;
+  /** True once a client of this pool has run a request that may call currval() or lastval(). */
   #hasSequenceAffinity = false;
   readonly #reservedSlots = new ReservedConnectionSlots(() => this.serveWaiters());
 
@@ -190,7 +191,7 @@ export class BackendPool implements BackendConnectionPool {
    * must queue.
    */
   tryAcquire(
-    settings: SettingsSet,
+    settings: SettingValueMap,
     isSuitable: (connection: BackendConnection) => boolean = acceptAny,
   ): BackendConnection | null {
     if (this.#waiters.size > 0) return null;
@@ -209,7 +210,7 @@ export class BackendPool implements BackendConnectionPool {
    */
   tryAcquireWithAffinity(
     session: SequenceStateOwner,
-    settings: SettingsSet,
+    settings: SettingValueMap,
     isSuitable: (connection: BackendConnection) => boolean,
   ): BackendConnection | null {
     if (this.#waiters.size > 0) return null;
@@ -222,9 +223,9 @@ export class BackendPool implements BackendConnectionPool {
       this.#takeIdle('tcp', settings, connection => hasNoSequenceOwner(connection) && isSuitable(connection)) ??
       this.#takeIdle('tcp', null, hasNoSequenceOwner);
     if (found !== null || this.#size < this.#affinityMaxPoolSize) return found;
-    // Every suitable idle connection holds another session's sequence values, which this session may overwrite.
-    // Sessions read those values soon after writing, so the connection that has been idle the longest is the safest
-    // choice.
+    // Every suitable idle connection holds the sequence values of another session, and this session may overwrite them.
+    // Sessions read those values soon after writing. So if clients of this pool use currval() or lastval(), take the
+    // connection that has been idle the longest.
     const index = this.#hasSequenceAffinity ? this.#idle.findIndex(({ address }) => address.socket === undefined) : -1;
     return index < 0 ? this.tryAcquire(settings, isSuitable) : (this.#idle.splice(index, 1)[0] ?? null);
   }
@@ -247,7 +248,7 @@ export class BackendPool implements BackendConnectionPool {
   /** Removes and returns the most recently used idle connection that matches, or null. */
   #takeIdle(
     mode: CheckoutMode,
-    settings: SettingsSet | null,
+    settings: SettingValueMap | null,
     isSuitable: (connection: BackendConnection) => boolean = acceptAny,
   ): BackendConnection | null {
     const matches = (connection: BackendConnection): boolean =>
@@ -400,7 +401,8 @@ export class BackendPool implements BackendConnectionPool {
 
   /**
    * True if the connection has exceeded its lifetime. Once new clients get another pool (`isCurrent` is false),
-   * connections never expire, because a replacement would give the remaining clients a different session.
+   * connections never expire. A new connection would start with the changed role or database defaults, which the
+   * remaining clients did not log in with.
    */
   #isExpired({ openedAtMs }: BackendConnection): boolean {
     return this.key.user.isCurrent && performance.now() - openedAtMs > this.#options.serverLifetimeMs;

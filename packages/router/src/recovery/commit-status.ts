@@ -96,8 +96,9 @@ async function queryCommitStatusOnPrimary(
 const SYNCHRONOUS_COMMIT_SQL = `SELECT pg_catalog.set_config('synchronous_commit', 'on', true), pg_catalog.pg_logical_emit_message(true, 'understudy', '')`;
 
 /**
- * Queries the status when the primary has not changed: the server restarted, or only the connection was lost. Returns
- * null if the status is not known yet.
+ * Queries the status when the primary has not changed: the server restarted, or only the connection was lost. If the
+ * transaction committed and the server has not restarted, also waits until the synchronous standbys have the commit.
+ * Returns null if the status is not known yet.
  */
 async function queryCommitStatusOnSamePrimary(
   commit: InDoubtCommit,

@@ -70,7 +70,8 @@ export function classifyLostRequests(
     return lost.map(() => ({ kind: 'retry' }));
   let statusBefore = status;
   let isOutcomeUnknown = false;
-  // If the backend aborted the first request, it did not start any of the others.
+  // Check whether any request may have committed. None has if the server was a replica, or if the backend aborted the
+  // first request and so never started the others.
   for (const { request } of lost[0]?.abortedByFatal === true || role === 'replica' ? [] : lost) {
     isOutcomeUnknown ||= mayCommit(request, statusBefore, transactionHasWritten || statusBefore !== 'I');
     statusBefore = predictTransactionStatus(request, statusBefore);

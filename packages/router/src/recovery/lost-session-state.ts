@@ -28,7 +28,7 @@ export const mayHaveChangedSessionState = (
     components,
   );
 
-/** Resolves to true if a request may have written to its server before that server was lost. */
+/** Resolves to true if the request may have written data on its server before that server was lost. */
 export const lostRequestMayHaveWritten = (
   lostRequest: ClientRequest,
   components: CatalogComponents,

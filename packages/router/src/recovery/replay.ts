@@ -78,12 +78,13 @@ export async function replayTransaction(
       prependBeginToNextRequest(transaction, connection);
       const mayChangeModes = recordedRequests.some(({ request }) => request.statements.some(setsTransactionModes));
       // After a transaction's first query, PostgreSQL rejects changes to the transaction modes (such as the isolation
-      // level). The replay may skip that query, but later mode changes must still be rejected. So if the original
-      // transaction had run a query, read the isolation level with SELECT, which counts as a query, rather than with
-      // SHOW.
-      const hasRunQuery = !mayChangeModes && recordedRequests.some(({ request }) => request.destination === 'replica');
+      // level). The replay may skip the recorded reads, but later mode changes must still be rejected. So if a read was
+      // recorded, get the isolation level with SELECT, which counts as a query, rather than with SHOW. The exception is
+      // a recorded request that may itself change the modes, which the SELECT would cause to fail.
+      const mustTakeSnapshot =
+        !mayChangeModes && recordedRequests.some(({ request }) => request.destination === 'replica');
       const [isolation] = await connection.query(
-        hasRunQuery ? `SELECT pg_catalog.current_setting('transaction_isolation')` : 'SHOW transaction_isolation',
+        mustTakeSnapshot ? `SELECT pg_catalog.current_setting('transaction_isolation')` : 'SHOW transaction_isolation',
       );
       if (purpose === 'end' || (isolation?.[0] === 'read committed' && !mayChangeModes))
         recordedRequests = dropLeadingReads(recordedRequests);

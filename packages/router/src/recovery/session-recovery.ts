@@ -88,7 +88,7 @@ export class SessionRecovery {
       if (commit.response === null) responder.sendResults(request, [commandTagResult('COMMIT')]);
       else for (const message of [...commit.response, backend.READY_FOR_QUERY.I]) client.add(message);
     } else {
-      state.markLossReported('I');
+      state.markFailureReported('I');
       responder.sendError(
         request,
         status.kind === 'unknown' ? commitOutcomeUnknownError(status.reason) : primaryLostRollbackError(noRetryReason),
@@ -114,7 +114,8 @@ export class SessionRecovery {
   /**
    * Finds out whether the transaction committed, allowing for writes outside the database. A write to a foreign table,
    * for example, gets no local transaction ID, and the remote server commits it before the local transaction commits.
-   * If such a write is possible, a transaction that has no ID or was rolled back locally gets the status `unknown`.
+   * If such a write is possible, the status is `unknown` for a transaction that has no ID. It is also `unknown` for a
+   * transaction that was rolled back locally, unless the database is known to have no foreign tables.
    */
   async #resolveStatus(request: ClientRequest, commit: LostCommit): Promise<CommitStatus> {
     const { state, catalog } = this.#components;
@@ -125,7 +126,7 @@ export class SessionRecovery {
     const externalEffectReason =
       transaction?.replayDisabledReason ??
       (await this.#findExternalEffectReason([...(transaction?.recordedRequests ?? []), { request }], deadlineAtMs));
-    return externalEffectReason === null || (commit.xid !== null && catalog.facts.snapshot?.hasForeignTables === false)
+    return externalEffectReason === null || (commit.xid !== null && catalog.lookup.snapshot?.hasForeignTables === false)
       ? status
       : { kind: 'unknown', reason: externalEffectReason };
   }
@@ -203,7 +204,7 @@ export class SessionRecovery {
     const { classifier, catalog } = this.#components;
     // The cached catalog may lack DDL that the server had already applied when the requests ran.
     const usedStaleCatalog =
-      catalog.facts.snapshot !== null && requests.some(({ request }) => request.usedStaleCatalog);
+      catalog.lookup.snapshot !== null && requests.some(({ request }) => request.usedStaleCatalog);
     while (!areAllRequestsReplayable(requests, classifier) || (usedStaleCatalog && catalog.isStale)) {
       const unknownNames = requests.flatMap(({ request }) => getUnresolvedCatalogNames(request));
       if (catalog.areKnownMissing(unknownNames) && !catalog.isStale)
@@ -218,7 +219,7 @@ export class SessionRecovery {
   /** Waits until the router has a cached copy of the database's catalog, or until the deadline passes. */
   async #awaitCatalog(deadlineAtMs: number): Promise<void> {
     const { catalog } = this.#components;
-    while (catalog.facts.snapshot === null && performance.now() < deadlineAtMs) {
+    while (catalog.lookup.snapshot === null && performance.now() < deadlineAtMs) {
       catalog.recordUse([]);
       await catalog.waitForLoad(CATALOG_POLL_MS);
     }
@@ -226,7 +227,8 @@ export class SessionRecovery {
 
   /**
    * Replays the transaction on `connection`. If every response matches what the client received, the transaction
-   * continues on that connection. Otherwise the request fails.
+   * continues on that connection. The request fails if a response differs or if a replay is unsafe. If the connection
+   * is lost during the replay, the request stays queued until it reaches `MAX_REQUEST_ATTEMPTS` connection failures.
    */
   async replayOnConnection(
     request: ClientRequest,
@@ -253,7 +255,7 @@ export class SessionRecovery {
     if (backends.hasEnded || connection.isLost) return;
     // Reusing the original sequence values is safe only if no function in the database calls currval() or lastval().
     // Such a function would get a value that differs from the one in the replayed row.
-    const sequenceMode = catalog.facts.snapshot?.readsSequenceState === false ? 'reuse' : 'regenerate';
+    const sequenceMode = catalog.lookup.snapshot?.readsSequenceState === false ? 'reuse' : 'regenerate';
     const [first] = referencedStatements(request);
     const onlyEndsTransaction =
       !transaction.hasBeenOnPrimary &&

@@ -4,9 +4,9 @@
 import type { ReadBarrier } from '@understudy/core/routing';
 import {
   getTransactionEndCommand,
+  isQueryReplayable,
   predictStatusAfterStatements,
   type QueryDestination,
-  isQueryReplayable as repeats,
   type SessionEffect,
   type SideEffectLevel,
   type SqlClassifier,
@@ -118,7 +118,10 @@ export interface ClientRequest {
    * (monotonic clock).
    */
   lastConnectionLoss: { readonly member: string; readonly atMs: number } | null;
-  /** The request must not be sent again on a lane (a connection that multiplexes the reads of many sessions). */
+  /**
+   * The request must not use a lane (a connection that multiplexes the reads of many sessions). Set after an attempt to
+   * use a lane did not succeed.
+   */
   needsDedicatedConnection: boolean;
   /**
    * Set if the connection closed without an error message while the request was running, which suggests that the
@@ -251,7 +254,7 @@ const SAME_FAILURE_WINDOW_MS = 1000;
  * Records that the request's connection was lost. A repeated loss in the same server failure does not count as an
  * attempt. Attempts are limited because a request that is running each time a server fails may be causing the failures.
  */
-export function recordConnectionLoss(request: ClientRequest, member: string, nowMs: number): void {
+export function recordRequestConnectionLoss(request: ClientRequest, member: string, nowMs: number): void {
   const { lastConnectionLoss } = request;
   if (lastConnectionLoss?.member === member && nowMs - lastConnectionLoss.atMs < SAME_FAILURE_WINDOW_MS)
     request.attempts -= 1;
@@ -434,7 +437,7 @@ export function isOnlySetOrShow({ complete, texts }: ClientRequest): boolean {
 
 /**
  * Returns true if the request may commit a write. If the connection is lost after such a request was sent, the outcome
- * is in doubt.
+ * is in doubt. `wroteBefore` is true if the open transaction may already have written.
  */
 export function mayCommit(request: ClientRequest, statusBefore: TransactionStatus, wroteBefore: boolean): boolean {
   // A routing hint makes a statement count as a read, but the statement can still write if it runs on the primary.
@@ -517,7 +520,7 @@ export function isReplayable(request: ClientRequest): boolean {
     request.kind !== 'function' &&
     !request.runsUnknownSql &&
     !request.isTruncated &&
-    request.texts.every(text => repeats(text.parsed))
+    request.texts.every(text => isQueryReplayable(text.parsed))
   );
 }
 

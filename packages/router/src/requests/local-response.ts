@@ -10,7 +10,7 @@ export interface LocalStatementResult {
   readonly tag: string;
 }
 
-export const isSynchronousResult = (
+export const isImmediateResult = (
   result: LocalStatementResult | Promise<LocalStatementResult>,
 ): result is LocalStatementResult => !(result instanceof Promise);
 

@@ -28,8 +28,7 @@ export interface LostCommit extends PendingCommit {
   /** The withheld response to an autocommit statement, without ReadyForQuery. Null for an explicit COMMIT. */
   readonly response: readonly Buffer[] | null;
   /**
-   * The start time of the server that received the commit, with which the router detects a later restart or crash; see
-   * `ServerRunId`.
+   * Identifies the run of the server that received the commit, so that the router can detect a later restart or crash.
    */
   readonly serverRun: ServerRunId | null;
   /** True if the transaction is already known to have rolled back. */

@@ -2,9 +2,9 @@
 //
 // PostgreSQL fixes a statement's parameter types and result columns when it parses the statement. The router therefore
 // remembers the description that the first backend returned for the client's Parse ({@link
-// PreparedStatement.backendStatement}). On any other backend, the router prepares the same text with the same parameter
-// types and describes it, hidden from the client. If the columns differ, the client gets the error that a single server
-// would give.
+// ClientPreparedStatement.backendStatement}). On any other backend, the router prepares the same text with the same
+// parameter types and describes it, hidden from the client. If the columns differ, the client gets the error that a
+// single server would give.
 //
 // If the same text was parsed recently, the router may answer a Parse from that cached result, which saves the backend
 // the work.
@@ -204,13 +204,13 @@ function markRejected(statement: ClientPreparedStatement): void {
  * receives the statement's description, or null if the Parse failed.
  */
 function expectParseAndSendDescribe(
-  sql: StatementCacheEntry,
+  classification: StatementCacheEntry,
   parseResponse: PendingResponse,
   describe: Buffer,
   connection: BackendConnection,
   onDescription: (description: StatementDescription | null) => void,
 ): void {
-  if (!sql.parsed.statements.some(needsParseAnalysis)) {
+  if (!classification.parsed.statements.some(needsParseAnalysis)) {
     connection.expectResponse({ ...parseResponse, onDone: ok => onDescription(ok ? EMPTY_DESCRIPTION : null) });
     return;
   }
@@ -239,11 +239,11 @@ export function ensurePrepared(statement: ClientPreparedStatement, target: Reque
   // The client parsed this statement earlier in the request, as the backend's unnamed statement. A later Parse has
   // replaced the unnamed statement, so parse the text again.
   connection.writeBuffer.add(frontend.encodeParseWithName('', statement.text.textAndParameterTypes));
-  connection.expectResponse({ ...HIDDEN_PARSE_RESPONSE, onDone: connection.statementCache.setUnnamed(statement) });
+  connection.expectResponse({ ...INTERNAL_PARSE_RESPONSE, onDone: connection.statementCache.setUnnamed(statement) });
   return '';
 }
 
-export const HIDDEN_PARSE_RESPONSE: PendingResponse = { ...SHARED_PENDING_RESPONSE_BY_KIND.parse, isInternal: true };
+export const INTERNAL_PARSE_RESPONSE: PendingResponse = { ...SHARED_PENDING_RESPONSE_BY_KIND.parse, isInternal: true };
 
 /** Like {@link ensurePrepared}, but always uses a named statement. */
 function ensurePreparedWithName(
@@ -252,7 +252,7 @@ function ensurePreparedWithName(
 ): BackendPreparedStatement {
   const backendStatement = resolveBackendStatement(statement, connection, textCache);
   if (connection.statementCache.has(backendStatement)) return backendStatement;
-  prepareOnBackend(backendStatement, HIDDEN_PARSE_RESPONSE, connection, outcome => {
+  prepareOnBackend(backendStatement, INTERNAL_PARSE_RESPONSE, connection, outcome => {
     if (outcome === 'mismatched') request.resultTypeChanged = true;
   });
   return backendStatement;
@@ -400,7 +400,7 @@ export async function prepareAndFindInvalidStatement(
 ): Promise<ClientRequest['invalidStatement']> {
   let rejection = null as ErrorFields | null;
   let firstInvalid = null as { readonly statement: ClientPreparedStatement; readonly outcome: PrepareOutcome } | null;
-  const parseResponse = { ...HIDDEN_PARSE_RESPONSE, onError: (fields: ErrorFields) => (rejection = fields) };
+  const parseResponse = { ...INTERNAL_PARSE_RESPONSE, onError: (fields: ErrorFields) => (rejection = fields) };
   await new Promise<void>((resolve, reject) => {
     for (const statement of statements) {
       const backendStatement = resolveBackendStatement(statement, connection, textCache);
@@ -417,8 +417,8 @@ export async function prepareAndFindInvalidStatement(
   });
   if (firstInvalid === null) return null;
   const error = firstInvalid.outcome === 'mismatched' || rejection === null ? RESULT_TYPE_CHANGED_ERROR : rejection;
-  // Throw in two cases that concern the whole request rather than one statement: the error aborted the open
-  // transaction, or its SQLSTATE is of class 57 (such as a cancel).
+  // Throw if the error aborted the open transaction, or if its SQLSTATE is of class 57 (such as a cancel). Both cases
+  // concern the whole request rather than one statement.
   if (connection.status === 'E' || error.code.startsWith('57')) throw toQueryError(error);
   return { statement: firstInvalid.statement, error: encodeErrorResponse(error), connection };
 }
@@ -429,7 +429,7 @@ export async function prepareAndFindInvalidStatement(
  */
 export function sendFailingParse(error: Buffer, connection: BackendConnection): void {
   connection.writeBuffer.add(FAILING_PARSE);
-  connection.expectResponse({ ...HIDDEN_PARSE_RESPONSE, replacementError: error });
+  connection.expectResponse({ ...INTERNAL_PARSE_RESPONSE, replacementError: error });
 }
 
 /** Deliberately invalid SQL. The wording is for readers of the server log. */

@@ -84,8 +84,8 @@ export class RequestReader implements FrameHandler {
   readonly #portals = new Map<string, ClientPreparedStatement | null>();
   #openRequest: ClientRequest | null = null;
   /**
-   * The request that was opened when a Flush split a request in a replica transaction. Null if the last split did not
-   * leave such a transaction open.
+   * The request that continues a replica transaction after the latest split at a Flush. Null if that split did not
+   * leave a replica transaction open.
    */
   #replicaContinuation: ClientRequest | null = null;
   /** Number of messages received since the current part reached `#maxPartBytes`. Zero while it is below that size. */
@@ -263,7 +263,8 @@ export class RequestReader implements FrameHandler {
 
   /**
    * Returns true if too many statement names are unconfirmed. This slows down a client that keeps preparing new
-   * statements without waiting for responses.
+   * statements without waiting for responses. If the limit is reached but all earlier requests have completed, confirms
+   * their pending name changes and returns false.
    */
   #hasTooManyPendingNames(): boolean {
     if (
@@ -426,7 +427,7 @@ function getDeallocatedName({ parsed }: StatementCacheEntry): string | null {
   return effect?.kind === 'deallocate' ? effect.name : null;
 }
 
-/** Marks a request as running something whose text the router has not seen. */
+/** Marks a request as running something whose text the router has not seen, and routes the request to the primary. */
 function markRunsUnknownSql(request: ClientRequest): void {
   request.runsUnknownSql = true;
   request.destination = 'primary';

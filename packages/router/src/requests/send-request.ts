@@ -29,8 +29,8 @@ import { sendInternalExtendedCommand, sendQueryWithInternalCommands } from './in
 import {
   ensurePrepared,
   getOrCreateBackendStatement,
-  HIDDEN_PARSE_RESPONSE,
   INTERNAL_CLOSE_RESPONSE,
+  INTERNAL_PARSE_RESPONSE,
   type RequestOnConnection,
   sendFailingParse,
   sendParse,
@@ -61,7 +61,7 @@ export function sendRequest(
   closeEvictedStatements(connection, context.maxServerStatements);
   if (request.sentMessageCount === 0) request.resultTypeChanged = false;
   if (request.invalidStatement?.connection !== connection) request.invalidStatement = null;
-  applyEffectsToConnection(request, connection);
+  updateConnectionFlags(request, connection);
   if (mayCacheClientSpecificPlans(request, context.catalogLookup)) connection.hasStalePlans = true;
   if (getIndirectSessionEffects(request) !== 'nothing') connection.statementCache.forgetXidQuery();
   const target: RequestOnConnection = { request, connection, textCache: context.textCache };
@@ -83,7 +83,8 @@ export function sendRequest(
 
 /**
  * Returns true if functions run by the request may cache plans that another client must not use, for example plans made
- * under a different role.
+ * under a different role. A DO block with side effects always counts, because its body is not in the catalog and may
+ * change the role or other settings.
  */
 export function mayCacheClientSpecificPlans({ texts }: ClientRequest, { snapshot }: LatestCatalogLookup): boolean {
   return texts.some(
@@ -93,17 +94,14 @@ export function mayCacheClientSpecificPlans({ texts }: ClientRequest, { snapshot
   );
 }
 
-/**
- * The catalog has no information about the body of a DO block, so the router must assume that the block changes the
- * role or other settings.
- */
+/** True if the statement is a DO block. */
 const isDoBlock = ({ reason }: Statement): boolean => reason.code === 'do-block';
 
 /**
  * Updates the connection's flags for any SQL in the request that may change how the backend parses and plans later
  * statements.
  */
-function applyEffectsToConnection({ effects, statements }: ClientRequest, connection: BackendConnection): void {
+function updateConnectionFlags({ effects, statements }: ClientRequest, connection: BackendConnection): void {
   const { statementCache } = connection;
   for (const effect of effects) {
     if (changesParsing(effect)) {
@@ -252,7 +250,7 @@ function sendParseMessage(message: ClientMessage, target: RequestOnConnection): 
   );
   const recordOutcome = connection.statementCache.add(statement.backendStatement);
   connection.writeBuffer.add(frontend.encodeParse(statement.backendStatement.backendStatementName, ''));
-  connection.expectResponse({ ...HIDDEN_PARSE_RESPONSE, onDone: ok => recordOutcome(ok ? 'mismatched' : 'absent') });
+  connection.expectResponse({ ...INTERNAL_PARSE_RESPONSE, onDone: ok => recordOutcome(ok ? 'mismatched' : 'absent') });
   connection.writeBuffer.add(
     frontend.encodeParseWithName(statement.backendStatement.backendStatementName, statement.text.textAndParameterTypes),
   );
@@ -292,8 +290,8 @@ const RUN_UNNAMED_STATEMENT: Buffer = Buffer.concat([
 ]);
 
 /**
- * Sends a simple Query. If the message refers to a prepared statement, the Query is a DEALLOCATE of that statement, and
- * is rewritten to use the backend's name for it.
+ * Sends a simple Query. `message.statement` is set only if the Query is a DEALLOCATE of a prepared statement. Such a
+ * Query is rewritten to use the backend's name for the statement.
  */
 function sendQuery(message: ClientMessage, target: RequestOnConnection): void {
   const { request, connection } = target;
@@ -334,7 +332,7 @@ function prepareForDeallocate(
     connection.writeBuffer.add(dropped.closeMessage);
     connection.expectResponse(INTERNAL_CLOSE_RESPONSE);
     connection.writeBuffer.add(frontend.encodeParse(dropped.backendStatementName, ''));
-    connection.expectResponse(HIDDEN_PARSE_RESPONSE);
+    connection.expectResponse(INTERNAL_PARSE_RESPONSE);
   }
   connection.statementCache.forget(dropped);
   return dropped.backendStatementName;

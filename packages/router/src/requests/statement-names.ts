@@ -12,7 +12,10 @@ type RequestIdentity = object;
  * reported as failed.
  */
 export interface StatementNameChange {
-  /** Reports whether the message succeeded, and how many statements of its text completed. */
+  /**
+   * Reports whether the message succeeded. `completedCount` is the number of SQL statements in the message that
+   * completed.
+   */
   reportOutcome(ok: boolean, completedCount: number): void;
 }
 
@@ -92,7 +95,10 @@ export class PreparedStatementNames {
     return this.remove([...this.#bindings.keys()].filter(Boolean), changedBy);
   }
 
-  /** Makes pending changes final. Call this when all requests other than `except` have completed. */
+  /**
+   * Makes the pending changes final, except those made by the request `except`. Call this when all other requests have
+   * completed.
+   */
   confirmPending(except: RequestIdentity | null): void {
     if (this.#unnamedChangedBy !== undefined && this.#unnamedChangedBy !== except) {
       this.#unnamedChangedBy = undefined;

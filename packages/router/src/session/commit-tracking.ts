@@ -63,7 +63,7 @@ export function createPendingCommit(
     isSingleWriteWithoutParameters(request) &&
     !connection.appliedSettings.receivesLogMessages &&
     !catalog.mayHaveRules &&
-    !mayCallStatementTimestamp(request, catalog.facts.snapshot);
+    !mayCallStatementTimestamp(request, catalog.lookup.snapshot);
   return isAutocommitWrite && (request.kind === 'extended' || canConvertToExtended)
     ? { xid: undefined, idQueryTiming: 'after-statement', term, timeline }
     : null;
@@ -124,9 +124,9 @@ function isSingleWriteWithoutParameters(request: ClientRequest): boolean {
 const DOLLAR = 0x24;
 
 /**
- * Returns true if the request may call statement_timestamp(). For an autocommit statement in a simple Query, the
- * function returns the transaction's start time. In the extended protocol it returns a later time, so the client could
- * notice the conversion.
+ * Returns true if the request may call statement_timestamp(). For an autocommit statement in a simple Query,
+ * statement_timestamp() equals the transaction's start time. In the extended protocol it is later, so the client could
+ * notice a conversion to that protocol.
  */
 function mayCallStatementTimestamp({ texts }: ClientRequest, catalog: CatalogSnapshot | null): boolean {
   return (

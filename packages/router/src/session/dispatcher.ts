@@ -1,8 +1,9 @@
 // Sends the request at the head of a session's queue to a server. The dispatcher runs any pending recovery step, gets
-// the route from `decideRoute`, and checks out either a dedicated connection or a lane (a connection on which the reads
-// of many clients are multiplexed). The dispatcher then makes the connection's state match the session, and
-// `RequestSender` writes the request. A session that has state such as temporary tables on its primary connection is
-// pinned: it keeps that connection.
+// the route from `decideRoute`, and checks out a connection. It then makes the connection's state match the session,
+// and `RequestSender` writes the request.
+//
+// The connection is either dedicated to the session or a lane, on which the reads of many clients are multiplexed. A
+// session that has state such as temporary tables on its primary connection is pinned: it keeps that connection.
 //
 // A step that must wait returns `blocked`. The session later calls `dispatch` again, which starts over from the current
 // state, so no decision is carried across a wait.
@@ -21,12 +22,12 @@ import { applySettings, discardPlans, reapplySettings, resetSettings } from '../
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
 import { LoginRefused } from '../backend/login.ts';
-import { SettingsSet, searchPathKey } from '../backend/settings-set.ts';
+import { SettingValueMap, searchPathKey } from '../backend/settings-set.ts';
 import {
+  consistencyUnsupportedOnStandbyError,
   diskFullError,
   noServerAvailableError,
   RouterFailure,
-  standbyClusterReadLevelError,
   standbyClusterWriteError,
 } from '../errors.ts';
 import { MAX_REQUEST_ATTEMPTS } from '../frontend/in-flight-queue.ts';
@@ -57,7 +58,7 @@ import { PipelineGate } from './pipelining.ts';
 import { ReplicaTransactionDispatcher } from './replica-transaction.ts';
 import { type DispatchResult, RequestSender } from './request-sender.ts';
 import { decideRoute } from './route.ts';
-import { getPreSnapshotSetTransactionSql } from './transaction-modes.ts';
+import { getSetTransactionBeforeFirstQuery } from './transaction-modes.ts';
 
 const isDdlMaintenanceOrLock = ({ reason }: Statement): boolean =>
   reason.code === 'ddl' || reason.code === 'maintenance' || reason.code === 'lock-table';
@@ -204,9 +205,10 @@ export class RequestDispatcher {
   }
 
   /**
-   * If the request may run a RESET after which the router could not restore the client's startup settings, switches the
-   * session to connections that log in with those settings. RESET then restores the settings by itself, whereas on a
-   * shared connection it would leave the server's defaults in place (see resets.ts).
+   * Switches the session to connections that log in with the client's startup settings, so that RESET returns to those
+   * settings. On a shared connection, RESET returns to the server's defaults, and the router must restore the startup
+   * settings (see resets.ts). The switch happens only if the request may run a RESET after which the router could not
+   * restore them.
    */
   #switchLoginSettingsIfRequestMayReset(request: ClientRequest): void {
     const { catalog, backends, state } = this.#components;
@@ -223,7 +225,7 @@ export class RequestDispatcher {
       mayResetStartupSettingsIndirectly(
         request,
         state.status,
-        catalog.facts.snapshot?.resetSettingNames,
+        catalog.lookup.snapshot?.resetSettingNames,
         startupSettings,
       )
     )
@@ -334,7 +336,7 @@ export class RequestDispatcher {
     // generated.
     const setTransactionSql =
       state.status !== 'E' && connection.sequenceOwner !== backends
-        ? getPreSnapshotSetTransactionSql(request, state)
+        ? getSetTransactionBeforeFirstQuery(request, state)
         : null;
     if (setTransactionSql !== null) {
       const readsSequences = this.#mayReadSequenceState(request);
@@ -361,8 +363,8 @@ export class RequestDispatcher {
     // The request may commit without the router learning its transaction ID. If the connection were then lost, the
     // outcome would be unknown. To reduce that risk, first check that the connection did not die while idle in the
     // pool.
-    if (!connection.isConfirmedAlive && mayCommitWithoutTracking(request)) {
-      connection.isConfirmedAlive = true;
+    if (!connection.hasSentLivenessCheck && mayCommitWithUnknownXid(request)) {
+      connection.hasSentLivenessCheck = true;
       return connection.query('').then(() => undefined);
     }
     if (
@@ -384,7 +386,7 @@ export class RequestDispatcher {
   #hasOtherClientsPlans(connection: BackendConnection): boolean {
     const { catalog, backends } = this.#components;
     if (connection.lastSession === null || connection.lastSession === backends) return false;
-    return connection.hasStalePlans || catalog.facts.snapshot?.hasSessionDependentPlans === true;
+    return connection.hasStalePlans || catalog.lookup.snapshot?.hasSessionDependentPlans === true;
   }
 
   async #discardPlans(connection: BackendConnection): Promise<void> {
@@ -403,7 +405,7 @@ export class RequestDispatcher {
     if (
       firstUsedSearchPath === null ||
       isExclusiveToSession ||
-      catalog.facts.snapshot?.hasAmbiguousDeclarations !== true
+      catalog.lookup.snapshot?.hasAmbiguousDeclarations !== true
     )
       return false;
     return firstUsedSearchPath !== searchPathKey(state.settings.current);
@@ -411,7 +413,7 @@ export class RequestDispatcher {
 
   #mayReadSequenceState({ effects, statements }: ClientRequest): boolean {
     if (effects.some(({ kind }) => kind === 'read-sequence-state')) return true;
-    const codeReadsSequences = this.#components.catalog.facts.snapshot?.readsSequenceState ?? false;
+    const codeReadsSequences = this.#components.catalog.lookup.snapshot?.readsSequenceState ?? false;
     // If functions in the database read sequence state, assume that any statement other than a session or transaction
     // command calls them. Assume the same of any request that starts a transaction on the backend, because once the
     // transaction is open it may be too late to run DISCARD SEQUENCES.
@@ -425,7 +427,7 @@ export class RequestDispatcher {
 
   #mayReadCustomSettings(request: ClientRequest): boolean {
     const { catalog, state } = this.#components;
-    return mayReadCustomSettings(request, state.status !== 'I', catalog.facts.snapshot?.readsSettings ?? false);
+    return mayReadCustomSettings(request, state.status !== 'I', catalog.lookup.snapshot?.readsSettings ?? false);
   }
 
   /**
@@ -446,7 +448,7 @@ export class RequestDispatcher {
         backends.releaseAndRequireNewConnection(connection);
         return;
       }
-      if (connection.appliedSettings === SettingsSet.EMPTY) throw error;
+      if (connection.appliedSettings === SettingValueMap.EMPTY) throw error;
       backends.detach(connection);
       connection.owner = null;
       connection.destroy(error as Error);
@@ -552,7 +554,7 @@ export class RequestDispatcher {
   #createRouteError(reason: RouteReason): RouterFailure {
     const sourceCluster = getStandbyClusterSource(this.#components.context.topologyTracker.topology);
     if (sourceCluster === null) return noServerAvailableError(describeRouteReason(reason));
-    if (reason === 'standby-level') return standbyClusterReadLevelError(sourceCluster);
+    if (reason === 'standby-level') return consistencyUnsupportedOnStandbyError(sourceCluster);
     return reason === 'standby-cluster'
       ? standbyClusterWriteError(sourceCluster)
       : noServerAvailableError(describeRouteReason(reason));
@@ -642,13 +644,14 @@ export class RequestDispatcher {
       // If the connection had no settings applied, the replica itself rejects the session's settings, so keep later
       // reads on the primary too. Otherwise another client's settings may be the cause, so discard the connection.
       if (connection.isLost) return;
-      if (connection.appliedSettings === SettingsSet.EMPTY) state.settingsRejectedByReplicas = state.settings.current;
+      if (connection.appliedSettings === SettingValueMap.EMPTY)
+        state.settingsRejectedByReplicas = state.settings.current;
       else connection.destroy(error as Error);
     }
   }
 }
 
-const mayCommitWithoutTracking = (request: ClientRequest): boolean =>
+const mayCommitWithUnknownXid = (request: ClientRequest): boolean =>
   mayCommitInternally(request) ||
   (request.kind === 'query' && request.statements.length > 1 && mayCommit(request, 'I', false));
 

@@ -10,10 +10,10 @@ import type { SessionComponents } from '../frontend/session-components.ts';
 import type { SessionContext } from '../frontend/session-context.ts';
 import type { InFlightRequest } from '../state/in-flight-request.ts';
 import {
-  applyTransactionSearchPathAndRole,
   buildShadowQueryMessages,
   ShadowQuery,
   shadowQuerySettings,
+  withTransactionSearchPathAndRole,
 } from './shadow-query.ts';
 
 /** The parts of a session that the monitor needs. */
@@ -90,7 +90,10 @@ export class LongReadMonitor {
     }
   }
 
-  /** Starts shadow queries for the replica reads that have run for at least `minAgeMs`, and returns those reads. */
+  /**
+   * Returns the replica reads that have run for at least `minAgeMs`. Starts a shadow query for each of them that has
+   * none, up to `MAX_SHADOW_QUERIES` in total.
+   */
   #shadowLongReads(minAgeMs: number): readonly InFlightRequest[] {
     const cutoffMs = performance.now() - minAgeMs;
     const longReads: InFlightRequest[] = [];
@@ -128,7 +131,7 @@ export class LongReadMonitor {
         connection,
         shadowQuerySettings(
           connection,
-          applyTransactionSearchPathAndRole(transaction?.recordedRequests ?? [], settings),
+          withTransactionSearchPathAndRole(transaction?.recordedRequests ?? [], settings),
         ),
       );
     } catch (error) {

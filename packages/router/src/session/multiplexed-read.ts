@@ -17,11 +17,11 @@ import type { SessionComponents, SessionLoop } from '../frontend/session-compone
 import type { MultiplexedLaneRead, MultiplexedReadListener, ReadEvictionReason } from '../lanes/lane.ts';
 import { canMultiplex, type MultiplexedLaneOpenResult, recordStatementRunStats } from '../lanes/lane-manager.ts';
 import type { ServerRole } from '../pool/open-connection.ts';
-import { type ClientRequest, recordConnectionLoss } from '../requests/client-request.ts';
+import { type ClientRequest, recordRequestConnectionLoss } from '../requests/client-request.ts';
 import { mayCacheClientSpecificPlans } from '../requests/send-request.ts';
 import { hasCustomSettingsNoLongerSet, mayReadCustomSettings } from '../state/custom-setting-names.ts';
 import { toStatementSample } from '../state/in-flight-request.ts';
-import { rerouteAndRecordReplicaRefusal } from './replica-refusal.ts';
+import { rerouteAfterReplicaRefusal } from './replica-refusal.ts';
 
 /** After a client has pipelined a request, it is treated as a pipelining client for this many further requests. */
 const PIPELINING_WINDOW_REQUESTS = 64;
@@ -68,14 +68,14 @@ export class MultiplexedReader implements MultiplexedReadListener {
     const { state, catalog } = this.#components;
     const { status, settings } = state;
     if (status !== 'I' || this.#pipeliningCountdown !== 0 || !canMultiplex(request, settings.current)) return false;
-    const { hasSessionDependentPlans = false, hasAmbiguousDeclarations = false } = catalog.facts.snapshot ?? {};
-    if (hasSessionDependentPlans || hasAmbiguousDeclarations || mayCacheClientSpecificPlans(request, catalog.facts))
+    const { hasSessionDependentPlans = false, hasAmbiguousDeclarations = false } = catalog.lookup.snapshot ?? {};
+    if (hasSessionDependentPlans || hasAmbiguousDeclarations || mayCacheClientSpecificPlans(request, catalog.lookup))
       return false;
     // A lane's connection defines only the custom setting names that currently have a value. On a lane, a setting that
     // this client has set and then reset would therefore read as NULL instead of ''.
     return (
       !hasCustomSettingsNoLongerSet(state) ||
-      !mayReadCustomSettings(request, false, catalog.facts.snapshot?.readsSettings ?? false)
+      !mayReadCustomSettings(request, false, catalog.lookup.snapshot?.readsSettings ?? false)
     );
   }
 
@@ -200,7 +200,7 @@ export class MultiplexedReader implements MultiplexedReadListener {
 
   onLaneRefusal(read: MultiplexedLaneRead, from: BackendConnection, cause: ErrorFields): void {
     this.#components.context.freshness.onReadAbandoned(from.member);
-    rerouteAndRecordReplicaRefusal(this.#components, read.request, from, cause);
+    rerouteAfterReplicaRefusal(this.#components, read.request, from, cause);
     this.#retryOnDedicatedConnection(read);
   }
 
@@ -209,7 +209,7 @@ export class MultiplexedReader implements MultiplexedReadListener {
     stats.countRetry(`lane-${reason}`);
     if (reason === 'lost') {
       freshness.onReadFailed(from.member, 'started');
-      recordConnectionLoss(read.request, from.member, performance.now());
+      recordRequestConnectionLoss(read.request, from.member, performance.now());
     } else {
       freshness.onReadAbandoned(from.member);
       read.request.attempts -= 1;

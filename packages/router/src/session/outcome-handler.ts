@@ -14,7 +14,7 @@ import type { SideEffectLevel, Statement, TransactionControl } from '@understudy
 import type { ErrorFields, TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { SessionEnded, StatementRefused } from '../backend/errors.ts';
-import { SettingsSet } from '../backend/settings-set.ts';
+import { SettingValueMap } from '../backend/settings-set.ts';
 import { noServerAvailableError } from '../errors.ts';
 import { type InFlightObserver, MAX_REQUEST_ATTEMPTS } from '../frontend/in-flight-queue.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
@@ -35,7 +35,7 @@ import {
   mayCommitInternally,
   mayHaveExternalEffects,
   mayWrite,
-  recordConnectionLoss,
+  recordRequestConnectionLoss,
   runsUserCode,
 } from '../requests/client-request.ts';
 import type { LostCommit } from '../requests/pending-commit.ts';
@@ -48,7 +48,7 @@ import {
   findStartupSettingResets,
   type StartupSettingResets,
 } from '../state/resets.ts';
-import { rerouteAndRecordReplicaRefusal } from './replica-refusal.ts';
+import { rerouteAfterReplicaRefusal } from './replica-refusal.ts';
 
 /**
  * Maximum number of unaudited requests that are remembered. If the connection is lost before the audit, these requests
@@ -127,7 +127,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
       state.settings.markPossiblyAtServerDefault(
         findSettingsPossiblyAtServerDefault(
           entry,
-          this.#components.catalog.facts.snapshot?.resetSettingNames,
+          this.#components.catalog.lookup.snapshot?.resetSettingNames,
           state.settings.startupSettings,
         ),
       );
@@ -267,8 +267,9 @@ export class RequestOutcomeHandler implements InFlightObserver {
   }
 
   /**
-   * Rolls back the transaction that is open on this connection. Used when the session gives up the connection in the
-   * middle of a transaction, for example to replay the transaction on the primary.
+   * Rolls back the transaction that is open on this connection. On the primary, an audit follows. Used when the session
+   * gives up the connection in the middle of a transaction, for example to move the transaction from a replica to the
+   * primary.
    */
   rollBackAbandonedTransaction(connection: BackendConnection): void {
     connection.statementCache.onTransactionEnd();
@@ -286,23 +287,23 @@ export class RequestOutcomeHandler implements InFlightObserver {
     const { state, backends, catalog } = this.#components;
     const { settings } = state;
     replica.statementCache.onTransactionEnd();
-    const discardIfDirty = (): void => {
+    const closeIfSettingsUntracked = (): void => {
       if (replica.mayHaveUntrackedSettings)
         replica.destroy(new Error('a read-only transaction left state on its connection'));
     };
     const needsAudit = this.#replicaNeedsAudit;
     this.#replicaNeedsAudit = false;
-    if (!needsAudit && !settings.needsReadBack) return discardIfDirty();
+    if (!needsAudit && !settings.needsReadBack) return closeIfSettingsUntracked();
     const audit = this.#runAudit(() =>
       needsAudit
         ? auditSessionSettings(replica, state, backends.user, catalog.customSettingNames)
         : readBackSessionSettings(replica, state),
     );
-    this.#waiter.blockOn(audit.then(discardIfDirty));
+    this.#waiter.blockOn(audit.then(closeIfSettingsUntracked));
   }
 
   onReplicaRefusal({ request, connection }: InFlightRequest, cause: ErrorFields): void {
-    rerouteAndRecordReplicaRefusal(this.#components, request, connection, cause);
+    rerouteAfterReplicaRefusal(this.#components, request, connection, cause);
   }
 
   /**
@@ -365,7 +366,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
       state.recordSettingsLost();
     }
     const noReplayReason =
-      this.#findNoReplayReason(from, lost, isRolledBack) ??
+      this.#explainWhyNotReplayable(from, lost, isRolledBack) ??
       (hasLostSettings ? 'settings of the session were lost with the server' : null);
     const skipsCommitLookup =
       noReplayReason === null || from.role === 'replica' || lost.every(entry => wasAbortedByServer(entry, cause));
@@ -390,7 +391,11 @@ export class RequestOutcomeHandler implements InFlightObserver {
    * Returns a human-readable reason why the open transaction and the lost requests cannot be replayed elsewhere, or
    * null if they can. `isRolledBack` means that the first lost request is known not to have committed.
    */
-  #findNoReplayReason(from: BackendConnection, lost: readonly InFlightRequest[], isRolledBack: boolean): string | null {
+  #explainWhyNotReplayable(
+    from: BackendConnection,
+    lost: readonly InFlightRequest[],
+    isRolledBack: boolean,
+  ): string | null {
     const { transaction, pins, routerSettings, transactionHasWritten } = this.#components.state;
     const committingRequest = lost.find(
       ({ request, statusBefore }) =>
@@ -434,7 +439,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     if (state.transaction !== null) state.transaction.connection = null;
     for (const { request, lostCommit } of toResolve) {
       context.freshness.onReadFailed(from.member, 'started');
-      recordConnectionLoss(request, from.member, performance.now());
+      recordRequestConnectionLoss(request, from.member, performance.now());
       request.lostCommit = lostCommit;
       request.isUnverifiedRead = lostCommit === null && mayAutocommit(request);
     }
@@ -447,7 +452,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     else if (lost[0]?.connection.role === 'primary') lost[0].request.isUnverifiedBegin = true;
     for (const { request, connection } of lost) {
       context.freshness.onReadFailed(connection.member, 'started');
-      recordConnectionLoss(request, connection.member, performance.now());
+      recordRequestConnectionLoss(request, connection.member, performance.now());
     }
     context.stats.countRetry('lost');
     queue.requeue([...retrying, ...lost.map(({ request }) => request)]);
@@ -472,7 +477,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
       const outcome = outcomes[i];
       if (outcome === undefined) return;
       context.freshness.onReadFailed(connection.member, 'started');
-      recordConnectionLoss(request, connection.member, performance.now());
+      recordRequestConnectionLoss(request, connection.member, performance.now());
       // Retry an aborted request only if all later requests are retried too. Otherwise the errors for the later
       // requests, which are sent now, would reach the client before this request's response.
       const isAborted = lost.slice(i).every(lostEntry => wasAbortedByServer(lostEntry, cause));
@@ -482,7 +487,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
         responder.sendError(request, noServerAvailableError(cause.message), 'I');
       else retrying.push(request);
     });
-    state.markLossReported(state.status);
+    state.markFailureReported(state.status);
     if (retrying.length === 0) return;
     context.stats.countRetry('lost');
     queue.requeue(retrying);
@@ -513,7 +518,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
   getSettingsResetByRequest(entry: InFlightRequest): StartupSettingResets {
     const { backends, state } = this.#components;
     const startupSettings = backends.usesLoginSettings(state.settings.startupSettings)
-      ? SettingsSet.EMPTY
+      ? SettingValueMap.EMPTY
       : state.settings.startupSettings;
     if (entry.failed) return findStartupSettingResets(getCommittedDiscardEffects(entry), startupSettings);
     // If the router restored the startup settings right after the RESET and the request also ran functions, the
@@ -522,7 +527,10 @@ export class RequestOutcomeHandler implements InFlightObserver {
     const forwardsParameterStatus =
       entry.request.internalCommands !== null &&
       entry.request.executedTexts.some(text => text.parsed.sideEffects !== 'nothing');
-    return findSettingResetsStillInEffect(entry.request, forwardsParameterStatus ? SettingsSet.EMPTY : startupSettings);
+    return findSettingResetsStillInEffect(
+      entry.request,
+      forwardsParameterStatus ? SettingValueMap.EMPTY : startupSettings,
+    );
   }
 
   flushClient(): void {
@@ -569,7 +577,7 @@ interface RequestToResolve {
  */
 function planCommitResolution(lost: readonly InFlightRequest[]): readonly RequestToResolve[] | null {
   const toResolve: RequestToResolve[] = [];
-  // Once a request is known not to have committed, the backend has not reached the later ones either.
+  // If a request is known not to have committed, the backend never started the later requests.
   let isRolledBack = false;
   for (const entry of lost) {
     const { request, statusBefore, statusAfter, responseStarted, commit, isSplit } = entry;

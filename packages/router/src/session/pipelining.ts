@@ -20,9 +20,9 @@ export class PipelineGate {
     this.#hasPendingSet =
       previous !== undefined && (this.#hasPendingSet || previous.request.effects.some(changesSessionSetting));
     if (previous === undefined) return false;
-    // Wait if the previous request will be retried, so that responses stay in order. A request whose Sync has not
-    // arrived yet also waits behind a replica read: if the read had to be retried on the primary, this request could
-    // not be resent with it.
+    // Wait if the previous request will be retried, so that responses stay in order. Also wait if the previous request
+    // is a replica read and this request's Sync has not arrived yet. If the read had to be retried on the primary, this
+    // incomplete request could not be resent with it.
     if (previous.willRetry || (!request.complete && previous.connection.role === 'replica')) return true;
     // Wait until the router has read the changed settings back from the backend, which it does only while no request is
     // in flight. If this request were sent earlier and the server failed, the new values would be lost, and the request

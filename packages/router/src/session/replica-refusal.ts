@@ -10,7 +10,7 @@ import type { ClientRequest } from '../requests/client-request.ts';
  * Redirects the request to the primary, and remembers what the error reveals: that the statement writes, or that
  * replicas reject the session's settings.
  */
-export function rerouteAndRecordReplicaRefusal(
+export function rerouteAfterReplicaRefusal(
   { context, classifier, state }: SessionComponents,
   request: ClientRequest,
   from: BackendConnection,

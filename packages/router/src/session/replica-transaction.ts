@@ -109,8 +109,9 @@ export class ReplicaTransactionDispatcher {
   }
 
   /**
-   * Rolls the transaction back on the replica, so that the next dispatch runs its statements again on the primary.
-   * Fails the request if they cannot be run again.
+   * Rolls the transaction back on the replica, so that the next dispatch runs its statements again on the primary. If
+   * the statements cannot be run again, fails the request and makes the session start later transactions on the
+   * primary.
    */
   moveToPrimary(request: ClientRequest, from: BackendConnection, reason: string): DispatchResult {
     const { context, state, responder } = this.#components;
@@ -155,8 +156,9 @@ export class ReplicaTransactionDispatcher {
   }
 
   /**
-   * Blocks the request until the replica has replayed more WAL. Returns null instead if the request has already waited
-   * for `timeoutMs`, or has no WAL position (`barrier`) to wait for.
+   * Blocks the request until the probe for its read barrier completes or a replica catches up, for at most
+   * `freshWaitMs`. Returns null instead if the request has already waited for `timeoutMs` in total, or has no barrier
+   * to wait for.
    */
   #waitForWalReplay(request: ClientRequest, timeoutMs: number): DispatchResult | null {
     const now = performance.now();

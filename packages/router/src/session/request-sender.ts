@@ -31,7 +31,7 @@ import type { OpenTransaction } from '../state/open-transaction.ts';
 import { createStartupSettingsRestorer } from '../state/resets.ts';
 import { createPendingCommit, requestTransactionIdIfNeeded } from './commit-tracking.ts';
 import { describeDestinationReason } from './route.ts';
-import { getPreSnapshotSetTransactionSql } from './transaction-modes.ts';
+import { getSetTransactionBeforeFirstQuery } from './transaction-modes.ts';
 
 /**
  * `dispatched` if the request at the head of the queue was sent to a backend or answered by the router, `blocked` if it
@@ -93,7 +93,7 @@ export class RequestSender {
           // PostgreSQL would reject the new modes.
           if (isTransactionWithoutBackend && !mustRunBeforeFirstSnapshot(request))
             beginTransactionOn(transaction, connection);
-          return this.#waiter.blockOn(this.#validateThenResume(request, toValidate, connection));
+          return this.#waiter.blockOn(this.#validateStatements(request, toValidate, connection));
         }
       }
       if (isTransactionWithoutBackend) beginTransactionOn(transaction, connection);
@@ -124,7 +124,7 @@ export class RequestSender {
       connection.firstUsedSearchPath === null || connection.onlySession === backends ? backends : null;
     connection.firstUsedSearchPath ??= searchPathKey(state.settings.current);
     if (
-      this.#components.catalog.facts.snapshot?.hasAmbiguousDeclarations &&
+      this.#components.catalog.lookup.snapshot?.hasAmbiguousDeclarations &&
       connection.firstUsedSearchPath !== searchPathKey(state.settings.current)
     )
       connection.firstUsedSearchPath = 'several';
@@ -157,14 +157,14 @@ export class RequestSender {
    * Checks that the request's prepared statements still have the result types that were described to the client. The
    * check must precede the request, because a write cannot be undone by discarding its response.
    */
-  async #validateThenResume(
+  async #validateStatements(
     request: ClientRequest,
     statements: readonly ClientPreparedStatement[],
     connection: BackendConnection,
   ): Promise<void> {
     const { context, responder, queue, sendContext, state } = this.#components;
     try {
-      const setTransactionSql = getPreSnapshotSetTransactionSql(request, state);
+      const setTransactionSql = getSetTransactionBeforeFirstQuery(request, state);
       if (setTransactionSql !== null && setTransactionSql !== '') await connection.query(setTransactionSql);
       request.invalidStatement = await this.#waiter.awaitOrInterruptOnCancel(
         prepareAndFindInvalidStatement(statements, connection, sendContext.textCache),

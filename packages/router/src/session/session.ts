@@ -5,7 +5,7 @@ import { performance } from 'node:perf_hooks';
 import type { SessionConsistencyState } from '@understudy/core/routing';
 import { backend, FrameScanner, FrontendMessageType, ProtocolError } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
-import type { SettingsSet } from '../backend/settings-set.ts';
+import type { SettingValueMap } from '../backend/settings-set.ts';
 import { internalError, protocolViolationError, queryCanceledError, RouterFailure } from '../errors.ts';
 import { type ClientSocket, ClientStream } from '../frontend/client-stream.ts';
 import type { ClientActivity, ClientWithTimeouts } from '../frontend/client-timeouts.ts';
@@ -35,8 +35,8 @@ const STREAMED_MESSAGE_TYPES: ReadonlySet<number> = new Set([FrontendMessageType
 /** After the session has ended, the client has this long to close its side of the socket before it is disconnected. */
 const LINGER_MS = 5_000;
 /**
- * After a primary change, maximum time that a connection to the former primary stays open to receive the transaction ID
- * of a commit in flight.
+ * The longest time that a connection to a former primary stays open to receive the transaction ID of a commit in
+ * flight.
  */
 const TRANSACTION_ID_TIMEOUT_MS = 5_000;
 /** Output from a server on the same machine arrives within this time, even under load. */
@@ -50,7 +50,7 @@ export interface SessionOptions {
   readonly socket: ClientSocket;
   readonly user: PoolUser;
   /** The client's startup settings. */
-  readonly settings: SettingsSet;
+  readonly settings: SettingValueMap;
   readonly routerSettings: RouterSettings;
   /** The read-your-writes token that the client connected with. */
   readonly token: string | null;
@@ -102,7 +102,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
       sendContext: {
         textCache: queryTexts,
         maxServerStatements: options.maxServerStatements,
-        catalogLookup: catalog.facts,
+        catalogLookup: catalog.lookup,
       },
       client,
       state,
@@ -309,8 +309,8 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
 
   /**
    * Returns true if the pipeline must pause, so that the in-flight requests can complete and the connection can go to a
-   * waiting client. If nothing is in flight, releases the idle connections when one of them is needed, and returns
-   * false.
+   * waiting client. If nothing is in flight, returns false, but first releases the idle connections if it is another
+   * client's turn to use one.
    */
   #mustYieldConnection(): boolean {
     const { inFlight, backends } = this.#components;
@@ -394,9 +394,9 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
    * Closes a connection to a former primary. If a commit in flight has not received its transaction ID yet, waits for
    * the ID first, because the commit's outcome cannot be looked up without it.
    *
-   * The wait is short. A hung primary is either killed by its agent soon, or resumes only after the new primary has
-   * started to accept writes. The backend sends the ID before committing. If no ID has arrived when the new primary
-   * accepts writes, the new primary therefore cannot have the commit.
+   * The wait ends when the server sends data or closes the connection, or after `TRANSACTION_ID_TIMEOUT_MS`. The
+   * backend sends the ID before it commits. So if no ID has arrived by the time the new primary accepts writes, the new
+   * primary cannot have the commit.
    */
   #abandonOldPrimary(connection: BackendConnection, cause: Error): void {
     const { head } = this.#components.inFlight;

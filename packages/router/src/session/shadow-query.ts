@@ -6,7 +6,7 @@ import { type ErrorFields, FRAME_HEADER_BYTES, FrontendMessageType, frontend, re
 import type { BackendConnection, BackendConnectionOwner } from '../backend/connection.ts';
 import { SessionEnded } from '../backend/errors.ts';
 import type { ResponseProgress } from '../backend/pending-responses.ts';
-import { affectsNameResolution, type SettingsSet } from '../backend/settings-set.ts';
+import { affectsNameResolution, type SettingValueMap } from '../backend/settings-set.ts';
 import type { ClientMessage, ClientRequest } from '../requests/client-request.ts';
 import type { RecordedRequest } from '../state/open-transaction.ts';
 import type { SessionSettings } from '../state/session-settings.ts';
@@ -120,12 +120,16 @@ const TRANSACTION_TIMEOUT_VERSION = 17;
  * be mistaken for an operator's cancel, and would cancel the real read. The real read is still subject to its own
  * timeouts, which may be longer if its transaction changed them.
  */
-export function shadowQuerySettings({ parameters }: BackendConnection, clientSettings: SettingsSet): SettingsSet {
+export function shadowQuerySettings(
+  { parameters }: BackendConnection,
+  clientSettings: SettingValueMap,
+): SettingValueMap {
   const version = Number.parseInt(parameters.get('server_version') ?? '0', 10);
   return clientSettings.with([
     ['statement_timeout', '0'],
     ['transaction_timeout', version >= TRANSACTION_TIMEOUT_VERSION ? '0' : null],
-    // Without this check, a sleeping backend would not notice that the router is gone, and would keep its locks.
+    // Make the backend check its connection periodically. Otherwise a sleeping backend would not notice that the router
+    // is gone, and would keep its locks.
     ['client_connection_check_interval', '500'],
   ]);
 }
@@ -134,12 +138,12 @@ export function shadowQuerySettings({ parameters }: BackendConnection, clientSet
  * Returns the session's settings, overlaid with any search path and role that the open transaction has set. Those two
  * settings determine which tables a query refers to.
  */
-export function applyTransactionSearchPathAndRole(
+export function withTransactionSearchPathAndRole(
   recorded: readonly RecordedRequest[],
   { startupSettings, current }: SessionSettings,
-): SettingsSet {
+): SettingValueMap {
   let settings = current;
-  const savepoints: { readonly name: string; readonly settings: SettingsSet }[] = [];
+  const savepoints: { readonly name: string; readonly settings: SettingValueMap }[] = [];
   for (const statement of recorded.flatMap(({ request }) => request.statements)) {
     if (statement.kind === 'session')
       settings = settings.with(nameResolutionChanges(statement.effect, startupSettings));
@@ -157,7 +161,7 @@ export function applyTransactionSearchPathAndRole(
 
 function nameResolutionChanges(
   effect: SessionEffect,
-  base: SettingsSet,
+  base: SettingValueMap,
 ): readonly (readonly [name: string, value: string | null])[] {
   if (effect.kind === 'reset-all') return nameResolutionChanges({ kind: 'reset', name: 'search_path' }, base);
   if ((effect.kind !== 'set' && effect.kind !== 'reset') || !affectsNameResolution(effect.name)) return [];

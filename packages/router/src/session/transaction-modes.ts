@@ -12,9 +12,9 @@ import type { SessionState } from '../state/session-state.ts';
  * - A SET TRANSACTION with the modes that the request sets. The client's own SET TRANSACTION then changes nothing, so
  *   PostgreSQL accepts it even after the snapshot.
  * - '' if no such SQL is needed.
- * - null if setting the modes in advance would not help.
+ * - null if setting the modes in advance would not work, or would let a statement succeed that must fail.
  */
-export function getPreSnapshotSetTransactionSql(
+export function getSetTransactionBeforeFirstQuery(
   request: ClientRequest,
   { hasBackendTransaction, transaction }: SessionState,
 ): string | null {

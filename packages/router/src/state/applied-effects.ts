@@ -14,8 +14,8 @@ const NON_TRANSACTIONAL_EFFECTS: ReadonlySet<SessionEffect['kind']> = new Set<Se
   'load',
   'random-seed',
   'pin-backend',
-  // A client that has read sequence state, as currval() does, is likely to do so again. The client therefore stays on
-  // the backend that holds the state.
+  // Reading sequence state, as currval() does, counts too. The client is likely to read that state again, so it stays
+  // on the backend that holds the state.
   'read-sequence-state',
 ]);
 
@@ -25,8 +25,8 @@ const NON_TRANSACTIONAL_EFFECTS: ReadonlySet<SessionEffect['kind']> = new Set<Se
 export function getAppliedSessionEffects(entry: InFlightRequest): readonly SessionEffect[] {
   const { statements, effects } = entry.request;
   if (!entry.failed || effects.length === 0) return effects;
-  // The request may have committed some effects before the error, and committed effects persist. Assume that all
-  // effects were committed. The router later queries the backend for the actual session state.
+  // A request that controls transactions or commits internally may have committed some effects before the error. Assume
+  // that all effects were committed. The router later queries the backend for the actual session state.
   if (statements.some(({ kind }) => kind === 'transaction') || mayCommitInternally(entry.request)) {
     // Leave out any DISCARD that did not run. If the router treated that DISCARD as applied, the router would forget
     // session state that it cannot rediscover by querying the backend.

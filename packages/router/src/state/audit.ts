@@ -46,13 +46,13 @@ const PG_NAMESPACE_OID = "'2615'";
 /** Parses the row returned by the audit query. Returns null if the row is missing or malformed. */
 export function parseSessionAuditRow(row: readonly (string | null)[] | undefined): SessionAuditResult | null {
   if (row === undefined || row.length !== 10) return null;
-  const [temporary, locks, cursors, prepared] = row;
+  const [temporary, locks, cursors, sqlPrepared] = row;
   const [channels, settings, role, user, custom] = row.slice(4, -1).map(decodeHexText);
   const pins: BackendPinReason[] = [];
   if (temporary === 't') pins.push('temporary objects');
   if (locks === 't') pins.push('advisory locks');
   if (cursors === 't') pins.push('cursors with hold');
-  if (prepared === 't') pins.push('statements prepared with SQL');
+  if (sqlPrepared === 't') pins.push('statements prepared with SQL');
   const listedSettings = parseSettingValues(settings);
   const sessionSettings = toSettingsMap(listedSettings, name => !TRANSACTION_SETTINGS.has(name));
   if (role !== null && role !== undefined && role !== 'none') sessionSettings.set('role', role);

@@ -25,9 +25,10 @@ export function customSettingNamesDefinedBy(effects: readonly SessionEffect[]): 
 const NO_NAMES: readonly string[] = [];
 
 /**
- * Returns true if the request may reveal which custom setting names are defined. That includes any request that keeps
- * the session on this connection (through a transaction, a temporary table or similar), because later statements could
- * then read the settings. `codeReadsSettings` is true if any function in the database reads settings.
+ * Returns true if the request may reveal which custom setting names are defined. The request may read a setting itself,
+ * through current_setting(), SHOW or a DO block. Or it may keep the session on this connection, through a transaction
+ * or a temporary table for example, so that later statements can read one. `codeReadsSettings` is true if any function,
+ * policy or view in the database reads a setting.
  */
 export function mayReadCustomSettings(
   { texts, statements, effects }: ClientRequest,

@@ -154,7 +154,7 @@ export function toStatementSample(
   nowMs: number,
 ): CompletedStatement {
   return {
-    fingerprint: request.texts[0]?.fingerprint ?? NO_TEXT,
+    fingerprint: request.texts[0]?.fingerprint ?? EMPTY_FINGERPRINT,
     kind: request.destination === 'replica' && statusBefore === 'I' ? 'read' : mayWrite(request) ? 'write' : 'other',
     member: connection.member,
     reason,
@@ -164,4 +164,4 @@ export function toStatementSample(
   };
 }
 
-const NO_TEXT: Uint8Array = new Uint8Array();
+const EMPTY_FINGERPRINT: Uint8Array = new Uint8Array();

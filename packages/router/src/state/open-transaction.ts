@@ -33,9 +33,9 @@ export interface RecordedRequest {
   /** Rows returned by an INSERT, if they were kept; see sequence-values.ts. */
   readonly returnedRows: readonly Buffer[];
   /**
-   * True if the transaction had already failed before this request. The failure may have a cause that a replay does not
-   * repeat, such as a router error or a skipped read. The router must therefore put the replayed transaction into the
-   * failed state explicitly.
+   * True if the transaction had already failed before this request. A replay may not repeat that failure, for example
+   * if the router itself raised the error. The router must therefore put the replayed transaction into the failed state
+   * explicitly.
    */
   readonly ranInFailedTransaction: boolean;
 }
@@ -162,9 +162,9 @@ export class OpenTransaction {
   }
 
   /**
-   * Records whether these statements took a snapshot or set the isolation level. When uncertain, this method assumes
-   * that the transaction has no fixed snapshot. That is safe, because the router then checks before each read that the
-   * replica is fresh enough.
+   * Records whether these statements took a snapshot or set the isolation level. If `outcome` is `failed`, the
+   * statements may not have run, so neither a snapshot nor a change to REPEATABLE READ is recorded. That is safe,
+   * because the router then checks before each read that the replica is fresh enough.
    */
   trackSnapshotAndIsolation(statements: readonly Statement[], outcome: 'done' | 'failed'): void {
     // If the statements include the end of a transaction, a read among them may have belonged to the transaction that

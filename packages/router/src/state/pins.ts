@@ -24,7 +24,10 @@ export type BackendPinReason =
 export interface SessionAuditResult {
   readonly pins: readonly BackendPinReason[];
   readonly channels: readonly string[];
-  /** Every setting that was set in the session. */
+  /**
+   * The built-in and extension settings that were set in the session. Custom settings are in `customSettings`, because
+   * pg_settings does not list them.
+   */
   readonly settings: ReadonlyMap<string, string>;
   /** The values of the custom settings that the audit queried by name. Settings without a value are absent. */
   readonly customSettings: ReadonlyMap<string, string>;
@@ -149,7 +152,10 @@ export class BackendPins {
     return this.#pins.size > 0;
   }
 
-  /** True if reads must run on the session's backend too. */
+  /**
+   * True if the session has a pin that reads can observe, so that its reads must also run on its backend on the
+   * primary.
+   */
   get requiresReadsOnPrimary(): boolean {
     for (const pin of this.#pins) if (PINS_VISIBLE_TO_READS.has(pin)) return true;
     return false;

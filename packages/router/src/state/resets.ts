@@ -6,7 +6,7 @@
 
 import type { SessionEffect, Statement } from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
-import { quoteAsciiLiteral, quoteSettingName, type SettingsSet } from '../backend/settings-set.ts';
+import { quoteAsciiLiteral, quoteSettingName, type SettingValueMap } from '../backend/settings-set.ts';
 import {
   type ClientRequest,
   getIndirectSessionEffects,
@@ -25,7 +25,7 @@ const NO_RESETS: StartupSettingResets = new Map();
 /** RESET ALL does not affect these settings (GUC_NO_RESET_ALL in guc_tables.c). */
 const IDENTITY_SETTINGS: ReadonlySet<string> = new Set(['session_authorization', 'role']);
 
-function namesResetBy(effect: SessionEffect, startupSettings: SettingsSet): readonly string[] {
+function namesResetBy(effect: SessionEffect, startupSettings: SettingValueMap): readonly string[] {
   const { values } = startupSettings;
   // The session user and the role are restored last, because they determine which other settings may be set.
   const identitySettingNames = (): string[] => [...IDENTITY_SETTINGS].filter(name => values.has(name));
@@ -40,7 +40,7 @@ function namesResetBy(effect: SessionEffect, startupSettings: SettingsSet): read
 /** Returns the startup settings that these effects reset and do not set again afterwards. */
 export function findStartupSettingResets(
   effects: readonly SessionEffect[],
-  startupSettings: SettingsSet,
+  startupSettings: SettingValueMap,
 ): StartupSettingResets {
   if (effects.length === 0 || startupSettings.values.size === 0) return NO_RESETS;
   const resets = new Map<string, 'session' | 'transaction'>();
@@ -58,7 +58,7 @@ export function findStartupSettingResets(
  */
 export function findSettingResetsStillInEffect(
   { effects, statements }: ClientRequest,
-  startupSettings: SettingsSet,
+  startupSettings: SettingValueMap,
 ): StartupSettingResets {
   const allResets = findStartupSettingResets(effects, startupSettings);
   if (allResets.size === 0) return NO_RESETS;
@@ -84,15 +84,15 @@ export function findSettingResetsStillInEffect(
  */
 function mayContinueAfterReset(
   { statements, texts, executedTexts, complete }: ClientRequest,
-  startupSettings: SettingsSet,
+  startupSettings: SettingValueMap,
 ): boolean {
   const resetIndex = statements.findIndex(
     statement => statement.kind === 'session' && namesResetBy(statement.effect, startupSettings).length > 0,
   );
   if (resetIndex === -1) return false;
-  // If the last text differs from the last executed text, a statement may be parsed after the RESET without being
-  // executed. A write counts as further work even if it precedes the RESET, because its deferred triggers run at the
-  // commit.
+  // Two less obvious cases count as further work. If the request's last SQL text is not its last executed text, a
+  // statement may be parsed after the RESET without being executed. A write counts even if it precedes the RESET,
+  // because its deferred triggers run at the commit.
   return (
     !complete ||
     texts.at(-1) !== executedTexts.at(-1) ||
@@ -116,7 +116,7 @@ export function mayResetStartupSettingsIndirectly(
   request: ClientRequest,
   status: TransactionStatus,
   namesResetByFunctions: ReadonlySet<string> | undefined,
-  { values }: SettingsSet,
+  { values }: SettingValueMap,
 ): boolean {
   const resetsAny =
     namesResetByFunctions?.has('all') === true ||
@@ -140,7 +140,7 @@ export function mayResetStartupSettingsIndirectly(
 export function findSettingsPossiblyAtServerDefault(
   inFlight: InFlightRequest,
   namesResetByFunctions: ReadonlySet<string> | undefined,
-  startupSettings: SettingsSet,
+  startupSettings: SettingValueMap,
 ): readonly string[] {
   const { request } = inFlight;
   const sideEffects = getIndirectSessionEffects(request);
@@ -168,6 +168,7 @@ export function mayLackPrivilegeToRestoreSettings(
   return [...findStartupSettingResets(effects, startupSettings).keys()].some(name => !UNPRIVILEGED_SETTINGS.has(name));
 }
 
+/** Common settings that are assumed to need no special privilege to be set again. */
 const UNPRIVILEGED_SETTINGS: ReadonlySet<string> = new Set([
   'application_name',
   'client_encoding',
@@ -197,7 +198,7 @@ const PER_PROCESS_SETTINGS: ReadonlySet<string> = new Set(['application_name']);
 export function createStartupSettingsRestorer(
   request: ClientRequest,
   statusAfter: TransactionStatus,
-  startupSettings: SettingsSet,
+  startupSettings: SettingValueMap,
 ): ClientRequest['internalCommands'] {
   if (request.effects.length === 0 || (statusAfter === 'I' && !mayContinueAfterReset(request, startupSettings)))
     return null;

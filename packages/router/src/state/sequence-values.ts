@@ -18,7 +18,7 @@ import { SHARED_PENDING_RESPONSE_BY_KIND } from '../backend/pending-responses.ts
 import type { CachedQueryText } from '../backend/query-text-cache.ts';
 import { quoteAsciiLiteral } from '../backend/settings-set.ts';
 import type { ClientMessage, ClientRequest } from '../requests/client-request.ts';
-import { HIDDEN_PARSE_RESPONSE } from '../requests/prepare.ts';
+import { INTERNAL_PARSE_RESPONSE } from '../requests/prepare.ts';
 import { changesNameResolution } from '../requests/send-request.ts';
 import type { RecordedRequest } from './open-transaction.ts';
 
@@ -135,8 +135,8 @@ const MAX_NEXTVAL_CALLS = 1_000;
 const ADVISORY_LOCK_KEY = 0x75_73_64_79;
 
 /**
- * Builds the query for a table's uniquely indexed columns. Each row also names the sequence owned by the column, if
- * there is one.
+ * Builds the query for the columns of a table that have a single-column unique index. Each row also names the sequence
+ * owned by the column, if there is one.
  */
 const buildSequenceColumnsQuery = (table: number): string => `SELECT a.attnum, a.attname,
     pg_catalog.pg_get_serial_sequence(a.attrelid::pg_catalog.regclass::pg_catalog.text, a.attname::pg_catalog.text)
@@ -175,7 +175,7 @@ function describeColumns(
     const onError = (): void => undefined;
     connection.statementCache.dropUnnamed();
     connection.writeBuffer.add(frontend.encodeParseWithName('', textAndParameterTypes));
-    connection.expectResponse({ ...HIDDEN_PARSE_RESPONSE, onError });
+    connection.expectResponse({ ...INTERNAL_PARSE_RESPONSE, onError });
     connection.writeBuffer.add(frontend.encodeDescribe({ kind: 'statement', name: '' }));
     connection.expectResponse({
       ...SHARED_PENDING_RESPONSE_BY_KIND.describe,

@@ -2,7 +2,7 @@
 // queries that read changed settings back.
 
 import type { SessionEffect } from '@understudy/core/sql';
-import { decodeHexText, hexEncodeSqlExpression, quoteAsciiLiteral, SettingsSet } from '../backend/settings-set.ts';
+import { decodeHexText, hexEncodeSqlExpression, quoteAsciiLiteral, SettingValueMap } from '../backend/settings-set.ts';
 
 /** Settings that SET SESSION CHARACTERISTICS changes. */
 const SESSION_CHARACTERISTICS = [
@@ -25,11 +25,11 @@ export interface BackendReportedSetting {
  */
 export class SessionSettings {
   /** The client's startup settings, to which RESET returns. */
-  #startupSettings: SettingsSet;
+  #startupSettings: SettingValueMap;
   /** Role and database defaults that applied at this client's login, but no longer apply to new connections. */
-  #preservedDefaults: SettingsSet = SettingsSet.EMPTY;
+  #preservedDefaults: SettingValueMap = SettingValueMap.EMPTY;
   readonly #user: string;
-  #current: SettingsSet;
+  #current: SettingValueMap;
   #changedNames: Set<string> | null = null;
   /**
    * True if a changed setting may have been reset. The read-back must then query each setting's source as well as its
@@ -40,13 +40,13 @@ export class SessionSettings {
   #namesPossiblyAtServerDefault: Set<string> | null = null;
 
   /** `user` is the role that logged in. */
-  constructor(startupSettings: SettingsSet, user: string) {
+  constructor(startupSettings: SettingValueMap, user: string) {
     this.#user = user;
     this.#startupSettings = startupSettings;
     this.#current = startupSettings;
   }
 
-  get startupSettings(): SettingsSet {
+  get startupSettings(): SettingValueMap {
     return this.#startupSettings;
   }
 
@@ -55,14 +55,14 @@ export class SessionSettings {
    * server, new connections get the new values. This method adds the old values to the client's startup settings, so
    * that the session keeps them.
    */
-  preserveLoginDefaults(defaults: SettingsSet): void {
+  preserveLoginDefaults(defaults: SettingValueMap): void {
     if (defaults === this.#preservedDefaults) return;
     this.#preservedDefaults = defaults;
     this.#startupSettings = mergeWithDefaults(defaults, this.#startupSettings);
     this.#current = mergeWithDefaults(defaults, this.#current);
   }
 
-  get current(): SettingsSet {
+  get current(): SettingValueMap {
     return this.#current;
   }
 
@@ -95,7 +95,10 @@ export class SessionSettings {
     if (this.#changedNames !== null) this.#mayBeReset = true;
   }
 
-  /** Records that these startup settings may have been reset without being restored to the client's values. */
+  /**
+   * Records that a reset may have left these startup settings at the server's default instead of the client's startup
+   * value.
+   */
   markPossiblyAtServerDefault(names: Iterable<string>): void {
     for (const name of names) (this.#namesPossiblyAtServerDefault ??= new Set()).add(name);
   }
@@ -168,9 +171,9 @@ export class SessionSettings {
    */
   applyReadBack(
     reported: readonly BackendReportedSetting[],
-    backendSettings: SettingsSet,
+    backendSettings: SettingValueMap,
     namesWithDefault: ReadonlySet<string>,
-  ): SettingsSet {
+  ): SettingValueMap {
     const { startupSettings } = this;
     const changes = reported.map(
       ({ name, value, isSetInSession }) =>
@@ -209,7 +212,7 @@ export class SessionSettings {
     sessionValues: ReadonlyMap<string, string>,
     customValues: ReadonlyMap<string, string>,
     namesWithDefault: ReadonlySet<string>,
-  ): SettingsSet {
+  ): SettingValueMap {
     const isDeliberateValue = (name: string, value: string): boolean =>
       this.#isExplicitlyCleared(name, value, namesWithDefault) ||
       (!this.#startupSettings.values.has(name) && this.#current.values.get(name) === value);
@@ -219,8 +222,8 @@ export class SessionSettings {
     const allValues = new Map([...sessionValues, ...customValuesInEffect]);
     if (!sessionValues.has('role') && isDeliberateValue('role', 'none')) allValues.set('role', 'none');
     this.#namesPossiblyAtServerDefault = null;
-    this.#current = SettingsSet.of(new Map([...this.startupSettings.values, ...allValues]));
-    return SettingsSet.of(allValues);
+    this.#current = SettingValueMap.of(new Map([...this.startupSettings.values, ...allValues]));
+    return SettingValueMap.of(allValues);
   }
 }
 
@@ -237,7 +240,7 @@ const DATESTYLE_PARTS = [
  * Merges two sets of settings. Values in `overrides` take precedence over `defaults`. If an overriding DateStyle gives
  * only the output format or only the field order, the other part comes from the default.
  */
-function mergeWithDefaults(defaults: SettingsSet, overrides: SettingsSet): SettingsSet {
+function mergeWithDefaults(defaults: SettingValueMap, overrides: SettingValueMap): SettingValueMap {
   const values = new Map([...defaults.values, ...overrides.values]);
   const style = overrides.values.get('datestyle');
   const defaultParts = defaults.values.get('datestyle')?.split(', ');
@@ -246,7 +249,7 @@ function mergeWithDefaults(defaults: SettingsSet, overrides: SettingsSet): Setti
       'datestyle',
       [style, ...defaultParts.filter((_, i) => DATESTYLE_PARTS[i]?.test(style) === false)].join(', '),
     );
-  return SettingsSet.of(values);
+  return SettingValueMap.of(values);
 }
 
 /**
@@ -257,7 +260,7 @@ export function buildSettingValuesQuery(names: readonly string[]): string {
   return `SELECT ${names.map(name => `${hexEncodeSqlExpression(valueSql(name))}, true`).join(', ')}`;
 }
 
-/** Like {@link buildSettingsQuery}, but also checks whether each setting was set in the session and not reset. */
+/** Like {@link buildSettingValuesQuery}, but also checks whether each setting was set in the session and not reset. */
 function buildSettingsAndSourcesQuery(names: readonly string[], user: string): string {
   return `SELECT ${names.map(name => `${hexEncodeSqlExpression(valueSql(name))}, ${isSetInSessionSql(name, user)}`).join(', ')}`;
 }

@@ -15,7 +15,7 @@ import {
 import {
   canRunTransactionOnReplica,
   getDefaultTransactionModes,
-  getSoleSetTransactionModes,
+  getModesIfOnlySetTransaction,
   getSoleTransactionControl,
   isEndOfTransaction,
   NO_HINTS,
@@ -29,7 +29,7 @@ import {
 import { FrontendMessageType, type TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { PARSE_RESULT_TTL_MS } from '../backend/query-text-cache.ts';
-import type { SettingsSet } from '../backend/settings-set.ts';
+import type { SettingValueMap } from '../backend/settings-set.ts';
 import {
   inFailedTransactionError,
   primaryLostRollbackError,
@@ -86,15 +86,15 @@ export class SessionState {
    */
   readonly customSettingNames: Set<string> = new Set();
   /**
-   * Completed requests that may have changed session state, and whose server was lost before the router could query
-   * that state (the session audit).
+   * Completed requests that may have changed session state, but whose server was lost before the audit. The audit is
+   * the router's query for a backend's session state.
    */
   readonly unauditedRequests: ClientRequest[] = [];
   consistencyState: SessionConsistencyState = createSessionConsistencyState();
   readonly routerSettingScopes: RouterSettingScopes;
   lastRoute: LastRoute | null = null;
   /** Settings that a replica rejected. Reads stay on the primary as long as the session has exactly these settings. */
-  settingsRejectedByReplicas: SettingsSet | null = null;
+  settingsRejectedByReplicas: SettingValueMap | null = null;
   /**
    * Set when a read-only transaction needed the primary but could not leave its replica. Later transactions then start
    * on the primary, so that the client's retry succeeds.
@@ -164,7 +164,7 @@ export class SessionState {
   /**
    * Returns true if the open transaction may run on a replica. The transaction must be read-only, not SERIALIZABLE, and
    * not sent to the primary by a hint. In a standby cluster, a transaction is read-only by default. In a read-write
-   * cluster, the session must also have no state on the primary, and `mustStartTransactionsOnPrimary` must be false.
+   * cluster, the session must also have no pins other than LISTEN, and `mustStartTransactionsOnPrimary` must be false.
    */
   mayRunOnReplica({ modes, hints }: OpenTransaction, clusterMode: 'read-write' | 'standby'): boolean {
     if (modes === null || hints.route === 'primary') return false;
@@ -222,7 +222,8 @@ export class SessionState {
   }
 
   /**
-   * True if a transaction is open on a backend. A BEGIN that the router has not yet sent to a backend does not count.
+   * True if a transaction is open on a backend, or was lost and the client has not ended it yet. A BEGIN that the
+   * router has not yet sent to a backend does not count.
    */
   get hasBackendTransaction(): boolean {
     return this.status !== 'I' && this.transaction?.connection !== null;
@@ -242,8 +243,8 @@ export class SessionState {
   }
 
   /**
-   * Updates the session after a request has completed on the primary. Returns true if the request committed a
-   * transaction that may have written.
+   * Updates the session after a request has completed on the primary. Returns true if the request may have committed a
+   * write. The result errs towards true: it is also true when a transaction that wrote ends with a rollback.
    */
   applyPrimaryCompletion(inFlight: InFlightRequest, status: TransactionStatus, sideEffects: SideEffectLevel): boolean {
     const { request } = inFlight;
@@ -377,14 +378,14 @@ export class SessionState {
     return request.texts.every(
       text =>
         TRANSACTION_END_KINDS.has(getSoleTransactionControl(text.parsed)?.kind ?? '') ||
-        getSoleSetTransactionModes(text.parsed) !== null,
+        getModesIfOnlySetTransaction(text.parsed) !== null,
     );
   }
 
   /** Applies a request for which {@link isDeferredTransactionControl} is true. Returns its command tag. */
   applyDeferredTransactionControl(request: ClientRequest): string {
     const control = getSoleTransactionControl(request);
-    const modes = getSoleSetTransactionModes(request);
+    const modes = getModesIfOnlySetTransaction(request);
     if (control?.kind === 'begin') {
       this.transaction = new OpenTransaction(control.modes, getHints(request));
       this.status = 'T';
@@ -403,9 +404,9 @@ export class SessionState {
   }
 
   /**
-   * Records the loss of a connection and of the transaction open on it. Pass `hadInFlight` if requests were in flight;
-   * the loss of the transaction is then reported through the errors of those requests. `reason` explains why the
-   * transaction is not replayed.
+   * Records the loss of a connection and of the transaction open on it. `hadInFlight` means that requests were in
+   * flight. The errors of those requests then report the loss of the transaction. `reason` explains why the transaction
+   * is not replayed.
    */
   recordConnectionLost(lostConnection: BackendConnection, hadInFlight: boolean, reason: string = ''): void {
     this.#noReplayReason = reason;
@@ -459,14 +460,14 @@ export class SessionState {
    * belongs to or begins. Otherwise the statements pipelined behind the request would autocommit.
    */
   markRequestRejected(request: ClientRequest): void {
-    if (this.status !== 'I' || opensTransaction(request)) this.markLossReported('E');
+    if (this.status !== 'I' || opensTransaction(request)) this.markFailureReported('E');
   }
 
   /**
-   * Records that the client has received the error for a lost request. `status` is the transaction status that the
-   * client now assumes.
+   * Records that the client has been told that a request was lost or rejected, and drops the open transaction. `status`
+   * is the transaction status that the client now assumes.
    */
-  markLossReported(status: TransactionStatus): void {
+  markFailureReported(status: TransactionStatus): void {
     this.status = status;
     this.#lostTransaction = status === 'I' ? null : 'reported';
     // A lost transaction is treated like a failed one: the modes set by BEGIN are reverted, and only the modes
@@ -498,7 +499,7 @@ export class SessionState {
       this.#unreportedLostState = '';
       this.markRequestRejected(request);
       if (this.status === 'E' && getCommitOrRollback(request) !== null && !opensTransaction(request))
-        this.markLossReported('I');
+        this.markFailureReported('I');
       return { failure: sessionStateLostError(lostState), status: this.status };
     }
     const wasReported = this.#lostTransaction === 'reported';
@@ -508,7 +509,7 @@ export class SessionState {
     const modes = wasReported
       ? this.#modesAfterLostTransaction
       : (this.transaction?.modes ?? UNSPECIFIED_TRANSACTION_MODES);
-    this.markLossReported(endKind === null ? 'E' : 'I');
+    this.markFailureReported(endKind === null ? 'E' : 'I');
     if (endKind === 'rollback' || (endKind === 'commit' && wasReported)) {
       if (request.statements.some(isChained)) {
         this.transaction = new OpenTransaction(modes, getHints(request), modes);
@@ -534,8 +535,8 @@ const isChained = (statement: Statement): boolean =>
 const getHints = (request: ClientRequest): RoutingHints => request.texts[0]?.parsed.hints ?? NO_HINTS;
 
 /**
- * Returns true if the message cannot fail because of a missing or duplicate statement name, and is not a DEALLOCATE. If
- * it returns false, the message must go to a backend, which produces the right response.
+ * Returns false if the message may fail because of a missing or duplicate statement name, or if it is a DEALLOCATE.
+ * Such a message must go to a backend, which produces the right response.
  */
 function hasValidStatementName({ type, statement, targetsPortal }: ClientMessage): boolean {
   if (statement === null)

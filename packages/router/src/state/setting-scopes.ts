@@ -63,8 +63,8 @@ export class RouterSettingScopes {
 
   /**
    * Updates the router settings after statements have run. The statements may end a transaction, use savepoints or
-   * reset settings. `failed` is true if one of the statements failed. `isInTransaction` is true if a transaction block
-   * is open afterwards.
+   * reset settings. If one of them has `failed`, none is applied, and the transaction counts as failed.
+   * `isInTransaction` is true if a transaction block is open afterwards.
    */
   applyStatements(statements: readonly Statement[], failed: boolean, isInTransaction: boolean): void {
     if (failed) this.#hasTransactionFailed = true;

@@ -2,13 +2,13 @@
 // to a shared backend with SET, and settings that must be passed when a backend starts.
 
 import { normalizeSettingName } from '@understudy/core/sql';
-import { SettingsSet } from '../backend/settings-set.ts';
+import { SettingValueMap } from '../backend/settings-set.ts';
 import type { LoginProfile } from '../pool/login-profile.ts';
 
 /** The server settings in a client's startup message. */
 export interface StartupSettings {
   /** Settings that can be changed with SET. The router applies them to whichever backend serves the client. */
-  readonly settings: SettingsSet;
+  readonly settings: SettingValueMap;
   /**
    * Settings that must be passed when a backend starts. Clients with different values for these settings never share a
    * backend.
@@ -16,9 +16,7 @@ export interface StartupSettings {
   readonly startupOnly: ReadonlyMap<string, string>;
 }
 
-/**
- * Settings with the context `backend` or `superuser-backend`, which cannot be changed after a connection has started.
- */
+/** Settings that take effect only when a backend starts. Most have the context `backend` or `superuser-backend`. */
 const STARTUP_ONLY_SETTINGS: ReadonlySet<string> = new Set([
   'ignore_system_indexes',
   'jit_debugging_support',
@@ -46,20 +44,20 @@ export function parseStartupSettings(parameters: ReadonlyMap<string, string>): S
   else for (const [name, value] of options) addSetting(name, value);
   // As in PostgreSQL, a named parameter overrides `options`.
   for (const [name, value] of parameters) if (!NON_SETTING_PARAMETERS.has(name)) addSetting(name, value);
-  return { settings: SettingsSet.of(settings), startupOnly };
+  return { settings: SettingValueMap.of(settings), startupOnly };
 }
 
 /**
  * Moves each setting into `startupOnly` that would have a different effect if it were applied with SET after login
  * instead of being passed at login.
  */
-export function markLoginSensitiveSettingsStartupOnly(
+export function markSettingsNeededAtLogin(
   { settings, startupOnly }: StartupSettings,
   { hasLoginTrigger, hasDateStyle }: LoginProfile,
 ): StartupSettings {
   // A login event trigger may read any setting, so all must be passed at login.
   if (hasLoginTrigger)
-    return { settings: SettingsSet.EMPTY, startupOnly: new Map([...settings.values, ...startupOnly]) };
+    return { settings: SettingValueMap.EMPTY, startupOnly: new Map([...settings.values, ...startupOnly]) };
   // DateStyle has two parts, a format and a field order. If the client gives only one part (such as `ISO`), a login
   // takes the missing part from the server configuration, whereas SET takes it from the role or database default.
   const style = settings.values.get('datestyle');

@@ -24,6 +24,7 @@ export class RouterCounters {
   readonly responseTimes: Map<string, Histogram> = new Map();
   /** How long statements were held while they waited for a primary. */
   readonly holds: Histogram = createHistogram();
+  /** Number of statements that failed while they waited for a primary, by reason. */
   readonly holdFailures: Record<PrimaryWaitFailureReason, number> = { 'timed-out': 0, full: 0 };
 
   recordResponseTime(member: string, ms: number): void {

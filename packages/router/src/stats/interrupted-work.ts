@@ -15,7 +15,7 @@ const OUTCOME_LABELS = {
 } as const;
 
 type Outcome = keyof typeof OUTCOME_LABELS;
-export type FailoverOutcomeCounts = Readonly<Partial<Record<Outcome, number>>>;
+export type InterruptedWorkCounts = Readonly<Partial<Record<Outcome, number>>>;
 
 /**
  * Delays of the two reports after a change of primary. The first report covers most of the interrupted work. The second
@@ -29,11 +29,11 @@ const REPORT_DELAYS_MS = [3_000, 30_000];
  */
 export class InterruptedWorkReporter {
   readonly #retryCountsByCause: ReadonlyMap<string, number>;
-  readonly #onReport: (term: number, counts: FailoverOutcomeCounts) => void;
-  #reportedTotals: FailoverOutcomeCounts = {};
+  readonly #onReport: (term: number, counts: InterruptedWorkCounts) => void;
+  #reportedTotals: InterruptedWorkCounts = {};
   #timers: readonly NodeJS.Timeout[] = [];
 
-  constructor(retries: ReadonlyMap<string, number>, onReport: (term: number, counts: FailoverOutcomeCounts) => void) {
+  constructor(retries: ReadonlyMap<string, number>, onReport: (term: number, counts: InterruptedWorkCounts) => void) {
     this.#retryCountsByCause = retries;
     this.#onReport = onReport;
   }
@@ -53,18 +53,18 @@ export class InterruptedWorkReporter {
   #report(term: number): void {
     const current = Object.fromEntries(
       Object.keys(OUTCOME_LABELS).map(outcome => [outcome, this.#retryCountsByCause.get(outcome) ?? 0]),
-    ) as FailoverOutcomeCounts;
-    const counts = diffFailoverOutcomeCounts(this.#reportedTotals, current);
+    ) as InterruptedWorkCounts;
+    const counts = diffInterruptedWorkCounts(this.#reportedTotals, current);
     this.#reportedTotals = current;
     if (Object.keys(counts).length > 0) this.#onReport(term, counts);
   }
 }
 
 /** Returns the increase of each count, omitting those that did not increase. */
-export function diffFailoverOutcomeCounts(
-  previous: FailoverOutcomeCounts,
-  current: FailoverOutcomeCounts,
-): FailoverOutcomeCounts {
+export function diffInterruptedWorkCounts(
+  previous: InterruptedWorkCounts,
+  current: InterruptedWorkCounts,
+): InterruptedWorkCounts {
   const increases = Object.entries(current).map(
     ([outcome, count]) => [outcome, count - (previous[outcome as Outcome] ?? 0)] as const,
   );
@@ -72,7 +72,7 @@ export function diffFailoverOutcomeCounts(
 }
 
 /** Formats the counts as a sentence for the event log. */
-export function formatFailoverOutcomeCounts(counts: FailoverOutcomeCounts): string {
+export function formatInterruptedWorkCounts(counts: InterruptedWorkCounts): string {
   const phrases = Object.entries(OUTCOME_LABELS).flatMap(([outcome, label]) => {
     const count = counts[outcome as Outcome];
     return count === undefined ? [] : [`${label}: ${count}`];

@@ -1,8 +1,8 @@
 import { describe, expect, it } from 'vitest';
-import { buildSettingsSql, SettingsSet } from '../../src/backend/settings-set.ts';
+import { buildSettingsSql, SettingValueMap } from '../../src/backend/settings-set.ts';
 
-const settingsWith = (values: Readonly<Record<string, string>>): SettingsSet =>
-  SettingsSet.of(new Map(Object.entries(values)));
+const settingsWith = (values: Readonly<Record<string, string>>): SettingValueMap =>
+  SettingValueMap.of(new Map(Object.entries(values)));
 
 describe('SettingsSet', () => {
   it('builds the smallest SQL patch, with everything quoted', () => {

@@ -3,7 +3,7 @@ import { frontend } from '@understudy/wire';
 import { describe, expect, it } from 'vitest';
 import { BackendStatementCache, type ClientPreparedStatement } from '../../src/backend/prepared-statements.ts';
 import { isWorthPreparing, PARSE_RESULT_TTL_MS, QueryTextCache } from '../../src/backend/query-text-cache.ts';
-import { SettingsSet } from '../../src/backend/settings-set.ts';
+import { SettingValueMap } from '../../src/backend/settings-set.ts';
 import type { StatementDescription } from '../../src/backend/statement-description.ts';
 import { loadSqlParser } from '../../src/catalog/sql-parser.ts';
 import { canMultiplex, recordStatementRunStats } from '../../src/lanes/lane-manager.ts';
@@ -55,10 +55,13 @@ const withRunHistory = (request: ClientRequest, ms = 1, bytes = 100): ClientRequ
 describe('which reads can be multiplexed', () => {
   it('accepts a plain read that has been fast and small', () => {
     const request = requestOf(...extended('select id from a where id = 1'));
-    expect(canMultiplex(request, SettingsSet.EMPTY)).toBe(false);
-    expect(canMultiplex(withRunHistory(request), SettingsSet.EMPTY)).toBe(true);
+    expect(canMultiplex(request, SettingValueMap.EMPTY)).toBe(false);
+    expect(canMultiplex(withRunHistory(request), SettingValueMap.EMPTY)).toBe(true);
     expect(
-      canMultiplex(withRunHistory(requestOf(frontend.encodeQuery('select id from b where id = 1'))), SettingsSet.EMPTY),
+      canMultiplex(
+        withRunHistory(requestOf(frontend.encodeQuery('select id from b where id = 1'))),
+        SettingValueMap.EMPTY,
+      ),
     ).toBe(true);
   });
 
@@ -84,11 +87,11 @@ describe('which reads can be multiplexed', () => {
       () => ({ ...withRunHistory(requestOf(...extended('select 1 from back'))), needsDedicatedConnection: true }),
     ],
   ])('rejects a request: %s', (_why, make) => {
-    expect(canMultiplex(make(), SettingsSet.EMPTY)).toBe(false);
+    expect(canMultiplex(make(), SettingValueMap.EMPTY)).toBe(false);
   });
 
   it('rejects a read whose client has a statement timeout', () => {
-    const settings = SettingsSet.of(new Map([['statement_timeout', '1s']]));
+    const settings = SettingValueMap.of(new Map([['statement_timeout', '1s']]));
     expect(canMultiplex(withRunHistory(requestOf(...extended('select 1 from timed'))), settings)).toBe(false);
   });
 });

@@ -321,7 +321,7 @@ describe('a commit in flight', () => {
     await server.fence();
     await server.start({ role: 'primary', synchronousNames: { kind: 'none' } });
     await server.waitUntilReady(20_000);
-    const xidBoundary = await server.readStartXidBoundary(5_000);
+    const xidBoundary = await server.readFirstXidAfterStart(5_000);
     expect(BigInt(xidBoundary!)).toBeGreaterThan(3n);
     fixture.topology.set({
       ...fixture.topology.current(),

@@ -13,7 +13,7 @@ import {
   mayWriteDespiteClassification,
   predictTransactionStatus,
   reclassifyRequest,
-  recordConnectionLoss,
+  recordRequestConnectionLoss,
 } from '../../src/requests/client-request.ts';
 import { requestFromSql } from '../requests.ts';
 
@@ -154,7 +154,7 @@ describe('connection losses of a request', () => {
     const request = requestFromSql('select 1');
     for (const [member, atMs] of losses) {
       request.attempts += 1;
-      recordConnectionLoss(request, member, atMs);
+      recordRequestConnectionLoss(request, member, atMs);
     }
     return request.attempts;
   }

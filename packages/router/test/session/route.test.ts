@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { SettingsSet } from '../../src/backend/settings-set.ts';
+import { SettingValueMap } from '../../src/backend/settings-set.ts';
 import { decideRoute } from '../../src/session/route.ts';
 import { SessionSettings } from '../../src/state/session-settings.ts';
 import { SessionState } from '../../src/state/session-state.ts';
@@ -20,7 +20,7 @@ function run(state: SessionState, text: string): void {
 test.each(ROUTES)('$what goes to the $to', ({ before, statement, to }) => {
   const state = new SessionState(
     { route: 'auto', consistency: 'strong', continuity: 'on', maxLagMs: 1000 },
-    new SessionSettings(SettingsSet.EMPTY, 'app'),
+    new SessionSettings(SettingValueMap.EMPTY, 'app'),
   );
   for (const text of before) run(state, text);
   const route = decideRoute(requestFromSql(statement), state, {

@@ -1,10 +1,10 @@
 import { describe, expect, it } from 'vitest';
-import { SettingsSet } from '../../src/backend/settings-set.ts';
+import { SettingValueMap } from '../../src/backend/settings-set.ts';
 import { SessionSettings } from '../../src/state/session-settings.ts';
 import { requestFromSql } from '../requests.ts';
 
-const settingsWith = (values: Readonly<Record<string, string>>): SettingsSet =>
-  SettingsSet.of(new Map(Object.entries(values)));
+const settingsWith = (values: Readonly<Record<string, string>>): SettingValueMap =>
+  SettingValueMap.of(new Map(Object.entries(values)));
 
 describe('SessionSettings', () => {
   const touchedBy = (text: string): readonly string[] => {
@@ -33,7 +33,7 @@ describe('SessionSettings', () => {
   });
 
   it('reports a setting name that cannot be determined', () => {
-    const settings = new SessionSettings(SettingsSet.EMPTY, 'ann');
+    const settings = new SessionSettings(SettingValueMap.EMPTY, 'ann');
     expect(
       requestFromSql("select set_config(name, 'x', false) from t").effects.map(effect => settings.applyEffect(effect)),
     ).toContain(false);
@@ -61,7 +61,7 @@ describe('SessionSettings', () => {
         { name: 'app.set', value: 'y', isSetInSession: true },
         { name: 'app.emptied', value: '', isSetInSession: true },
       ],
-      SettingsSet.EMPTY,
+      SettingValueMap.EMPTY,
       new Set(),
     );
     settings.markPossiblyAtServerDefault(['app.start']);

@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest';
 import type { BackendConnection } from '../../src/backend/connection.ts';
-import { SettingsSet } from '../../src/backend/settings-set.ts';
+import { SettingValueMap } from '../../src/backend/settings-set.ts';
 import { type RouterSettings } from '../../src/state/router-settings.ts';
 import { SessionSettings } from '../../src/state/session-settings.ts';
 import { SessionState } from '../../src/state/session-state.ts';
@@ -10,7 +10,7 @@ const ROUTER_SETTINGS: RouterSettings = { route: 'auto', consistency: 'strong', 
 
 describe('SessionState', () => {
   it('responds after a lost transaction as PostgreSQL does in a failed one', () => {
-    const state = new SessionState(ROUTER_SETTINGS, new SessionSettings(SettingsSet.EMPTY, 'ann'));
+    const state = new SessionState(ROUTER_SETTINGS, new SessionSettings(SettingValueMap.EMPTY, 'ann'));
     const respond = (text: string): string => {
       const { failure, status } = state.respondAfterLoss(requestFromSql(text));
       return `${failure === null ? 'done' : failure.fields.code} ${status}`;
@@ -30,12 +30,12 @@ describe('SessionState', () => {
   });
 
   it('sends reads to the primary at isolation level serializable', () => {
-    const state = new SessionState(ROUTER_SETTINGS, new SessionSettings(SettingsSet.EMPTY, 'ann'));
+    const state = new SessionState(ROUTER_SETTINGS, new SessionSettings(SettingValueMap.EMPTY, 'ann'));
     const read = requestFromSql('select 1');
     expect(state.findReasonToUsePrimary(read)).toBeNull();
     state.settings.applyReadBack(
       [{ name: 'default_transaction_isolation', value: 'serializable', isSetInSession: true }],
-      SettingsSet.EMPTY,
+      SettingValueMap.EMPTY,
       new Set(),
     );
     expect(state.findReasonToUsePrimary(read)).toContain('serializable');

@@ -224,7 +224,7 @@ export class Agent {
    */
   applyCredentials(credentials: AgentOptions['credentials']): void {
     this.#deps.server.setCredentials(credentials);
-    this.#maintenance.scheduleReconcileNow();
+    this.#maintenance.markManagedObjectRepairDue();
     this.wake();
   }
 
@@ -272,8 +272,8 @@ export class Agent {
   }
 
   /**
-   * Records that the routers have no open transaction left on the primary, which the switchover with this intent ID
-   * waits for.
+   * Records that the routers have no open transaction left on the primary. The switchover with this intent ID waits for
+   * that moment.
    */
   onRoutersDrained(intentId: string): void {
     this.#localState.recordRoutersDrained(intentId);
@@ -341,8 +341,8 @@ export class Agent {
     if (this.#transitionEvents.updateDiskSpace(report.diskFullForMs === undefined))
       this.#localState.resetRepairBackoff();
     this.#transitionEvents.updateServerState(report.server, observation !== null);
-    // PostgreSQL writes a file at every login, so on a full disk a refused login is only a symptom and is not reported
-    // separately.
+    // PostgreSQL writes a file at every login, so a full disk makes logins fail. In that case only the full disk is
+    // reported.
     this.#maintenance.recordLoginRefusal(
       this.#monitor.diskFullForMs === null ? this.#monitor.loginError : null,
       this.#monitor.hasNeverResponded,

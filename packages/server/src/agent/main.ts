@@ -3,13 +3,13 @@
 
 import {
   choosePostgresOsAccount,
-  createEmbeddedProvider,
-  createSystemProvider,
   embeddedPackageJsonPath,
+  inspectSystemInstallation,
   installTlsFiles,
   type OsAccount,
   type PostgresProvider,
   PostgresServer,
+  prepareEmbeddedInstallation,
   readAdoptionRecord,
   type TlsFilePaths,
 } from '../postgres/index.ts';
@@ -83,8 +83,8 @@ async function startAgent(
   const { provider: providerOption, directory } = options;
   const findProvider = (): Promise<PostgresProvider> =>
     providerOption.kind === 'embedded'
-      ? createEmbeddedProvider({ account, copyDirectory: options.binaryCopyDirectory })
-      : createSystemProvider(providerOption.binDirectory, account);
+      ? prepareEmbeddedInstallation({ account, copyDirectory: options.binaryCopyDirectory })
+      : inspectSystemInstallation(providerOption.binDirectory, account);
   const provider = await findProvider();
   const binaries = new InstalledBinaries(provider, findProvider, ({ postgres }) =>
     providerOption.kind === 'embedded' ? embeddedPackageJsonPath() : postgres,

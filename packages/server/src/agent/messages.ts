@@ -23,6 +23,7 @@ export interface AgentOptions {
   readonly extraIdleIntervalMs: { readonly primary: number; readonly replica: number };
   /** The PostgreSQL settings that the operator has configured. */
   readonly postgres: PostgresSettings;
+  /** The pgBackRest, Barman or WAL-G repository from which new replicas are copied. */
   readonly repository: Settings['repository'];
   /** The replay delay (`recovery_min_apply_delay`). Greater than 0 only on a delayed replica. */
   readonly applyDelayMs: number;

@@ -123,7 +123,8 @@ export class AgentStoreClient {
       updateObservedMember(previous, report, nowMs, { leaseMs, storeReconnectedAtMs: this.#reconnectedAtMs }),
     );
     this.#deps.localState.recordReport(report, nowMs);
-    if (!previous || reportSignature(previous.report) !== reportSignature(report)) this.#deps.onChange();
+    if (!previous || joinDecisionRelevantFields(previous.report) !== joinDecisionRelevantFields(report))
+      this.#deps.onChange();
   }
 
   /**
@@ -136,11 +137,12 @@ export class AgentStoreClient {
   }
 
   /**
-   * Publishes the report if a heartbeat is due, or if a field that affects other members' decisions has changed.
-   * `idleExtensionMs` is the extra delay before the next report while the cluster is idle. It is published as `restMs`.
+   * Publishes the report if a heartbeat is due, if `idleExtensionMs` has changed, or if a field that affects other
+   * members' decisions has changed. `idleExtensionMs` is the extra delay before the next report while the cluster is
+   * idle. The report carries this delay as `restMs`.
    */
   publishReport(report: MemberReport, now: number, idleExtensionMs: number): void {
-    const signature = reportSignature(report);
+    const signature = joinDecisionRelevantFields(report);
     const lastPublished = this.#lastPublished;
     if (
       signature === lastPublished.signature &&
@@ -231,7 +233,7 @@ export class AgentStoreClient {
  * Joins the report fields that affect other members' decisions into one string. When the string changes, the report is
  * published at once. Changes in other fields wait for the next heartbeat.
  */
-function reportSignature(report: MemberReport): string {
+function joinDecisionRelevantFields(report: MemberReport): string {
   const { server, promisedTerm, openTerm, operation, alarms, startedAtMs, pendingRestart, installedVersion, sight } =
     report;
   const fields: unknown[] = [

@@ -25,8 +25,8 @@ export class TransitionEventEmitter {
 
   /**
    * Emits an event when the server's disk starts to fail, when the server stops responding, or when it has finished
-   * starting. Other components report the remaining changes. `hasResponded` is true once PostgreSQL has answered the
-   * agent's status query.
+   * starting. This method ignores all other changes of the server's state. `hasResponded` is true once PostgreSQL has
+   * answered the agent's status query.
    */
   updateServerState(server: ServerReport, hasResponded: boolean): void {
     const previousKind = this.#serverKind;

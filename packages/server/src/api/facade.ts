@@ -86,10 +86,7 @@ export interface ClusterFacade {
   perform(request: OperationRequest, timeoutMs: number): Promise<OperationResult>;
   /** Returns the steps that a restart or an upgrade would take now. Throws `UnderstudyError`. */
   planRestart(request: RestartRequest): readonly RestartStep[];
-  /**
-   * Returns the reason why the `release` operation (stop managing the cluster) would be refused now, or null if the
-   * operation is allowed.
-   */
+  /** Returns the error with which the `release` operation would be refused now, or null if the operation is allowed. */
   findReleaseRefusal(): UnderstudyError | null;
   /**
    * Returns what promoting this standby cluster would do now. Throws `UnderstudyError` if the promotion would be

@@ -40,8 +40,8 @@ export function planOperation(facade: PlanFacade, request: OperationRequest): Op
 }
 
 /**
- * True if the operation makes another member the primary. The caller then adds warnings to the plan, because data that
- * exists only on the current primary would be lost.
+ * True if the operation makes another member the primary. GET /plan then adds warnings about unreplicated data, which
+ * exists only on the current primary and would be lost.
  */
 export function operationChangesPrimary(
   facade: Pick<ClusterFacade, 'planRestart' | 'status'>,

@@ -334,9 +334,11 @@ export const PLANNABLE_OPERATIONS: readonly [OperationRequest['kind'], ...Operat
 /** The query parameters of GET /plan, the dry run of an operation. */
 export interface PlanQueryParameters {
   readonly kind: OperationRequest['kind'];
+  /** The new primary for `switchover` and `failover`. Otherwise the member to remove, restart or move. */
   readonly member?: string | undefined;
   readonly acceptDataLoss?: 'true' | 'false' | undefined;
   readonly all?: 'true' | 'false' | undefined;
+  /** For `move`: the member that replaces `member`. */
   readonly to?: string | undefined;
   readonly applyDelayMs?: number | undefined;
   /** For `add-replica`: the member that the new replica streams from. */

@@ -27,7 +27,7 @@ export interface StatusDocument {
     readonly mode: 'quorum' | 'async';
     /** Number of standbys that must acknowledge each commit. */
     readonly acks: number;
-    /** The synchronous standbys. */
+    /** The members that are synchronous standbys. */
     readonly cohort: readonly MemberId[];
     /** True if a commit that is acknowledged now survives the loss of the primary. */
     readonly protected: boolean;
@@ -239,8 +239,8 @@ export interface OperationPlanResponse {
   /** Null if the operation is allowed. */
   readonly refusal: ErrorBody | null;
   /**
-   * The data-loss warnings among `steps`. Each describes data that a change of primary would lose or leave behind.
-   * Absent if there are none.
+   * The entries of `steps` that warn of data that a change of primary would lose or leave behind. Absent if there are
+   * none.
    */
   readonly losses?: readonly string[] | undefined;
 }

@@ -275,7 +275,7 @@ export class Archive {
   }
 
   /** Returns when a test restore last succeeded, or null if none has. */
-  async lastVerifiedAtMs(): Promise<number | null> {
+  async readLastTestRestoreAtMs(): Promise<number | null> {
     const content = await this.storage.read(VERIFICATION_FILE);
     return content === null ? null : readJson<{ readonly atMs: number }>(VERIFICATION_FILE, content).atMs;
   }

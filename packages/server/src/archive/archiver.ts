@@ -11,7 +11,7 @@ import { REPLICATION_ROLE } from '../postgres/config/settings.ts';
 import { advanceSlot } from '../postgres/instance/slots.ts';
 import { Archive } from './archive.ts';
 import { BackupScheduler } from './backup-scheduler.ts';
-import type { ArchiverOptions, ArchiverServerAddress, ArchiverTopology, MessageFromArchiver } from './messages.ts';
+import type { ArchiverOptions, ArchiverTopology, ClusterServerAddress, MessageFromArchiver } from './messages.ts';
 import { ArchiveError, type ArchiveStorage } from './storage/storage.ts';
 import { verifyRestore } from './verify-restore.ts';
 import { abortableSleep, archiveWal, queryIdentityAndWalPosition } from './wal-session.ts';
@@ -77,7 +77,7 @@ export class Archiver {
     });
   }
 
-  /** Updates the list of servers, and reconnects if the primary has changed. */
+  /** Updates the list of servers and the cluster state, and reconnects if the primary has changed. */
   updateTopology(topology: ArchiverTopology): void {
     const previousPrimary = this.#topology.primary;
     this.#topology = topology;
@@ -114,7 +114,7 @@ export class Archiver {
   /**
    * The primary if it runs on this machine, otherwise null. Only the archiver on the primary's machine archives WAL.
    */
-  get #localPrimary(): ArchiverServerAddress | null {
+  get #localPrimary(): ClusterServerAddress | null {
     return this.#topology.primary?.isLocal ? this.#topology.primary : null;
   }
 
@@ -125,7 +125,7 @@ export class Archiver {
     await this.#running;
   }
 
-  async #archiveFromPrimary(primary: ArchiverServerAddress, signal: AbortSignal): Promise<void> {
+  async #archiveFromPrimary(primary: ClusterServerAddress, signal: AbortSignal): Promise<void> {
     const endpoint = this.#endpoint(primary);
     const serverWal = await withConnection(
       endpoint,
@@ -280,7 +280,7 @@ export class Archiver {
       : 'the last one archived';
   }
 
-  #endpoint({ host, port, isLocal }: ArchiverServerAddress): Endpoint {
+  #endpoint({ host, port, isLocal }: ClusterServerAddress): Endpoint {
     const { credentials, tls } = this.#options;
     return isLocal
       ? { host, port, ...superuserLoginWithFallbacks(credentials) }

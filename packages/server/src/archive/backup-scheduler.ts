@@ -12,7 +12,7 @@ import type { Endpoint } from '../postgres/client/connection.ts';
 import { formatErrorWithDetail } from '../postgres/os/errors.ts';
 import { type Archive, type BackupRecord, toArchivedBackup } from './archive.ts';
 import { takeBackupToArchive } from './base-backup.ts';
-import type { ArchiverServerAddress, ArchiverTopology } from './messages.ts';
+import type { ArchiverTopology, ClusterServerAddress } from './messages.ts';
 
 /** How often the schedule is checked, and thus how soon a failed backup is retried. */
 const CHECK_INTERVAL_MS = 60_000;
@@ -24,15 +24,18 @@ const CLEANUP_INTERVAL_WHEN_FULL_MS = 10_000;
 /** Minimum interval between two `backup-failed` events with the same message. */
 const REPEAT_FAILURE_EVENT_MS = 3_600_000;
 /** Delay before a failed test restore is retried. */
-const VERIFY_RETRY_MS = 3_600_000;
+const TEST_RESTORE_RETRY_MS = 3_600_000;
 
 export interface BackupSchedulerOptions {
   readonly backupIntervalMs: number;
   readonly retentionMs: number;
+  /** Interval between test restores. */
   readonly verifyIntervalMs: number;
-  /** Restores the archive's latest state into a temporary directory. Throws if the restore fails. */
+  /**
+   * Runs a test restore: restores the archive's latest state into a temporary directory. Throws if the restore fails.
+   */
   readonly verify: (archive: Archive) => Promise<void>;
-  readonly endpointOf: (server: ArchiverServerAddress) => Endpoint;
+  readonly endpointOf: (server: ClusterServerAddress) => Endpoint;
   readonly emit: (kind: EventKind, member: MemberId | null, message: string) => void;
 }
 
@@ -48,8 +51,8 @@ export class BackupScheduler {
   #running: Promise<void> | null = null;
   #checkedAtMs = Number.NEGATIVE_INFINITY;
   #cleanedAtMs = Number.NEGATIVE_INFINITY;
-  #nextVerifyAtMs = Number.NEGATIVE_INFINITY;
-  #hasFailedVerification = false;
+  #nextTestRestoreAtMs = Number.NEGATIVE_INFINITY;
+  #lastTestRestoreFailed = false;
   #lastFailure = { message: '', atMs: 0 };
 
   constructor(options: BackupSchedulerOptions) {
@@ -92,7 +95,7 @@ export class BackupScheduler {
   /** Reloads the list of backups and the time of the last test restore. */
   async refresh(archive: Archive): Promise<void> {
     this.#backups = await archive.listBackups();
-    this.#verifiedAtMs = await archive.lastVerifiedAtMs();
+    this.#verifiedAtMs = await archive.readLastTestRestoreAtMs();
   }
 
   async stop(): Promise<void> {
@@ -102,9 +105,9 @@ export class BackupScheduler {
 
   async #runDueTasks(archive: Archive, position: ArchivedPosition, topology: ArchiverTopology): Promise<void> {
     await this.refresh(archive);
-    const hasIncrementalFailedVerification = this.#hasFailedVerification && this.#backups.at(-1)?.basedOn !== undefined;
+    const mustReplaceIncrementalBackup = this.#lastTestRestoreFailed && this.#backups.at(-1)?.basedOn !== undefined;
     const needsBackup =
-      hasIncrementalFailedVerification ||
+      mustReplaceIncrementalBackup ||
       isBackupDue(this.#backups.map(toArchivedBackup), position, this.#options.backupIntervalMs, Date.now());
     // Clean up before a backup to free space for it. Clean up again afterwards, because the new backup may allow older
     // ones to expire.
@@ -116,10 +119,10 @@ export class BackupScheduler {
     }
     // Skip the test restore if a backup was just taken. Otherwise a new cluster would run its first backup and its
     // first test restore back to back, while the machine is already busy with the setup.
-    const isVerifyDue =
+    const isTestRestoreDue =
       Date.now() - (this.#verifiedAtMs ?? 0) >= this.#options.verifyIntervalMs &&
-      performance.now() >= this.#nextVerifyAtMs;
-    if (!needsBackup && isVerifyDue) await this.#runTestRestore(archive);
+      performance.now() >= this.#nextTestRestoreAtMs;
+    if (!needsBackup && isTestRestoreDue) await this.#runTestRestore(archive);
   }
 
   async #runTestRestore(archive: Archive): Promise<void> {
@@ -128,7 +131,7 @@ export class BackupScheduler {
       await verify(archive);
       await archive.recordTestRestore(Date.now());
       this.#verifiedAtMs = Date.now();
-      this.#hasFailedVerification = false;
+      this.#lastTestRestoreFailed = false;
       emit(
         'backup-proven',
         null,
@@ -136,9 +139,9 @@ export class BackupScheduler {
       );
     } catch (error) {
       emit('backup-unproven', null, `A test restore of the archive failed: ${formatErrorWithDetail(error as Error)}.`);
-      this.#hasFailedVerification = true;
+      this.#lastTestRestoreFailed = true;
       // A test restore copies all data, so it is not retried every minute.
-      this.#nextVerifyAtMs = performance.now() + VERIFY_RETRY_MS;
+      this.#nextTestRestoreAtMs = performance.now() + TEST_RESTORE_RETRY_MS;
     }
   }
 
@@ -158,7 +161,7 @@ export class BackupScheduler {
     const servers = [...replicas.slice(0, 1), ...(primary ? [primary] : [])];
     const backupsWithSize = this.#backups.map(record => ({ ...toArchivedBackup(record), bytes: record.bytes }));
     // After a failed test restore, the existing backups may be damaged, so take a full backup.
-    const baseBackupId = this.#hasFailedVerification
+    const baseBackupId = this.#lastTestRestoreFailed
       ? null
       : chooseBaseForIncrementalBackup(backupsWithSize, position, this.#options.retentionMs, Date.now());
     const attempts = [...new Set([baseBackupId, null])].flatMap(base => servers.map(server => ({ server, base })));

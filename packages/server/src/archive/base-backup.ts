@@ -103,7 +103,10 @@ async function verifyAndRecordBackup(
   return record;
 }
 
-/** Returns the WAL range that a backup needs. The manifest has one range per timeline, newest first. */
+/**
+ * Returns the WAL range that a backup needs, and the timeline on which the backup ended. The manifest has one range per
+ * timeline, and the result spans all of them.
+ */
 export function parseManifestWalRange(manifest: Buffer): { timeline: number; startLsn: Lsn; endLsn: Lsn } {
   const { 'WAL-Ranges': ranges = [] } = JSON.parse(manifest.toString('utf8')) as {
     'WAL-Ranges'?: readonly { readonly Timeline: number; readonly 'Start-LSN': string; readonly 'End-LSN': string }[];
@@ -180,7 +183,7 @@ class ChunkUploadSink implements BackupSink {
     this.#resume = resume;
   }
 
-  /** Uploads the last chunk and waits for all uploads. */
+  /** Uploads the last chunk and waits for all uploads. In the result, `pieces` holds the names of the stored chunks. */
   async end(): Promise<{ digests: ReadonlyMap<string, FileDigest>; pieces: readonly string[]; storedBytes: number }> {
     if (this.#currentChunk !== null) this.#uploadChunk(this.#currentChunk);
     const [digests, pieces] = await Promise.all([this.#hasher.end(), Promise.all(this.#chunkUploads)]);

@@ -25,8 +25,8 @@ const unzstd = zstdDecompress ? (promisify(zstdDecompress) as Codec) : null;
 const GZIP_LEVEL = 1;
 
 /**
- * zlib assembles its output from buffers of at least this size. With zlib's default of 16 KB, the work takes three
- * times as long.
+ * The smallest `chunkSize` (the size of each output buffer) that is passed to zlib. With zlib's default of 16 KB, the
+ * work takes three times as long.
  */
 const MIN_OUTPUT_BUFFER_BYTES = 1024 * 1024;
 /** Large enough for one chunk of a base backup. */

@@ -10,7 +10,7 @@ import type { VerifyRestoreOptions } from './verify-restore.ts';
  * The address of a PostgreSQL server of the cluster. The archiver connects to a local server as the superuser, and to a
  * remote server as the replication role.
  */
-export interface ArchiverServerAddress {
+export interface ClusterServerAddress {
   readonly id: MemberId;
   readonly host: string;
   readonly port: number;
@@ -43,8 +43,8 @@ export interface ArchiverOptions {
  */
 export interface ArchiverTopology {
   /** Null while there is no primary. */
-  readonly primary: ArchiverServerAddress | null;
-  readonly replicas: readonly ArchiverServerAddress[];
+  readonly primary: ClusterServerAddress | null;
+  readonly replicas: readonly ClusterServerAddress[];
   /**
    * The cluster state from etcd. The archiver saves a copy beside the backups; the state contains no secrets. Absent in
    * a single-machine cluster.

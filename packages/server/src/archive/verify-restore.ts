@@ -6,7 +6,11 @@ import { formatBytes } from '@understudy/core/cluster';
 import type { Credentials } from '../postgres/client/credentials.ts';
 import { DEFAULT_SETTINGS } from '../postgres/config/settings.ts';
 import { memberPaths } from '../postgres/formats/layout.ts';
-import { createEmbeddedProvider, createSystemProvider, type PostgresProvider } from '../postgres/install/provider.ts';
+import {
+  inspectSystemInstallation,
+  type PostgresProvider,
+  prepareEmbeddedInstallation,
+} from '../postgres/install/provider.ts';
 import { removeMemberDirectory } from '../postgres/instance/fence.ts';
 import { choosePostgresOsAccount, chownToAccount } from '../postgres/os/account.ts';
 import { makePrivateDirectory } from '../postgres/os/files.ts';
@@ -80,6 +84,6 @@ async function resolveProvider(
   account: Awaited<ReturnType<typeof choosePostgresOsAccount>>,
 ): Promise<PostgresProvider> {
   return provider.kind === 'embedded'
-    ? await createEmbeddedProvider({ account, copyDirectory: binaryCopyDirectory })
-    : await createSystemProvider(provider.binDirectory, account);
+    ? await prepareEmbeddedInstallation({ account, copyDirectory: binaryCopyDirectory })
+    : await inspectSystemInstallation(provider.binDirectory, account);
 }

@@ -103,9 +103,9 @@ export class RecoveryWalFeeder {
   }
 
   /**
-   * Throws `archive-damaged` unless PostgreSQL requested every segment. Call this after a recovery to the end of the
-   * WAL. PostgreSQL treats any unreadable record as the end of the WAL and opens the database at that point, so damaged
-   * WAL would otherwise go unnoticed.
+   * Throws `archive-damaged` unless PostgreSQL requested every segment. Call this inside `feedDuring`, after a recovery
+   * to the end of the WAL. PostgreSQL treats any unreadable record as the end of the WAL and opens the database at that
+   * point, so damaged WAL would otherwise go unnoticed.
    */
   async assertAllReplayed(): Promise<void> {
     const taken = new Set(await readdir(join(this.#spoolDirectory, 'taken')));

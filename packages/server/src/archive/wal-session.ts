@@ -64,8 +64,8 @@ export interface ArchiveWalOptions {
   readonly archivedPosition: ArchivedPosition | null;
   readonly signal: AbortSignal;
   /**
-   * Called after each flush with the archive's position and the server's LSN. If the callback throws, archiving stops
-   * with that error.
+   * Called after each flush with the archive's position and the server's LSN, once the archive has reached the LSN of
+   * at least one sample. If the callback throws, archiving stops with that error.
    */
   readonly onPosition: (position: ArchivedPosition, serverLsn: Lsn) => Promise<void>;
 }

@@ -1,4 +1,4 @@
-// Makes a member's directory reachable for the account that runs PostgreSQL.
+// Makes a cluster's directory reachable for the account that runs PostgreSQL.
 
 import { chmodSync, readdirSync, statSync } from 'node:fs';
 import { dirname } from 'node:path';
@@ -19,7 +19,7 @@ const TRAVERSE_BITS = 0o111;
  * Returns the directories whose mode was changed. Throws `data-unreachable` if a directory that is not Understudy's
  * blocks the path.
  */
-export async function ensureDirectoryTraversable(account: OsAccount | null, root: string): Promise<readonly string[]> {
+export async function grantTraverseAccess(account: OsAccount | null, root: string): Promise<readonly string[]> {
   if (account === null) return [];
   const changedDirectories: string[] = [];
   for (const directory of listPathAndAncestors(root)) {

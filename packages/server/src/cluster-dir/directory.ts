@@ -19,7 +19,10 @@ export interface MarkerFileContent {
   readonly binDir?: string | undefined;
   /** PostgreSQL's major version. */
   readonly major: number;
-  /** The ports used last time, which are reused if they are free. */
+  /**
+   * The router port and HTTP port that were used last time. They are reused if they are free. In a multi-machine
+   * cluster, `port` is the member's port.
+   */
   readonly port: number;
   readonly httpPort: number;
 }
@@ -145,10 +148,10 @@ export function requireMatchingMajorVersion(paths: ClusterPaths, major: number, 
 }
 
 /**
- * Builds the marker file's content for a member of a multi-machine cluster, where each member has a cluster directory
- * of its own.
+ * Builds the marker file's content from a member's settings. In a multi-machine cluster, each member has a cluster
+ * directory of its own.
  */
-export function createMultiMachineDirectoryMarker(
+export function createDirectoryMarker(
   settings: Settings,
   provider: PostgresProvider,
 ): Parameters<typeof writeDirectoryMarker>[1] {

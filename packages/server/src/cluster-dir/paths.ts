@@ -37,7 +37,9 @@ export interface ClusterPaths {
   readonly swapMarker: string;
   /** Exists if the cluster should restart after it has stopped (see restart-request.ts). */
   readonly restartRequest: string;
+  /** The directory for log files. */
   readonly log: string;
+  /** The directory with one subdirectory for each member. */
   readonly members: string;
   /** The directory that keeps the cluster's previous data after a restore. */
   readonly preRestore: string;

@@ -74,8 +74,8 @@ function readPem(path: string): string {
 }
 
 /**
- * Returns a certificate signed by the cluster's own authority. The certificate is generated on first use, and
- * regenerated when the machine gets a new name or address.
+ * Returns a certificate signed by the cluster's own certificate authority (CA). The CA and the certificate are
+ * generated on first use. The certificate is regenerated when the machine gets a new name or address.
  */
 async function ensureGeneratedCertificate(
   directory: string,

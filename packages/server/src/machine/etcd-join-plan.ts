@@ -12,7 +12,8 @@ export interface LocalEtcdNode {
 /**
  * The step that this machine's etcd node must take to join the etcd cluster.
  *
- * - `no-change`: nothing. The node is already a member, or all nodes bootstrap together from their configuration files.
+ * - `no-change`: start the node as configured. Either it already has data, or no other node responds, as when all nodes
+ *   bootstrap together.
  * - `join-existing`: join a running etcd cluster. First `nodeToRemove`, if any, is removed from the membership. It is
  *   either this node's old entry, whose data is lost, or a node with the same name on another machine. Then this node
  *   is added, if `mustAdd` is true.

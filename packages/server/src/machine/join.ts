@@ -79,7 +79,7 @@ export async function planMachineJoin(machine: MachineConfig, mayReplace: boolea
 }
 
 /**
- * Returns the steps that correct file permissions, as far as they are needed:
+ * Returns those of the following steps that are still needed:
  *
  * - Make the secret files readable only by their owner, because copying may have loosened their mode.
  * - Create the parent of the data directories, with a mode that lets PostgreSQL's OS account traverse it.

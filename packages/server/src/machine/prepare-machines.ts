@@ -23,12 +23,12 @@ export interface GeneratedMachineDirectories {
 }
 
 /**
- * Writes a directory for each address and one for the authority. `mode` is one of:
+ * Writes one directory for each machine address and one for the certificate authority. `mode` is one of:
  *
  * - `new`: the directory must not contain an authority yet. `superuserRole` names the superuser in the new secrets.
  * - `renew`: keeps the authority, the secrets and edited files, and issues a new certificate for every machine.
- * - `rotate`: also generates new secrets, except for the superuser's password.
- * - `rotate-all`: also generates a new superuser password.
+ * - `rotate`: like `renew`, but generates new secrets, except for the superuser's password.
+ * - `rotate-all`: like `rotate`, but also generates a new superuser password.
  *
  * Throws `not-our-directory` or `no-cluster`.
  */

@@ -12,7 +12,7 @@ import { loadRouterTls } from '../cluster-dir/tls.ts';
 import type { ClientTlsOptions } from '../proxy/auth/client-tls.ts';
 import type { MessageFromProxy, MessageToProxy, ProxyStartMessage } from '../proxy/messages.ts';
 import { type ProxyOptions, resolveWorkerCount, type VerifierSource } from '../proxy/options.ts';
-import { WorkerHub, workerThreadUrl } from '../proxy/workers/hub.ts';
+import { WorkerCoordinator, workerThreadUrl } from '../proxy/workers/hub.ts';
 import { createMessagePortLink } from '../proxy/workers/port-link.ts';
 import { runProxyWorker } from '../proxy/workers/serve.ts';
 import { createSingleWorkerContext } from '../proxy/workers/worker-context.ts';
@@ -21,7 +21,7 @@ import { openChannel } from '../store/link.ts';
 import { sleep } from '../waiting.ts';
 import type { ServiceContext } from './member-service.ts';
 import { buildProxyOptions } from './proxy-options.ts';
-import { checkExternalServer, requireProxyReadiness } from './server-check.ts';
+import { checkExternalServer, decideProxyReadiness } from './server-check.ts';
 
 const RETRY_MS = 500;
 /**
@@ -109,7 +109,14 @@ function startWorkers(
   const link = createMessagePortLink(port);
   const workerCount = resolveWorkerCount(startMessage.options);
   if (workerCount === 1) runProxyWorker(startMessage, link, createSingleWorkerContext(startMessage.listenFd), onEnd);
-  else void new WorkerHub({ startMessage, link, workerCount, threadModuleUrl: workerThreadUrl(), exit: onEnd }).start();
+  else
+    void new WorkerCoordinator({
+      startMessage,
+      link,
+      workerCount,
+      threadModuleUrl: workerThreadUrl(),
+      exit: onEnd,
+    }).start();
 }
 
 function handleProxyMessage(
@@ -174,7 +181,7 @@ async function waitForServers(
     const servers = await discoverServerAddresses(config.source);
     if (typeof servers !== 'string') {
       const checks = await Promise.all(servers.map(address => checkExternalServer(address, options)));
-      const result = requireProxyReadiness(checks, config.router.user, config.passwords);
+      const result = decideProxyReadiness(checks, config.router.user, config.passwords);
       if (result.kind === 'ready') {
         for (const reason of result.unreachable) info(`No answer yet from ${reason}`);
         return result.secrets;

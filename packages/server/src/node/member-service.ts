@@ -24,7 +24,7 @@ import { writeRuntimeFile } from '../cluster-dir/runtime-file.ts';
 import { mirrorStateToDisk, readPersistedMemberState } from '../cluster-dir/state-copy.ts';
 import { isWildcardAddress } from '../cluster-dir/tls.ts';
 import type { Logger } from '../log/log.ts';
-import { ClusterOperator } from '../operations/operator.ts';
+import { OperationRunner } from '../operations/operator.ts';
 import { deriveAgentLogin } from '../postgres/client/credentials.ts';
 import { type PostgresProvider } from '../postgres/index.ts';
 import { buildAgentOptions } from '../provision/agent-options.ts';
@@ -108,16 +108,16 @@ export class MemberService {
   readonly #events: EventLog;
   readonly #view: ClusterView;
   readonly #routers = new RouterRegistry();
-  readonly #operator: ClusterOperator;
+  readonly #operator: OperationRunner;
   readonly #postgresReloader: PostgresSettingsReloader;
   #agentProcess: MemberProcess | null = null;
   /** Null if the cluster has no archive. */
   #archiver: ArchiverProcess | null = null;
   /**
-   * The ID of the last switchover for which the agent was sent a "drained" notification. Drained means that no router
-   * has an open transaction on the primary.
+   * The ID of the last switchover or primary restart for which the agent was sent a "drained" notification. Drained
+   * means that no router has an open transaction on the primary.
    */
-  #lastDrainedSwitchoverId: string | null = null;
+  #lastDrainedOperationId: string | null = null;
   #hasStoppedManagingServer = false;
   /** Makes `run` shut down and return. */
   #requestStop: () => void = () => undefined;
@@ -135,7 +135,7 @@ export class MemberService {
       members: () => (this.#agentProcess ? [this.#agentProcess] : []),
       onEvent: event => void this.#events.append(event),
     });
-    this.#operator = new ClusterOperator({
+    this.#operator = new OperationRunner({
       store,
       events: this.#events,
       secrets: () => secrets.current,
@@ -283,18 +283,18 @@ export class MemberService {
   }
 
   /**
-   * If a switchover is pending in the cluster state, notifies the agent once no router has an open transaction on the
-   * primary. If there are no routers, the agent is notified immediately.
+   * If a switchover or a restart of the primary is pending in the cluster state, notifies the agent once no router has
+   * an open transaction on the primary. If there are no routers, the agent is notified immediately.
    */
   #notifyAgentIfRoutersDrained(state: ClusterState): void {
     const operation = findOperationRequiringDrain(state);
     if (
       operation === null ||
-      operation.id === this.#lastDrainedSwitchoverId ||
+      operation.id === this.#lastDrainedOperationId ||
       !this.#routers.haveAllDrained(operation.id)
     )
       return;
-    this.#lastDrainedSwitchoverId = operation.id;
+    this.#lastDrainedOperationId = operation.id;
     this.#agentProcess?.notifyDrained(operation.id);
   }
 
@@ -309,8 +309,9 @@ export class MemberService {
   }
 
   /**
-   * Starts this member's part in secret rotation, and passes new secrets to the agent and the archiver. Returns a
-   * function that stops both activities.
+   * Starts this member's part in secret rotation, and watches the secrets. New secrets are passed to the agent and the
+   * archiver, and the runtime file is rewritten with the current API token. Returns a function that stops the rotation
+   * and the watch.
    */
   #startSecretRotationAndWatch(apiPort: number): () => void {
     const { store, secrets } = this.#deps;

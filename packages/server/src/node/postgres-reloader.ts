@@ -28,7 +28,7 @@ export class PostgresSettingsReloader {
   /** Sends changed settings to the agents. Reloads run one at a time, and invalid settings are reported as an event. */
   reload(readSettings: () => Settings): Promise<void> {
     this.#reloadQueue = this.#reloadQueue
-      .then(() => this.#reload(readSettings()))
+      .then(() => this.#applyIfChanged(readSettings()))
       .catch((error: Error) =>
         this.#deps.onEvent(
           createUnsavedEvent('decision', null, `PostgreSQL keeps its previous settings: ${error.message}`),
@@ -37,7 +37,7 @@ export class PostgresSettingsReloader {
     return this.#reloadQueue;
   }
 
-  async #reload(settings: Settings): Promise<void> {
+  async #applyIfChanged(settings: Settings): Promise<void> {
     const names = changedSettingNames(this.#current, settings.postgres);
     if (names.length === 0) return;
     await this.#deps.validatePostgresSettings(settings);

@@ -5,12 +5,12 @@ import { existsSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import {
-  createMultiMachineDirectoryMarker,
+  createDirectoryMarker,
   ensureTraversableDirectory,
   requireMatchingMajorVersion,
   writeDirectoryMarker,
 } from '../cluster-dir/directory.ts';
-import { ensureDirectoryTraversable } from '../cluster-dir/directory-access.ts';
+import { grantTraverseAccess } from '../cluster-dir/directory-access.ts';
 import { lockDirectory } from '../cluster-dir/lock.ts';
 import { type ClusterPaths, clusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
 import { isPortFree } from '../cluster-dir/ports.ts';
@@ -46,13 +46,13 @@ export async function runMemberService(
   await requireValidPostgresSettings(installation, config.settings, config.configPath);
   requireMatchingMajorVersion(paths, provider.version.major, provider.version.text);
   for (const folder of [paths.root, paths.run, paths.log, paths.members]) ensureTraversableDirectory(folder);
-  for (const changedDirectory of await ensureDirectoryTraversable(account, paths.root))
+  for (const changedDirectory of await grantTraverseAccess(account, paths.root))
     context.info(
       `${changedDirectory} was closed to the account ${account?.name}, which runs PostgreSQL: that account can now traverse it.`,
     );
   const lock = lockDirectory(paths.lock);
   try {
-    writeDirectoryMarker(paths, createMultiMachineDirectoryMarker(config.settings, provider));
+    writeDirectoryMarker(paths, createDirectoryMarker(config.settings, provider));
     const listenHost = await resolveListenAddress(config.settings.host);
     const agent = buildAgentOptions(config, { paths, secrets, provider, listenHost });
     const store = await connectToStore(

@@ -18,9 +18,10 @@ const POLL_INTERVAL_MS = 1000;
 type GenerationsByName = ReadonlyMap<string, number>;
 
 /**
- * Returns the newest generation of secrets that any machine has, and the names of the machines that still lack it.
- * Returns null if that generation is already in use. Unreachable members count as lacking it, because without the new
- * passwords they could not log in when they return.
+ * Returns the newest generation of secrets that any machine has, and the names of the members and routers that still
+ * lack it. Returns null if that generation is already in use. A member that has announced nothing, for example because
+ * it is unreachable, counts as lacking the generation. Without the new passwords, that member could not log in when it
+ * returns.
  */
 export function findPendingRotation(
   { members, secretsGeneration = 0 }: Pick<ClusterState, 'members' | 'secretsGeneration'>,

@@ -93,7 +93,7 @@ export type ProxyReadiness =
  * rejected the login. `passwords` is the content of the --users file, or null. Throws `router-refused`,
  * `no-user-secrets`, `different-clusters` or `server-too-old`.
  */
-export function requireProxyReadiness(
+export function decideProxyReadiness(
   checks: readonly ExternalServerCheckResult[],
   role: string,
   passwords: Readonly<Record<string, string>> | null,
@@ -117,7 +117,8 @@ export function requireProxyReadiness(
   const unreachable = describeFailures('unreachable');
   if (passwords !== null) return { kind: 'ready', secrets: { kind: 'users', passwords }, unreachable };
   const verifierSources = responding.map(({ verifierSource }) => verifierSource);
-  // It is enough that one server has the function, because the replicas will soon replay its creation.
+  // It is enough that one server has understudy.user_secret, because the replicas will soon replay the creation of that
+  // function.
   const kind =
     verifierSources.find(secrets => secrets === 'function') ?? verifierSources.find(secrets => secrets === 'catalog');
   if (!kind) throw new UnderstudyError('no-user-secrets', { role });

@@ -6,7 +6,11 @@ import type { MemberStatus, StatusDocument } from '../api/types.ts';
 /** How long to wait for a cluster that is not healthy and makes no progress. */
 export const STALL_TIMEOUT_MS = 120_000;
 
-/** A member's startup stage and its progress within that stage. For both numbers, higher means further along. */
+/**
+ * A member's startup stage and its progress within that stage. For both numbers, higher means further along. The stages
+ * are 0 down, 1 cloning, 2 rewinding, 3 starting, 4 running, and 5 running as the primary or in the cohort of
+ * synchronous replicas.
+ */
 type MemberProgress = readonly [stage: number, done: number];
 
 /**

@@ -20,7 +20,7 @@ import { formatHostPort } from '../cluster-dir/ports.ts';
 import type { ProgressListener } from '../cluster-dir/progress.ts';
 import { removeRuntimeFile, writeRuntimeFile } from '../cluster-dir/runtime-file.ts';
 import { listRouterCertificatePaths, loadRouterTls } from '../cluster-dir/tls.ts';
-import { ClusterOperator } from '../operations/operator.ts';
+import { OperationRunner } from '../operations/operator.ts';
 import { buildArchiverOptions, selectServersToArchiveFrom } from '../provision/archive-config.ts';
 import { describeRecoveredData } from '../provision/origin.ts';
 import { type PreparedCluster, requireValidPostgresSettings } from '../provision/prepare-cluster.ts';
@@ -71,11 +71,14 @@ export interface SupervisorOptions {
   readonly dashboardDirectory: string | null;
 }
 
-/** Runs a single-machine cluster: the store, one agent process per member, the proxy process and the API. */
+/**
+ * Runs a single-machine cluster: the store, one agent process per member, the proxy process, the archiver process and
+ * the API.
+ */
 export class Supervisor {
   /** Resolves with an exit code when everything has stopped. */
   readonly whenStopped: Promise<number>;
-  readonly operator: ClusterOperator;
+  readonly operator: OperationRunner;
   readonly #cluster: PreparedCluster;
   readonly #options: SupervisorOptions;
   readonly #adoptedServer: AdoptedServer | null;
@@ -119,7 +122,7 @@ export class Supervisor {
     this.whenStopped = new Promise(resolve => {
       this.#resolveStopped = resolve;
     });
-    this.operator = new ClusterOperator({
+    this.operator = new OperationRunner({
       store: cluster.store,
       events: this.#events,
       secrets: () => cluster.secrets,

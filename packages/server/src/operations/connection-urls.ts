@@ -33,8 +33,8 @@ export class ConnectionUrls {
   }
 
   /**
-   * Returns a URL that logs in as superuser with the generated password. `role` selects the server to connect to.
-   * Throws `no-such-role` if no running member has that role.
+   * Returns a URL that logs in as superuser with the generated password. `role` selects the router, the primary or a
+   * replica without an apply delay. Throws `no-such-role` if no such member is running.
    */
   superuserUrl(role: 'router' | 'primary' | 'replica'): string {
     const secrets = this.#deps.secrets();

@@ -46,7 +46,8 @@ export class OperationContext {
 
   /**
    * Applies `update` to the current state and stores the result, retrying on conflict. Does nothing if `update` returns
-   * its argument. Throws `store-unreachable`, `timed-out` after too many conflicts, and any error from `update`.
+   * its argument. Throws `timed-out` after too many conflicts, and `store-unreachable` if etcd fails. Errors from
+   * `update` are passed on.
    */
   async updateState(update: (state: ClusterState) => ClusterState, reason: string): Promise<void> {
     const { store, events } = this.#deps;

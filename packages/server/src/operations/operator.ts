@@ -1,5 +1,5 @@
-// Implements the interface behind the HTTP API: serves status and events, and dispatches each requested operation to
-// the module that runs it. The supervisor and the member service both use it.
+// Implements `ClusterFacade`, the interface behind the HTTP API: serves status and events, and dispatches each
+// requested operation to the module that runs it. The supervisor and the member service both use this implementation.
 
 import {
   type ClusterEvent,
@@ -65,9 +65,7 @@ export interface ClusterOperatorDeps extends OperationContextDeps {
    * encrypted.
    */
   readonly machineTls: TlsFilePaths | null;
-  /**
-   * Reads the state of the certificate files and of etcd. Both are reported together with the servers' resource usage.
-   */
+  /** Functions that list the certificate files and query the etcd nodes, for the report on resource usage. */
   readonly infrastructureProbes: InfrastructureProbes;
   /** Returns the address that clients connect to. */
   readonly routerAddress: () => { readonly host: string; readonly port: number };
@@ -81,7 +79,7 @@ export interface ClusterOperatorDeps extends OperationContextDeps {
  * Executes an administrator's requests. A request is typically written to the cluster state, and this class then waits
  * for the agents to carry it out.
  */
-export class ClusterOperator implements ClusterFacade {
+export class OperationRunner implements ClusterFacade {
   readonly tour: Tour;
   readonly adoptedServer: AdoptedServer | null;
   readonly #paths: ClusterPaths;
@@ -243,9 +241,9 @@ export class ClusterOperator implements ClusterFacade {
   }
 
   /**
-   * Checks from this machine that the source cluster (the cluster to replicate from) is reachable and compatible. The
-   * member that will stream from the source cluster may be able to reach more of its servers than this machine can.
-   * That does not matter, because any one server reveals an incompatibility.
+   * Checks from this machine that the cluster to replicate from is reachable and compatible. This machine may reach
+   * fewer of that cluster's servers than the member that will stream from it. One reachable server is enough, because
+   * any server reveals an incompatibility.
    */
   async #checkSourceCluster(source: SourceConnectionSpec, slotName: string): Promise<void> {
     const { secrets, settings, machineTls, major } = this.#deps;

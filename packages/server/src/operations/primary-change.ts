@@ -35,7 +35,10 @@ export class PrimaryChanger {
     this.#unloggedTables = new UnloggedTablePreserver(context, events, primaryEndpoint);
   }
 
-  /** Makes another member the primary. Throws `intent-refused`, `intent-pending`, `cluster-paused` or `timed-out`. */
+  /**
+   * Makes another member the primary. The errors it throws include `no-primary`, `intent-refused`, `intent-pending`,
+   * `cluster-paused` and `timed-out`.
+   */
   async run(request: PrimaryChangeRequest, timeoutMs: number): Promise<OperationResult> {
     const submit = (): Promise<OperationResult> => this.#submitAndWait(request, timeoutMs);
     return request.kind === 'switchover'

@@ -16,7 +16,7 @@ import {
   type RestartStep,
   type RollingRestartScope,
 } from '@understudy/core/failover';
-import { INSTALLED_VERSION_REPORT_DELAY_MS } from '../agent/monitoring/pending-restart.ts';
+import { MAX_VERSION_REPORT_DELAY_MS } from '../agent/monitoring/pending-restart.ts';
 import type { OperationResult, RestartRequest } from '../api/facade.ts';
 import type { OperationContext } from './context.ts';
 import type { PrimaryChanger } from './primary-change.ts';
@@ -49,8 +49,8 @@ export class RollingRestart {
   }
 
   /**
-   * Runs the restart. Throws `restart-refused`, `different-major`, `intent-pending`, `timed-out`, and the errors of a
-   * switchover.
+   * Runs the restart. Throws `restart-refused`, `different-major`, `cluster-paused`, `intent-pending`, `timed-out`, and
+   * the errors of a switchover.
    */
   async run(request: RestartRequest, timeoutMs: number): Promise<OperationResult> {
     if (this.#isRunning) throw new UnderstudyError('intent-pending', { kind: 'restart' });
@@ -81,7 +81,7 @@ export class RollingRestart {
    * restart, or could restart the primary while some replicas still run the old version.
    */
   async #waitForVersionReports(request: RestartRequest): Promise<void> {
-    await setTimeout(INSTALLED_VERSION_REPORT_DELAY_MS);
+    await setTimeout(MAX_VERSION_REPORT_DELAY_MS);
     this.#requireRestartAllowed(request);
   }
 

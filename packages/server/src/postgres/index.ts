@@ -20,16 +20,16 @@ export type { SynchronousStandbyNames } from './config/synchronous-names.ts';
 export { type BackupMetadata, readBackupMetadata, takeBackupToDirectory, verifyBackup } from './datadir/backup.ts';
 export { cloneServer } from './datadir/clone.ts';
 export { cloneFromRepository } from './datadir/clone-from-repository.ts';
-export { archiveDivergedWal } from './datadir/diverged-wal.ts';
+export { saveDivergedWalFiles } from './datadir/diverged-wal.ts';
 export { initializeDataDirectory } from './datadir/initdb.ts';
 export { findDivergedWalRange } from './datadir/wal-fork.ts';
 export { memberPaths } from './formats/layout.ts';
 export {
-  createEmbeddedProvider,
-  createSystemProvider,
   detectPostgresVersion,
   embeddedPackageJsonPath,
+  inspectSystemInstallation,
   type PostgresProvider,
+  prepareEmbeddedInstallation,
   toServerVersionNum,
 } from './install/provider.ts';
 export { CorruptionScan } from './instance/corruption.ts';

@@ -12,7 +12,7 @@ import { type ClusterState, type Settings, UnderstudyError } from '@understudy/c
 import { prepareServerSpec } from '../agent/server-spec.ts';
 import { type AdoptedServer, writeAdoptedServerFile } from '../cluster-dir/adopted-server.ts';
 import {
-  createMultiMachineDirectoryMarker,
+  createDirectoryMarker,
   ensureTraversableDirectory,
   inspectClusterDirectory,
   requireDiskSpace,
@@ -69,9 +69,9 @@ interface LocalAdoptionContext extends PostgresInstallation {
 }
 
 /**
- * Creates the directory of a single-machine cluster whose primary is an already running server; `up` then starts it
- * like any other cluster. All checks run before the first write, and an interrupted adoption can be repeated. Throws
- * UnderstudyError.
+ * Creates the directory of a single-machine cluster whose primary is an already running server. `understudy up` then
+ * starts that cluster like any other. All checks run before the first write, and an interrupted adoption can be
+ * repeated. Throws UnderstudyError.
  */
 export async function adoptAsSingleMachineCluster(
   loadedSettings: LoadedSettings,
@@ -186,7 +186,7 @@ async function applyPlan(
     // Another command may have created a cluster before the lock was taken.
     requireNoCluster(paths);
     writeDirectoryMarker(paths, {
-      ...createMultiMachineDirectoryMarker(config.settings, provider),
+      ...createDirectoryMarker(config.settings, provider),
       binDir: provider.binDirectory,
       port: ports.router,
       httpPort: ports.http,

@@ -14,11 +14,7 @@ import {
 import { type ClusterState, UnderstudyError } from '@understudy/core/cluster';
 import { prepareServerSpec } from '../agent/server-spec.ts';
 import { PromisedTermFile } from '../agent/state/promise-file.ts';
-import {
-  createMultiMachineDirectoryMarker,
-  ensureTraversableDirectory,
-  writeDirectoryMarker,
-} from '../cluster-dir/directory.ts';
+import { createDirectoryMarker, ensureTraversableDirectory, writeDirectoryMarker } from '../cluster-dir/directory.ts';
 import { lockDirectory } from '../cluster-dir/lock.ts';
 import { durabilityFromSettings } from '../cluster-dir/members.ts';
 import { type ClusterPaths, clusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
@@ -164,7 +160,7 @@ class Adoption {
     for (const folder of [paths.root, paths.run, paths.log, paths.members]) ensureTraversableDirectory(folder);
     const lock = lockDirectory(paths.lock);
     try {
-      writeDirectoryMarker(paths, createMultiMachineDirectoryMarker(config.settings, provider));
+      writeDirectoryMarker(paths, createDirectoryMarker(config.settings, provider));
       const options = buildAgentOptions(config, { paths, secrets, provider, listenHost: config.settings.host });
       const spec = await prepareServerSpec(options, provider, account, record);
       await writeAdoptionRecord(account, options.directory, record);
@@ -222,8 +218,8 @@ class Adoption {
   }
 
   /**
-   * The highest term (election number) that this member has recorded on disk, or 0 if it has never taken part in an
-   * election.
+   * The highest term that this member has promised (voted in), as recorded on disk. 0 if the member has never taken
+   * part in an election.
    */
   get #promisedTerm(): number {
     return new PromisedTermFile(memberDirectory(this.#inputs.paths, this.#config.name)).term;

@@ -16,7 +16,7 @@ import {
   UnderstudyError,
 } from '@understudy/core/cluster';
 import { Archive } from '../archive/archive.ts';
-import type { ArchiverOptions, ArchiverServerAddress, ArchiverTopology } from '../archive/messages.ts';
+import type { ArchiverOptions, ArchiverTopology, ClusterServerAddress } from '../archive/messages.ts';
 import { openArchiveStorage } from '../archive/storage/open.ts';
 import { type ClusterPaths, COPIED_BINARIES_DIRECTORY } from '../cluster-dir/paths.ts';
 import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
@@ -113,14 +113,14 @@ export function selectServersToArchiveFrom(
   localMember: MemberId | null,
 ): ArchiverTopology {
   if (released) return { primary: null, replicas: [] };
-  const toServer = ({ id, host, port }: MemberSpec): ArchiverServerAddress => ({
+  const toServer = ({ id, host, port }: MemberSpec): ClusterServerAddress => ({
     id,
     host,
     port,
     isLocal: localMember === null || id === localMember,
   });
   const primary = rule?.established ? members[rule.primary] : undefined;
-  const isReplica = ({ id, applyDelayMs }: MemberSpec): boolean => {
+  const isUsableReplica = ({ id, applyDelayMs }: MemberSpec): boolean => {
     const server = reports.get(id)?.server;
     return (
       id !== rule?.primary && applyDelayMs === 0 && server?.kind === 'replica' && server.receiver?.streaming === true
@@ -128,6 +128,6 @@ export function selectServersToArchiveFrom(
   };
   return {
     primary: primary ? toServer(primary) : null,
-    replicas: Object.values(members).filter(isReplica).map(toServer),
+    replicas: Object.values(members).filter(isUsableReplica).map(toServer),
   };
 }

@@ -1,4 +1,5 @@
-// Finds the PostgreSQL binaries and the account to run them with, and installs them from conda-forge if configured.
+// Finds the PostgreSQL binaries and the account that runs them. Installs the binaries from conda-forge if so
+// configured.
 
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
@@ -8,7 +9,11 @@ import { COPIED_BINARIES_DIRECTORY } from '../cluster-dir/paths.ts';
 import type { ProgressListener } from '../cluster-dir/progress.ts';
 import { toUserError } from '../cluster-dir/user-errors.ts';
 import { condaEnvironmentPath, ensureCondaBinaries, findCondaInstaller } from '../postgres/install/conda.ts';
-import { createEmbeddedProvider, createSystemProvider, type PostgresProvider } from '../postgres/install/provider.ts';
+import {
+  inspectSystemInstallation,
+  type PostgresProvider,
+  prepareEmbeddedInstallation,
+} from '../postgres/install/provider.ts';
 import { choosePostgresOsAccount, type OsAccount } from '../postgres/os/account.ts';
 import type { LoadedSettings } from '../settings/load.ts';
 
@@ -100,21 +105,24 @@ async function findOrInstallBinaries(
 ): Promise<PostgresProvider> {
   switch (provider) {
     case 'embedded':
-      return await createEmbeddedProvider({
+      return await prepareEmbeddedInstallation({
         account,
         copyDirectory: COPIED_BINARIES_DIRECTORY,
         major: postgresMajor ?? undefined,
       });
     case 'system':
-      return await createSystemProvider(binDir ?? systemBinDirectory(postgresMajor), account);
+      return await inspectSystemInstallation(binDir ?? systemBinDirectory(postgresMajor), account);
     case 'conda':
-      return await createSystemProvider(await ensureCondaBinaries(postgresMajor ?? DEFAULT_MAJOR, account), account);
+      return await inspectSystemInstallation(
+        await ensureCondaBinaries(postgresMajor ?? DEFAULT_MAJOR, account),
+        account,
+      );
   }
 }
 
 /**
- * Returns the bin directory of the given major version, or of the newest installed version if `major` is null. Searches
- * Debian's locations first, then those of an installation from source.
+ * Returns Debian's bin directory for the given major version, or for the newest installed version if `major` is null.
+ * Falls back to /usr/local/pgsql/bin and then /usr/bin, whichever version they hold.
  */
 function systemBinDirectory(major: number | null): string {
   const candidates = (major === null ? [19, 18, 17, 16, 15, 14] : [major]).map(

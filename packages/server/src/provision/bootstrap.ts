@@ -40,9 +40,9 @@ export function planBootstrap(
   signal: AbortSignal,
 ): BootstrapPlan {
   const { name, restore, settings } = config;
-  // A member belonged to a cluster before if it has taken part in an election (`promisedTerm` > 0) or has a saved copy
-  // of the cluster state. Such a member must not create a new cluster, because that would lose data that only the other
-  // members have.
+  // A member belonged to a cluster before if it has voted in an election (`promisedTerm` > 0), or if it still has both
+  // its directory and a saved cluster state that names a primary. Such a member must not create a new cluster, because
+  // that would lose data that only the other members have.
   const { savedState, promisedTerm } = readPersistedMemberState(resources.paths, name);
   if (promisedTerm > 0 || (savedState?.rule && existsSync(resources.agent.directory)))
     return {

@@ -34,11 +34,8 @@ export interface ImportSource extends ExternalServerInfo {
   readonly endpoint: Endpoint;
   /** The address for messages, such as `127.0.0.1:5432`. */
   readonly displayAddress: string;
-  /**
-   * Present only for a logical copy. `reason` explains why a physical copy is not possible, and `dumpPrograms` is the
-   * directory that contains pg_dump.
-   */
-  readonly logicalCopy?: { readonly reason: string; readonly dumpPrograms: string };
+  /** Present only for a logical copy. `reason` explains why a physical copy is not possible. */
+  readonly logicalCopy?: { readonly reason: string; readonly pgDumpDirectory: string };
 }
 
 /**
@@ -90,7 +87,7 @@ export async function chooseImportMethod(
     if (followsSource) await assertReadyForLogicalReplication(endpoint);
     return {
       ...server,
-      logicalCopy: { reason: physicalCopyError, dumpPrograms: await findPgDumpDirectory(major, provider, account) },
+      logicalCopy: { reason: physicalCopyError, pgDumpDirectory: await findPgDumpDirectory(major, provider, account) },
     };
   } catch (error) {
     const reason = `its files cannot be used (${physicalCopyError}), and a logical copy is not possible either (${(error as Error).message})`;
@@ -157,7 +154,7 @@ export async function importExternalServer(
     const onCopySize = (bytesDone: number): void => onProgress({ bytesDone, bytesTotal: server.bytes });
     return runLogicalImport(spec, endpoint, {
       ...common,
-      pgDumpDirectory: logicalCopy.dumpPrograms,
+      pgDumpDirectory: logicalCopy.pgDumpDirectory,
       onCopySize,
       onNote,
     });

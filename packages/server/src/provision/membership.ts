@@ -79,8 +79,10 @@ export function withArchiveLocation(state: ClusterState, settings: Settings): Cl
 
 /**
  * Adds or updates this member in the store, retrying while the store is unreachable. Also stores the archive location
- * and, for a standby cluster, the source's connection settings. If the cluster state came from a recovery, merges
- * `persistedState` (the state saved on this member's disk) into it.
+ * and, for a standby cluster, the source's connection settings.
+ *
+ * `persistedState` is the state saved on this member's disk. If the cluster state was recovered from a saved copy,
+ * `persistedState` is merged into it (see {@link mergeIntoRecoveredState}).
  *
  * Returns the states before and after, or null if nothing changed or the service was stopped. Throws `store-behind` if
  * the store contradicts `persistedState`.

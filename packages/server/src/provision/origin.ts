@@ -37,8 +37,8 @@ export type DataOrigin =
   /** A directory written by `backup create`. */
   | { readonly kind: 'backup'; readonly directory: string }
   /**
-   * A running external server. The data is copied once or, with `followsSource`, replicated until `understudy switch`
-   * is run.
+   * A running external server. Its data is copied once. With `followsSource`, the data is instead replicated until
+   * `understudy switch` is run.
    */
   | { readonly kind: 'server'; readonly endpoint: Endpoint; readonly followsSource: boolean }
   /** A recovery target in an archive. `from` is the archive's location: a directory or `s3://bucket/prefix`. */

@@ -52,7 +52,7 @@ import {
   initialStandbyClusterState,
   readStandbySourceAndSecrets,
   requireUsableStandbySource,
-  updateStandbySpec,
+  resolveStandbySpec,
 } from './standby-source.ts';
 
 /** A validated and locked cluster directory, with everything needed to run the cluster. */
@@ -160,23 +160,23 @@ async function createOrResumeCluster(
 ): Promise<Pick<PreparedCluster, 'store' | 'secrets' | 'ports' | 'isNewCluster' | 'recoveryOutcome'>> {
   const { settings } = loadedSettings;
   const content = inspectClusterDirectory(paths);
-  const marker = content.kind === 'ours' ? content.marker : null;
-  const isNewCluster = marker === null || !existsSync(paths.state);
+  const directoryMarker = content.kind === 'ours' ? content.marker : null;
+  const isNewCluster = directoryMarker === null || !existsSync(paths.state);
   if (isNewCluster && existsSync(paths.copyMarker)) await removeMemberDirectories(paths);
   if (isNewCluster && hasMemberDataDirectory(paths))
     throw new UnderstudyError('state-corrupt', { path: paths.state, why: 'it is missing' });
   const existing = isNewCluster
     ? null
     : { store: EmbeddedStore.open(paths.state), secrets: readSecrets(paths.secrets) };
-  const ports = await chooseClusterPorts(loadedSettings, marker);
+  const ports = await chooseClusterPorts(loadedSettings, directoryMarker);
   // Copying the initial data from the origin may be interrupted. A later start without an origin would then silently
-  // create an empty cluster. The marker file, which is removed once the copy is complete, makes such a start fail
-  // instead.
+  // create an empty cluster. The file `paths.copyMarker` makes such a start fail instead. It is removed once the copy
+  // is complete.
   if (isNewCluster && origin !== null) writeFileDurably(paths.copyMarker, `${formatDataOrigin(origin)}\n`);
   writeDirectoryMarker(paths, {
     schema: 1,
-    cluster: marker?.cluster ?? settings.cluster,
-    createdAtMs: marker?.createdAtMs ?? Date.now(),
+    cluster: directoryMarker?.cluster ?? settings.cluster,
+    createdAtMs: directoryMarker?.createdAtMs ?? Date.now(),
     provider: settings.provider,
     ...(settings.binDir !== null && { binDir: settings.binDir }),
     major: provider.version.major,
@@ -301,7 +301,7 @@ export async function createSingleMachineState(
 async function applySettingsToState(store: EmbeddedStore, loadedSettings: LoadedSettings, path: string): Promise<void> {
   const { settings, sources } = loadedSettings;
   const { revision, state } = store.current;
-  const standby = updateStandbySpec(state, settings, sources.get('standby.of'), path);
+  const standby = resolveStandbySpec(state, settings, sources.get('standby.of'), path);
   const configured = durabilityFromSettings(settings);
   const durability = {
     mode: sources.has('durability') ? configured.mode : state.durability.mode,

@@ -51,6 +51,7 @@ export interface RestorePlan {
 /** Completely recovered data, staged next to the cluster's current data. */
 export interface StagedRestore {
   readonly spec: ServerSpec;
+  /** Where the recovery ended. */
   readonly recovered: RecoveryStopPoint;
   /** The amount of archived WAL after the recovery target. The restore discards the changes in that WAL. */
   readonly discardedWalBytes: number;
@@ -70,8 +71,9 @@ export async function planRestore(paths: ClusterPaths, target: RecoveryTarget): 
 }
 
 /**
- * Plans the recovery to the latest state, after waiting for everything committed so far to be archived. For a stopped
- * cluster, the plan recovers to the end of the archive. Throws like `planRestore`.
+ * Plans the recovery to the current time, for which `resolveDataOrigin` waits until the recent WAL is archived. If that
+ * planning fails, for example because the cluster is stopped, plans the recovery to the end of the archive instead.
+ * Throws like `planRestore`.
  */
 export async function planRestoreToLatest(paths: ClusterPaths): Promise<RestorePlan> {
   const now = { kind: 'time', atMs: Date.now(), microseconds: 0 } as const;
@@ -165,7 +167,8 @@ export function acquireRestoreLock({ restoreLock, root }: ClusterPaths): Directo
 
 /**
  * Tries out the writes that `swapInRestoredData` needs, so that a failure shows before the cluster is stopped. Disks
- * are often full when a restore is needed. Throws `set-back-failed`.
+ * are often full when a restore is needed. One write is permanent: the restore's timeline is recorded in the archive.
+ * Throws `set-back-failed`.
  */
 export async function checkCanSwapInRestoredData(
   { paths, origin }: RestorePlan,
@@ -188,7 +191,8 @@ export async function checkCanSwapInRestoredData(
  * already has data, and the other members clone it.
  *
  * Throws `already-running` or `set-back-failed`. Throws `set-back-overtaken` if failovers have meanwhile brought the
- * cluster to the restored data's timeline. Nothing is changed when an error is thrown.
+ * cluster to the restored data's timeline. If an error occurs before the swap is committed, the cluster keeps its
+ * current data and state.
  */
 export async function swapInRestoredData(plan: RestorePlan, { recovered, spec }: StagedRestore): Promise<string> {
   const { paths, origin } = plan;

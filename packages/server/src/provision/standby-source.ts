@@ -80,8 +80,8 @@ export function readStandbySourcePassword({ standby }: Settings): Pick<Credentia
 
 /**
  * Checks, before anything is created, that the source responds and that this machine's binaries can replicate from it.
- * Throws `source-unusable`, `bad-option` if the data is also to come from --from or --from-backup, and the errors of
- * `readStandbySourceAndSecrets`.
+ * Throws `source-unusable` if the check fails, and `bad-option` if --from or --from-backup is given too. Also throws
+ * the errors of `readStandbySourceAndSecrets`.
  */
 export async function requireUsableStandbySource(
   settings: Settings,
@@ -153,13 +153,13 @@ export async function checkSourceCluster(
 }
 
 /**
- * Applies the `standby.of` setting to an existing cluster, and returns the new `standby` field of the cluster state.
+ * Returns the `standby` field that an existing cluster's state should have, given the `standby.of` setting.
  *
- * For a standby cluster, the setting updates the source's addresses. A writable cluster is never demoted, because the
- * setting may be left over in the configuration file from before a promotion. Throws `not-a-standby` if the setting is
- * given as a command-line flag for a writable cluster.
+ * For a standby cluster, the setting replaces the source's connection settings. A writable cluster is never demoted,
+ * because the setting may be left over in the configuration file from before a promotion. Throws `not-a-standby` if the
+ * setting is given as a command-line flag for a writable cluster.
  */
-export function updateStandbySpec(
+export function resolveStandbySpec(
   { standby }: ClusterState,
   settings: Settings,
   settingOrigin: SettingSource | undefined,

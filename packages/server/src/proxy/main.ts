@@ -5,7 +5,7 @@ import { openChannel } from '../store/link.ts';
 import { createLinkToParent } from '../store/process-link.ts';
 import type { MessageToProxy } from './messages.ts';
 import { resolveWorkerCount } from './options.ts';
-import { WorkerHub, workerThreadUrl } from './workers/hub.ts';
+import { WorkerCoordinator, workerThreadUrl } from './workers/hub.ts';
 import { runProxyWorker } from './workers/serve.ts';
 import { createSingleWorkerContext } from './workers/worker-context.ts';
 
@@ -20,7 +20,7 @@ function main(): void {
     const workerCount = resolveWorkerCount(received.options);
     if (workerCount === 1) runProxyWorker(received, link, createSingleWorkerContext(received.listenFd));
     else
-      void new WorkerHub({
+      void new WorkerCoordinator({
         startMessage: received,
         link,
         workerCount,

@@ -23,6 +23,7 @@ export interface ProxyOptions extends RouterOptions {
   readonly port: number;
   /** Number of threads that serve clients, or null for the default (see {@link resolveWorkerCount}). */
   readonly workers: number | null;
+  /** Where the SCRAM verifiers for client logins come from. */
   readonly secrets: VerifierSource;
   /** If null, SSLRequest is declined with 'N'. */
   readonly tls: ClientTlsOptions | null;
@@ -38,7 +39,7 @@ export interface ProxyOptions extends RouterOptions {
    * `LoginThrottle`.
    */
   readonly failureDelayMs: number;
-  /** How long a cached verifier is used while no server is reachable. */
+  /** The maximum age of a cached verifier that may still be used while no server is reachable. */
   readonly secretTtlMs: number;
   /** Maximum number of cached verifiers. */
   readonly maxSecrets: number;

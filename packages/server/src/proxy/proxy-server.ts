@@ -8,7 +8,7 @@ import type { RouterEvent, SessionContext, TopologySource } from '@understudy/ro
 import {
   encodeStartupError,
   loadSqlParser,
-  markLoginSensitiveSettingsStartupOnly,
+  markSettingsNeededAtLogin,
   noServerAvailableError,
   parseStartupSettings,
   Router,
@@ -269,7 +269,7 @@ export class ProxyServer {
     const components = this.#components;
     if (components === null) throw shutdownError();
     const key = this.#clients.createCancelKey(protocolMinorVersion);
-    const { settings, startupOnly: fixedParameters } = markLoginSensitiveSettingsStartupOnly(
+    const { settings, startupOnly: startupOnlyParameters } = markSettingsNeededAtLogin(
       parseStartupSettings(parameters),
       login,
     );
@@ -278,12 +278,13 @@ export class ProxyServer {
       user: components.router.poolUsers.resolve(
         identity,
         parameters.get('database') ?? identity.user,
-        fixedParameters,
+        startupOnlyParameters,
         login,
       ),
       settings,
       // A login trigger may set session state, which then exists only on the backend connection where the trigger ran.
-      // All of this session's statements are therefore routed to the primary.
+      // A connection to a replica would not have that state, so all of this session's statements are routed to the
+      // primary.
       routerSettings: login.hasLoginTrigger
         ? { ...requestedSettings.routerSettings, route: 'primary' }
         : requestedSettings.routerSettings,

@@ -41,8 +41,8 @@ export function reloadOnSignalOrFileChange(
 
 /**
  * Watches the file's directory instead of the file, because a watch on a file ends when an editor replaces the file
- * with a new inode. Returns null if the system's limit on watches is reached. Reloading by SIGHUP still works in that
- * case.
+ * with a new inode. Returns null if the watch cannot be created, for example because the system's limit on watches is
+ * reached. Reloading by SIGHUP still works in that case.
  */
 function watchDirectory(directory: string, onFileChange: (name: string | null) => void): FSWatcher | null {
   try {

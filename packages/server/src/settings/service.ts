@@ -98,6 +98,7 @@ export interface ServiceSettings {
    * this long.
    */
   readonly viewTtlMs: number;
+  /** Breaks ties between election candidates with the same WAL position. The higher value wins. */
   readonly priority: number;
   /** If true, the member is never promoted. */
   readonly nofailover: boolean;

@@ -50,7 +50,8 @@ export class ClusterView {
 
   /**
    * Returns the latest report of each member, unless the report is so old that the member counts as unreachable, or the
-   * agent has exited since sending it.
+   * agent has exited since sending it. An idle member reports less often, so its report stays recent for an extra
+   * `restMs`.
    */
   recentReports(): ReadonlyMap<MemberId, MemberReport> {
     const cutoffMs = monotonicMs() - this.#unreachableAfterMs;

@@ -52,8 +52,8 @@ export class ResourceUsageCache {
   async #measure(): Promise<ClusterResourceUsage> {
     const { servers, major, directory, certificates } = this.#deps;
     const queries = servers().map(async ([id, endpoint]): Promise<readonly [MemberId, ServerStatistics] | null> => {
-      const load = await readServerStatistics(endpoint, major).catch(() => null);
-      return load === null ? null : [id, load];
+      const statistics = await readServerStatistics(endpoint, major).catch(() => null);
+      return statistics === null ? null : [id, statistics];
     });
     const [members, disk, etcd, expiries] = await Promise.all([
       Promise.all(queries),

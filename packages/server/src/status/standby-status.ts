@@ -57,6 +57,7 @@ export function buildStandbyStatus(inputs: StatusInputs, { source }: StandbyClus
   };
 }
 
+/** Returns the address of the server from which the member streams, or null if the member does not stream. */
 function streamsFrom(report: MemberReport | undefined): string | null {
   const server = report?.server;
   if (server?.kind !== 'replica' || !server.receiver?.streaming || !server.followsAt) return null;

@@ -46,8 +46,8 @@ export interface StatusInputs {
 }
 
 /**
- * Returns how many milliseconds `position` was behind the primary when `reporter` sent its latest report. Writes on the
- * primary after that report therefore do not count as lag.
+ * Returns the lag of a WAL position in milliseconds: the time from when the primary was first seen past `position`
+ * until the latest report of `reporter` arrived. Writes on the primary after that report do not count as lag.
  */
 export function computeReplicationLagMs(inputs: StatusInputs, reporter: MemberId, position: Lsn): number {
   return inputs.lagTracker.lagMs(position, inputs.nowMs - (inputs.reports.get(reporter)?.ageMs ?? 0));

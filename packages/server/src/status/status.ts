@@ -77,8 +77,8 @@ function memberAlarms({ reports }: StatusInputs, member: MemberId): StatusDocume
 }
 
 /**
- * Returns true if this member has lost contact with etcd. In that case its information about the other members is
- * stale, and the member cannot take part in an election.
+ * Returns true if the member that builds this status has lost contact with etcd. In that case its information about the
+ * other members is stale, and it cannot take part in an election.
  */
 function hasLostStoreContact({ storeContact, unreachableAfterMs: limitMs }: StatusInputs): boolean {
   return storeContact !== null && storeContact.sinceContactMs > limitMs;

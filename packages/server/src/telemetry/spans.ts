@@ -19,14 +19,14 @@ export interface Span {
 }
 
 /** Returns a random ID of the given number of bytes, in hex. */
-export type TraceIdGenerator = (bytes: 8 | 16) => string;
+export type RandomIdGenerator = (bytes: 8 | 16) => string;
 
 /**
  * Returns a root span for a change of primary, and a child span for each phase. The root span ends when the new primary
  * became able to acknowledge writes (`establishedAtMs`). If that time is not recorded, the span ends at the promotion
  * or, failing that, at the election.
  */
-export function buildFailoverSpans(record: TermRecord, createId: TraceIdGenerator): readonly Span[] {
+export function buildFailoverSpans(record: TermRecord, createId: RandomIdGenerator): readonly Span[] {
   const phases = Object.entries(computePhaseDurations(record)).flatMap(([name, ms]) =>
     ms === null ? [] : [[name, ms] as const],
   );
@@ -69,7 +69,7 @@ export function buildFailoverSpans(record: TermRecord, createId: TraceIdGenerato
  */
 export function buildStatementSampleSpans(
   { statements, seen }: StatementSample,
-  createId: TraceIdGenerator,
+  createId: RandomIdGenerator,
 ): readonly Span[] {
   return statements.flatMap(statement => buildStatementSpans(statement, seen / statements.length, createId));
 }
@@ -77,7 +77,7 @@ export function buildStatementSampleSpans(
 function buildStatementSpans(
   { text, kind, member, reason, waitMs, runMs, endedAtMs }: RoutedStatement,
   sampleWeight: number,
-  createId: TraceIdGenerator,
+  createId: RandomIdGenerator,
 ): readonly Span[] {
   const startMs = endedAtMs - runMs - waitMs;
   const root = {

@@ -6,7 +6,7 @@ import type { ClusterFacade } from '../api/facade.ts';
 import { PrimaryChangeTracker } from '../api/metrics/completed-terms.ts';
 import { TraceExporter } from './exporter.ts';
 import type { TraceSettings } from './settings.ts';
-import { buildFailoverSpans, buildStatementSampleSpans, type TraceIdGenerator } from './spans.ts';
+import { buildFailoverSpans, buildStatementSampleSpans, type RandomIdGenerator } from './spans.ts';
 
 export interface TraceOptions {
   readonly settings: TraceSettings;
@@ -19,7 +19,7 @@ export interface TraceOptions {
   readonly warn: (message: string) => void;
 }
 
-const createId: TraceIdGenerator = bytes => randomBytes(bytes).toString('hex');
+const createId: RandomIdGenerator = bytes => randomBytes(bytes).toString('hex');
 
 /**
  * Exports a trace for every change of primary and for a representative sample of routed statements. The router samples

@@ -27,7 +27,7 @@ export const CHAPTER_ACTIONS: Readonly<Record<ChapterId, (context: ChapterContex
   'async-loss': runAsyncLossChapter,
   return: runOldPrimaryRejoinsChapter,
   'kill-two': runKillTwoServersChapter,
-  names: runRoleNamesChapter,
+  names: runTerminologyChapter,
 };
 
 /** The number of reads to wait for, so that each member's share is meaningful. */
@@ -256,8 +256,8 @@ function reportFailoverPhases({ facade, report }: ChapterContext, term: number):
 async function runOldPrimaryRejoinsChapter({ facade, report }: ChapterContext): Promise<void> {
   const { history } = facade.state();
   const currentPrimary = history.at(-1)?.primary;
-  // The history has one record per term (one election). The current primary may have been re-elected, so search back to
-  // the last term that had a different primary.
+  // The history has one record per election. The current primary may have been re-elected, so search back to the last
+  // record that has a different primary.
   const formerTermIndex = history.findLastIndex(({ primary }) => primary !== currentPrimary);
   const formerPrimary = history[formerTermIndex]?.primary;
   const takeoverTerm = history[formerTermIndex + 1];
@@ -283,7 +283,7 @@ async function runOldPrimaryRejoinsChapter({ facade, report }: ChapterContext): 
   report(formerPrimary, `replica on timeline ${rejoined.timeline}, ${formatBytes(rejoined.lagBytes ?? 0)} behind`);
 }
 
-async function runRoleNamesChapter({ facade, report }: ChapterContext): Promise<void> {
+async function runTerminologyChapter({ facade, report }: ChapterContext): Promise<void> {
   const status = facade.status();
   const primary = requirePrimary(status);
   for (const { id } of [primary, ...healthyReplicas(status)]) {

@@ -17,7 +17,7 @@ export interface AckRecordingWriterResult {
   readonly errors: number;
   /** The longest time between two acknowledged writes. */
   readonly longestGapMs: number;
-  /** Connections that broke. */
+  /** The number of times that a connection broke or could not be opened. */
   readonly reconnects: number;
 }
 

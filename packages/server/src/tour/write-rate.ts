@@ -6,11 +6,9 @@ import { waitFor } from './chapter-context.ts';
 import { AckRecordingWriter, runThenStopWriters } from './tracked-writer.ts';
 
 export const WRITER_COUNT = 4;
-/**
- * Writes are slower on new connections and with a cold cache, so the measurement starts after this warm-up. The best of
- * several samples is then used, because other load on the machine can only lower the rate.
- */
+/** Writes are slower on new connections and with a cold cache, so the measurement starts after this warm-up. */
 const WARM_UP_MS = 2000;
+/** The best of this many samples is used, because other load on the machine can only lower the rate. */
 const SAMPLE_COUNT = 4;
 const SAMPLE_DURATION_MS = 1000;
 const START_TIMEOUT_MS = 60_000;

@@ -3,7 +3,7 @@ import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
 import { describe, expect, test } from 'vitest';
 import { parse } from 'yaml';
-import { ensureDirectoryTraversable } from '../../src/cluster-dir/directory-access.ts';
+import { grantTraverseAccess } from '../../src/cluster-dir/directory-access.ts';
 import { generateConfigFiles } from '../../src/machine/config-files.ts';
 import { resolveListenAddress } from '../../src/node/listen-address.ts';
 import { restrictPermissions } from '../../src/postgres/os/files.ts';
@@ -28,15 +28,15 @@ describe('access to the data directory', () => {
     const { above, root } = machine('e1');
     chmodSync(root, 0o700);
     chmodSync(above, 0o700);
-    expect(await ensureDirectoryTraversable(POSTGRES, root)).toEqual([above, root]);
+    expect(await grantTraverseAccess(POSTGRES, root)).toEqual([above, root]);
     expect([above, root].map(modeOf)).toEqual([0o711, 0o711]);
-    expect(await ensureDirectoryTraversable(POSTGRES, root)).toEqual([]);
+    expect(await grantTraverseAccess(POSTGRES, root)).toEqual([]);
   });
 
   test('a directory with foreign files is not changed, and the error names it', async () => {
     const { above, root } = machine('letters');
     chmodSync(above, 0o700);
-    const refusal = ensureDirectoryTraversable(POSTGRES, root);
+    const refusal = grantTraverseAccess(POSTGRES, root);
     await expect(refusal).rejects.toThrow(UnderstudyError);
     await expect(refusal).rejects.toMatchObject({ code: 'data-unreachable', details: { path: above } });
     expect(modeOf(above)).toBe(0o700);
@@ -45,7 +45,7 @@ describe('access to the data directory', () => {
   test('nothing is changed when PostgreSQL runs as the current user', async () => {
     const { above, root } = machine('e1');
     chmodSync(above, 0o700);
-    expect(await ensureDirectoryTraversable(null, root)).toEqual([]);
+    expect(await grantTraverseAccess(null, root)).toEqual([]);
     expect(modeOf(above)).toBe(0o700);
   });
 });

@@ -1,6 +1,6 @@
 import { UnderstudyError } from '@understudy/core/cluster';
 import { describe, expect, it } from 'vitest';
-import { type ExternalServerCheckResult, requireProxyReadiness } from '../../src/node/server-check.ts';
+import { decideProxyReadiness, type ExternalServerCheckResult } from '../../src/node/server-check.ts';
 import { parseUsersFile } from '../../src/settings/users-file.ts';
 
 const answer = (
@@ -22,7 +22,7 @@ const unreachable: ExternalServerCheckResult = {
 
 function refusalOf(checks: readonly ExternalServerCheckResult[]): string {
   try {
-    requireProxyReadiness(checks, 'r', null);
+    decideProxyReadiness(checks, 'r', null);
   } catch (error) {
     if (error instanceof UnderstudyError) return `${error.code}: ${error.message}`;
   }
@@ -32,8 +32,8 @@ function refusalOf(checks: readonly ExternalServerCheckResult[]): string {
 describe('the startup check of external servers', () => {
   it('one responding server is enough, and unresponsive ones are named', () => {
     const ready = { kind: 'ready', secrets: { kind: 'function' }, unreachable: ['c:5432: connect ECONNREFUSED'] };
-    expect(requireProxyReadiness([unreachable, answer('a:5432')], 'r', null)).toEqual(ready);
-    expect(requireProxyReadiness([unreachable], 'r', null)).toEqual({
+    expect(decideProxyReadiness([unreachable, answer('a:5432')], 'r', null)).toEqual(ready);
+    expect(decideProxyReadiness([unreachable], 'r', null)).toEqual({
       kind: 'wait',
       reason: 'c:5432: connect ECONNREFUSED',
     });
@@ -41,16 +41,16 @@ describe('the startup check of external servers', () => {
 
   it('a replica that has not replayed the function yet does not delay the start', () => {
     expect(
-      requireProxyReadiness([answer('a:5432', { verifierSource: null }), answer('b:5432')], 'r', null),
+      decideProxyReadiness([answer('a:5432', { verifierSource: null }), answer('b:5432')], 'r', null),
     ).toMatchObject({
       secrets: { kind: 'function' },
     });
   });
 
   it('a server that refuses to report its system identifier is accepted', () => {
-    expect(
-      requireProxyReadiness([answer('a:5432', { systemIdentifier: null }), answer('b:5432')], 'r', null).kind,
-    ).toBe('ready');
+    expect(decideProxyReadiness([answer('a:5432', { systemIdentifier: null }), answer('b:5432')], 'r', null).kind).toBe(
+      'ready',
+    );
   });
 
   it.each<[string, ExternalServerCheckResult[]]>([

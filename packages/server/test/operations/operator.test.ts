@@ -2,7 +2,7 @@ import { join } from 'node:path';
 import type { ClusterState, QuorumRule } from '@understudy/core/cluster';
 import { parseSettings } from '@understudy/core/schemas';
 import { describe, expect, test } from 'vitest';
-import { ClusterOperator } from '../../src/operations/operator.ts';
+import { OperationRunner } from '../../src/operations/operator.ts';
 import { EventLog } from '../../src/status/event-log.ts';
 import { EmbeddedStore } from '../../src/store/embedded.ts';
 import { testDirectory, threeMembers, until } from '../store/fixture.ts';
@@ -30,7 +30,7 @@ function operator(change: Partial<ClusterState> = {}, host = '127.0.0.1') {
   const store = EmbeddedStore.create(join(directory, 'state.json'), { ...threeMembers(), rule: RULE, ...change });
   const events = new EventLog(join(directory, 'events.jsonl'));
   const secrets = { superuser: 'p/w', superuserRole: 'postgres', replication: 'r', router: 'x', token: 't' };
-  const made = new ClusterOperator({
+  const made = new OperationRunner({
     store,
     events,
     secrets: () => secrets,

@@ -1,6 +1,6 @@
-// Bootstraps a new cluster, whose state has no `rule` (the record of the primary and its synchronous standbys) yet. One
-// member claims the task by proposing a term (an election number) in the store, runs initdb unless it already has data,
-// and records itself as the first primary. The other members then clone it.
+// Bootstraps a new cluster. Its state has no `rule` yet, so no primary is recorded. One member claims the task by
+// proposing an election term in the store. That member runs initdb unless it already has data, and records itself as
+// the first primary. The other members then clone it.
 
 import type { ClusterState, MemberId, MemberReport, QuorumRule } from '../../cluster/index.ts';
 import type { AgentDecision } from '../model/action.ts';
@@ -66,7 +66,8 @@ export function bootstrapCluster(view: AgentView, nowMs: number): readonly Agent
  * 2. The member that claimed the task by proposing a term.
  * 3. The first member, by name, that may become primary.
  *
- * Once `electionTimeoutMs` has passed, cases 2 and 3 apply only to live members.
+ * Cases 2 and 3 apply only to live members once `electionTimeoutMs` has passed since this agent started or first saw
+ * the current proposal, whichever is later.
  */
 export function chooseBootstrapMember(
   view: AgentView,

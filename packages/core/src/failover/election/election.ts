@@ -203,14 +203,16 @@ type ElectionOutcome =
   | { readonly kind: 'none' };
 
 /**
- * Chooses the voter with the most advanced WAL. The winner comes from the first of these sets that forms a quorum and
- * whose most advanced WAL is on a promotable member:
+ * Chooses the voter with the most advanced WAL. A voter is electable if its spec allows it to become the primary
+ * (`canBecomePrimary`). The winner comes from the first of these sets that forms a quorum and whose most advanced WAL
+ * is on an electable member that is live and running:
  * 1. The electable voters except the old primary. This set is skipped if the election retries a term that was not
  *    established in time.
  * 2. All electable voters.
  * 3. All voters.
  *
- * The outcome is `unelectable` if there is a quorum but the most advanced WAL is on a member that may not be promoted.
+ * If no set yields a winner, `chooseWinnerWithDataLoss` is tried. If that also fails, and there is a quorum whose most
+ * advanced WAL is on a member that is not electable, the outcome is `unelectable`.
  */
 function chooseWinner(
   view: AgentView,

@@ -105,8 +105,9 @@ function findExpiredLeaseFenceReason(view: AgentView, rule: QuorumRule, nowMs: n
 }
 
 /**
- * Returns true if the primary needs no lease or its lease has not expired. A lease is needed only if `acks` is 0 and
- * the cluster has other members. The lease counts from the time at which the last renewal was sent to the store.
+ * Returns true if the primary needs no lease or its lease has not expired. The lease is the time for which the primary
+ * may keep running after it sent its last renewal to the store (`leaseMs`). A lease is needed only if `acks` is 0 and
+ * the cluster has other members.
  */
 export function isPrimaryLeaseValid(view: AgentView, rule: QuorumRule, nowMs: number): boolean {
   if (rule.acks > 0) return true;

@@ -58,13 +58,16 @@ function isCutOffFromPrimary(view: AgentView, rule: QuorumRule, id: MemberId, no
     parseReplicaApplicationName(replica.followsAs ?? '')?.term !== rule.term
   )
     return false;
-  // Ignore a replica that receives nothing from the store. That replica would not see the election or vote in it, and
-  // without its vote the election could only re-elect the current primary.
+  // Ignore a replica that receives nothing from the store, because it would not see the election or vote in it. Without
+  // its vote, the election could only re-elect the current primary.
   if (msSinceTwoWayStoreContact(view, id) > view.config.leaseMs) return false;
   return reachability.silentMs >= view.config.streamVetoMs && reachability.lost.includes(rule.primary);
 }
 
-/** Returns true if every possible successor is reachable by at least `acks` replicas that have caught up. */
+/**
+ * Returns true if at least one caught-up replica could be elected, and each such replica is reachable by at least
+ * `acks` other caught-up replicas that may be synchronous standbys.
+ */
 function canEveryCandidateGetAcks(view: AgentView, rule: QuorumRule, nowMs: number): boolean {
   const replicas = Object.keys(view.state.members).flatMap(id => {
     const server = id === rule.primary ? null : getLiveReplica(view, id, nowMs);

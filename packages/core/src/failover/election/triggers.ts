@@ -2,9 +2,9 @@
 // suspicion causes an unnecessary failover but loses no commits, because the election always picks a member that has
 // them all.
 //
-// The `rule` in the cluster state names the primary and its cohort (the synchronous standbys). `acks` members of the
-// cohort must acknowledge each commit. A term is established once that many have caught up with the newly promoted
-// primary.
+// The `rule` in the cluster state names the primary and its cohort (the synchronous standbys). Each commit must be
+// acknowledged by `rule.acks` members of the cohort. A term is established once `rule.acks` members have caught up with
+// the newly promoted primary.
 
 import type { ElectionTrigger, QuorumRule } from '../../cluster/index.ts';
 import { parseReplicaApplicationName } from '../../cluster/index.ts';
@@ -36,7 +36,7 @@ import { isPrimaryUnreachable } from './unreachable-primary.ts';
  * Returns the decision to propose the next term, which starts an election. `noticedMs` is how long the failure has been
  * observed, and is for display only.
  */
-export function startElection(
+export function decideToStartElection(
   view: AgentView,
   trigger: ElectionTrigger,
   noticedMs: number,
@@ -64,10 +64,10 @@ interface PrimaryFailure {
 }
 
 /**
- * Runs on every member except the primary. Starts an election if the primary is lost, or has failed without stepping
- * down. Raises an alarm instead if the primary is lost and cannot be replaced.
+ * Runs on every member except the primary. Decides to start an election if the primary is lost, or has failed without
+ * stepping down. Returns an alarm instead if the primary is lost and cannot be replaced.
  */
-export function startElectionIfPrimaryFailed(
+export function decideElectionIfPrimaryFailed(
   view: AgentView,
   rule: QuorumRule,
   nowMs: number,
@@ -79,7 +79,7 @@ export function startElectionIfPrimaryFailed(
     (failure.trigger === 'primary-lost' && canReplacePrimaryWithDataLoss(view, rule, nowMs))
   ) {
     if (!hasStaggerDelayElapsed(view, failure.actionableAtMs, nowMs)) return [];
-    return [startElection(view, failure.trigger, failure.noticedMs, failure.reason)];
+    return [decideToStartElection(view, failure.trigger, failure.noticedMs, failure.reason)];
   }
   if (failure.trigger !== 'primary-lost') return [];
   const inputs = { primary: rule.primary, silentMs: Math.round(failure.noticedMs) };
@@ -169,14 +169,14 @@ function findVetoingReplica(view: AgentView, rule: QuorumRule, nowMs: number): s
 const MAX_STALL_BACKOFF_FACTOR = 16;
 
 /**
- * Starts a new election if the cohort has not caught up with the new primary in time, so that the next term can have a
- * different cohort. Returns null to keep waiting.
+ * Returns the decision to start a new election if the cohort has not caught up with the new primary in time, so that
+ * the next term can have a different cohort. Returns null to keep waiting.
  *
- * If no other replica could join the cohort and the `whenAlone` setting is `block`, no election is started. If no other
- * replica could join and the setting has another value, the timeout doubles with each consecutive term, because every
- * new term restarts any clone that is in progress.
+ * If no other replica could join the cohort, the `whenAlone` setting decides. With `block`, no election is started.
+ * Otherwise the timeout doubles with each consecutive term, because every new term restarts any clone that is in
+ * progress.
  */
-export function retryElectionIfPromotionStalled(
+export function decideElectionIfPromotionStalled(
   view: AgentView,
   rule: QuorumRule,
   nowMs: number,
@@ -196,7 +196,7 @@ export function retryElectionIfPromotionStalled(
   if (hasNoNewCandidates && view.state.durability.whenAlone === 'block') return null;
   if (hasNoNewCandidates && waitedMs < minWaitMs * Math.min(MAX_STALL_BACKOFF_FACTOR, 2 ** (rule.before.length - 1)))
     return null;
-  return startElection(
+  return decideToStartElection(
     view,
     'election-stalled',
     waitedMs,

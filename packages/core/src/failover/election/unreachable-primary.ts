@@ -10,12 +10,16 @@ import { getActivePrimary, getMemberReport, isMemberLive, msSinceTwoWayStoreCont
 import { computePeerProbeTimings } from './reachability.ts';
 
 /**
- * Returns true if the primary missed a report during normal operation, every cohort member has tried and failed to
- * connect to the primary, and no other replica may still be streaming from it. A machine that is merely overloaded does
- * not meet this test, because its kernel still accepts connections.
+ * Returns true if all of the following hold:
  *
- * Always false if commits need no acknowledgement (`rule.acks` is 0), because the old primary could then keep
- * acknowledging commits until its lease expires.
+ * - The primary's next report is overdue. Its last report showed it as the active primary, with no operation running.
+ * - Every cohort member has tried and failed to connect to the primary.
+ * - No other replica may still be streaming from the primary.
+ *
+ * A machine that is merely overloaded does not meet this test, because its kernel still accepts connections.
+ *
+ * Always false during a failover or an operator request. Also false if commits need no acknowledgement (`rule.acks` is
+ * 0), because the old primary could then keep acknowledging commits until its lease expires.
  */
 export function isPrimaryUnreachable(view: AgentView, rule: QuorumRule, nowMs: number): boolean {
   if (!rule.established || rule.acks === 0 || view.state.intent !== null) return false;
@@ -45,9 +49,9 @@ function hasFailedToReachPrimary(view: AgentView, id: MemberId, primary: MemberI
   if (report?.server.kind !== 'replica' || !report.sight) return false;
   const { lost, refused = [], reached, silentMs } = report.sight;
   if (refused.includes(primary)) return !report.server.receiver?.streaming;
-  // The replica must have stopped receiving from the primary at about the time of the missed report; an older partition
-  // is handled in `partitioned-primary.ts`. The replica must also reach at least one other member, because a replica
-  // that reaches no member may itself be the one that is cut off.
+  // The replica must have stopped receiving from the primary at about the time when the primary stopped reporting. An
+  // older partition is handled in `partitioned-primary.ts`. The replica must also reach at least one other member,
+  // because a replica that reaches no member may itself be the one that is cut off.
   const coincidesWithMissedReport =
     silentMs >= computePeerProbeTimings(view.config).reportOverdueMs &&
     silentMs <= msSinceTwoWayStoreContact(view, primary) + view.config.streamVetoMs;

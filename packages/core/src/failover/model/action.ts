@@ -23,9 +23,9 @@ export type AgentAction =
   | { readonly kind: 'start-isolated' }
   /**
    * Start the stopped server as the primary of its current term, without a promotion. `synchronousNames` is applied
-   * first, unless the configuration already has a synchronous_standby_names for this term. That value is kept because a
-   * change of the cluster state may rely on it: the agent may have submitted such a change without learning whether the
-   * store applied it.
+   * first, unless the configuration already has a synchronous_standby_names for this term. The existing value is then
+   * kept, because a change of the cluster state may rely on it: the agent may have submitted such a change without
+   * learning whether the store applied it.
    */
   | { readonly kind: 'start-primary'; readonly term: number; readonly synchronousNames: string }
   /** Clear primary_conninfo and wait for the walreceiver to exit. */
@@ -98,7 +98,7 @@ export type AgentAction =
       readonly slot: string;
       readonly forkLsn: Lsn | null;
     }
-  /** Clone the term's primary, or a replica that streams in that term. */
+  /** Clone member `from`, which is either the current primary or a replica that streams in the current term. */
   | {
       readonly kind: 'clone';
       readonly from: MemberId;

@@ -91,8 +91,9 @@ export function isMemberLost(view: AgentView, id: MemberId): boolean {
 }
 
 /**
- * Returns the margin for clock drift. A primary with `acks` 0 is fenced (killed) by its agent when its lease expires.
- * The other members wait for the lease plus this margin before they assume that the primary has stopped.
+ * Returns the margin for clock drift. A primary with `acks` 0 is fenced (killed) by its agent when its lease expires,
+ * that is, after `leaseMs` without a renewal in the store. The other members wait for `leaseMs` plus this margin before
+ * they assume that the primary has stopped.
  */
 export function getLeaseClockDriftMarginMs(view: AgentView): number {
   return Math.max(view.config.heartbeatMs, view.config.leaseMs / 4);

@@ -11,14 +11,14 @@ import type { ObservedSourceCluster } from './standby-source.ts';
 export interface ObservedMember {
   readonly report: MemberReport;
   /**
-   * Arrival time of the newest report on this agent's monotonic clock. If the member is idle and has announced that its
-   * next report will come later than usual (`restMs`), that delay is added. For the local member, this is the current
-   * time.
+   * Arrival time of the newest report on this agent's monotonic clock. For the local member, this is the current time.
+   * An idle member may announce that its next report will come later than usual (`restMs`). That delay is added so that
+   * it does not count as silence, which can put this time in the future.
    */
   readonly lastSeenAtMs: number;
   /**
-   * Like `lastSeenAtMs`, but ignores reports that the member sent while it was receiving no responses from the store.
-   * Defaults to `lastSeenAtMs`.
+   * Like `lastSeenAtMs`, but ignores reports that the member sent after the store had not answered it for longer than
+   * `leaseMs`. Defaults to `lastSeenAtMs`.
    */
   readonly lastTwoWayContactAtMs?: number;
 }
@@ -55,14 +55,14 @@ export interface LocalAgentState {
    */
   readonly startedAtMs: number;
   /**
-   * Monotonic time at which the last confirmed lease renewal was *sent*. The lease of a primary with `acks` 0 counts
-   * from this time.
+   * Monotonic time at which this member *sent* the newest report that the store has confirmed. With `acks` 0, a primary
+   * that has other members in its cluster may run only for `leaseMs` after this time (its lease).
    */
   readonly leaseRenewalSentAtMs: number;
   /**
    * On a primary: the flush LSN recorded after the server started or was promoted. Clients may use the primary in this
-   * term only after the cohort has flushed up to that LSN, which sets `confirmed`. See the `begin-confirm` and
-   * `confirm` actions.
+   * term only after `acks` cohort members have flushed up to that LSN, which sets `confirmed`. See the `begin-confirm`
+   * and `confirm` actions.
    */
   readonly startupBarrier: {
     readonly term: number;

@@ -4,7 +4,7 @@
 
 import type { MemberId, PendingOperatorRequest, PrimaryServerReport, QuorumRule } from '../../cluster/index.ts';
 import { lagBytes } from '../../cluster/index.ts';
-import { startElection } from '../election/triggers.ts';
+import { decideToStartElection } from '../election/triggers.ts';
 import type { AgentDecision } from '../model/action.ts';
 import type { AgentView } from '../model/view.ts';
 import {
@@ -21,7 +21,7 @@ import {
 } from '../model/view-queries.ts';
 import { getStreamingMembers } from '../replication/cohort.ts';
 import { filterSyncStandbysByZone } from '../replication/zones.ts';
-import { handleRestartOnPrimary } from './restart-request.ts';
+import { decideRestartOnPrimary } from './restart-request.ts';
 
 /**
  * The maximum lag of a switchover's target. With more lag the switchover is refused, because clients would have to wait
@@ -60,7 +60,7 @@ export function handleOperatorRequest(
     case 'failover':
       return handleFailoverRequest(view, rule, intent, nowMs);
     case 'restart':
-      return handleRestartOnPrimary(view, intent, nowMs);
+      return decideRestartOnPrimary(view, intent, nowMs);
     default:
       // An unknown kind of request, written by a newer Understudy version. Leave the request for a member that supports
       // it.
@@ -134,9 +134,9 @@ function chooseSwitchoverTarget(
 }
 
 /**
- * Starts the election after the primary has shut down for a switchover, or cancels the switchover if the target is no
- * longer live. The election ensures that the winner has the primary's last WAL record. Returns null if no switchover is
- * pending.
+ * Returns the decision to start the election after the primary has shut down for a switchover, or to cancel the
+ * switchover if the target is no longer live. The election ensures that the winner has the primary's last WAL record.
+ * Returns null if no switchover is pending.
  */
 export function startSwitchoverElection(view: AgentView, rule: QuorumRule, nowMs: number): AgentDecision | null {
   const { intent } = view.state;
@@ -144,7 +144,7 @@ export function startSwitchoverElection(view: AgentView, rule: QuorumRule, nowMs
   const target = intent.to ?? listPotentialVoters(view, rule, nowMs)[0];
   if (target === undefined || !listPotentialVoters(view, rule, nowMs).includes(target))
     return rejectOperatorRequest(view, `Switchover cancelled: ${target ?? 'no replica'} no longer answers.`);
-  return startElection(view, 'switchover', 0, `Switchover to ${target}: the primary is shut down.`);
+  return decideToStartElection(view, 'switchover', 0, `Switchover to ${target}: the primary is shut down.`);
 }
 
 /**
@@ -168,7 +168,7 @@ export function handleFailoverRequest(
     return [rejectOperatorRequest(view, `Failover refused: ${refusal}. Nothing was changed.`)];
   }
   return [
-    startElection(
+    decideToStartElection(
       view,
       'operator',
       0,

@@ -27,16 +27,18 @@ const REPLICA_DRAIN_HEARTBEATS = 2;
  * timed out, as in a switchover. A request for another member is left to that member's agent, or refused if that member
  * is leaving or gone.
  */
-export function handleRestartOnPrimary(
+export function decideRestartOnPrimary(
   view: AgentView,
   intent: PendingRestart,
   nowMs: number,
 ): readonly AgentDecision[] {
   if (intent.member !== view.self) {
     const spec = view.state.members[intent.member];
-    return spec?.lifecycle === 'member' ? [] : [refuseRestart(view, intent, `${intent.member} is no longer a member`)];
+    return spec?.lifecycle === 'member'
+      ? []
+      : [createRefusalDecision(view, intent, `${intent.member} is no longer a member`)];
   }
-  const completion = completeIfRestarted(view, intent);
+  const completion = decideRestartCompletion(view, intent);
   if (completion !== null) return completion;
   const waitedMs = nowMs - view.local.observed.intentAtMs;
   const { drainTimeoutMs } = view.config;
@@ -49,7 +51,7 @@ export function handleRestartOnPrimary(
  * Handles a restart request for this replica. The request is refused if commits could not be acknowledged without the
  * replica.
  */
-export function handleRestartOnReplica(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
+export function decideRestartOnReplica(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
   const { intent } = view.state;
   const server = getLocalMemberReport(view)?.server;
   if (
@@ -62,11 +64,15 @@ export function handleRestartOnReplica(view: AgentView, rule: QuorumRule, nowMs:
   const parsedApplicationName = parseAnyApplicationName(server.followsAs ?? '');
   const isReplicating = server.receiver?.streaming === true || isDelayingReplay(view.state.members[view.self], server);
   const hasRejoined = parsedApplicationName?.term === rule.term && isReplicating;
-  const completion = completeIfRestarted(view, intent);
+  const completion = decideRestartCompletion(view, intent);
   if (completion !== null) return hasRejoined ? completion : [];
   if (!canCommitWithoutSelf(view, rule, nowMs))
     return [
-      refuseRestart(view, intent, `without ${view.self} fewer than ${rule.acks} replicas could acknowledge a commit`),
+      createRefusalDecision(
+        view,
+        intent,
+        `without ${view.self} fewer than ${rule.acks} replicas could acknowledge a commit`,
+      ),
     ];
   if (nowMs - view.local.observed.intentAtMs < REPLICA_DRAIN_HEARTBEATS * view.config.heartbeatMs) return [];
   return [
@@ -81,7 +87,7 @@ export function handleRestartOnReplica(view: AgentView, rule: QuorumRule, nowMs:
  * Returns null if the postmaster's start time is still the one recorded in the request, so no restart has happened.
  * Returns an empty list if the start time is unknown. Otherwise returns the decision that clears the request.
  */
-function completeIfRestarted(view: AgentView, intent: PendingRestart): readonly AgentDecision[] | null {
+function decideRestartCompletion(view: AgentView, intent: PendingRestart): readonly AgentDecision[] | null {
   const startedAtMs = getLocalMemberReport(view)?.startedAtMs ?? null;
   if (startedAtMs === intent.startedAtMs) return null;
   if (startedAtMs === null) return [];
@@ -93,7 +99,7 @@ function completeIfRestarted(view: AgentView, intent: PendingRestart): readonly 
   ];
 }
 
-function refuseRestart(view: AgentView, { member }: PendingRestart, reason: string): AgentDecision {
+function createRefusalDecision(view: AgentView, { member }: PendingRestart, reason: string): AgentDecision {
   return createStateChangeDecision(
     { ...view.state, intent: null },
     `Restart of ${member} refused: ${reason}. Nothing was changed.`,

@@ -1,8 +1,8 @@
 // Condenses the cluster state and the members' reports into a `RollingRestartView`. That view is used to plan a rolling
 // restart, to move a member, and to release a cluster from management.
 //
-// The `rule` in the state names the primary of the current term (election epoch) and its cohort (the synchronous
-// standbys). The rule is `established` once the last failover has completed.
+// Each election starts a new term. The state's `rule` names the current term's primary and its synchronous standbys,
+// which are called the cohort. The rule is `established` once the last failover has completed.
 
 import type { ClusterState, MemberId, MemberReport, MemberSpec, QuorumRule } from '../../cluster/index.ts';
 import { parseAnyApplicationName } from '../../cluster/index.ts';

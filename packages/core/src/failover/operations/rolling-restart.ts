@@ -79,8 +79,8 @@ export function nextRestartStep(view: RollingRestartView): RestartStep {
 
 /**
  * Returns the member with the limits that it will actually start with. If a replica's configured limit is below the
- * primary's value, the agent raises the limit to that value at startup. If the primary has yet to be restarted, its
- * value is taken to be the lower of its running and configured values.
+ * primary's running value, the agent raises the limit to that value at startup. If the primary has yet to be restarted,
+ * this function uses the lower of the primary's running and configured values.
  */
 function withRaisedLimits(
   member: RollingRestartMember,

@@ -1,11 +1,12 @@
-// Handles the case in which this member has been elected, but its server is not working as the primary. The server is
-// promoted or restarted, or the member starts a new election so that a replica can take over. The result of the last
-// election is the `rule` in the cluster state: its term (election number), its primary, and the timeline that the
-// primary must write.
+// Decides what this member does when it has been elected but its server is not working as the primary: promote the
+// server, restart it, or start a new election so that a replica can take over.
+//
+// `rule` is the result of the last election, as stored in the cluster state. It holds the term, the elected primary,
+// and the timeline on which that primary must write.
 
 import type { QuorumRule, ServerReport } from '../../cluster/index.ts';
 import { isPrimaryLeaseValid } from '../election/fencing.ts';
-import { startElection } from '../election/triggers.ts';
+import { decideToStartElection } from '../election/triggers.ts';
 import type { AgentDecision } from '../model/action.ts';
 import { type AlarmCode, createAlarmDecision } from '../model/alarms.ts';
 import type { AgentView } from '../model/view.ts';
@@ -31,7 +32,7 @@ const LAST_RESORT_HANG_TIMEOUT_MULTIPLIER = 10;
  * Returns the next step when this member is the rule's primary but its server is not yet, or no longer, running as the
  * primary.
  */
-export function becomePrimary(
+export function decideForElectedPrimary(
   view: AgentView,
   rule: QuorumRule,
   server: ServerReport,
@@ -53,7 +54,7 @@ export function becomePrimary(
       const shouldStepDown = server.sinceMs >= view.config.electionTimeoutMs && canReplacePrimary(view, rule, nowMs);
       return shouldStepDown
         ? [
-            startElection(
+            decideToStartElection(
               view,
               'primary-exited',
               server.sinceMs,
@@ -63,7 +64,7 @@ export function becomePrimary(
         : [];
     }
     case 'absent':
-      return replacePrimaryOrAlarm(
+      return decideElectionOrAlarm(
         view,
         rule,
         nowMs,
@@ -96,7 +97,7 @@ function promoteReplica(
   // histories with the same number, so start an election, which allocates a new timeline.
   if (walEnd.timeline >= rule.timeline)
     return [
-      startElection(
+      decideToStartElection(
         view,
         'primary-exited',
         0,
@@ -132,7 +133,7 @@ function handleStoppedPrimary(
   const { attempts } = view.local.repair;
   if ((server.crashed || attempts >= 2) && canReplacePrimary(view, rule, nowMs))
     return [
-      startElection(
+      decideToStartElection(
         view,
         'primary-exited',
         0,
@@ -170,7 +171,7 @@ function handleHungPrimary(
   if (unresponsiveForMs < view.config.hangTimeoutMs) return [];
   const reason = `PostgreSQL on the primary has not answered for ${Math.round(unresponsiveForMs)} ms.`;
   if (canReplacePrimary(view, rule, nowMs))
-    return [startElection(view, 'primary-unresponsive', unresponsiveForMs, reason)];
+    return [decideToStartElection(view, 'primary-unresponsive', unresponsiveForMs, reason)];
   return unresponsiveForMs >= LAST_RESORT_HANG_TIMEOUT_MULTIPLIER * view.config.hangTimeoutMs
     ? [createDecision({ kind: 'fence' }, `${reason} No replica can take over: restart it.`)]
     : [];
@@ -186,14 +187,17 @@ function handleFailingDisk(
   if (isInFailoverCooldown(view, nowMs))
     return [createAlarmDecision('primary-failing', { blockedByEarlierFailover: true })];
   const reason = `The primary's disk has not completed an fsync for ${Math.round(server.forMs)} ms.`;
-  return replacePrimaryOrAlarm(view, rule, nowMs, server.forMs, reason, 'primary-failing');
+  return decideElectionOrAlarm(view, rule, nowMs, server.forMs, reason, 'primary-failing');
 }
 
 /**
- * Handles a full disk on the primary by starting an election if a replica can take over. Raises an alarm instead if no
- * replica can, or if the last failover was too recent. The primary then keeps its role: reads still work, and writers
- * get PostgreSQL's own error. Returns null if the disk is not full, or if the election must wait until the disk has
- * been full for `hangTimeoutMs`.
+ * Decides what to do about a full disk on the primary. Returns an election if a replica can take over.
+ *
+ * Returns an alarm instead if no replica can take over, if the last failover was too recent, or if all other members
+ * recently had a full disk too. The primary then keeps its role: reads still work, and writers get PostgreSQL's own
+ * error.
+ *
+ * Returns null if the disk is not full, or if the election must wait until the disk has been full for `hangTimeoutMs`.
  */
 export function handlePrimaryDiskFull(view: AgentView, rule: QuorumRule, nowMs: number): AgentDecision | null {
   const diskFullForMs = getLocalMemberReport(view)?.diskFullForMs;
@@ -209,7 +213,7 @@ export function handlePrimaryDiskFull(view: AgentView, rule: QuorumRule, nowMs: 
     id => id === view.self || nowMs - (view.local.diskFullAtMs?.[id] ?? Number.NEGATIVE_INFINITY) < 2 * hangTimeoutMs,
   );
   if (wereOthersRecentlyFull) return createAlarmDecision('primary-disk-full');
-  return startElection(
+  return decideToStartElection(
     view,
     'primary-failing',
     diskFullForMs,
@@ -217,7 +221,7 @@ export function handlePrimaryDiskFull(view: AgentView, rule: QuorumRule, nowMs: 
   );
 }
 
-function replacePrimaryOrAlarm(
+function decideElectionOrAlarm(
   view: AgentView,
   rule: QuorumRule,
   nowMs: number,
@@ -226,6 +230,6 @@ function replacePrimaryOrAlarm(
   code: AlarmCode,
 ): readonly AgentDecision[] {
   return canReplacePrimary(view, rule, nowMs)
-    ? [startElection(view, 'primary-failing', noticedMs, reason)]
+    ? [decideToStartElection(view, 'primary-failing', noticedMs, reason)]
     : [createAlarmDecision(code)];
 }

@@ -4,7 +4,7 @@
 // cluster state.
 
 import type { ClusterState, MemberId, PrimaryServerReport, QuorumRule } from '../../cluster/index.ts';
-import { retryElectionIfPromotionStalled } from '../election/triggers.ts';
+import { decideElectionIfPromotionStalled } from '../election/triggers.ts';
 import type { AgentDecision } from '../model/action.ts';
 import { createAlarmDecision } from '../model/alarms.ts';
 import type { AgentView } from '../model/view.ts';
@@ -15,7 +15,7 @@ import {
   msSinceLastReport,
 } from '../model/view-queries.ts';
 import { handleOperatorRequest } from '../operations/operator-requests.ts';
-import { countMembersFlushedTo, reconcileSyncStandbys, setSynchronousStandbyNames } from '../replication/cohort.ts';
+import { countMembersFlushedTo, decideSyncStandbyChanges, decideToSetSynchronousNames } from '../replication/cohort.ts';
 import { isSameSyncQuorum } from '../replication/cohort-plan.ts';
 import { parseSyncQuorum } from '../replication/synchronous-names.ts';
 
@@ -23,7 +23,7 @@ import { parseSyncQuorum } from '../replication/synchronous-names.ts';
  * Returns the next steps for the primary of the current term. In order of priority: make sure that the cohort has the
  * primary's earlier commits, handle operator requests, and update the cohort.
  */
-export function runAsPrimary(
+export function decideAsRunningPrimary(
   view: AgentView,
   rule: QuorumRule,
   server: PrimaryServerReport,
@@ -33,7 +33,7 @@ export function runAsPrimary(
   if (confirmationSteps !== null) return confirmationSteps;
   const intentSteps = handleOperatorRequest(view, rule, server, nowMs);
   if (intentSteps.length > 0) return intentSteps;
-  const cohortSteps = reconcileSyncStandbys(view, rule, server, nowMs);
+  const cohortSteps = decideSyncStandbyChanges(view, rule, server, nowMs);
   const leavingAlarms =
     view.state.members[view.self]?.lifecycle === 'leaving' ? [createAlarmDecision('primary-leaving')] : [];
   return [...cohortSteps, ...removeDepartedMember(view, rule), ...leavingAlarms];
@@ -65,11 +65,11 @@ function confirmEarlierCommits(
   const inputs = { barrierLsn: barrier.barrierLsn.toString(), holders: flushedCount, acks: rule.acks };
   const appliedQuorum = parseSyncQuorum(server.synchronousNames, rule.term);
   if (!rule.established && (appliedQuorum === null || !isSameSyncQuorum(appliedQuorum, rule)))
-    return [setSynchronousStandbyNames(rule, rule, `The synchronous replicas do not match term ${rule.term}.`)];
+    return [decideToSetSynchronousNames(rule, rule, `The synchronous replicas do not match term ${rule.term}.`)];
   if (flushedCount < rule.acks || server.flushLsn < barrier.barrierLsn) {
-    const electionDecision = retryElectionIfPromotionStalled(view, rule, nowMs);
+    const electionDecision = decideElectionIfPromotionStalled(view, rule, nowMs);
     if (electionDecision !== null) return [electionDecision];
-    return barrier.confirmed ? null : rule.established ? reconcileSyncStandbys(view, rule, server, nowMs) : [];
+    return barrier.confirmed ? null : rule.established ? decideSyncStandbyChanges(view, rule, server, nowMs) : [];
   }
   if (!rule.established) {
     const reason = `Term ${rule.term} is established: ${flushedCount} of its cohort flushed the start of its timeline.`;
@@ -104,8 +104,8 @@ function buildEstablishedState(
 }
 
 /**
- * Removes a leaving member from the cluster state once that member is out of the cohort and has either stopped its
- * server or stopped reporting. Its replication slots are dropped afterwards.
+ * Returns the decision to remove one leaving member from the cluster state, if such a member is out of the cohort and
+ * has either stopped its server or stopped reporting. The member's replication slots are dropped afterwards.
  */
 export function removeDepartedMember(view: AgentView, rule: QuorumRule): readonly AgentDecision[] {
   const departed = Object.values(view.state.members).find(

@@ -92,7 +92,7 @@ export function computeDesiredSyncQuorum(
 }
 
 /** Returns the next step towards the desired cohort, plus an alarm if writes are blocked. */
-export function reconcileSyncStandbys(
+export function decideSyncStandbyChanges(
   view: AgentView,
   rule: QuorumRule,
   server: PrimaryServerReport,
@@ -102,7 +102,7 @@ export function reconcileSyncStandbys(
   const target = computeDesiredSyncQuorum(view, rule, server, nowMs);
   const inputs = { store: formatSyncQuorum(rule), postgres: server.synchronousNames, target: formatSyncQuorum(target) };
   if (appliedQuorum === null)
-    return [setSynchronousStandbyNames(rule, rule, 'synchronous_standby_names does not match this term.', inputs)];
+    return [decideToSetSynchronousNames(rule, rule, 'synchronous_standby_names does not match this term.', inputs)];
   const areWritesBlocked =
     rule.acks > 0 &&
     rule.cohort.every(id => nowMs - (view.local.lastStreamedAtMs[id] ?? 0) > view.config.replicaTimeoutMs);
@@ -116,7 +116,7 @@ export function reconcileSyncStandbys(
       return alarms;
     case 'postgres':
       return [
-        setSynchronousStandbyNames(
+        decideToSetSynchronousNames(
           rule,
           step.quorum,
           `Make commits wait for ${formatSyncQuorum(step.quorum)}.`,
@@ -131,7 +131,7 @@ export function reconcileSyncStandbys(
         return isChangeLsnRecorded
           ? alarms
           : [
-              setSynchronousStandbyNames(
+              decideToSetSynchronousNames(
                 rule,
                 appliedQuorum,
                 'Find the LSN at which the new synchronous_standby_names took effect.',
@@ -170,7 +170,7 @@ function hasNewCohortFlushed(
 }
 
 /** Returns the decision to set synchronous_standby_names to `quorum` for the rule's term. */
-export function setSynchronousStandbyNames(
+export function decideToSetSynchronousNames(
   rule: QuorumRule,
   quorum: SyncQuorum,
   reason: string,

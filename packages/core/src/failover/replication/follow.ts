@@ -76,10 +76,10 @@ function chooseFollowSteps(view: AgentView, rule: QuorumRule, nowMs: number): re
   switch (server.kind) {
     case 'absent':
       return primary === null || !hasRepairBackoffElapsed(view, nowMs)
-        ? alarmIfRepairFailing(view)
-        : [cloneInitialData(view, rule, nowMs), ...alarmIfRepairFailing(view)];
+        ? decideRepairAlarm(view)
+        : [decideInitialClone(view, rule, nowMs), ...decideRepairAlarm(view)];
     case 'stopped':
-      return startReplica(view, rule, primary, nowMs);
+      return decideToStartReplica(view, rule, primary, nowMs);
     case 'replica':
       return chooseStepsForRunningReplica(view, rule, server, primary, nowMs);
     case 'failing':
@@ -115,22 +115,23 @@ function recloneCorruptReplica(
   nowMs: number,
 ): readonly AgentDecision[] {
   if (primary === null || isAnotherMemberRebuilding(view, nowMs) || !hasRepairBackoffElapsed(view, nowMs))
-    return alarmIfRepairFailing(view);
-  return [decideToCloneFromMember(view, rule.primary, 'Its own data is damaged.'), ...alarmIfRepairFailing(view)];
+    return decideRepairAlarm(view);
+  return [decideToCloneFromMember(view, rule.primary, 'Its own data is damaged.'), ...decideRepairAlarm(view)];
 }
 
 /**
- * Starts the server without an upstream. Only a running server can report where its WAL ends, and that position
- * determines whether a rewind is needed.
+ * Returns the decision to start a stopped server without an upstream. Only a running server can report where its WAL
+ * ends, and that position determines whether a rewind is needed. After repeated failures to start for an unknown cause,
+ * the decision is to clone the primary instead.
  */
-function startReplica(
+function decideToStartReplica(
   view: AgentView,
   rule: QuorumRule,
   primary: PrimaryServerReport | null,
   nowMs: number,
 ): readonly AgentDecision[] {
   const { attempts, failureCause } = view.local.repair;
-  if (!hasRepairBackoffElapsed(view, nowMs)) return alarmIfRepairFailing(view);
+  if (!hasRepairBackoffElapsed(view, nowMs)) return decideRepairAlarm(view);
   // Clients must wait until the cohort has caught up with the new primary. A member outside the cohort delays its start
   // so as not to slow the cohort down.
   const isTermBeingEstablished =
@@ -139,12 +140,12 @@ function startReplica(
   if (attempts >= 3 && primary !== null && failureCause === 'unknown' && !isAnotherMemberRebuilding(view, nowMs))
     return [
       decideToCloneFromMember(view, rule.primary, `It failed to start ${attempts} times.`),
-      ...alarmIfRepairFailing(view),
+      ...decideRepairAlarm(view),
     ];
   const alarms =
     primary === null && attempts >= view.config.repairAttempts
       ? [createAlarmDecision('replica-cannot-start', { attempts })]
-      : alarmIfRepairFailing(view);
+      : decideRepairAlarm(view);
   return [
     createDecision({ kind: 'start-isolated' }, 'Start as a replica to see where its WAL ends.', { attempts }),
     ...alarms,
@@ -152,9 +153,9 @@ function startReplica(
 }
 
 /**
- * Kills a replica that accepts no connections and is not configured to stream in the current term. The agent cannot
- * change the upstream of such a replica, because it needs a connection to verify the change. A later iteration starts
- * the server again.
+ * Returns the decision to kill a replica that accepts no connections and is not configured to stream in the current
+ * term. The agent cannot change the upstream of such a replica, because verifying the change requires a connection. A
+ * later iteration starts the server again.
  */
 function fenceIfStuckOnOldTerm(
   rule: QuorumRule,
@@ -245,12 +246,12 @@ function followWinnerBeforePromotion(
     !isMemberLive(view, rule.primary, nowMs)
   )
     return [];
-  const elected = getMemberReport(view, rule.primary);
-  if (elected?.server.kind !== 'replica' || elected.promisedTerm !== rule.term) return [];
-  const { receiveLsn, replayLsn } = elected.server;
-  const electedEnd = getWalEndIfNoUpstream(elected.server);
+  const winnerReport = getMemberReport(view, rule.primary);
+  if (winnerReport?.server.kind !== 'replica' || winnerReport.promisedTerm !== rule.term) return [];
+  const { receiveLsn, replayLsn } = winnerReport.server;
+  const winnerWalEnd = getWalEndIfNoUpstream(winnerReport.server);
   const walEnd = getWalEndIfNoUpstream(server);
-  if (electedEnd === null || walEnd === null || !isWalAncestor(walEnd, electedEnd)) return [];
+  if (winnerWalEnd === null || walEnd === null || !isWalAncestor(walEnd, winnerWalEnd)) return [];
   if (replayLsn === null || (receiveLsn !== null && receiveLsn > replayLsn)) return [];
   const upstream = { id: rule.primary, applicationName: formatReplicaApplicationName(view.self, rule.term) };
   const reason = `Follow ${rule.primary}, elected for term ${rule.term}, to be connected by the time it is promoted.`;
@@ -309,10 +310,9 @@ function rewindOrReclone(
 ): readonly AgentDecision[] {
   const fromLsn = findLastCommonLsn(walEnd, primaryEnd);
   const divergedBytes = lagBytes(walEnd.lsn, fromLsn);
-  const lossUpdate = recordActualDataLoss(view, walEnd, fromLsn);
+  const lossUpdate = decideToCorrectLostBytes(view, walEnd, fromLsn);
   if (lossUpdate !== null) return [lossUpdate];
-  if (isAnotherMemberRebuilding(view, nowMs) || !hasRepairBackoffElapsed(view, nowMs))
-    return alarmIfRepairFailing(view);
+  if (isAnotherMemberRebuilding(view, nowMs) || !hasRepairBackoffElapsed(view, nowMs)) return decideRepairAlarm(view);
   const spec = view.state.members[rule.primary];
   if (spec === undefined) return [];
   const action = {
@@ -331,16 +331,16 @@ function rewindOrReclone(
       walEnd: formatLsn(walEnd.lsn),
       attempts: view.local.repair.attempts,
     }),
-    ...alarmIfRepairFailing(view),
+    ...decideRepairAlarm(view),
   ];
 }
 
 /**
- * Corrects the `lostBytes` of an asynchronous failover in the cluster's history, which starts as an estimate. This
- * replica's diverged WAL is known to be lost, so a lower estimate is raised to the size of that WAL. Returns null if no
- * update is needed.
+ * Returns the decision to correct `lostBytes` in the history record of an asynchronous failover, or null if no
+ * correction is needed. `lostBytes` starts as an estimate. This replica's diverged WAL is known to be lost, so a lower
+ * estimate is raised to the size of that WAL.
  */
-function recordActualDataLoss(view: AgentView, walEnd: WalPosition, fromLsn: bigint): AgentDecision | null {
+function decideToCorrectLostBytes(view: AgentView, walEnd: WalPosition, fromLsn: bigint): AgentDecision | null {
   if (view.state.durability.mode !== 'async') return null;
   const failoverRecord = view.state.history.find(record => record.timeline > walEnd.timeline);
   const divergedBytes = lagBytes(walEnd.lsn, fromLsn);
@@ -380,28 +380,32 @@ function recloneIfNoWalArrives(view: AgentView, rule: QuorumRule, nowMs: number)
   const sinceMs = getWalWaitStartMs(view);
   const isWithinTimeout = nowMs - sinceMs < WAL_WAIT_TIMEOUT_MULTIPLIER * view.config.replicaTimeoutMs;
   if (isWithinTimeout || isAnotherMemberRebuilding(view, nowMs) || !hasRepairBackoffElapsed(view, nowMs))
-    return alarmIfRepairFailing(view);
+    return decideRepairAlarm(view);
   return [
     decideToCloneFromMember(
       view,
       rule.primary,
       `Nothing was streamed for ${Math.round(nowMs - sinceMs)} ms: the primary no longer has the WAL that it needs.`,
     ),
-    ...alarmIfRepairFailing(view),
+    ...decideRepairAlarm(view),
   ];
 }
 
 /**
- * Returns the decision to clone a member that has no data. A cascading replica clones its upstream, which spares the
- * primary and its network link. After repeated failures the replica clones the primary instead.
+ * Returns the decision to take the first clone for a member that has no data. A cascading replica clones its upstream,
+ * which spares the primary and the primary's network link. After repeated failures the replica clones the primary
+ * instead.
  */
-function cloneInitialData(view: AgentView, rule: QuorumRule, nowMs: number): AgentDecision {
+function decideInitialClone(view: AgentView, rule: QuorumRule, nowMs: number): AgentDecision {
   const upstream =
     view.local.repair.attempts < MAX_UPSTREAM_CLONE_ATTEMPTS ? chooseCloneUpstream(view, rule, nowMs) : null;
   return decideToCloneFromMember(view, upstream ?? rule.primary, 'It has no data yet.');
 }
 
-/** Returns the decision to clone member `from`. `reasonDetail` is appended to the logged reason. */
+/**
+ * Returns the decision to copy the data of member `from` to this member. `reasonDetail` is appended to the logged
+ * reason.
+ */
 export function decideToCloneFromMember(view: AgentView, from: MemberId, reasonDetail: string): AgentDecision {
   const spec = view.state.members[from];
   const { attempts } = view.local.repair;
@@ -420,7 +424,7 @@ export function decideToCloneFromMember(view: AgentView, from: MemberId, reasonD
 }
 
 /** Returns the `repair-failed` alarm once `repairAttempts` attempts have failed, and nothing before that. */
-export function alarmIfRepairFailing(view: AgentView): readonly AgentDecision[] {
+export function decideRepairAlarm(view: AgentView): readonly AgentDecision[] {
   const { attempts } = view.local.repair;
   return attempts >= view.config.repairAttempts ? [createAlarmDecision('repair-failed', { attempts })] : [];
 }

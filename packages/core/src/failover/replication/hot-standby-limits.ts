@@ -1,5 +1,6 @@
-// Restarts a replica that has paused replay because a setting such as max_connections is lower than on the primary.
-// Such a replica can neither catch up nor be promoted. The agent raises the settings when it starts the server again.
+// Decides when to restart a replica that has paused replay because a setting such as max_connections is lower than on
+// the primary. Such a replica can neither catch up nor be promoted. The agent raises the settings when it starts the
+// server again.
 
 import type { AgentDecision } from '../model/action.ts';
 import type { AgentView } from '../model/view.ts';
@@ -16,7 +17,7 @@ import {
  * so that commits continue. During an election they all restart at once, because the election is waiting for their
  * votes.
  */
-export function restartIfHotStandbySettingsTooLow(view: AgentView, nowMs: number): readonly AgentDecision[] {
+export function decideRestartForHotStandbySettings(view: AgentView, nowMs: number): readonly AgentDecision[] {
   const insufficientSettings = getInsufficientSettings(view, view.self);
   if (insufficientSettings === null || view.local.busy || getLocalMemberReport(view)?.operation != null) return [];
   const restartsBeforeThisMember = (id: string): boolean =>

@@ -1,6 +1,6 @@
 // Manages physical replication slots. Every member keeps a slot for every other member and for the archive, so that
-// whichever member is promoted still has the WAL that the others need. The current primary and term (election epoch)
-// come from the `rule` in the cluster state.
+// whichever member is promoted still has the WAL that the others need. Also drops the logical failover slots that are
+// left over on a former primary. The `rule` in the cluster state names the current primary and its election term.
 
 import type { MemberId, MemberReport, QuorumRule } from '../../cluster/index.ts';
 import { formatReplicaApplicationName } from '../../cluster/index.ts';

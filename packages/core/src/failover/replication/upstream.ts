@@ -18,9 +18,9 @@ import type { AgentView } from '../model/view.ts';
 import { getMemberReport, isMemberLive } from '../model/view-queries.ts';
 
 /**
- * After falling back to the primary, a cascading replica streams from the primary for at least this many times
- * `replicaTimeoutMs`. Otherwise a replica that cannot reach its healthy upstream would keep switching between the
- * upstream and the primary.
+ * After falling back to the primary, a cascading replica stays there for at least `replicaTimeoutMs` multiplied by this
+ * number. Otherwise a replica that cannot reach its healthy upstream would keep switching between the upstream and the
+ * primary.
  */
 const RETURN_TO_UPSTREAM_TIMEOUT_MULTIPLIER = 6;
 

@@ -13,7 +13,7 @@ import {
   getLocalMemberReport,
   hasRepairBackoffElapsed,
 } from '../model/view-queries.ts';
-import { alarmIfRepairFailing } from '../replication/follow.ts';
+import { decideRepairAlarm } from '../replication/follow.ts';
 import { createSourceCloneDecision, createUnusableSourceAlarm } from './leader.ts';
 import { buildStateWithNewStandbyLeader } from './succession.ts';
 
@@ -40,7 +40,7 @@ export function bootstrapStandbyCluster(view: AgentView, nowMs: number): readonl
   }
   const observation = view.local.sourceCluster ?? null;
   if (report.server.kind === 'absent') {
-    if (observation === null || !hasRepairBackoffElapsed(view, nowMs)) return alarmIfRepairFailing(view);
+    if (observation === null || !hasRepairBackoffElapsed(view, nowMs)) return decideRepairAlarm(view);
     const sourceServer = chooseSourceServer(observation.servers, null);
     if (sourceServer === null || observation.systemId === null) return [createUnusableSourceAlarm(observation)];
     if (state.systemId === null)
@@ -55,7 +55,7 @@ export function bootstrapStandbyCluster(view: AgentView, nowMs: number): readonl
       ];
     return [
       createSourceCloneDecision(view, sourceServer, null, 'The first member of the standby cluster.'),
-      ...alarmIfRepairFailing(view),
+      ...decideRepairAlarm(view),
     ];
   }
   if (report.server.kind !== 'stopped' || report.systemId === null || report.systemId !== state.systemId) return [];

@@ -25,7 +25,7 @@ import { rejectOperatorRequest } from '../operations/operator-requests.ts';
 import { removeDepartedMember } from '../primary/running-primary.ts';
 import { reconcileSlots } from '../replication/slots.ts';
 import { followStandbyLeader } from './follower.ts';
-import { streamFromSourceCluster } from './leader.ts';
+import { decideToStreamFromSource } from './leader.ts';
 import { chooseNextStandbyLeader, decideToChangeStandbyLeader } from './succession.ts';
 
 /**
@@ -94,7 +94,7 @@ function decideAsLeader(view: AgentView, rule: QuorumRule, nowMs: number): reado
       decideToChangeStandbyLeader(view, successor, `${successor} is the standby leader: ${view.self} ${problem}.`),
     ];
   return [
-    ...streamFromSourceCluster(view, rule, server, nowMs),
+    ...decideToStreamFromSource(view, rule, server, nowMs),
     ...removeDepartedMember(view, rule),
     ...reconcileSlots(view, rule, nowMs),
   ];
@@ -130,8 +130,8 @@ function decideAsFollower(view: AgentView, rule: QuorumRule, nowMs: number): rea
 }
 
 /**
- * Makes the most advanced replica the standby leader if the current leader is lost, or has failed without stepping
- * down. Raises an alarm if the leader is lost and no replica can replace it.
+ * Returns the decision to make the most advanced replica the standby leader if the current leader is lost, or has
+ * failed without stepping down. Returns an alarm if the leader is lost and no replica can replace it.
  */
 function replaceLeaderIfFailed(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
   const failure = detectLeaderFailure(view, rule, nowMs);

@@ -25,7 +25,7 @@ import {
   isMemberLive,
 } from '../model/view-queries.ts';
 import {
-  alarmIfRepairFailing,
+  decideRepairAlarm,
   decideToCloneFromMember,
   decideToStreamFromMember,
   getWalWaitStartMs,
@@ -42,8 +42,8 @@ export function followStandbyLeader(view: AgentView, rule: QuorumRule, nowMs: nu
   switch (server?.kind) {
     case 'absent':
       return leaderPosition !== null && hasRepairBackoffElapsed(view, nowMs)
-        ? [decideToCloneFromMember(view, rule.primary, 'It has no data yet.'), ...alarmIfRepairFailing(view)]
-        : alarmIfRepairFailing(view);
+        ? [decideToCloneFromMember(view, rule.primary, 'It has no data yet.'), ...decideRepairAlarm(view)]
+        : decideRepairAlarm(view);
     case 'stopped':
       return startFollower(view, rule, leaderPosition, nowMs);
     case 'replica':
@@ -67,15 +67,15 @@ function startFollower(
   nowMs: number,
 ): readonly AgentDecision[] {
   const { attempts, failureCause } = view.local.repair;
-  if (!hasRepairBackoffElapsed(view, nowMs)) return alarmIfRepairFailing(view);
+  if (!hasRepairBackoffElapsed(view, nowMs)) return decideRepairAlarm(view);
   if (attempts >= 3 && leaderPosition !== null && failureCause === 'unknown')
     return [
       decideToCloneFromMember(view, rule.primary, `It failed to start ${attempts} times.`),
-      ...alarmIfRepairFailing(view),
+      ...decideRepairAlarm(view),
     ];
   return [
     createDecision({ kind: 'start-isolated' }, 'Start as a replica to see where its WAL ends.', { attempts }),
-    ...alarmIfRepairFailing(view),
+    ...decideRepairAlarm(view),
   ];
 }
 
@@ -122,7 +122,7 @@ function rewindOrReclone(
   nowMs: number,
 ): readonly AgentDecision[] {
   const spec = view.state.members[rule.primary];
-  if (spec === undefined || !hasRepairBackoffElapsed(view, nowMs)) return alarmIfRepairFailing(view);
+  if (spec === undefined || !hasRepairBackoffElapsed(view, nowMs)) return decideRepairAlarm(view);
   const action = {
     kind: 'rejoin',
     primary: rule.primary,
@@ -134,7 +134,7 @@ function rewindOrReclone(
   const reason = `Its WAL went past ${formatLsn(fromLsn)}, where the history of the source forked off: save that WAL, then rewind or clone.`;
   return [
     createDecision(action, reason, { fromLsn: formatLsn(fromLsn), walEnd: formatLsn(walEnd.lsn) }),
-    ...alarmIfRepairFailing(view),
+    ...decideRepairAlarm(view),
   ];
 }
 
@@ -156,7 +156,7 @@ function recloneIfNoWalArrives(
     nowMs - sinceMs < WAL_WAIT_TIMEOUT_MULTIPLIER * view.config.replicaTimeoutMs ||
     !hasRepairBackoffElapsed(view, nowMs)
   )
-    return alarmIfRepairFailing(view);
+    return decideRepairAlarm(view);
   const reasonDetail = `Nothing was streamed for ${Math.round(nowMs - sinceMs)} ms: the standby leader no longer has the WAL that it needs.`;
-  return [decideToCloneFromMember(view, rule.primary, reasonDetail), ...alarmIfRepairFailing(view)];
+  return [decideToCloneFromMember(view, rule.primary, reasonDetail), ...decideRepairAlarm(view)];
 }

@@ -24,10 +24,10 @@ import {
 } from '../model/standby-source.ts';
 import type { AgentView } from '../model/view.ts';
 import { createDecision, getWalEndIfNoUpstream, hasRepairBackoffElapsed } from '../model/view-queries.ts';
-import { alarmIfRepairFailing, getWalWaitStartMs, WAL_WAIT_TIMEOUT_MULTIPLIER } from '../replication/follow.ts';
+import { decideRepairAlarm, getWalWaitStartMs, WAL_WAIT_TIMEOUT_MULTIPLIER } from '../replication/follow.ts';
 
 /** Returns the least disruptive steps that make the standby leader stream from the source. */
-export function streamFromSourceCluster(
+export function decideToStreamFromSource(
   view: AgentView,
   rule: QuorumRule,
   server: ServerReport,
@@ -53,12 +53,12 @@ export function streamFromSourceCluster(
 
 function startLeader(view: AgentView, nowMs: number): readonly AgentDecision[] {
   const { attempts, failureCause } = view.local.repair;
-  if (!hasRepairBackoffElapsed(view, nowMs)) return alarmIfRepairFailing(view);
+  if (!hasRepairBackoffElapsed(view, nowMs)) return decideRepairAlarm(view);
   if (attempts >= 3 && failureCause === 'unknown')
     return cloneSourceOrAlarm(view, null, `It failed to start ${attempts} times.`, nowMs);
   return [
     createDecision({ kind: 'start-isolated' }, 'Start as a replica to see where its WAL ends.', { attempts }),
-    ...alarmIfRepairFailing(view),
+    ...decideRepairAlarm(view),
   ];
 }
 
@@ -136,15 +136,16 @@ function handleSilentSource(
     source.lsn <= walEnd.lsn ||
     nowMs - sinceMs < WAL_WAIT_TIMEOUT_MULTIPLIER * view.config.replicaTimeoutMs
   )
-    return alarmIfRepairFailing(view);
+    return decideRepairAlarm(view);
   if (source.slotLsn === null || source.slotLsn <= walEnd.lsn)
     return [createAlarmDecision('source-silent', { source: formatSourceAddress(source) })];
   return cloneSourceOrAlarm(view, null, `The source no longer has the WAL after ${formatLsn(walEnd.lsn)}.`, nowMs);
 }
 
 /**
- * Clones the source again, or raises an alarm if no server of the source is usable. The leader's existing data is kept
- * until the clone is complete, and the other members keep running.
+ * Returns the decision to clone the source, or an alarm if no server of the source is usable. Waits for the repair
+ * backoff first. Any existing data of the leader is kept until the clone is complete, and the other members keep
+ * running.
  */
 function cloneSourceOrAlarm(
   view: AgentView,
@@ -154,9 +155,9 @@ function cloneSourceOrAlarm(
 ): readonly AgentDecision[] {
   const sourceCluster = view.local.sourceCluster ?? null;
   const source = sourceCluster === null ? null : chooseSourceServer(sourceCluster.servers, null);
-  if (sourceCluster === null || !hasRepairBackoffElapsed(view, nowMs)) return alarmIfRepairFailing(view);
+  if (sourceCluster === null || !hasRepairBackoffElapsed(view, nowMs)) return decideRepairAlarm(view);
   if (source === null) return [createUnusableSourceAlarm(sourceCluster)];
-  return [createSourceCloneDecision(view, source, forkLsn, reasonDetail), ...alarmIfRepairFailing(view)];
+  return [createSourceCloneDecision(view, source, forkLsn, reasonDetail), ...decideRepairAlarm(view)];
 }
 
 /** Returns the decision to clone a server of the source. WAL after `forkLsn`, if given, is saved first. */

@@ -31,8 +31,8 @@ const TIMELINE_GAP = 10;
 const MAX_SOURCE_OBSERVATION_AGE_MS = 10_000;
 
 /**
- * A promotion waits this long after the source was last seen with a primary, because the source may be in the middle of
- * a failover.
+ * A promotion waits this long after a primary was last seen in the source cluster, because the source may be in the
+ * middle of a failover.
  */
 const SOURCE_FAILOVER_GRACE_MS = 5_000;
 

@@ -26,7 +26,10 @@ import {
   isMemberLive,
 } from '../model/view-queries.ts';
 
-/** Returns the WAL position that a replica reports having received, or null if the server is not a replica. */
+/**
+ * Returns how far a replica has received WAL according to its report, or null if the report is missing or is not a
+ * replica's.
+ */
 export function getReplicaWalPosition(report: MemberReport | null): WalPosition | null {
   const server = report?.server;
   if (server?.kind !== 'replica') return null;
@@ -72,7 +75,7 @@ export function decideToChangeStandbyLeader(view: AgentView, newLeader: MemberId
   return createStateChangeDecision(nextState, reason, { term: nextState.rule?.term ?? null, leader: newLeader });
 }
 
-/** Returns the state in which `primary` is the standby leader of a new term (epoch). */
+/** Returns the cluster state with a new term, in which the member `primary` is the standby leader. */
 export function buildStateWithNewStandbyLeader(
   state: ClusterState,
   primary: MemberId,

@@ -16,7 +16,7 @@ export interface RoutedStatement {
   readonly endedAtMs: number;
 }
 
-/** The statements routed since the previous sample. */
+/** A random sample of the statements routed since the previous sample. */
 export interface StatementSample {
   /** When the sample was taken (wall clock, for display). */
   readonly atMs: number;

@@ -8,14 +8,14 @@ export type BuiltinCategory =
    */
   | 'multiplexable'
   /**
-   * Volatile but free of side effects, or describes the server on which it runs. The function can run on any server,
-   * but not on a connection shared between clients.
+   * Volatile but free of side effects, or only identifies the server, like pg_is_in_recovery(). The function can run on
+   * any server, but not on a connection shared between clients.
    */
   | 'replicaSafe'
   | 'writes'
   /** Reads or changes session state in the backend. */
   | 'session'
-  /** Acts on or reports on the running server. */
+  /** Administers or monitors the running server, like pg_reload_conf(). The function must not run on a replica. */
   | 'server'
   /** Fails during recovery, or gives the correct result only on the primary. */
   | 'primary'

@@ -1,5 +1,5 @@
-// The settings that affect how PostgreSQL parses and plans a statement, and so limit which sessions can share a
-// prepared statement.
+// The settings that limit which sessions can share a prepared statement: those that affect parsing, and those that
+// select the role.
 
 /**
  * The settings that affect parsing. Constants are converted to values at parse time, so sessions can share a prepared

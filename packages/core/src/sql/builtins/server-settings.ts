@@ -24,8 +24,8 @@ export const SERVER_SPECIFIC_SETTINGS: ReadonlySet<string> = new Set([
 ]);
 
 /**
- * Returns true if a replica may have a different value for the setting. Pass null for a name that is computed at run
- * time.
+ * Returns true if the setting is in `SERVER_SPECIFIC_SETTINGS`. Pass null for a name that is computed at run time; such
+ * a name counts as server-specific.
  */
 export const isServerSpecificSetting = (name: string | null): boolean =>
   name === null || SERVER_SPECIFIC_SETTINGS.has(name.toLowerCase());

@@ -13,7 +13,7 @@ export const CURRENT_TIME_FUNCTIONS: readonly string[] = [
   'localtime',
   'localtimestamp',
 ];
-/** age() is included because with one argument it measures from the current date. */
+/** The current-time functions plus age(), which measures from the current date when it has one argument. */
 const TIME_DEPENDENT_FUNCTIONS: ReadonlySet<string> = new Set([...CURRENT_TIME_FUNCTIONS, 'age']);
 
 export const isTimeDependentFunction = (name: string): boolean => TIME_DEPENDENT_FUNCTIONS.has(name);

@@ -72,8 +72,8 @@ export class CatalogSnapshot implements CatalogLookup {
   /** True if a function, policy, view or default calls currval() or lastval(). */
   readonly readsSequenceState: boolean;
   /**
-   * True if a function or another object's definition calls statement_timestamp(). The result of that call depends on
-   * the protocol: it equals the transaction's start time in a simple query, but not in an extended query.
+   * True if a function or another object's definition calls statement_timestamp(). For an autocommit statement, that
+   * call returns the transaction's start time in a simple query, and a later time in an extended query.
    */
   readonly readsStatementTime: boolean;
   /**
@@ -184,31 +184,36 @@ export class CatalogSnapshot implements CatalogLookup {
     return functionIds === undefined ? null : this.#mergeEffectsOf(functionIds);
   }
 
-  getRelationFacts(schema: string | null, name: string): RelationEffects | null {
+  /**
+   * Returns the effects of reading and writing a relation, or null if the relation is unknown. If `schema` is null, the
+   * effects of all relations with this name are merged.
+   */
+  getRelationEffects(schema: string | null, name: string): RelationEffects | null {
     const schemas = this.#nameIndex.schemasByRelation.get(name);
     if (schemas === undefined || (schema !== null && !schemas.includes(schema))) return null;
-    let facts = ORDINARY_TABLE_EFFECTS;
+    let effects = ORDINARY_TABLE_EFFECTS;
     let dependsOnPrimaryOnly = false;
     for (const candidate of schema === null ? schemas : [schema]) {
       const readEffects = this.#closure.getEffects(`r${candidate}.${name}`);
       const writeEffects = this.#closure.getEffects(`w${candidate}.${name}`);
       if (readEffects === NO_EFFECTS && writeEffects === NO_EFFECTS) continue;
-      const { primaryReason, sideEffects, dependsOnTime = false } = mergeEffects(facts, readEffects);
+      const { primaryReason, sideEffects, dependsOnTime = false } = mergeEffects(effects, readEffects);
       dependsOnPrimaryOnly ||= this.#idsWithPrimaryOnlyDependency.has(`r${candidate}.${name}`);
       const isPrimaryOnlyByKind =
-        !dependsOnPrimaryOnly && (facts.isPrimaryOnlyByKind || this.#nameIndex.getRelationKind(candidate, name) !== '');
-      facts = {
+        !dependsOnPrimaryOnly &&
+        (effects.isPrimaryOnlyByKind || this.#nameIndex.getRelationKind(candidate, name) !== '');
+      effects = {
         primaryReason,
         sideEffects,
         dependsOnTime,
         isPrimaryOnlyByKind,
         writeSideEffects: maxSideEffectLevel(
-          facts.writeSideEffects,
+          effects.writeSideEffects,
           maxSideEffectLevel(sideEffects, writeEffects.sideEffects),
         ),
       };
     }
-    return facts;
+    return effects;
   }
 
   getOperatorEffects(name: string): TransitiveEffects {
@@ -222,7 +227,7 @@ export class CatalogSnapshot implements CatalogLookup {
   getTypeEffects(name: string): TransitiveEffects {
     return mergeEffects(
       this.#mergeEffectsOf(this.#nameIndex.typeIdsByName.get(name) ?? []),
-      this.getRelationFacts(null, name) ?? NO_EFFECTS,
+      this.getRelationEffects(null, name) ?? NO_EFFECTS,
     );
   }
 

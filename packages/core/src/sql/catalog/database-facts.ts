@@ -17,7 +17,7 @@ export interface CatalogLookup {
   /** Returns the effects of a user-defined function, or null if no function of that name is known. */
   getFunctionEffects(call: FunctionCall): TransitiveEffects | null;
   /** Returns the effects of reading and writing a relation, or null if the relation is unknown. */
-  getRelationFacts(schema: string | null, name: string): RelationEffects | null;
+  getRelationEffects(schema: string | null, name: string): RelationEffects | null;
   getOperatorEffects(name: string): TransitiveEffects;
   /** Returns the effects of casting a value to the type. */
   getTypeEffects(name: string): TransitiveEffects;
@@ -69,7 +69,7 @@ export const ORDINARY_TABLE_EFFECTS: RelationEffects = {
  */
 export const EMPTY_CATALOG_LOOKUP: CatalogLookup = {
   getFunctionEffects: () => null,
-  getRelationFacts: () => ORDINARY_TABLE_EFFECTS,
+  getRelationEffects: () => ORDINARY_TABLE_EFFECTS,
   getOperatorEffects: () => NO_EFFECTS,
   getTypeEffects: () => NO_EFFECTS,
   getFieldEffects: () => NO_EFFECTS,
@@ -81,8 +81,12 @@ export const EMPTY_CATALOG_LOOKUP: CatalogLookup = {
 export const NO_FUNCTION_OVERRIDES: FunctionRoutingOverrides = { allow: new Set(), deny: new Set() };
 
 /**
- * How a function call restricts its statement. A `multiplexable` read can share a backend with other clients' reads. A
- * `replicaSafe` read can run on a replica, but needs a backend of its own.
+ * How a function call restricts its statement.
+ *
+ * - `multiplexable`: the read can share a backend with other clients' reads.
+ * - `replicaSafe`: the read can run on a replica, but needs a backend of its own.
+ * - `primary`: the statement needs the primary, for the reason in `code`.
+ * - `unknown`: no function of that name is known.
  */
 export type FunctionClassification =
   | { readonly kind: 'multiplexable' }
@@ -101,7 +105,7 @@ const primaryOnly = (code: ClassificationReasonCode): FunctionClassification => 
  */
 export function classifyFunction(
   call: FunctionCall,
-  facts: CatalogLookup,
+  catalog: CatalogLookup,
   overrides: FunctionRoutingOverrides,
 ): FunctionClassification {
   const qualifiedName = call.schema === null ? call.name : `${call.schema}.${call.name}`;
@@ -110,7 +114,7 @@ export function classifyFunction(
   // A schema-qualified call of pg_is_in_recovery() goes to the primary, because tools use that form and act on the
   // result. For example, pg_dump omits the rows of unlogged tables if the function returns true.
   if (qualifiedName === 'pg_catalog.pg_is_in_recovery') return primaryOnly('function-of-server');
-  const userFunction = facts.getFunctionEffects(call);
+  const userFunction = catalog.getFunctionEffects(call);
   if (call.schema === null || call.schema === 'pg_catalog') {
     const builtin = classifyBuiltin(call.name);
     // A user-defined function may have the same name as the built-in, and the argument types decide which function is

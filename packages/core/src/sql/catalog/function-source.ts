@@ -219,9 +219,9 @@ class SourceAnalyzer implements FunctionSourceAnalysis {
     for (const setting of settings) {
       const [name = '', value = ''] = setting.split(/=(.*)/s);
       this.#recordLocalSet(name.toLowerCase());
-      // A role in a SET clause is reverted when the function returns. The calling statement therefore has no side
-      // effect that would warn the router of plans cached under that role. To be safe, set `changesParseContext`, so
-      // that the router treats all cached plans in the database as specific to one session.
+      // A role from a SET clause is reverted when the function returns, but plans cached under that role remain. The
+      // calling statement has no side effect from which the router could notice those plans. Setting
+      // `changesParseContext` makes the router treat all cached plans in the database as specific to one session.
       this.changesParseContext ||= isRoleSetting(name.toLowerCase());
       // With pg_temp first in the search path, every object created without a schema is temporary.
       if (name === 'search_path' && /^\s*"?pg_temp"?\s*(?:,|$)/.test(value)) this.#recordSideEffect('state', 'pg_temp');
@@ -519,8 +519,9 @@ class SourceAnalyzer implements FunctionSourceAnalysis {
   }
 
   /**
-   * Returns true if dynamic SQL may call a function whose name is supplied at run time: through `%s`, `%I(`, or `||`
-   * followed by anything but a `quote_*` call.
+   * Returns true if dynamic SQL may call a function whose name is supplied at run time. The signs are `%s` or `%I(` in
+   * a string literal, a string literal that starts with `(`, and `||` followed by anything but a string literal or a
+   * `quote_*` call.
    */
   #mayCallRuntimeNamedFunction(from: number): boolean {
     for (let at = from; at < this.#tokens.length && !this.#isToken(at, ';'); at++) {

@@ -23,8 +23,8 @@ export class LatestCatalogLookup implements CatalogLookup {
     return this.snapshot?.getFunctionEffects(call) ?? null;
   }
 
-  getRelationFacts(schema: string | null, name: string): RelationEffects | null {
-    return this.snapshot?.getRelationFacts(schema, name) ?? null;
+  getRelationEffects(schema: string | null, name: string): RelationEffects | null {
+    return this.snapshot?.getRelationEffects(schema, name) ?? null;
   }
 
   getOperatorEffects(name: string): TransitiveEffects {

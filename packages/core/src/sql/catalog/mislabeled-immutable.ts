@@ -5,7 +5,7 @@ import { EFFECTIVELY_IMMUTABLE_FUNCTIONS } from './extensions.ts';
 import type { FunctionSourceAnalysis } from './function-source.ts';
 import type { CatalogRows, FunctionRow } from './queries.ts';
 
-/** The indexes of catalog objects by name that this check needs. */
+/** Maps for looking up functions, operators and relations by name. */
 interface NameLookup {
   /** For each function name, the IDs of the functions with that name. An ID is `f` followed by the function's OID. */
   readonly functionIdsByName: ReadonlyMap<string, readonly string[]>;
@@ -41,21 +41,21 @@ export function hasMislabeledImmutableFunction(catalog: CatalogRows, names: Name
 }
 
 /**
- * Decides for a function whose source is not analyzed, because it belongs to an extension or is in another language.
- * Such a function counts as immutable if it is declared so, or is listed in `EFFECTIVELY_IMMUTABLE_FUNCTIONS`.
+ * Returns true if the function is declared immutable or is listed in `EFFECTIVELY_IMMUTABLE_FUNCTIONS`. This test is
+ * used for functions whose source is not analyzed, such as those of an extension or in another language.
  */
 const isAssumedImmutable = ([, , name, , , , , isImmutable]: FunctionRow): boolean =>
   isImmutable || EFFECTIVELY_IMMUTABLE_FUNCTIONS.has(name);
 
 function isSourceMutable(
-  sourceFacts: FunctionSourceAnalysis | undefined,
+  analysis: FunctionSourceAnalysis | undefined,
   { functionIdsByName, operatorFunctionIdsByName, schemasByRelation }: NameLookup,
   isMutable: (id: string) => boolean,
 ): boolean {
-  if (sourceFacts === undefined || sourceFacts.dependsOnContext || sourceFacts.mayUseAnyRelation) return true;
-  const mayReadTables = sourceFacts.identifiers.has('from') || sourceFacts.identifiers.has('table');
-  if (mayReadTables && [...sourceFacts.identifiers].some(word => schemasByRelation.has(word))) return true;
-  const calledFunctionIds = [...sourceFacts.calledNames].flatMap(name => functionIdsByName.get(name) ?? []);
-  const operatorFunctionIds = [...sourceFacts.operators].flatMap(name => operatorFunctionIdsByName.get(name) ?? []);
+  if (analysis === undefined || analysis.dependsOnContext || analysis.mayUseAnyRelation) return true;
+  const mayReadTables = analysis.identifiers.has('from') || analysis.identifiers.has('table');
+  if (mayReadTables && [...analysis.identifiers].some(word => schemasByRelation.has(word))) return true;
+  const calledFunctionIds = [...analysis.calledNames].flatMap(name => functionIdsByName.get(name) ?? []);
+  const operatorFunctionIds = [...analysis.operators].flatMap(name => operatorFunctionIdsByName.get(name) ?? []);
   return [...calledFunctionIds, ...operatorFunctionIds].some(isMutable);
 }

@@ -67,9 +67,10 @@ export const RELATIONS_QUERY = `SELECT json_agg(json_build_array(schema, kind, n
  *
  * - `source`: written in SQL or PL/pgSQL, so the source is analyzed.
  * - `trusted`: assumed to have no effects of its own. This covers immutable extension functions, stable extension
- *   functions without readable source, and aggregates. An aggregate gets the effects of its support functions.
- * - `volatile`: any other extension function.
+ *   functions without readable source, aliases of non-volatile built-in functions, and aggregates. An aggregate gets
+ *   the effects of its support functions.
  * - `trigger`: a volatile extension trigger function, assumed to affect only rows.
+ * - `volatile`: any other extension function, or a volatile built-in function.
  * - `opaque`: written in a language that is not analyzed.
  * - `session-variables`: like `opaque`, but also uses variables that outlive the call.
  */
@@ -155,7 +156,7 @@ const DEPENDENCIES_CTE = `WITH deps AS MATERIALIZED (
     SELECT classid, objid, 'r' || refobjid FROM pg_depend
       WHERE classid IN ('pg_rewrite'::regclass, 'pg_policy'::regclass, 'pg_proc'::regclass) AND refclassid = 'pg_class'::regclass AND objid >= 16384 AND deptype = 'n')`;
 
-/** The queries that together return all {@link DependencyRow}s. */
+/** The queries that together return all {@link DependencyEdgeRow}s. */
 export const DEPENDENCY_QUERIES: readonly string[] = [
   `${DEPENDENCIES_CTE} SELECT json_agg(json_build_array(node, target)) FROM (
     SELECT DISTINCT CASE WHEN r.ev_type = '1' AND c.relkind <> 'm' THEN 'r' ELSE 'w' END || r.ev_class AS node, target
@@ -203,7 +204,7 @@ export const CURRENT_TIME_CALL_MARKER = 'the time';
 
 /**
  * A call of a built-in function in the definition of a view, rewrite rule, policy, check constraint, default or
- * trigger. `from` identifies the calling object, as in a {@link DependencyRow}. `name` is the function's name or a
+ * trigger. `from` identifies the calling object, as in a {@link DependencyEdgeRow}. `name` is the function's name or a
  * marker, such as `FOR UPDATE` if the definition locks rows.
  */
 export type BuiltinCallRow = readonly [from: string, name: string];

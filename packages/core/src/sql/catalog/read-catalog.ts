@@ -25,7 +25,7 @@ import {
   type TypeRow,
 } from './queries.ts';
 
-/** From access/transam.h. */
+/** The lowest OID of an object that was created after initdb (FirstNormalObjectId in access/transam.h). */
 const FIRST_NORMAL_OBJECT_ID = 16384;
 /**
  * Number of function bodies fetched and analyzed per query. Small batches keep the analysis from blocking the event

@@ -98,7 +98,8 @@ function getStatementDestination(statement: Statement): QueryDestination {
 
 /**
  * Reasons that send a read to the primary only as a precaution. An `understudy:replica` hint may override these
- * reasons. A statement that definitely writes stays on the primary.
+ * reasons. A statement that definitely writes stays on the primary. A code that ends in `-leads` means that the object
+ * depends on something that needs the primary.
  */
 const HINT_OVERRIDABLE_REASONS: ReadonlySet<ClassificationReasonCode> = new Set<ClassificationReasonCode>([
   'function-unknown',

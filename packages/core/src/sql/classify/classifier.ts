@@ -34,8 +34,9 @@ export interface SqlClassifierOptions {
 const DEFAULT_MAX_ENTRIES = 10_000;
 
 /**
- * The reasons given to statements that were never parsed: the text is too long, or the client's settings make its
- * string literals ambiguous (`read-otherwise`). Such statements have no fingerprint and cannot be reclassified.
+ * The reason codes of statements that were never parsed. `too-long` means that the text is too long, and
+ * `read-otherwise` that the client's settings make its string literals ambiguous. Such statements have no fingerprint
+ * and cannot be reclassified.
  */
 const UNPARSED_REASONS: ReadonlySet<ClassificationReasonCode> = new Set<ClassificationReasonCode>([
   'too-long',

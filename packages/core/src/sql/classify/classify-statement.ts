@@ -59,8 +59,8 @@ export interface ClassifiedStatement {
 }
 
 /**
- * The classifier's information about the functions and relations that a statement names: the cached summary of the
- * system catalog (`facts`), and the configured routing of individual functions (`overrides`).
+ * What the classifier uses to look up the functions and relations that a statement names. `facts` is the cached summary
+ * of the system catalog. `overrides` is the configured routing of individual functions.
  */
 export interface ClassificationContext {
   readonly facts: CatalogLookup;
@@ -302,8 +302,9 @@ interface ClassifiedCalls {
 }
 
 /**
- * Classifies a statement's function calls. A call that is known to need the primary takes precedence over a call to an
- * unknown function as the reported reason, because a catalog reload can resolve only the unknown function.
+ * Classifies a statement's function calls. If one call is known to need the primary and another call is to an unknown
+ * function, the known call is reported as the reason. The statement would still need the primary after a catalog reload
+ * had identified the unknown function.
  */
 function classifyCalls(calls: readonly FunctionCallSite[], context: ClassificationContext): ClassifiedCalls {
   const effects: SessionEffect[] = [];

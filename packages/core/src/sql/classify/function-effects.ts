@@ -44,8 +44,8 @@ export function getSessionEffectOfCall(call: FunctionCallSite): SessionEffect | 
     case 'pg_export_snapshot':
       return { kind: 'export-snapshot' };
     default:
-      // A built-in function of the category `volatile` runs SQL passed as text, and that SQL may call currval() or
-      // lastval().
+      // A built-in function of the category `volatile`, such as query_to_xml(), may run arbitrary SQL, and that SQL may
+      // call currval() or lastval().
       return getBuiltinCategory(call.name) === 'volatile' ? { kind: 'read-sequence-state' } : null;
   }
 }

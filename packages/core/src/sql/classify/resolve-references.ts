@@ -1,6 +1,7 @@
-// Looks up the relations, operators and types of a statement in the catalog facts (the router's summary of the
-// database's system catalog). These objects can run code that the statement's text does not show, through views,
-// policies, triggers and casts. Such code may need the primary or have side effects on the session.
+// Looks up the relations, operators and types of a statement in the router's cached summary of the system catalog.
+// These objects can run code that the statement's text does not show, through views, policies, triggers and casts. Such
+// code may need the primary or have side effects on the session. The reason codes that end in `-leads` mean that the
+// object leads to something that needs the primary.
 
 import { getLocalRelationScope } from '../builtins/functions.ts';
 import type { CatalogLookup } from '../catalog/database-facts.ts';
@@ -46,12 +47,12 @@ export function resolveReferencedObjectEffects(
     else mayWriteReason ??= { code, detail: effects.primaryReason };
   };
   for (const relation of references.relations) {
-    const relationFacts = facts.getRelationFacts(relation.schema, relation.name);
+    const relationEffects = facts.getRelationEffects(relation.schema, relation.name);
     const isServerOrSessionLocal = getLocalRelationScope(relation.schema, relation.name) !== null;
-    if (relationFacts !== null)
+    if (relationEffects !== null)
       applyEffects(
-        relationFacts.isPrimaryOnlyByKind || isServerOrSessionLocal ? 'relation-of-primary' : 'relation-leads',
-        relationFacts,
+        relationEffects.isPrimaryOnlyByKind || isServerOrSessionLocal ? 'relation-of-primary' : 'relation-leads',
+        relationEffects,
       );
     else if (relation.schema !== null || !references.cteNames.has(relation.name))
       unknownRelations.push(formatRelationName(relation));
@@ -82,8 +83,8 @@ export function getWriteSideEffects(relations: readonly RelationName[], facts: C
   let sideEffects: SideEffectLevel = 'nothing';
   for (const { schema, name } of relations) {
     // A built-in rule turns an UPDATE of pg_settings into a SET.
-    const relationFacts = name === 'pg_settings' ? null : facts.getRelationFacts(schema, name);
-    sideEffects = maxSideEffectLevel(sideEffects, relationFacts?.writeSideEffects ?? 'state');
+    const relationEffects = name === 'pg_settings' ? null : facts.getRelationEffects(schema, name);
+    sideEffects = maxSideEffectLevel(sideEffects, relationEffects?.writeSideEffects ?? 'state');
   }
   return sideEffects;
 }

@@ -26,7 +26,7 @@ export interface StatementCacheEntry {
   readonly hash: number;
   /** The classification. Its destination is changed to the primary when `runStats.failedAsReadOnly` is set. */
   parsed: ParsedQuery;
-  /** The value that the classifier's counter of catalog changes had when `parsed` was computed. */
+  /** The classifier counts catalog changes. This is the count at the time when `parsed` was computed. */
   catalogGeneration: number;
   readonly runStats: StatementRunStats;
 }

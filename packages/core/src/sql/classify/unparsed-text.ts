@@ -10,11 +10,11 @@ import {
 } from '../syntax/byte-classes.ts';
 
 /**
- * Searches the raw bytes for SET, RESET, set_config and setseed, erring on the safe side.
+ * Searches the raw bytes for set_config and setseed anywhere, and for SET and RESET where a statement may start.
  *
- * Returns `unknown` if any of these may be present. The query may then have changed a custom setting, and the router
- * cannot read a custom setting back from the backend without knowing the setting's name. Otherwise returns `state`,
- * which stands for session state that the router can detect by querying the backend.
+ * Returns `unknown` if any of these is found. The query may then have changed a custom setting, and the router cannot
+ * read a custom setting back from the backend without knowing the setting's name. Otherwise returns `state`, which
+ * stands for session state that the router can detect by querying the backend.
  */
 export function estimateUnparsedSideEffects(bytes: Uint8Array, start: number, end: number): SideEffectLevel {
   for (let at = start; at + 3 < end; at++) {

@@ -26,7 +26,7 @@ import {
   skipLineComment,
 } from '../syntax/lexer.ts';
 import { encodeUtf8, maxUtf8Length } from '../syntax/utf8.ts';
-import { ListFoldingBuffer } from './list-folding.ts';
+import { ConstantListSquasher } from './list-folding.ts';
 
 /**
  * The longest text that is scanned, in bytes. A longer text goes to the primary unclassified, because the scan would
@@ -34,7 +34,7 @@ import { ListFoldingBuffer } from './list-folding.ts';
  */
 export const MAX_SCAN_BYTES = 262_144;
 
-// The kind of the previous token, which determines spacing and list folding.
+// The kind of the previous token, which determines spacing and whether a `+` or `-` is the sign of a number.
 const AFTER_PUNCTUATION = 0;
 const AFTER_NON_PUNCTUATION = 1;
 
@@ -93,7 +93,7 @@ const CONSTANT_WORDS = ['null', 'true', 'false', 'default'];
  * One instance is reused for all texts: the result of {@link scan} stays in `bytes`, `length` and `hash` until the next
  * call.
  */
-export class Fingerprinter extends ListFoldingBuffer {
+export class Fingerprinter extends ConstantListSquasher {
   #source: Uint8Array = new Uint8Array(0);
   #utf8Buffer: Uint8Array = new Uint8Array(1024);
   #position = 0;
@@ -193,7 +193,8 @@ export class Fingerprinter extends ListFoldingBuffer {
   }
 
   /**
-   * Skips whitespace in a loop of its own for speed, because some applications send thousands of whitespace characters.
+   * Skips a run of whitespace. This is a separate loop for speed, because some applications send thousands of
+   * whitespace characters.
    */
   #skipWhitespace(): void {
     const source = this.#source;

@@ -18,7 +18,7 @@ const COMMA = 44;
  * A fingerprint buffer that reduces a list of constants, such as `IN (1, 2, 3)`, to one element. Consecutive VALUES
  * rows that hold only constants are reduced to one row.
  */
-export class ListFoldingBuffer extends FingerprintBuffer {
+export class ConstantListSquasher extends FingerprintBuffer {
   #listState = NO_LIST;
   #firstConstantEnd = 0;
   /**

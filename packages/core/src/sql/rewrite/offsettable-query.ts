@@ -1,6 +1,6 @@
 // Rewrites a query or COPY TO as a query that reads the same data and accepts a trailing OFFSET clause. The router
-// builds shadow queries from the rewritten text. A shadow query runs on the primary as a stand-in for a long read that
-// is running on a replica.
+// builds shadow queries from the rewritten text. While a long read runs on a replica, its shadow query locks the same
+// tables on the primary, so that DDL waits for the read.
 
 import { type SqlTokenWithSpan, tokenizeSqlWithSpans } from '../syntax/tokenizer.ts';
 import { encodeUtf8, maxUtf8Length } from '../syntax/utf8.ts';

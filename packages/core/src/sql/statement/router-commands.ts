@@ -127,8 +127,8 @@ export function parseRouterShow(name: string): RouterCommand {
 }
 
 /**
- * Parses the value of the setting `name`. Returns null if there is no such setting. If the setting exists but the value
- * is invalid, the result has `value: null`.
+ * Parses the value of the setting `name`. Returns null if there is no such setting. If the value is invalid, the result
+ * has `value: null`, which here does not mean a reset.
  */
 function parseRouterSetting(name: string, value: string): RouterSetting | null {
   switch (name) {

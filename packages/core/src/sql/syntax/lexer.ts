@@ -96,7 +96,8 @@ function findStringContinuation(source: Uint8Array, at: number, end: number): nu
       sawNewline = true;
       at++;
     } else if (getByteClass(byte) === BYTE_CLASS_WHITESPACE) at++;
-    // Between two segments of a string, a `--` comment counts as whitespace only if a newline precedes the comment.
+    // A `--` comment between two segments of a string is skipped only after the first newline. (scan.l also allows a
+    // comment before that newline.)
     else if (sawNewline && byte === HYPHEN && at + 1 < end && source[at + 1] === HYPHEN)
       at = skipLineComment(source, at, end);
     else return -1;

@@ -67,11 +67,15 @@ export function tokenizeSqlWithSpans(sql: Uint8Array): readonly SqlTokenWithSpan
   return tokens;
 }
 
-function forEachToken(bytes: Uint8Array, end: number, onToken: (kind: number, from: number, to: number) => void): void {
+function forEachToken(
+  bytes: Uint8Array,
+  end: number,
+  onToken: (byteClass: number, from: number, to: number) => void,
+): void {
   for (let at = 0; at < end; ) {
     const next = Math.max(at + 1, findTokenEnd(bytes, at, end));
-    const kind = getByteClass(bytes[at]);
-    if (kind !== BYTE_CLASS_WHITESPACE && !isComment(bytes, at)) onToken(kind, at, Math.min(next, end));
+    const byteClass = getByteClass(bytes[at]);
+    if (byteClass !== BYTE_CLASS_WHITESPACE && !isComment(bytes, at)) onToken(byteClass, at, Math.min(next, end));
     at = next;
   }
 }
@@ -112,8 +116,8 @@ function findWordEnd(source: Uint8Array, at: number, end: number): number {
   return at;
 }
 
-function createToken(kind: number, text: string): SqlToken {
-  switch (kind) {
+function createToken(byteClass: number, text: string): SqlToken {
+  switch (byteClass) {
     case BYTE_CLASS_IDENTIFIER:
       return text.endsWith("'")
         ? { kind: 'string', text: unquote(text.slice(1), "'") }

@@ -41,7 +41,10 @@ function decodeSurrogatePair(text: string, at: number): number {
   return codePoint > 0xffff ? codePoint : REPLACEMENT_CHARACTER;
 }
 
-/** Decodes UTF-8. It never throws: a byte that is not part of a valid sequence becomes U+FFFD. */
+/**
+ * Decodes UTF-8. It never throws: each byte of a truncated or malformed sequence becomes U+FFFD. Encoded surrogates and
+ * overlong sequences of three or four bytes are not rejected.
+ */
 export function decodeUtf8(bytes: Uint8Array, start: number, end: number): string {
   const chunks: string[] = [];
   let codePoints: number[] = [];

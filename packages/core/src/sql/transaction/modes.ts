@@ -22,7 +22,7 @@ export function getSoleTransactionControl({ statements }: Pick<ParsedQuery, 'sta
 }
 
 /** Returns the modes of a SET TRANSACTION that is the query's only statement, otherwise null. */
-export function getSoleSetTransactionModes({ statements }: Pick<ParsedQuery, 'statements'>): TransactionModes | null {
+export function getModesIfOnlySetTransaction({ statements }: Pick<ParsedQuery, 'statements'>): TransactionModes | null {
   const soleStatement = statements.length === 1 ? statements[0] : undefined;
   return soleStatement?.kind === 'session' && soleStatement.effect.kind === 'set-transaction'
     ? soleStatement.effect.modes

@@ -32,8 +32,8 @@ const TRANSACTION_TIME_FUNCTIONS: ReadonlySet<string> = new Set(['now', 'transac
 /**
  * Returns true if the query only reads rows that other transactions committed. A READ COMMITTED transaction that has
  * run only such queries can continue on a new primary, even if the same queries would now return different rows: each
- * statement takes a new snapshot anyway. A query does not qualify if it calls code that may set transaction-local
- * state.
+ * statement takes a new snapshot anyway. A query does not qualify if it may read the transaction's start time, or calls
+ * code that may set transaction-local state.
  */
 export function onlyReadsCommittedRows({
   destination,

@@ -3,7 +3,7 @@ import {
   buildBeginStatements,
   canRunTransactionOnReplica,
   getDefaultTransactionModes,
-  getSoleSetTransactionModes,
+  getModesIfOnlySetTransaction,
   getSoleTransactionControl,
   isReplicaSafeInTransaction,
   mergeTransactionModes,
@@ -25,7 +25,7 @@ function modesAfter(...texts: readonly string[]): TransactionModes {
       modes,
       control?.kind === 'begin'
         ? control.modes
-        : (getSoleSetTransactionModes(parsed(sql)) ?? UNSPECIFIED_TRANSACTION_MODES),
+        : (getModesIfOnlySetTransaction(parsed(sql)) ?? UNSPECIFIED_TRANSACTION_MODES),
     );
   }, UNSPECIFIED_TRANSACTION_MODES);
 }

@@ -323,23 +323,25 @@ export class ActionExecutor {
    * position at which the server was first observed as a primary, because clients will be able to read all data up to
    * that position. Later commits are already safe: `synchronous_standby_names` is in effect, so they wait for the
    * standbys.
+   *
+   * If the server was restarted, this method also starts `#recordRestartBoundary` in the background.
    */
   #beginPrimaryConfirmation(term: number): void {
     const { monitor, localState } = this.#context;
     const observation = monitor.observation;
-    if (observation?.kind === 'primary') localState.recordConfirmationBarrier(term, observation.flushLsn, Date.now());
+    if (observation?.kind === 'primary') localState.recordStartupBarrier(term, observation.flushLsn, Date.now());
     if (localState.previousPostmasterStartedAtMs !== null)
       void this.#recordRestartBoundary(localState.previousPostmasterStartedAtMs);
   }
 
   /**
-   * Reads and records the lowest transaction ID of which the server had no record after its restart. Routers use this
-   * boundary to determine the status of commits that were in flight when the previous postmaster exited. If the
-   * boundary cannot be read, the status of those commits stays unknown.
+   * Reads and records the first transaction ID that the server assigns after its restart. Routers use this boundary to
+   * determine the status of commits that were in flight when the previous postmaster exited. If the boundary cannot be
+   * read, the status of those commits stays unknown.
    */
   async #recordRestartBoundary(previousStartedAtMs: number): Promise<void> {
     const { server, localState } = this.#context;
-    const xidBoundary = await server.readStartXidBoundary(SETTINGS_TIMEOUT_MS).catch(() => null);
+    const xidBoundary = await server.readFirstXidAfterStart(SETTINGS_TIMEOUT_MS).catch(() => null);
     if (xidBoundary !== null && localState.previousPostmasterStartedAtMs === previousStartedAtMs)
       localState.restart = { before: previousStartedAtMs, xidBoundary };
   }

@@ -23,7 +23,7 @@ export function parseSystemdService(cgroup: string): string | null {
  * cases:
  *
  * 1. It runs in the same systemd unit as Understudy, and systemd kills all processes of that unit.
- * 2. Understudy is the first process of a container.
+ * 2. The Understudy service, which is the parent of this agent process, is the first process (PID 1) of a container.
  *
  * @throws `release-failed`
  */

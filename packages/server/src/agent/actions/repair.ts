@@ -1,15 +1,14 @@
 // Repairs a member whose data has diverged from its upstream server, by a rewind or a new clone.
 //
 // A former primary may have WAL past the point where the new timeline forked. The agent first saves that WAL and
-// reports its range, so that no WAL is discarded silently (guarantee G7). Then the agent tries a rewind, and clones the
-// member again if a rewind is not possible. The old data directory is kept as `<dataDirectory>.replaced` until the
-// clone is complete.
+// reports its range, so that no WAL is discarded silently (guarantee G7 in ARCHITECTURE.md). Then the agent tries a
+// rewind, and clones the member again if a rewind is not possible. The old data directory is kept as
+// `<dataDirectory>.replaced` until the clone is complete.
 
 import { rename, rm, stat } from 'node:fs/promises';
 import { formatLsn, type Lsn, type MemberOperation, type SourceConnectionSpec } from '@understudy/core/cluster';
 import { type AgentAction, memberSlotName } from '@understudy/core/failover';
 import {
-  archiveDivergedWal,
   cloneFromRepository,
   cloneServer,
   exists,
@@ -19,6 +18,7 @@ import {
   PostgresError,
   removeReplacedTablespaces,
   rewindServer,
+  saveDivergedWalFiles,
 } from '../../postgres/index.ts';
 import { formatErrorWithDetail } from '../../postgres/os/errors.ts';
 import type { ActionContext } from './context.ts';
@@ -49,19 +49,21 @@ export async function replaceDataWithClone(
   const { server } = context;
   if (server.pid !== null) await server.stop(STOP_TIMEOUT_MS);
   // A missing data directory or an unreadable timeline must not prevent the clone.
-  const fork =
+  const divergedRange =
     action.primaryTimeline === undefined
       ? null
       : await findDivergedWalRange(server.spec.paths.dataDirectory, action.primaryTimeline).catch(() => null);
-  if (fork !== null) await saveDivergedWal(context, { fromLsn: fork.fromLsn, primary: action.from }, fork.endLsn);
+  if (divergedRange !== null)
+    await saveDivergedWal(context, { fromLsn: divergedRange.fromLsn, primary: action.from }, divergedRange.endLsn);
   await moveDataDirectoryAside(context);
   await runClone(context, action, signal, onProgress);
 }
 
 /**
- * Rewinds or clones this member so that it can stream from the source cluster (the external cluster that a standby
- * cluster replicates). Diverged WAL is saved first, and the old data is kept until the clone is complete. Replacing the
- * data is safe, because the agent has just observed the source cluster, whose data is authoritative.
+ * In a standby cluster, rewinds or clones this member so that it can stream from the source cluster, which is the
+ * external cluster being replicated. If `forkLsn` is set, the diverged WAL is saved first and a rewind may be tried.
+ * Otherwise the member is always cloned. The old data is kept until the clone is complete. Replacing the data is safe,
+ * because the agent has just observed the source cluster, whose data is authoritative.
  */
 export async function resyncFromSourceCluster(
   context: ActionContext,
@@ -70,22 +72,22 @@ export async function resyncFromSourceCluster(
   onProgress: ProgressCallback,
 ): Promise<void> {
   const { server, monitor } = context;
-  const from: CloneUpstream = { from: 'the source', host, port };
+  const upstream: CloneUpstream = { from: 'the source', host, port };
   // Take the end of WAL from the monitor's report, which is available even if the replica accepts no connections and
   // cannot be queried.
   const serverReport = monitor.report();
   if (forkLsn !== null) {
     const endLsn = serverReport?.kind === 'replica' ? (serverReport.walEnd?.lsn ?? null) : null;
     if (server.pid !== null) await server.stop(STOP_TIMEOUT_MS);
-    await saveDivergedWal(context, { fromLsn: forkLsn, primary: from.from }, endLsn);
+    await saveDivergedWal(context, { fromLsn: forkLsn, primary: upstream.from }, endLsn);
     // A rewind connects as a superuser. The agent knows the superuser's password only if the source cluster accepts the
     // same credentials as this cluster's members.
     const hasSameCredentials =
       source.user === null && source.tls === null && server.spec.credentials.source === undefined;
-    if (hasSameCredentials && (await tryRewind(context, from, slot, signal))) return;
+    if (hasSameCredentials && (await tryRewind(context, upstream, slot, signal))) return;
   }
   await moveDataDirectoryAside(context);
-  await runClone(context, from, signal, onProgress, { source, slot });
+  await runClone(context, upstream, signal, onProgress, { upstream: source, slot });
 }
 
 /** Moves the data directory out of the way, so that the finished clone can be renamed to the original path. */
@@ -107,27 +109,28 @@ async function removeReplacedData(context: ActionContext): Promise<void> {
 
 async function runClone(
   context: ActionContext,
-  source: CloneUpstream,
+  upstream: CloneUpstream,
   signal: AbortSignal,
   onProgress: ProgressCallback,
-  sourceCluster: { readonly source: SourceConnectionSpec; readonly slot: string } | null = null,
+  sourceCluster: { readonly upstream: SourceConnectionSpec; readonly slot: string } | null = null,
 ): Promise<void> {
   const { server, member, emit } = context;
-  if (sourceCluster === null && (await tryCloneFromRepository(context, source, signal))) return;
-  emit('clone-started', `${member} copies ${source.from}.`);
+  if (sourceCluster === null && (await tryCloneFromRepository(context, upstream, signal))) return;
+  emit('clone-started', `${member} copies ${upstream.from}.`);
   const { bytes, files } = await cloneServer(server.spec, {
-    source: { host: source.host, port: source.port },
-    ...(sourceCluster ? { standbyOf: sourceCluster.source } : {}),
+    source: { host: upstream.host, port: upstream.port },
+    ...(sourceCluster ? { standbyOf: sourceCluster.upstream } : {}),
     systemId: context.systemId(),
     slotName: sourceCluster?.slot ?? memberSlotName(member),
     onProgress: progress => onProgress({ kind: 'cloning', ...progress }),
     signal,
   }).catch(async (error: unknown) => {
-    if (error instanceof PostgresError && error.code === 'disk-full') await removeOldDataAfterDiskFull(context, source);
+    if (error instanceof PostgresError && error.code === 'disk-full')
+      await removeOldDataAfterDiskFull(context, upstream);
     throw error;
   });
   await removeReplacedData(context);
-  emit('clone-finished', `${member} has a verified copy of ${source.from} (${files} files).`, { bytes, files });
+  emit('clone-finished', `${member} has a verified copy of ${upstream.from} (${files} files).`, { bytes, files });
 }
 
 /**
@@ -189,7 +192,7 @@ async function saveDivergedWal(
   action: Pick<RejoinAction, 'fromLsn' | 'primary'>,
   endLsn: Lsn | null,
 ): Promise<void> {
-  const savedWal = await archiveDivergedWal(server.spec, {
+  const savedWal = await saveDivergedWalFiles(server.spec, {
     forkLsn: action.fromLsn,
     name: `fork-${formatLsn(action.fromLsn).replace('/', '-')}`,
     maxBytes: MAX_DIVERGED_WAL_BYTES,

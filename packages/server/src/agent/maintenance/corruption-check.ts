@@ -22,8 +22,8 @@ export class CorruptionCheck {
   #passDueAtMs: number;
 
   /**
-   * @param maintenanceClock A clock that runs slowly while the cluster is idle. Between two full passes, steps only
-   *   read the server log, and are scheduled by this clock.
+   * @param maintenanceClock Schedules the steps between two full passes, which only read the server log. This clock
+   *   runs slowly while the cluster is idle.
    */
   constructor(server: PostgresServer, now: () => number, maintenanceClock: () => number) {
     const { dataDirectory, logFile } = server.spec.paths;

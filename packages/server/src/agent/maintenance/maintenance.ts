@@ -33,7 +33,10 @@ const NEW_PRIMARY_GRACE_MS = 1000;
 interface MaintenanceDependencies {
   readonly server: PostgresServer;
   readonly now: () => number;
-  /** The clock that schedules those tasks that can be postponed while the cluster is idle. */
+  /**
+   * A monotonic clock that runs slowly while the cluster is idle. Tasks that can be postponed are scheduled by this
+   * clock.
+   */
   readonly maintenanceClock: () => number;
   readonly emit: (kind: EventKind, message: string, inputs?: UnsavedEvent['inputs']) => void;
   readonly log: (line: string) => void;
@@ -46,7 +49,7 @@ interface MaintenanceDependencies {
 export class ServerMaintenance {
   readonly #deps: MaintenanceDependencies;
   readonly #problems: ServerProblemTracker;
-  readonly #reconciler: ManagedObjectRepairTask;
+  readonly #repairTask: ManagedObjectRepairTask;
   readonly #corruptionCheck: CorruptionCheck;
   readonly #collationCheck: CollationCheck;
   readonly #tablespaceWatcher: TablespaceWatcher;
@@ -62,7 +65,7 @@ export class ServerMaintenance {
     const { server, now, maintenanceClock, emit } = deps;
     this.#deps = deps;
     this.#problems = new ServerProblemTracker(now, emit);
-    this.#reconciler = new ManagedObjectRepairTask(server, maintenanceClock, restoredItems =>
+    this.#repairTask = new ManagedObjectRepairTask(server, maintenanceClock, restoredItems =>
       emit('objects-restored', `Restored what Understudy needs: ${restoredItems.join('; ')}.`),
     );
     this.#corruptionCheck = new CorruptionCheck(server, now, maintenanceClock);
@@ -103,9 +106,11 @@ export class ServerMaintenance {
     else this.#lockedOutSinceMs ??= this.#deps.now();
   }
 
-  /** Makes the next iteration reconcile the managed objects, because their desired state has changed. */
-  scheduleReconcileNow(): void {
-    this.#reconciler.markDue();
+  /**
+   * Makes the next `runIfDue` check and restore the managed objects. Call this when their desired state has changed.
+   */
+  markManagedObjectRepairDue(): void {
+    this.#repairTask.markDue();
   }
 
   /**
@@ -113,7 +118,7 @@ export class ServerMaintenance {
    * of the server.
    */
   async runBeforeShutdown(): Promise<void> {
-    if (this.#acceptsWrites) await this.#reconciler.runBeforeShutdown();
+    if (this.#acceptsWrites) await this.#repairTask.runBeforeShutdown();
   }
 
   /**
@@ -125,17 +130,18 @@ export class ServerMaintenance {
     const isElectedPrimary =
       view.state.rule?.primary === view.self && report.server.kind === 'primary' && !view.state.standby;
     this.#primarySinceMs = isElectedPrimary ? (this.#primarySinceMs ?? this.#deps.now()) : null;
-    // Do not write to a new primary while it waits for its standbys to catch up. If the wait is long, reconcile anyway:
-    // the standbys may be unable to log in because the replication role was altered.
+    // Do not write to a new primary while it waits for its standbys to catch up. If the wait is long, restore the
+    // managed objects anyway: the standbys may be unable to log in because the replication role was altered.
     const mayWrite =
       acceptsWrites ||
       (this.#primarySinceMs !== null && this.#deps.now() - this.#primarySinceMs > NEW_PRIMARY_GRACE_MS);
-    if (!view.local.busy && view.state.paused === null && view.state.released === undefined) this.#reconcile(mayWrite);
+    if (!view.local.busy && view.state.paused === null && view.state.released === undefined)
+      this.#repairManagedObjects(mayWrite);
     this.#checkData(view, report);
   }
 
-  #reconcile(mayWrite: boolean): void {
-    void this.#reconciler.runIfDue(mayWrite).then(problem => {
+  #repairManagedObjects(mayWrite: boolean): void {
+    void this.#repairTask.runIfDue(mayWrite).then(problem => {
       if (problem !== undefined) this.#problems.update('own-objects-lost', problem);
     });
   }

@@ -4,8 +4,8 @@
 import { cpuWaitMsBetweenSamples, type ServerProcessStats } from '../../postgres/index.ts';
 
 /**
- * A server counts as starved of CPU if the server or the agent waited for a processor for at least this fraction of a
- * time span.
+ * A server counts as starved of CPU if the waits for a processor add up to at least this fraction of a time span. The
+ * sum covers the server's processes and the agent's threads.
  */
 const CPU_STARVED_THRESHOLD = 0.1;
 /**

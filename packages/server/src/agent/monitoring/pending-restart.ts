@@ -17,7 +17,7 @@ const QUERY_TIMEOUT_MS = 2000;
  * Time within which an agent reports newly installed binaries, provided that its server responds and its machine is not
  * very slow.
  */
-export const INSTALLED_VERSION_REPORT_DELAY_MS: number = BINARIES_INTERVAL_MS + QUERY_TIMEOUT_MS;
+export const MAX_VERSION_REPORT_DELAY_MS: number = BINARIES_INTERVAL_MS + QUERY_TIMEOUT_MS;
 
 /**
  * Periodically checks for settings that are pending a restart and for newly installed binaries. Only one check runs at

@@ -28,8 +28,8 @@ const IDLE_DISK_PROBE_INTERVAL_MS = 3000;
  */
 const UNRESPONSIVE_AFTER_MS = 1000;
 /**
- * A replica must reject connections for this long before the agent inspects its files instead. The delay is needed
- * because a replica that starts normally also rejects connections briefly.
+ * Once a replica has rejected connections for this long, the agent reads the replica's state from its files. The delay
+ * is needed because a replica that starts normally also rejects connections briefly.
  */
 const REJECTING_CONNECTIONS_GRACE_MS = 1000;
 /**
@@ -165,7 +165,7 @@ export class ServerMonitor {
 
   /**
    * Must be called in every iteration of the agent's loop. Accumulates the time for which the server or its disk has
-   * not responded.
+   * not responded. Also checks whether the postmaster is stopped by a signal, and pings an unresponsive server.
    */
   updateHangTimers(): void {
     const { pid } = this.#server;

@@ -341,7 +341,7 @@ export class SourceClusterMonitor {
 
   /**
    * Drops this cluster's slots on the former source, because they would retain WAL. The source's servers may be down
-   * for a while, so the drop is retried on each server until that server responds.
+   * for a while, so the drop is retried on each server until it succeeds or `SLOT_CLEANUP_TIMEOUT_MS` has passed.
    */
   #dropSlotsOnFormerSource(): void {
     const former = this.#formerSource;

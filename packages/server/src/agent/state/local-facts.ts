@@ -3,8 +3,10 @@
 // cluster state:
 //
 // - the proposal: an election in progress;
-// - the rule: the primary and the synchronous standbys of the current term (election number);
+// - the rule: the current primary and its synchronous standbys;
 // - the intent: an operation that an operator has requested.
+//
+// A term is a numbered period with at most one primary.
 
 import {
   type ClusterState,
@@ -29,10 +31,10 @@ import type { ServerObservation } from '../../postgres/index.ts';
 const NO_REPAIR_FAILURES: LocalAgentState['repair'] = { attempts: 0, lastAttemptAtMs: 0, failureCause: 'unknown' };
 
 /**
- * The primary is assumed to have been down if this much time passes without a report that shows it as the active
- * primary.
+ * If no report shows the primary as active for this long, its uptime (`primaryActiveSinceMs`) starts again at the next
+ * report that does.
  */
-const PRIMARY_DOWN_AFTER_MS = 2000;
+const PRIMARY_UPTIME_RESET_AFTER_MS = 2000;
 
 type Slot = ServerObservation['slots'][number];
 
@@ -51,10 +53,10 @@ export class LocalAgentStateTracker {
   #ruleSeenAtMs: number;
   #intentId: string | null = null;
   #intentSeenAtMs: number;
-  #primaryActiveAtMs: number;
+  #primaryLastSeenActiveAtMs: number;
   #primaryActiveSinceMs: number;
   #leaseRenewalSentAtMs: number;
-  #primaryConfirmation: LocalAgentState['startupBarrier'] = null;
+  #startupBarrier: LocalAgentState['startupBarrier'] = null;
   #appliedSynchronousNames: LocalAgentState['appliedSynchronousNames'] = null;
   #primaryFlush: LocalAgentState['primaryFlush'] = null;
   #streamedAtMs: Record<MemberId, number> = {};
@@ -67,7 +69,7 @@ export class LocalAgentStateTracker {
   #usableManagedSlotNames: readonly string[] | null = null;
   #leftoverFailoverSlotNames: readonly string[] = [];
   #isServerUnmanaged = false;
-  #isCorrupt = false;
+  #isDamaged = false;
   #repairFailures = NO_REPAIR_FAILURES;
   #sourceCluster: ObservedSourceCluster | null = null;
   /** Start time of the last observed postmaster if it was a primary, otherwise null. */
@@ -80,7 +82,7 @@ export class LocalAgentStateTracker {
     this.#proposalSeenAtMs = nowMs;
     this.#ruleSeenAtMs = nowMs;
     this.#intentSeenAtMs = nowMs;
-    this.#primaryActiveAtMs = nowMs;
+    this.#primaryLastSeenActiveAtMs = nowMs;
     this.#primaryActiveSinceMs = nowMs;
     this.#primaryMessageAtMs = nowMs;
     this.#upstreamStreamingAtMs = nowMs;
@@ -110,11 +112,11 @@ export class LocalAgentStateTracker {
     if (!rule) return;
     if (report.id === this.#state?.members[this.#self]?.follows && isStreamingInTerm(report, rule.term))
       this.#upstreamStreamingAtMs = nowMs;
-    if (this.#state?.standby) return this.#recordStandbyReport(report, rule.primary, nowMs);
+    if (this.#state?.standby) return this.#recordStandbyClusterReport(report, rule.primary, nowMs);
     const activePrimary = getActivePrimary(report, rule);
     if (!activePrimary) return;
-    if (nowMs - this.#primaryActiveAtMs > PRIMARY_DOWN_AFTER_MS) this.#primaryActiveSinceMs = nowMs;
-    this.#primaryActiveAtMs = nowMs;
+    if (nowMs - this.#primaryLastSeenActiveAtMs > PRIMARY_UPTIME_RESET_AFTER_MS) this.#primaryActiveSinceMs = nowMs;
+    this.#primaryLastSeenActiveAtMs = nowMs;
     const previousFlush = this.#primaryFlush;
     if (previousFlush?.term !== rule.term || activePrimary.flushLsn > previousFlush.lsn)
       this.#primaryFlush = { term: rule.term, lsn: activePrimary.flushLsn };
@@ -124,9 +126,9 @@ export class LocalAgentStateTracker {
    * Handles a report in a standby cluster, which has a leader instead of a primary. The leader counts as active while
    * it runs as a replica. Each member's streaming state is taken from that member's own report.
    */
-  #recordStandbyReport({ id, server }: MemberReport, leader: MemberId, nowMs: number): void {
+  #recordStandbyClusterReport({ id, server }: MemberReport, leader: MemberId, nowMs: number): void {
     if (server.kind !== 'replica') return;
-    if (id === leader) this.#primaryActiveAtMs = nowMs;
+    if (id === leader) this.#primaryLastSeenActiveAtMs = nowMs;
     if (server.receiver?.streaming) this.#streamedAtMs[id] = nowMs;
   }
 
@@ -177,11 +179,11 @@ export class LocalAgentStateTracker {
   }
 
   /**
-   * Discards what was recorded about the previous postmaster: its confirmation as primary, `xidBoundary`, its
+   * Discards what was recorded about the previous postmaster: its startup barrier, `xidBoundary`, its
    * `synchronous_standby_names` and its slots. Call this whenever the local postmaster starts or exits.
    */
   resetPostmasterState(): void {
-    this.#primaryConfirmation = null;
+    this.#startupBarrier = null;
     this.xidBoundary = null;
     this.#appliedSynchronousNames = null;
     this.#usableManagedSlotNames = null;
@@ -201,8 +203,9 @@ export class LocalAgentStateTracker {
   /** Start time of the previous postmaster. Null if it is unknown, or if this server is not a restarted primary. */
   previousPostmasterStartedAtMs: number | null = null;
   /**
-   * Identifies the previous postmaster of a restarted primary, so that routers can determine the status of commits that
-   * were in flight. See `MemberReport.restart`.
+   * Set on a restarted primary: the start time of the previous postmaster, and the lowest transaction ID that the
+   * server had no record of after the restart. Routers use both to determine the status of commits that were in flight.
+   * See `MemberReport.restart`.
    */
   restart: PrimaryRestart | null = null;
 
@@ -218,21 +221,24 @@ export class LocalAgentStateTracker {
   }
 
   /**
-   * Renews the lease. Call this when the store has confirmed one of this member's reports. The lease counts from
-   * `sentAtMs`, when that report was sent.
+   * Records that the store has confirmed the report that this member sent at `sentAtMs`. Each confirmation renews the
+   * member's lease: a primary whose commits wait for no replica may keep running only for `leaseMs` after `sentAtMs`.
+   * See `isPrimaryLeaseValid`.
    */
   recordLeaseRenewal(sentAtMs: number): void {
     this.#leaseRenewalSentAtMs = Math.max(this.#leaseRenewalSentAtMs, sentAtMs);
   }
 
-  /** Records the LSN that the synchronous standbys must flush before routers may use this primary in `term`. */
-  recordConfirmationBarrier(term: number, barrierLsn: bigint, recordedAtWallMs: number): void {
-    this.#primaryConfirmation = { term, barrierLsn, confirmed: false, recordedAtWallMs };
+  /**
+   * Records the startup barrier: the LSN that the synchronous standbys must flush before routers may use this primary
+   * in `term`.
+   */
+  recordStartupBarrier(term: number, barrierLsn: bigint, recordedAtWallMs: number): void {
+    this.#startupBarrier = { term, barrierLsn, confirmed: false, recordedAtWallMs };
   }
 
   recordPrimaryConfirmed(term: number): void {
-    if (this.#primaryConfirmation?.term === term)
-      this.#primaryConfirmation = { ...this.#primaryConfirmation, confirmed: true };
+    if (this.#startupBarrier?.term === term) this.#startupBarrier = { ...this.#startupBarrier, confirmed: true };
   }
 
   recordRoutersDrained(intentId: string): void {
@@ -255,9 +261,10 @@ export class LocalAgentStateTracker {
   }
 
   recordCorruption(isDamaged: boolean): void {
-    this.#isCorrupt = isDamaged;
+    this.#isDamaged = isDamaged;
   }
 
+  /** Records that `understudy release` has reconfigured the local server to run without Understudy. */
   recordServerUnmanaged(): void {
     this.#isServerUnmanaged = true;
   }
@@ -268,7 +275,7 @@ export class LocalAgentStateTracker {
    * Published as `openTerm` in the member's report.
    */
   get confirmedTerm(): number | null {
-    return this.#primaryConfirmation?.confirmed ? this.#primaryConfirmation.term : null;
+    return this.#startupBarrier?.confirmed ? this.#startupBarrier.term : null;
   }
 
   /**
@@ -277,7 +284,7 @@ export class LocalAgentStateTracker {
    * member's report.
    */
   get confirmedBarrierLsn(): Lsn | null {
-    return this.#primaryConfirmation?.confirmed ? this.#primaryConfirmation.barrierLsn : null;
+    return this.#startupBarrier?.confirmed ? this.#startupBarrier.barrierLsn : null;
   }
 
   snapshot(promisedTerm: number, busy: boolean): LocalAgentState {
@@ -287,13 +294,13 @@ export class LocalAgentStateTracker {
       repair: this.#repairFailures,
       startedAtMs: this.#startedAtMs,
       leaseRenewalSentAtMs: this.#leaseRenewalSentAtMs,
-      startupBarrier: this.#primaryConfirmation,
+      startupBarrier: this.#startupBarrier,
       appliedSynchronousNames: this.#appliedSynchronousNames,
       observed: {
         proposalAtMs: this.#proposalSeenAtMs,
         ruleAtMs: this.#ruleSeenAtMs,
         intentAtMs: this.#intentSeenAtMs,
-        primaryActiveAtMs: this.#primaryActiveAtMs,
+        primaryActiveAtMs: this.#primaryLastSeenActiveAtMs,
         primaryActiveSinceMs: this.#primaryActiveSinceMs,
       },
       lastStreamedAtMs: { ...this.#streamedAtMs },
@@ -306,14 +313,17 @@ export class LocalAgentStateTracker {
       managedSlots: this.#usableManagedSlotNames,
       leftoverFailoverSlots: this.#leftoverFailoverSlotNames,
       isReconfiguredAsUnmanaged: this.#isServerUnmanaged,
-      isDamaged: this.#isCorrupt,
+      isDamaged: this.#isDamaged,
       diskFullAtMs: { ...this.#diskFullAtMs },
       sourceCluster: this.#sourceCluster,
     };
   }
 }
 
-/** True for a managed physical slot. A slot that has lost its WAL counts as missing, so it is recreated. */
+/**
+ * True for a physical slot that Understudy manages and that has not lost its WAL. A slot that has lost its WAL counts
+ * as missing, so that it is recreated.
+ */
 function isUsableManagedSlot(slot: Slot): boolean {
   return slot.kind === 'physical' && slot.name.startsWith('understudy_') && slot.walStatus !== 'lost';
 }

@@ -1,7 +1,8 @@
 // The definitions of all Prometheus metrics.
 
 /**
- * The definition of a metric. Label values are member IDs or come from fixed lists, which keeps the cardinality low.
+ * The definition of a metric. To keep the cardinality low, label values come from fixed lists or name parts of the
+ * cluster, such as members, databases and slots.
  */
 export interface MetricSpec {
   readonly type: 'gauge' | 'counter' | 'histogram';

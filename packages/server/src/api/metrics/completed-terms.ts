@@ -24,9 +24,9 @@ export class PrimaryChangeTracker {
 
   /** Returns the records of the terms that have become established since the last call. */
   takeNewlyEstablishedTerms(history: readonly TermRecord[]): readonly TermRecord[] {
-    const completed = history.filter(record => record.term > this.#lastEstablishedTerm && isEstablished(record));
-    this.#lastEstablishedTerm = Math.max(this.#lastEstablishedTerm, ...completed.map(record => record.term));
-    return completed.filter(record => record.trigger !== 'bootstrap');
+    const established = history.filter(record => record.term > this.#lastEstablishedTerm && isEstablished(record));
+    this.#lastEstablishedTerm = Math.max(this.#lastEstablishedTerm, ...established.map(record => record.term));
+    return established.filter(record => record.trigger !== 'bootstrap');
   }
 }
 

@@ -60,8 +60,8 @@ export class ApiClient {
   }
 
   /**
-   * Fetches GET /load. Returns null on any failure, for example if a PostgreSQL server hangs or the cluster runs an
-   * older Understudy version without this endpoint.
+   * Fetches GET /load. Returns null if no response arrives in time or the response is an error, for example if a
+   * PostgreSQL server hangs or the cluster runs an older Understudy version without this endpoint.
    */
   async resourceUsage(): Promise<ResourceUsageResponse | null> {
     const response = await this.#request('/load', { signal: AbortSignal.timeout(RESOURCE_USAGE_TIMEOUT_MS) }).catch(

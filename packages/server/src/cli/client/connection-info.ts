@@ -18,12 +18,14 @@ export interface ConnectionInstructions {
 
 /** Prints the connection instructions to stdout. If `json` is set, prints the status document instead. */
 export function printConnectionInstructions(
-  info: ConnectionInstructions,
+  instructions: ConnectionInstructions,
   context: CommandContext,
   json: boolean,
 ): void {
   const { terminal } = context;
-  terminal.out(json ? `${JSON.stringify(info.status, null, 2)}\n` : formatConnectionInstructions(info, context));
+  terminal.out(
+    json ? `${JSON.stringify(instructions.status, null, 2)}\n` : formatConnectionInstructions(instructions, context),
+  );
 }
 
 /**
@@ -51,7 +53,7 @@ function formatConnectionInstructions(
 }
 
 /** Fetches the status and the connection string from a running cluster. */
-export async function fetchConnectionInfo(
+export async function fetchConnectionInstructions(
   client: ApiClient,
   token: string,
   mode: ConnectionInstructions['mode'],

@@ -31,7 +31,10 @@ export function inspectLocalCluster(directory: string): LocalCluster {
   return { paths, supervisorPid, runtime: runtime?.pid === supervisorPid ? runtime : null };
 }
 
-/** Inspects the directory named by --data, the environment or the configuration file, or else the default directory. */
+/**
+ * Inspects the cluster directory that is set by --data, the environment or the configuration file. If none of them sets
+ * a directory, inspects the default one.
+ */
 export async function findLocalCluster(
   context: CommandContext,
   options: CommonCliOptions,

@@ -5,7 +5,7 @@ import { isProcessAlive } from '../../cluster-dir/lock.ts';
 import { createClusterStalledError, STALL_TIMEOUT_MS, StallTimeout } from '../../node/stall-timeout.ts';
 import { sleep } from '../../waiting.ts';
 import type { CommandContext } from '../context/command-context.ts';
-import { fetchConnectionInfo, printConnectionInstructions } from './connection-info.ts';
+import { fetchConnectionInstructions, printConnectionInstructions } from './connection-info.ts';
 import { createLocalClient, inspectLocalCluster, type LocalCluster } from './target.ts';
 
 const POLL_INTERVAL_MS = 100;
@@ -34,7 +34,7 @@ export async function waitForRestartAndPrintConnectionInfo(
     const status = (await client?.status().catch(() => null)) ?? null;
     if (client !== null && status?.verdict === 'healthy') {
       printConnectionInstructions(
-        await fetchConnectionInfo(client, cluster.runtime?.token ?? '', 'detached'),
+        await fetchConnectionInstructions(client, cluster.runtime?.token ?? '', 'detached'),
         context,
         json,
       );

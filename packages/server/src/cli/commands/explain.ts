@@ -33,7 +33,8 @@ export interface RouteExplanation {
    */
   readonly demand: QueryDestination;
   /**
-   * Members that could run the statement now, outside a transaction. Empty if the statement needs no particular server.
+   * Members that could run the statement now, outside a transaction. Empty if no member could, or if the statement
+   * needs no particular server.
    */
   readonly servers: readonly MemberId[];
   readonly reason: string;

@@ -166,7 +166,7 @@ async function prepareRestoreToTarget(plan: RestorePlan, stageOptions: StageRest
 
 /**
  * Restores into the staging directory, up to the moment just before a table was dropped. The drop may be too recent to
- * be in the archive, so a running cluster is first given time to archive its newest commits.
+ * be in the archive, so `planRestoreToLatest` first waits for a running cluster to archive its newest commits.
  */
 async function prepareRestoreBeforeDrop(
   paths: ClusterPaths,

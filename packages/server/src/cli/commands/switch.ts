@@ -5,7 +5,7 @@ import { existsSync } from 'node:fs';
 import { type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { readImportCutoverFile, requestImportCutover } from '../../cluster-dir/import-cutover-file.ts';
 import { poll } from '../../waiting.ts';
-import { fetchConnectionInfo, printConnectionInstructions } from '../client/connection-info.ts';
+import { fetchConnectionInstructions, printConnectionInstructions } from '../client/connection-info.ts';
 import { printPlan } from '../client/run-operation.ts';
 import { createLocalClient, findLocalCluster, inspectLocalCluster } from '../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
@@ -50,7 +50,7 @@ export async function run(context: CommandContext, options: ImportCutoverOptions
       if (existsSync(paths.importCutoverFile))
         throw new UnderstudyError('switch-refused', readImportCutoverFile(paths));
       if (cluster.runtime === null) return null;
-      const info = await fetchConnectionInfo(createLocalClient(cluster), cluster.runtime.token, 'detached');
+      const info = await fetchConnectionInstructions(createLocalClient(cluster), cluster.runtime.token, 'detached');
       return info.status.verdict === 'healthy' ? info : null;
     },
     HEALTHY_TIMEOUT_MS,

@@ -36,7 +36,8 @@ export const checkOsAccount: DoctorCheck = async () => {
 
 /**
  * Runs `postgres --version` as PostgreSQL's account, which verifies the files, their symbolic links, the shared
- * libraries and the account's permissions.
+ * libraries and the account's permissions. If PostgreSQL has yet to be installed from conda-forge, checks only that the
+ * installer is present.
  */
 export const checkPostgresBinaries: DoctorCheck = async context => {
   const settings = effectiveSettings(context);

@@ -14,9 +14,9 @@ export async function findClusterDirectory(loadedSettings: LoadedSettings, cwd: 
 }
 
 /**
- * Chooses the directory in which `up` creates the cluster. If the OS account that runs PostgreSQL cannot access the
- * default directory, /var/lib/understudy is used instead. Throws `data-unreachable` if that account cannot access an
- * explicitly configured directory.
+ * Chooses the directory for a new cluster. If the OS account that runs PostgreSQL cannot access the default directory,
+ * /var/lib/understudy/<cluster> is used instead. Throws `data-unreachable` if that account cannot access an explicitly
+ * configured directory.
  */
 export async function chooseNewClusterDirectory(
   { settings, sources }: LoadedSettings,

@@ -26,8 +26,8 @@ const SUCCESS_KINDS: ReadonlySet<EventKind> = new Set([
 const KIND_WIDTH = Math.max(...Object.keys(EVENT_KINDS).map(kind => kind.length));
 
 /**
- * Formats an event as one line, without a line break, in local time. `zoneOffsetMinutes` is the value of
- * Date.getTimezoneOffset().
+ * Formats an event as one line, without a line break. The time is shown in the local time zone, and `zoneOffsetMinutes`
+ * is the value of Date.getTimezoneOffset().
  */
 export function formatEventLine(event: UnsavedEvent, colors: Colors, zoneOffsetMinutes: number): string {
   const time = new Date(event.atMs - zoneOffsetMinutes * 60_000).toISOString().slice(11, 23);

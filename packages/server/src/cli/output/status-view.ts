@@ -80,15 +80,18 @@ function pendingRestartLines({ members }: StatusDocument, columns: number): read
 
 interface TreeRow {
   readonly member: MemberStatus;
-  readonly branch: string;
+  readonly treePrefix: string;
 }
 
-/** Orders the members as a replication tree with the primary at the root. Without a primary the list is flat. */
+/**
+ * Orders the members as a replication tree. The root is the primary, or the standby leader in a standby cluster. If
+ * there is neither, the list is flat.
+ */
 function buildTree(status: StatusDocument): readonly TreeRow[] {
   const primary = status.members.find(member => member.id === status.primary || member.standbyLeader);
   const others = status.members.filter(member => member !== primary);
-  if (!primary) return others.map(member => ({ member, branch: '' }));
-  return [{ member: primary, branch: '' }, ...rowsBelow(primary.id, others, '')];
+  if (!primary) return others.map(member => ({ member, treePrefix: '' }));
+  return [{ member: primary, treePrefix: '' }, ...rowsBelow(primary.id, others, '')];
 }
 
 /**
@@ -103,7 +106,7 @@ function rowsBelow(parent: string, members: readonly MemberStatus[], indent: str
   );
   return children.flatMap((member, i) => {
     const [branch, childIndent] = i === children.length - 1 ? ['└─ ', '   '] : ['├─ ', '│  '];
-    return [{ member, branch: indent + branch }, ...rowsBelow(member.id, members, indent + childIndent)];
+    return [{ member, treePrefix: indent + branch }, ...rowsBelow(member.id, members, indent + childIndent)];
   });
 }
 
@@ -143,7 +146,7 @@ function memberColumns(status: StatusDocument, colors: Colors): readonly TableCo
       title: 'MEMBER',
       align: 'left',
       dropPriority: 0,
-      cell: ({ member, branch }) => branch + member.id,
+      cell: ({ member, treePrefix }) => treePrefix + member.id,
       colorize: (_, text) => colors.bold(text),
     },
     {

@@ -1,4 +1,4 @@
-// Defines the read-only commands (`status`, `url`, `psql`, `events`, `explain`) and the helper commands (`demo`,
+// Defines the inspection commands (`status`, `url`, `psql`, `events`, `explain`) and the helper commands (`demo`,
 // `report`, `doctor`, `completion`).
 
 import { didYouMean, UnderstudyError } from '@understudy/core/cluster';
@@ -44,7 +44,7 @@ export function addInspectionCommands(program: Command, define: DefineCommand): 
     .option('--database <name>', 'database of the statement (default: postgres)');
 }
 
-export function addDemoDiagnosticAndCompletionCommands(program: Command, define: DefineCommand): void {
+export function addUtilityCommands(program: Command, define: DefineCommand): void {
   define(program, 'demo', 'Take a guided tour on the running cluster.', () => import('../commands/demo.ts'))
     .option('--chapter <id...>', 'only these chapters')
     .option('--yes', 'play without asking; one chapter kills the primary');

@@ -106,8 +106,8 @@ export function addOperationCommands(program: Command, define: DefineCommand): v
 }
 
 /**
- * Returns a function that lazily imports a command which asks the cluster's API to perform one operation. `name` is the
- * function in client/operations.ts that builds the operation.
+ * Returns a lazy loader for a command that asks the cluster's API to perform one operation. `name` is the function in
+ * client/operations.ts that builds the operation.
  */
 function createOperationLoader(
   name: keyof typeof import('../client/operations.ts'),

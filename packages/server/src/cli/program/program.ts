@@ -5,7 +5,7 @@ import { Command } from 'commander';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 import { addBackupCommands } from './backups.ts';
 import type { CommandLoader } from './define.ts';
-import { addDemoDiagnosticAndCompletionCommands, addInspectionCommands } from './inspection.ts';
+import { addInspectionCommands, addUtilityCommands } from './inspection.ts';
 import { addLifecycleCommands, addRestoreCommands } from './local-cluster.ts';
 import { addMultiMachineCommands } from './machines.ts';
 import { addOperationCommands } from './operations.ts';
@@ -38,7 +38,7 @@ export function createProgram(context: CommandContext, onExit: ExitCodeListener,
   addOperationCommands(program, define);
   addMultiMachineCommands(program, define);
   addBackupCommands(program, define);
-  addDemoDiagnosticAndCompletionCommands(program, define);
+  addUtilityCommands(program, define);
   return program;
 }
 

@@ -10,7 +10,7 @@ import type { LoadedSettings } from '../../settings/load.ts';
 import { readStateFile } from '../../store/embedded.ts';
 import { poll, sleep } from '../../waiting.ts';
 import { ApiClient } from '../client/api-client.ts';
-import { fetchConnectionInfo, printConnectionInstructions } from '../client/connection-info.ts';
+import { fetchConnectionInstructions, printConnectionInstructions } from '../client/connection-info.ts';
 import { apiUrl, inspectLocalCluster } from '../client/target.ts';
 import type { CommandContext } from '../context/command-context.ts';
 import type { UpOptions } from '../options/up.ts';
@@ -47,7 +47,7 @@ export async function handleAlreadyRunningCluster(
   if (loadedSettings.sources.get('replicas') === 'flag')
     await addMissingReplicas(client, loadedSettings.settings.replicas, context);
   if (options.detach) await waitUntilHealthyOrStalled(client);
-  const info = await fetchConnectionInfo(client, runtime.token, 'detached');
+  const info = await fetchConnectionInstructions(client, runtime.token, 'detached');
   printConnectionInstructions(info, context, options.json ?? false);
   return options.detach ? exitCodeForHealth(info.status.verdict) : EXIT_CODES.ok;
 }

@@ -7,7 +7,7 @@ import { join } from 'node:path';
 import { EXIT_CODES, type ExitCode, formatDuration, UnderstudyError } from '@understudy/core/cluster';
 import { ensureTraversableDirectory, inspectClusterDirectory } from '../../cluster-dir/directory.ts';
 import { type ClusterPaths, clusterPaths } from '../../cluster-dir/paths.ts';
-import { fetchConnectionInfo, printConnectionInstructions } from '../client/connection-info.ts';
+import { fetchConnectionInstructions, printConnectionInstructions } from '../client/connection-info.ts';
 import { createLocalClient, inspectLocalCluster } from '../client/target.ts';
 import type { CommandContext } from '../context/command-context.ts';
 import { createProgressView, type ProgressView } from '../output/progress-view.ts';
@@ -51,7 +51,7 @@ export async function startDetached(
   const cluster = inspectLocalCluster(directory);
   const client = createLocalClient(cluster);
   printConnectionInstructions(
-    await fetchConnectionInfo(client, cluster.runtime?.token ?? '', 'detached'),
+    await fetchConnectionInstructions(client, cluster.runtime?.token ?? '', 'detached'),
     context,
     json,
   );
@@ -60,8 +60,9 @@ export async function startDetached(
 
 /**
  * A shell loop that runs the supervisor, and restarts the supervisor if it is killed, for example by the OOM killer. A
- * supervisor that exits by itself or on request (SIGINT, SIGTERM) is not restarted. After a kill, up to five starts are
- * attempted, because resources of the old process, such as a port, may still be in use.
+ * supervisor that exits with code 0 or on request (SIGINT, SIGTERM) is not restarted, and neither is one that fails
+ * before any kill. After a kill, up to five starts are attempted, because resources of the old process, such as a port,
+ * may still be in use.
  *
  * A shell is used because it needs almost no memory, so the OOM killer is unlikely to choose it. Restarted supervisors
  * have no IPC channel to the original command.

@@ -102,7 +102,7 @@ async function runSupervisorOnce({
     };
     if (interruptSignal.aborted) stopSupervisor();
     else interruptSignal.addEventListener('abort', stopSupervisor, { once: true, signal: runEnded.signal });
-    const stopTracing = await startTracing(supervisor, loadedSettings.settings, context);
+    const stopTracing = await startTracingIfEnabled(supervisor, loadedSettings.settings, context);
     reloadOnSignalOrFileChange(
       loadedSettings.configPath,
       runEnded.signal,
@@ -127,7 +127,7 @@ async function runSupervisorOnce({
  * Starts tracing if the OpenTelemetry environment variables enable it. The OpenTelemetry library is loaded only in that
  * case. Returns a function that stops tracing.
  */
-async function startTracing(
+async function startTracingIfEnabled(
   { operator }: Supervisor,
   { logLevel, logFormat }: Settings,
   { env, terminal }: CommandContext,
@@ -145,8 +145,9 @@ async function startTracing(
 }
 
 /**
- * Waits until the cluster is healthy. Then prints the connection details or, in a detached supervisor, notifies the
- * parent command. Finally starts logging the cluster's events.
+ * Waits until the cluster is healthy or the wait fails. A detached supervisor then reports the outcome to the parent
+ * command, and a foreground supervisor prints the connection details in either case. Finally starts logging the
+ * cluster's events, unless the output is JSON.
  */
 async function announceWhenHealthy(
   supervisor: Supervisor,

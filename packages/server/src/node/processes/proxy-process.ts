@@ -35,8 +35,8 @@ export interface ProxyProcessOptions {
   readonly logDirectory: string;
   readonly onEvent: (event: UnsavedEvent) => void;
   /**
-   * Called when the router has no open transaction left on the primary, with the ID of the operator request that waits
-   * for this.
+   * Called when the router has no open transaction left on the primary. `intentId` identifies the operator request that
+   * was waiting for those transactions to end.
    */
   readonly onDrained: (intentId: string) => void;
 }

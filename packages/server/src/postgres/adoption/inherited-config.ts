@@ -3,7 +3,7 @@
 
 import { readFile } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
-import type { ConfigFileLayout } from '@understudy/core/adoption';
+import type { ConfigFileSummary } from '@understudy/core/adoption';
 import type { Connection } from '../client/connection.ts';
 import type { AdoptionRecord } from '../config/adoption-record.ts';
 
@@ -19,7 +19,7 @@ const FILE_SETTINGS_SQL = `SELECT pg_catalog.lower(name) AS name, setting, seqno
 export async function readInheritedConfig(
   connection: Connection,
   { dataDirectory, configFile, hbaFile }: AdoptionRecord,
-): Promise<ConfigFileLayout> {
+): Promise<ConfigFileSummary> {
   const [rows = []] = await connection.query(FILE_SETTINGS_SQL);
   return {
     fileSettings: Object.fromEntries(rows.map(row => [row['name'] ?? '', row['setting'] ?? ''])),

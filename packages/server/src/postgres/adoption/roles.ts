@@ -6,8 +6,8 @@ import { createScramVerifier, ManagedObjectReconciler } from '../instance/manage
 
 /**
  * Creates or repairs the roles and the database that agents and routers need. Also creates the superuser role for
- * administrators if it is missing, and gives that role a password if it has none. Needs a superuser connection to a
- * primary.
+ * administrators if it is missing. If that role exists without a password, it gets the password and the attributes
+ * SUPERUSER and LOGIN. Needs a superuser connection to a primary.
  */
 export async function ensureManagedRoles(connection: Connection, credentials: Credentials): Promise<void> {
   const { superuserRole: name, superuser: password } = credentials;

@@ -20,7 +20,7 @@ export interface Endpoint {
   readonly password: string;
   /** Defaults to `postgres`. */
   readonly user?: string;
-  /** The database to connect to. If absent, the agent database is tried first, then `postgres` and `template1`. */
+  /** The database to connect to. If absent, `AGENT_DATABASE` is tried first, then `postgres` and `template1`. */
   readonly database?: string;
   /** Other logins or addresses, tried in order if the server rejects this one. */
   readonly fallbacks?: readonly (RoleCredentials & Partial<Pick<Endpoint, 'host' | 'peerAccount'>>)[];
@@ -129,7 +129,7 @@ export async function openConnection(endpoint: Endpoint, options: ConnectionOpti
         return connection;
       } catch (error) {
         connection.close();
-        // The socket may not exist if the server was not started by Understudy.
+        // Skip a Unix socket that cannot be reached. It may not exist if Understudy did not start the server.
         if (isMissingSocket(candidate, error)) break;
         firstError ??= error;
         if (!(error instanceof PostgresError)) throw error;
@@ -220,8 +220,8 @@ class ReusableConnection implements Connection {
 
 /**
  * Overrides role, database and server defaults that would break monitoring: an isolation level that a replica rejects,
- * another role, a timeout, or a missing library. Settings in the startup packet take precedence over all of these
- * (GucSource in guc.h).
+ * another role, a timeout, or a missing library. These settings are sent in the startup packet, which takes precedence
+ * over such defaults (GucSource in guc.h).
  */
 const SESSION_SETTINGS = [
   'search_path=pg_catalog',
@@ -267,7 +267,7 @@ function createPgClient(endpoint: Endpoint, database: string, applicationName: s
 }
 
 /**
- * Mirrors the TLS settings of replication (see memberTlsConninfo): any certificate signed by the cluster's CA
+ * Mirrors the TLS settings of replication (see memberTlsConnectionOptions): any certificate signed by the cluster's CA
  * identifies a machine of the cluster, so the host name is not checked.
  */
 function memberTlsOptions({ ca, cert, key }: TlsFilePaths): TlsConnectionOptions {
@@ -281,8 +281,8 @@ function memberTlsOptions({ ca, cert, key }: TlsFilePaths): TlsConnectionOptions
 }
 
 /**
- * Returns the TLS options for connecting to the source of a standby cluster. They behave as libpq does with the same
- * sslmode.
+ * Returns the TLS options for a libpq sslmode, as used for the source of a standby cluster. Unlike in libpq, `require`
+ * does not verify the server's certificate even if `rootCert` is given.
  */
 function sourceClusterTlsOptions({ mode, rootCert, cert, key }: SourceTlsSettings): TlsConnectionOptions | false {
   if (mode === 'disable') return false;

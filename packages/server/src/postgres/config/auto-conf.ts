@@ -23,10 +23,11 @@ function parseSettingName(line: string): string | null {
 }
 
 /**
- * Returns the postgresql.auto.conf for a server that Understudy stops managing. Pure. The result contains:
+ * Returns the postgresql.auto.conf for a server that Understudy stops managing. `originalText` is the file's content
+ * from before the adoption. The result contains:
  *
  * 1. The lines of `currentText`.
- * 2. The lines of `originalText` that the adoption removed, except replication settings.
+ * 2. The settings of `originalText` that are missing from `currentText`, except replication settings.
  * 3. `settings`, which override both.
  */
 export function renderAutoConfForUnmanagedServer(

@@ -18,8 +18,8 @@ const IDENT_MAP = 'understudy';
 
 /**
  * Returns the text of pg_hba.conf with the rules for Understudy's roles at the top, so that the remaining rules affect
- * only other roles. On an adopted server (one that Understudy did not create), the rules also cover the administrators'
- * superuser role, because the existing file may not let that role log in through a router.
+ * only other roles. On a server that Understudy adopted rather than created, Understudy's rules also cover the
+ * administrators' superuser role, because the existing file may not let that role log in through a router.
  */
 export function withManagedHbaRules(
   hba: string,

@@ -7,7 +7,10 @@ import type { Connection } from '../client/connection.ts';
 export interface PendingRestartSettings {
   /** The names of the settings that await a restart. */
   readonly pendingRestart: readonly string[];
-  /** The running and configured values of the hot standby limits, such as max_connections. */
+  /**
+   * The running and configured values of the hot standby limits. These are the settings, such as max_connections, that
+   * must be at least as high on a standby as on its primary.
+   */
   readonly limits: HotStandbySettingValues;
 }
 
@@ -34,8 +37,7 @@ const PENDING_RESTART_SQL = `SELECT s.name, s.setting, s.pending_restart AND NOT
   WHERE (s.pending_restart AND NOT ${SET_BY_AGENT_SQL}) OR s.name IN (${HOT_STANDBY_NAMES_SQL}) ORDER BY s.name`;
 
 /**
- * Returns the settings that await a restart, and the running and configured values of the hot standby limits. Those are
- * the settings, such as max_connections, that must be at least as high on a standby as on its primary. Throws
+ * Returns the settings that await a restart, and the running and configured values of the hot standby limits. Throws
  * connection errors.
  */
 export async function readPendingRestartSettings(connection: Connection): Promise<PendingRestartSettings> {

@@ -82,8 +82,9 @@ export async function computeRecoverySettings(
 }
 
 /**
- * Returns true if the hot standby limits are high enough and come only from Understudy's defaults or the operator's
- * settings. This shortcut avoids starting five `postgres -C` processes in the middle of a failover.
+ * Returns true if the hot standby limits are known to be high enough without running `postgres -C`, which would start
+ * five processes in the middle of a failover. The limits are known only if they all come from Understudy's defaults or
+ * the operator's settings.
  */
 async function areLimitsKnownToSuffice(
   { paths, settings }: ServerSpec,

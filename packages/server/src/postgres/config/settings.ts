@@ -21,9 +21,9 @@ export interface Upstream {
   readonly host: string;
   readonly port: number;
   /**
-   * The replica's application_name: its member ID and the term (the election number), such as n2_t7. A primary from an
-   * earlier term does not list this name in its synchronous_standby_names, so the replica cannot acknowledge that
-   * primary's commits by accident.
+   * The replica's application_name, which consists of its member ID and the current term, such as n2_t7. Each election
+   * starts a new term. A primary from an earlier term does not list this name in its synchronous_standby_names, so the
+   * replica cannot acknowledge that primary's commits by accident.
    */
   readonly applicationName: string;
   /** Physical slot on the upstream, or null. */
@@ -76,7 +76,7 @@ export interface ServerSettings {
    */
   readonly tlsDirectory: string | null;
   /**
-   * The settings that an adopted server (an existing server that Understudy took over) retains. Null if Understudy
+   * The settings that are kept from before Understudy adopted (took over) an existing server. Null if Understudy
    * created the server.
    */
   readonly adopted: PreAdoptionSettings | null;
@@ -160,7 +160,7 @@ export function primaryConninfo(upstream: Upstream, passfile: string, tlsDirecto
     keepalives_count: '2',
     tcp_user_timeout: '2500',
     ...(upstream.source?.tls
-      ? sourceClusterTlsConninfo(upstream.source.tls)
+      ? sourceTlsConnectionOptions(upstream.source.tls)
       : memberTlsConnectionOptions(tlsDirectory)),
   });
 }
@@ -180,7 +180,7 @@ export function memberTlsConnectionOptions(directory: string | null): Record<str
  * Returns the libpq TLS options for connections to another cluster: the one that a standby cluster or an import
  * replicates from.
  */
-export function sourceClusterTlsConninfo({ mode, rootCert, cert, key }: SourceTlsSettings): Record<string, string> {
+export function sourceTlsConnectionOptions({ mode, rootCert, cert, key }: SourceTlsSettings): Record<string, string> {
   const files = { sslrootcert: rootCert, sslcert: cert, sslkey: key };
   const presentFiles = Object.entries(files).filter((entry): entry is [string, string] => entry[1] !== null);
   return { sslmode: mode, ...Object.fromEntries(presentFiles) };
@@ -213,7 +213,8 @@ export function renderDefaultsConf(settings: ServerSettings): string {
       // Queries must not delay replay for long, because promotions and reads that need recent data wait for replay.
       // Routers retry cancelled reads on the primary.
       ['max_standby_streaming_delay', '1s'],
-      // A delayed replica would hold back vacuum on the primary by its whole delay.
+      // Feedback is off on a delayed replica, because it would hold back vacuum on the primary by the replica's whole
+      // delay.
       ['hot_standby_feedback', settings.applyDelayMs > 0 ? 'off' : 'on'],
       // A read on a replica may have to wait for WAL records that no commit has flushed on the primary. Such records
       // are only sent once the WAL writer flushes them, which takes up to 200 ms with the default delay.

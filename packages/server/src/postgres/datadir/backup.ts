@@ -21,7 +21,7 @@ import { type BackupSink, streamBaseBackup } from './base-backup.ts';
 
 /**
  * File names in a backup directory. base.tar and backup_manifest have the format that pg_basebackup --format=tar
- * writes. The directory also holds one `OID.tar` per tablespace. backup.json holds the {@link BackupInfo}.
+ * writes. The directory also holds one `OID.tar` per tablespace. backup.json holds the {@link BackupMetadata}.
  */
 export const BACKUP_FILES = { archive: 'base.tar', manifest: 'backup_manifest', info: 'backup.json' } as const;
 
@@ -56,12 +56,12 @@ export async function takeBackupToDirectory(
   await rm(staging, { recursive: true, force: true });
   await makePrivateDirectory(null, staging);
   try {
-    const info = await receiveBackup(endpoint, cluster, staging);
-    await writeFileAtomically(null, join(staging, BACKUP_FILES.info), `${JSON.stringify(info, null, 2)}\n`);
+    const metadata = await receiveBackup(endpoint, cluster, staging);
+    await writeFileAtomically(null, join(staging, BACKUP_FILES.info), `${JSON.stringify(metadata, null, 2)}\n`);
     await syncTree(staging);
     await rename(staging, directory);
     await syncDirectory(dirname(directory));
-    return info;
+    return metadata;
   } catch (error) {
     await rm(staging, { recursive: true, force: true });
     throw error;
@@ -111,7 +111,7 @@ function readStartLsn(manifest: Buffer): string {
  * missing.
  */
 export async function verifyBackup(directory: string): Promise<BackupMetadata> {
-  const info = await readBackupMetadata(directory);
+  const metadata = await readBackupMetadata(directory);
   const manifest = await readFile(join(directory, BACKUP_FILES.manifest)).catch(() => {
     throw new PostgresError('clone-unverified', `${directory} has no ${BACKUP_FILES.manifest}`);
   });
@@ -124,7 +124,7 @@ export async function verifyBackup(directory: string): Promise<BackupMetadata> {
     if (error instanceof PostgresError) throw error;
     throw new PostgresError('clone-unverified', `${directory}: ${(error as Error).message}`, { cause: error });
   }
-  return info;
+  return metadata;
 }
 
 async function digestBackup(directory: string): Promise<ReadonlyMap<string, FileDigest>> {
@@ -152,8 +152,8 @@ export async function listBackupTablespaces(directory: string): Promise<readonly
 /** Reads backup.json. Throws `clone-unverified` if the directory holds no backup made by Understudy. */
 export async function readBackupMetadata(directory: string): Promise<BackupMetadata> {
   try {
-    const info = JSON.parse(await readFile(join(directory, BACKUP_FILES.info), 'utf8')) as BackupMetadata;
-    if (info.schema === 1 && typeof info.serverVersion === 'string') return info;
+    const metadata = JSON.parse(await readFile(join(directory, BACKUP_FILES.info), 'utf8')) as BackupMetadata;
+    if (metadata.schema === 1 && typeof metadata.serverVersion === 'string') return metadata;
   } catch {
     // Reported by the throw below.
   }

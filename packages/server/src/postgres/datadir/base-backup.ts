@@ -15,7 +15,9 @@ import { type BackupStreamEvent, BackupStreamReader, baseBackupCommand } from '.
  * Receives a base backup. When `writeArchive` returns false, the stream pauses until the `onDrain` callback is called.
  */
 export interface BackupSink {
-  /** Reports the estimated size of the backup, before the first byte. */
+  /**
+   * Reports the estimated size of the backup, before the first byte. Called once per archive, with the total so far.
+   */
   begin(bytesTotal: number): void;
   /**
    * Starts the tar archive of a tablespace. `tablespace` is null for the data directory, whose archive comes last.

@@ -55,8 +55,8 @@ const SEGMENT_NAME = /^[0-9A-F]{24}$/;
  * temporary standby until it has caught up with the source. That standby accepts no connections, and never counts as a
  * synchronous standby.
  *
- * Nothing is left behind on error. Throws `clone-failed`, `system-identifier-mismatch`, the error of the restore
- * command, and the errors of withConnection.
+ * No partial data directory is left behind on error. Throws `clone-failed`, `system-identifier-mismatch`, the error of
+ * the `fetchBackup` command, and the errors of withConnection.
  */
 export async function cloneFromRepository(spec: ServerSpec, options: RepositoryCloneOptions): Promise<void> {
   const { credentials, settings } = spec;
@@ -90,9 +90,9 @@ export async function cloneFromRepository(spec: ServerSpec, options: RepositoryC
 }
 
 /**
- * Runs the restore command in a uniquely named directory, and then renames the directory to `staging`. The unique name
- * is needed because a restore that is driven from another machine may keep writing after it was aborted. Those writes
- * must not reach the directory of the next attempt.
+ * Runs the shell command `repository.fetchBackup` with a uniquely named directory as $PGDATA, and then renames the
+ * directory to `staging`. The unique name is needed because a restore that is driven from another machine may keep
+ * writing after it was aborted. Those writes must not reach the directory of the next attempt.
  */
 async function fetchBackup(
   { account }: ServerSpec,

@@ -23,6 +23,7 @@ interface DivergedWal {
   readonly fromLsn: Lsn;
   /** This server's latest checkpoint. If the server crashed, the segments also contain WAL past this position. */
   readonly toLsn: Lsn;
+  /** The names of the copied files: WAL segments and timeline history files. */
   readonly segments: readonly string[];
   readonly bytes: number;
 }
@@ -44,7 +45,7 @@ interface SaveDivergedWalOptions {
  * in `range.json`. Call this function before a rewind or a new clone destroys that WAL. Keeps the ten newest copies.
  * Throws `archive-too-large` or `data-directory-corrupt`.
  */
-export async function archiveDivergedWal(spec: ServerSpec, options: SaveDivergedWalOptions): Promise<DivergedWal> {
+export async function saveDivergedWalFiles(spec: ServerSpec, options: SaveDivergedWalOptions): Promise<DivergedWal> {
   const { dataDirectory, divergedDirectory } = spec.paths;
   const control = await readControlFile(dataDirectory);
   const walDirectory = join(dataDirectory, 'pg_wal');
@@ -101,8 +102,9 @@ export function selectDivergedWalAndHistoryFiles(
 }
 
 /**
- * Returns true if PostgreSQL has only preallocated or recycled this segment for later use. Such segments can add up to
- * max_wal_size. They are recognized by the WAL address in their first page, which does not match the file name.
+ * Returns true if PostgreSQL has only preallocated or recycled this segment for later use. Such segments can take up as
+ * much space as max_wal_size. They are recognized by the WAL address in their first page, which does not match the file
+ * name.
  */
 async function isPreallocated(walDirectory: string, name: string, segmentBytes: number): Promise<boolean> {
   if (!WAL_SEGMENT_NAME.test(name)) return false;
@@ -112,13 +114,13 @@ async function isPreallocated(walDirectory: string, name: string, segmentBytes: 
 }
 
 async function removeOldestCopies(divergedDirectory: string): Promise<void> {
-  const archives = await Promise.all(
+  const copies = await Promise.all(
     (await readdir(divergedDirectory)).map(async name => ({
       name,
       modifiedAtMs: (await stat(join(divergedDirectory, name))).mtimeMs,
     })),
   );
-  for (const { name } of archives.sort((a, b) => b.modifiedAtMs - a.modifiedAtMs).slice(MAX_SAVED_COPIES)) {
+  for (const { name } of copies.sort((a, b) => b.modifiedAtMs - a.modifiedAtMs).slice(MAX_SAVED_COPIES)) {
     await rm(join(divergedDirectory, name), { recursive: true, force: true });
   }
 }

@@ -51,7 +51,10 @@ const REPORT_INTERVAL_MS = 1000;
 const QUERY_TIMEOUT_MS = 5000;
 /** The import fails if the copy's attempts to start streaming keep failing for this long. */
 const STREAM_START_TIMEOUT_MS = 15_000;
-/** Once the cutover has been requested, streaming ends if the source does not respond for this long. */
+/**
+ * Once the cutover has been requested, polling stops if the source does not respond for this long. `canCutOver` then
+ * decides whether the cutover may proceed.
+ */
 const UNRESPONSIVE_TIMEOUT_MS = 5_000;
 const SHUTDOWN_TIMEOUT_MS = 300_000;
 
@@ -153,6 +156,8 @@ type StreamingResult = { readonly lastSourceLsn: Lsn } & (
 
 /**
  * True if the cutover may proceed: the copy has caught up, the cutover is forced, or the source was shut down cleanly.
+ * Otherwise calls `onCutoverRefused` and returns false.
+ *
  * A source that shuts down cleanly first sends all its WAL, so nothing is missing if the copy's WAL ends with a
  * shutdown checkpoint.
  */

@@ -66,11 +66,11 @@ export async function combineBackups(
 async function applyIncrementalFile(from: string, to: string): Promise<boolean> {
   const incrementalFile = await open(from);
   try {
-    const changes = await readIncrementalHeader(incrementalFile, from);
-    if (changes.blockNumbers.length === 0 && (await stat(to)).size === changes.truncationBlockLength * BLOCK_BYTES)
+    const header = await readIncrementalHeader(incrementalFile, from);
+    if (header.blockNumbers.length === 0 && (await stat(to)).size === header.truncationBlockLength * BLOCK_BYTES)
       return false;
     const fullFile = await open(to, 'r+');
-    await copyBlocks(incrementalFile, changes, fullFile).finally(() => fullFile.close());
+    await copyBlocks(incrementalFile, header, fullFile).finally(() => fullFile.close());
     return true;
   } finally {
     await incrementalFile.close();
@@ -103,7 +103,7 @@ async function readIncrementalHeader(file: FileHandle, path: string): Promise<In
     throw new PostgresError('clone-unverified', `${path} is not a file of an incremental backup`);
   const blockNumberBytes = await readAt(file, FIXED_HEADER_BYTES, 4 * count);
   const blockNumbers = Array.from({ length: count }, (_, i) => blockNumberBytes.readUInt32LE(4 * i));
-  // For a truncated table, early PostgreSQL versions store the length of the whole table in the header of each
+  // For a truncated table, some PostgreSQL releases store the length of the whole table in the header of each segment's
   // incremental file. The length is therefore capped at one segment.
   return { truncationBlockLength: Math.min(head.readUInt32LE(8), BLOCKS_PER_SEGMENT), blockNumbers, dataOffset };
 }

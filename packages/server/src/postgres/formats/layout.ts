@@ -31,16 +31,14 @@ export interface MemberPaths {
 /** The location of an adopted server's data and configuration. */
 export type AdoptedServerPaths = Pick<MemberPaths, 'dataDirectory' | 'configFile' | 'hbaFile'>;
 
-/**
- * Returns the paths of a member. `location` is given for an adopted server, and null for one that Understudy created.
- */
-export function memberPaths(memberDirectory: string, location: AdoptedServerPaths | null = null): MemberPaths {
-  const dataDirectory = location?.dataDirectory ?? join(memberDirectory, 'data');
+/** Returns the paths of a member. `adoptedPaths` is null for a server that Understudy created. */
+export function memberPaths(memberDirectory: string, adoptedPaths: AdoptedServerPaths | null = null): MemberPaths {
+  const dataDirectory = adoptedPaths?.dataDirectory ?? join(memberDirectory, 'data');
   return {
     memberDirectory,
     dataDirectory,
-    configFile: location?.configFile ?? null,
-    hbaFile: location?.hbaFile ?? join(dataDirectory, 'pg_hba.conf'),
+    configFile: adoptedPaths?.configFile ?? null,
+    hbaFile: adoptedPaths?.hbaFile ?? join(dataDirectory, 'pg_hba.conf'),
     logFile: join(memberDirectory, 'postgres.log'),
     passfileDirectory: join(memberDirectory, 'pass'),
     divergedDirectory: join(memberDirectory, 'diverged'),

@@ -108,12 +108,12 @@ function clearLocationInRecord(record: Buffer): boolean {
 class WalBuffer {
   readonly #wal: Buffer;
   readonly #pageBytes: number;
-  readonly #address: bigint;
+  readonly #startLsn: bigint;
 
   constructor(wal: Buffer) {
     this.#wal = wal;
     this.#pageBytes = wal.readUInt32LE(PAGE_LAYOUT.blockSizeOffset);
-    this.#address = wal.readBigUInt64LE(PAGE_LAYOUT.addressOffset);
+    this.#startLsn = wal.readBigUInt64LE(PAGE_LAYOUT.addressOffset);
   }
 
   firstRecord(): number | null {
@@ -124,7 +124,10 @@ class WalBuffer {
       : this.nextRecord(start, this.#wal.readUInt32LE(PAGE_LAYOUT.remainingLengthOffset));
   }
 
-  /** Returns the offset of the record after this one, or null if these segments contain no more. */
+  /**
+   * Returns the offset of the record that follows the record at `offset`, which is `bytes` long. Returns null if these
+   * segments contain no more records.
+   */
   nextRecord(offset: number, bytes: number): number | null {
     let remaining = bytes;
     for (let from = offset; ; ) {
@@ -185,13 +188,13 @@ class WalBuffer {
   }
 
   /**
-   * Returns the offset after a page's header, or null if the page has the wrong address, which marks the end of the
-   * WAL.
+   * Returns the offset after the header of the page that starts at offset `page`. Returns null if the page is beyond
+   * the buffer, or if its header has an unexpected LSN (xlp_pageaddr), which marks the end of the WAL.
    */
   #pageContentStart(page: number): number | null {
     if (
       page >= this.#wal.length ||
-      this.#wal.readBigUInt64LE(page + PAGE_LAYOUT.addressOffset) !== this.#address + BigInt(page)
+      this.#wal.readBigUInt64LE(page + PAGE_LAYOUT.addressOffset) !== this.#startLsn + BigInt(page)
     )
       return null;
     return (

@@ -36,16 +36,19 @@ export interface ExternalServerInfo {
   /** The locales that must be installed to open the server's databases. */
   readonly locales: readonly string[];
   /**
-   * The glibc version that determined the order of the server's text indexes, such as `2.36`. Null if PostgreSQL's own
-   * collation rules are used or the version is unknown.
+   * The version of glibc on the server's machine, such as `2.36`. Null if the server has no libc collation that reports
+   * a version.
    */
   readonly libcVersion: string | null;
-  /** True if the server's text indexes are sorted by the operating system's collation rules. */
+  /**
+   * True if the default collation of any database comes from libc and is not C or POSIX. The order of text indexes then
+   * depends on `libcVersion`.
+   */
   readonly usesLibcCollation: boolean;
 }
 
 /** Returns an SQL condition that is true if `column` names the C or POSIX locale, or a variant such as C.UTF-8. */
-const isBuiltinLocaleSql = (column: string): string => `${column} IN ('C', 'POSIX') OR ${column} LIKE 'C.%'`;
+const isCLocaleSql = (column: string): string => `${column} IN ('C', 'POSIX') OR ${column} LIKE 'C.%'`;
 
 /**
  * Checks that the role may take a base backup and, if `willStream`, open a physical replication connection. Throws
@@ -76,12 +79,12 @@ export async function inspectExternalServer(endpoint: Endpoint): Promise<Externa
           (SELECT pg_catalog.sum(pg_catalog.pg_database_size(oid)) FROM pg_catalog.pg_database
             WHERE pg_catalog.has_database_privilege(oid, 'CONNECT') OR pg_catalog.pg_has_role('pg_read_all_stats', 'USAGE')) AS bytes,
           (SELECT pg_catalog.pg_collation_actual_version(oid) FROM pg_catalog.pg_collation
-            WHERE collprovider = 'c' AND NOT (${isBuiltinLocaleSql('collcollate')}) ORDER BY oid LIMIT 1) AS libc`,
+            WHERE collprovider = 'c' AND NOT (${isCLocaleSql('collcollate')}) ORDER BY oid LIMIT 1) AS libc`,
       );
       const row = server?.[0];
       const major = Math.floor(Number(row?.['version']) / 10_000);
       const [databases] = await connection.query(
-        `SELECT datcollate AS collate, datctype AS ctype, ${major >= 15 ? "datlocprovider = 'c'" : 'true'} AND NOT (${isBuiltinLocaleSql('datcollate')}) AS by_libc
+        `SELECT datcollate AS collate, datctype AS ctype, ${major >= 15 ? "datlocprovider = 'c'" : 'true'} AND NOT (${isCLocaleSql('datcollate')}) AS by_libc
         FROM pg_catalog.pg_database WHERE datallowconn`,
       );
       return {

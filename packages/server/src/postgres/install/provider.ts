@@ -62,14 +62,17 @@ export async function detectPostgresVersion(postgres: string, account: OsAccount
 }
 
 /**
- * Returns the provider for a PostgreSQL installation in `binDirectory`. Throws `binaries-not-found`,
+ * Checks the binaries in `binDirectory`, and returns their paths and version. Throws `binaries-not-found`,
  * `binaries-unusable` or `version-unsupported`.
  */
-export async function createSystemProvider(binDirectory: string, account: OsAccount | null): Promise<PostgresProvider> {
-  return await createProvider('system', binDirectory, account);
+export async function inspectSystemInstallation(
+  binDirectory: string,
+  account: OsAccount | null,
+): Promise<PostgresProvider> {
+  return await inspectInstallation('system', binDirectory, account);
 }
 
-export interface EmbeddedProviderOptions {
+export interface EmbeddedInstallationOptions {
   readonly account: OsAccount | null;
   /**
    * The parent directory for copies of the binaries, such as /var/lib/understudy/bin. Used only if the package cannot
@@ -77,19 +80,19 @@ export interface EmbeddedProviderOptions {
    */
   readonly copyDirectory: string;
   /**
-   * The major version. Defaults to that of the package installed with Understudy. Any other version is downloaded and
-   * gets a provider of kind `system`, so that other processes locate it by `binDirectory` instead of using the
+   * The major version. Defaults to that of the package installed with Understudy. Any other version is downloaded, and
+   * its installation has the kind `system`, so that other processes locate it by `binDirectory` instead of using the
    * installed package.
    */
   readonly major?: number | undefined;
 }
 
 /**
- * Returns the provider for this platform's npm package, which contains initdb, pg_ctl and postgres. The package is used
- * in place if possible. A verified copy is made if the account cannot access the package, or if the package's symbolic
- * links are missing and cannot be created. Throws `binaries-not-found` or `binaries-unusable`.
+ * Returns the installation in this platform's npm package, which contains initdb, pg_ctl and postgres. The package is
+ * used in place if possible. A verified copy is made if the account cannot access the package, or if the package's
+ * symbolic links are missing and cannot be created. Throws `binaries-not-found` or `binaries-unusable`.
  */
-export async function createEmbeddedProvider(options: EmbeddedProviderOptions): Promise<PostgresProvider> {
+export async function prepareEmbeddedInstallation(options: EmbeddedInstallationOptions): Promise<PostgresProvider> {
   const bundledPackage = embeddedPackageDirectory();
   const isBundledVersion = options.major === undefined || options.major === readPackageMajor(bundledPackage);
   const kind = isBundledVersion ? 'embedded' : 'system';
@@ -97,10 +100,10 @@ export async function createEmbeddedProvider(options: EmbeddedProviderOptions): 
   const nativeDirectory = join(packageDirectory, 'native');
   const reachable = await canAccessDirectory(options.account, join(nativeDirectory, 'bin'), 'enter');
   if (reachable && (await tryCreateSymlinks(packageDirectory))) {
-    return await createProvider(kind, join(nativeDirectory, 'bin'), options.account);
+    return await inspectInstallation(kind, join(nativeDirectory, 'bin'), options.account);
   }
   const copy = await copyBinaries(packageDirectory, options.copyDirectory);
-  return await createProvider(kind, join(copy, 'bin'), options.account);
+  return await inspectInstallation(kind, join(copy, 'bin'), options.account);
 }
 
 async function tryCreateSymlinks(packageDirectory: string): Promise<boolean> {
@@ -139,7 +142,7 @@ function embeddedPackageDirectory(): string {
   }
 }
 
-async function createProvider(
+async function inspectInstallation(
   kind: PostgresProvider['kind'],
   binDirectory: string,
   account: OsAccount | null,

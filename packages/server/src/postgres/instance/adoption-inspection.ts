@@ -47,9 +47,10 @@ const MD5_ROLES_SQL =
   "SELECT rolname AS name FROM pg_catalog.pg_authid WHERE rolcanlogin AND rolpassword LIKE 'md5%' ORDER BY 1 LIMIT 100";
 const WAL_SENDERS_SQL = `SELECT application_name, client_addr, state FROM pg_catalog.pg_stat_replication WHERE state IN ('streaming', 'catchup') ORDER BY 1, 2 LIMIT 100`;
 /**
- * Lists configuration errors, except for two harmless kinds:
+ * Lists configuration errors, except for two kinds:
  *
- * 1. A setting that only awaits a restart, which pg_file_settings reports as "could not be applied".
+ * 1. Any error in a setting that needs a restart. pg_file_settings reports "could not be applied" for such a setting
+ *    even if its new value is valid.
  * 2. An HBA rule that can never match, such as a TLS rule while TLS is off. PostgreSQL still loads the file.
  */
 const CONFIG_ERRORS_SQL = `SELECT f.sourcefile || ' line ' || f.sourceline || ': ' || coalesce(f.name || ': ', '') || f.error AS fault

@@ -19,9 +19,9 @@ export async function openPostmasterLog(account: OsAccount | null, path: string)
 }
 
 /**
- * If the log was deleted or renamed, the server keeps writing to the old file. On Linux, this function then makes
- * `path` a symbolic link to the postmaster's stderr (/proc/PID/fd/2). Through the link, the old file is still read and
- * rotated, and cannot fill the disk unnoticed.
+ * Keeps a deleted or renamed log reachable, since the server goes on writing to the old file. On Linux, a missing
+ * `path` becomes a symbolic link to the postmaster's stderr (/proc/PID/fd/2). Through the link, the old file is still
+ * read and rotated, and cannot fill the disk unnoticed.
  */
 export async function relinkDeletedLog(path: string, postmasterPid: number): Promise<void> {
   if ((await lstat(path).catch(() => null)) !== null) return;

@@ -145,8 +145,8 @@ const FUNCTIONS_CHECK_SQL = `SELECT pg_catalog.pg_has_role('${ROUTER_ROLE}', 'pg
 export class ManagedObjectReconciler {
   readonly #credentials: Credentials;
   /**
-   * The last SCRAM verifier that matched the expected password, by role or function name. The result is cached because
-   * each check takes milliseconds.
+   * For each role, and for `restore_agent()`, the last SCRAM verifier that matched the expected password. Matches are
+   * cached because checking a verifier takes milliseconds.
    */
   readonly #correctVerifiers = new Map<string, string>();
 
@@ -220,9 +220,9 @@ export class ManagedObjectReconciler {
  * Sets the superuser's new password after a password rotation. Administrators may change that password themselves, so
  * it is set once per rotation and not restored afterwards.
  *
- * The agent role's password shows whether this step is still due: it is due while that password is from before the
- * rotation. The caller updates the agent role only after this function, so an interrupted rotation is resumed after a
- * crash or failover. A superuser role that was dropped or has no password is left alone.
+ * This step is due as long as `agentVerifier`, the agent role's stored verifier, matches an agent password from before
+ * the rotation. The caller updates the agent role only after this function, so an interrupted rotation is resumed after
+ * a crash or failover. A superuser role that was dropped or has no password is left alone.
  */
 async function applySuperuserPasswordRotation(
   connection: Connection,
@@ -231,12 +231,12 @@ async function applySuperuserPasswordRotation(
 ): Promise<void> {
   const { superuser, superuserRole, agentPasswordsBeforeSuperuserRotation = [] } = credentials;
   if (!agentPasswordsBeforeSuperuserRotation.some(password => passwordMatchesVerifier(agentVerifier, password))) return;
-  const secret = (
+  const superuserVerifier = (
     await queryOne(connection, `SELECT rolpassword FROM pg_catalog.pg_authid WHERE rolname = '${superuserRole}'`)
   )?.['rolpassword'];
   // Skip the change if the password is already set. Setting it again would pick a new salt, which invalidates the SCRAM
   // client keys that routers hold for this role.
-  if (secret && !passwordMatchesVerifier(secret, superuser))
+  if (superuserVerifier && !passwordMatchesVerifier(superuserVerifier, superuser))
     await connection.query(`ALTER ROLE "${superuserRole}" PASSWORD '${createScramVerifier(superuser)}'`);
 }
 
@@ -268,8 +268,8 @@ export function createScramVerifier(password: string): string {
 }
 
 /** True if the stored SCRAM verifier belongs to this password. */
-export function passwordMatchesVerifier(secret: string, password: string): boolean {
-  const stored = parseScramVerifier(secret);
+export function passwordMatchesVerifier(verifier: string, password: string): boolean {
+  const stored = parseScramVerifier(verifier);
   return (
     stored !== null && deriveScramVerifier(password, stored.salt, stored.iterations).storedKey.equals(stored.storedKey)
   );

@@ -114,8 +114,8 @@ export async function setUpstreamNoWait(
 }
 
 /**
- * Counts the walreceivers. `left_alone` is the PID of a walreceiver that the startup process will not stop, because
- * that process is waiting for recovery_min_apply_delay.
+ * Reads primary_conninfo and counts the walreceivers. `left_alone` is the PID of a walreceiver that the startup process
+ * will not stop, because the startup process is waiting for recovery_min_apply_delay.
  */
 const WAL_RECEIVERS_SQL = `SELECT pg_catalog.current_setting('primary_conninfo') AS conninfo,
   (SELECT count(*) FROM ${STAT_ACTIVITY_SQL} WHERE backend_type = 'walreceiver') AS receivers,

@@ -30,14 +30,14 @@ const ADVANCE_SQL = `SET synchronous_commit = off;
     AND CASE WHEN seqincrement > 0 THEN last <= seqmax - most ELSE last >= seqmin - most END`;
 
 /**
- * Makes the sequences of a new primary, in up to `MAX_DATABASES` databases, skip the values that the old primary may
- * have handed out last. PostgreSQL itself does the same after a crash.
+ * Makes the sequences of a new primary skip the values that the old primary may have handed out last. PostgreSQL itself
+ * does the same after a crash. At most `MAX_DATABASES` databases are processed.
  *
  * The WAL for those values may never have reached the new primary, which could then hand them out again. Routers replay
  * interrupted transactions with the values obtained from the old primary, so the same value would be used twice.
  *
- * The connections are opened before `promotion` resolves, so that the sequences are advanced before clients can use
- * them. Throws connection errors.
+ * The connections are opened without waiting for `promotion`, so that the sequences can be advanced as soon as it
+ * resolves. Throws connection errors.
  */
 export async function advanceSequences(
   endpoint: Endpoint,

@@ -89,7 +89,7 @@ export class PostgresServer {
   #logOffset = 0;
   /** Observes a replica through its files while the replica accepts no connections. */
   #unqueryableReplica: UnqueryableReplicaTracker;
-  /** True if the postmaster accepts connections, but logins hang. */
+  /** True if the postmaster of a replica responds to pings, but logins hang. See probeLogin. */
   #isLoginBlocked = false;
 
   /** `onExit` is called as soon as a postmaster exits, including after `stop` or `fence`. */
@@ -269,7 +269,8 @@ export class PostgresServer {
 
   /**
    * True if the server is a replica that has reached a consistent recovery state but accepts no connections; see
-   * UnqueryableReplica. This is also briefly true during a normal start, just before a replica accepts connections.
+   * UnqueryableReplicaTracker. This is also briefly true during a normal start, just before a replica accepts
+   * connections.
    */
   async isUnqueryableReplica(): Promise<boolean> {
     if (await this.acceptsConnections()) return false;
@@ -329,9 +330,9 @@ export class PostgresServer {
   }
 
   /**
-   * Returns the running server's role, WAL positions and replication state. Only a fresh connection shows that the
-   * server accepts new ones: a postmaster stopped by a signal looks healthy through a cached connection. Throws
-   * `not-running`, `server-unresponsive` and the other errors of withConnection.
+   * Returns the running server's role, WAL positions and replication state. Only the `fresh` cache mode shows that the
+   * server accepts new connections. Through a `cached` connection, the server looks healthy even if a signal has
+   * stopped its postmaster. Throws `not-running`, `server-unresponsive` and the other errors of withConnection.
    */
   async observe(timeoutMs: number, cacheMode: ConnectionCacheMode = 'fresh'): Promise<ServerObservation> {
     this.#requirePostmaster();
@@ -496,7 +497,7 @@ export class PostgresServer {
    * Returns the first transaction ID that this primary assigned after it was started. The ID is read from the latest
    * checkpoint, so the result is null once the server has made a regular checkpoint.
    */
-  async readStartXidBoundary(timeoutMs: number): Promise<string | null> {
+  async readFirstXidAfterStart(timeoutMs: number): Promise<string | null> {
     return await this.#withConnection(
       timeoutMs,
       async connection => (await connection.query(NEXT_XID_AT_START_SQL))[0]?.[0]?.['xid'] ?? null,
@@ -584,7 +585,10 @@ export class PostgresServer {
     this.#disk.freeReservedSpace();
   }
 
-  /** Rotates the log if it exceeds its size limit. Call this periodically. */
+  /**
+   * Rotates the log if it exceeds its size limit. If the log was deleted while the server is running, first links its
+   * path to the file that the server still writes (see relinkDeletedLog). Call this periodically.
+   */
   async rotateLog(): Promise<void> {
     const { logFile } = this.spec.paths;
     if (this.pid !== null) await relinkDeletedLog(logFile, this.pid);

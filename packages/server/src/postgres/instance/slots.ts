@@ -17,7 +17,10 @@ export interface ReplicationSlot {
   readonly synced: boolean;
 }
 
-/** The function behind pg_replication_slots, which avoids the view's join with pg_database. */
+/**
+ * The function behind the pg_replication_slots view. Calling the function directly avoids the view's join with
+ * pg_database.
+ */
 const SLOTS_FUNCTION = 'pg_catalog.pg_get_replication_slots()';
 
 export function buildReplicationSlotsQuery(major: number): string {
@@ -81,7 +84,7 @@ export async function dropSlot(connection: Connection, name: string): Promise<vo
   );
 }
 
-/** Returns all slots except temporary ones. */
+/** Returns the first 200 slots in name order, leaving out temporary slots. */
 export async function listSlots(connection: Connection, major: number): Promise<readonly ReplicationSlot[]> {
   const [slots] = await connection.query(buildReplicationSlotsQuery(major));
   return parseSlotRows(slots ?? []);

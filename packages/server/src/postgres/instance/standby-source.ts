@@ -155,8 +155,8 @@ export async function maintainSlotOnSourceServer(
 }
 
 /**
- * The most WAL that may follow the start of a shutdown checkpoint record if that record is the last one. The record is
- * 120 bytes long, or 128 from PostgreSQL 19 on, so this limit leaves no room for another record.
+ * An upper bound on the size of a shutdown checkpoint record. The record is 120 bytes long, or 128 from PostgreSQL 19
+ * on, so a second record cannot fit within this bound.
  */
 const MAX_SHUTDOWN_RECORD_BYTES = 136n;
 const WAL_PAGE_BYTES = 8192n;

@@ -98,7 +98,8 @@ export function classifyStartFailure(port: number, logTail: string): PostgresErr
   const detail = logTail;
   if (/Address already in use/.test(detail))
     return new PostgresError('port-in-use', `port ${port} is taken`, { detail });
-  // shmget(2) and semget(2) also fail with ENOSPC when the kernel's limits are reached.
+  // shmget(2) and semget(2) fail with "No space left on device" when the kernel's limits are reached, so check for them
+  // before concluding that the disk is full.
   if (/Failed system call was s(?:hm|em)get/.test(detail))
     return new PostgresError(
       'start-failed',

@@ -21,7 +21,7 @@ export interface ServerStatistics {
   readonly sessionsLimit: number;
   /** The number of sessions that are waiting for a lock. */
   readonly blockedSessions: number;
-  /** The number of sessions that have been blocked for over a minute. */
+  /** The number of sessions that are waiting for a lock in a statement that started over a minute ago. */
   readonly longBlockedSessions: number;
   /** The PIDs of the backends that block the sessions counted in `longBlockedSessions`. */
   readonly blockerPids: readonly number[];
@@ -31,7 +31,10 @@ export interface ServerStatistics {
   readonly slots: readonly { readonly name: string; readonly retainedWalBytes: number }[];
   /** The number of queries cancelled by recovery conflicts since the statistics were reset. */
   readonly recoveryConflicts: number;
-  /** Checkpoints since the statistics were reset: scheduled ones, and those requested earlier because of WAL volume. */
+  /**
+   * Checkpoints since the statistics were reset. `timed` counts the scheduled ones. `requested` counts the others, such
+   * as those caused by WAL volume or by a CHECKPOINT command.
+   */
   readonly checkpoints: { readonly timed: number; readonly requested: number };
 }
 

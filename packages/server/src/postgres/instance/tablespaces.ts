@@ -108,7 +108,7 @@ async function listSiblingTablespaceLocations({
  * directory.
  */
 export async function moveTablespacesAside(paths: MemberPaths, isOnlyMemberOnMachine: boolean): Promise<void> {
-  for (const path of await listExclusiveVersionDirectories(paths, paths.dataDirectory, isOnlyMemberOnMachine)) {
+  for (const path of await listUnsharedVersionDirectories(paths, paths.dataDirectory, isOnlyMemberOnMachine)) {
     await rm(`${path}${REPLACED_SUFFIX}`, { recursive: true, force: true });
     await rename(path, `${path}${REPLACED_SUFFIX}`);
   }
@@ -123,7 +123,7 @@ export async function removeReplacedTablespaces(
   oldDataDirectory: string,
   isOnlyMemberOnMachine: boolean,
 ): Promise<void> {
-  for (const path of await listExclusiveVersionDirectories(
+  for (const path of await listUnsharedVersionDirectories(
     paths,
     oldDataDirectory,
     isOnlyMemberOnMachine,
@@ -135,7 +135,7 @@ export async function removeReplacedTablespaces(
   }
 }
 
-async function listExclusiveVersionDirectories(
+async function listUnsharedVersionDirectories(
   paths: MemberPaths,
   dataDirectory: string,
   isOnlyMemberOnMachine: boolean,

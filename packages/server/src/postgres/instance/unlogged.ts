@@ -116,12 +116,12 @@ export async function setRelationPersistence(
 }
 
 const WARNING_QUERY_TIMEOUT_MS = 3000;
-const TEMP_SESSIONS_SQL = `SELECT count(DISTINCT relnamespace) AS sessions FROM pg_catalog.pg_class WHERE relpersistence = 't' AND relkind = 'r'`;
+const TEMP_TABLE_SESSION_COUNT_SQL = `SELECT count(DISTINCT relnamespace) AS sessions FROM pg_catalog.pg_class WHERE relpersistence = 't' AND relkind = 'r'`;
 const PREPARED_TRANSACTIONS_SQL = 'SELECT gid AS name FROM pg_catalog.pg_prepared_xacts ORDER BY prepared LIMIT 100';
 
 /**
- * Returns warnings, as sentences, about what a switchover from this primary would affect. Unlogged and temporary tables
- * are not replicated, and forgotten prepared transactions stay open on the new primary. Needs superuser access, and
+ * Returns warnings, as sentences, about what a switchover from this primary would affect: unlogged tables, temporary
+ * tables, which are lost, and prepared transactions, which stay open on the new primary. Needs superuser access, and
  * throws connection errors.
  */
 export async function listSwitchoverWarnings(endpoint: Endpoint): Promise<readonly string[]> {
@@ -136,7 +136,7 @@ export async function listSwitchoverWarnings(endpoint: Endpoint): Promise<readon
   const databases = await queryValues(null, CONNECTABLE_DATABASES_SQL);
   const tempTableWarnings = await Promise.all(
     databases.map(async database => {
-      const sessions = Number((await queryValues(database, TEMP_SESSIONS_SQL))[0]);
+      const sessions = Number((await queryValues(database, TEMP_TABLE_SESSION_COUNT_SQL))[0]);
       return sessions === 0
         ? []
         : [

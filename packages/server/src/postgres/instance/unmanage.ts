@@ -42,10 +42,10 @@ const USER_SYNC_NAMES_SQL = `SELECT setting FROM pg_catalog.pg_file_settings WHE
   ORDER BY seqno DESC LIMIT 1`;
 
 /**
- * Converts a running server's configuration into that of a plain PostgreSQL server, and reloads the configuration. The
- * server is not restarted. The settings that it was started with are written to postgresql.auto.conf, as ALTER SYSTEM
- * would do. A replica keeps streaming, with the password in its primary_conninfo, and commits no longer wait for any
- * standby. Idempotent. Throws `release-failed`.
+ * Converts a running server's configuration into that of a plain PostgreSQL server, and reloads the configuration
+ * without a restart. The restart-only settings from understudy.conf are written to postgresql.auto.conf, as ALTER
+ * SYSTEM would do. A replica keeps streaming, with the password in its primary_conninfo, and commits no longer wait for
+ * any standby. Inactive slots for other members are dropped. Idempotent. Throws `release-failed`.
  */
 export async function convertToUnmanagedServer(
   spec: ServerSpec,
@@ -77,8 +77,9 @@ export async function convertToUnmanagedServer(
 }
 
 /**
- * Completes `understudy release`: removes Understudy's files from the data directory, and the server's records from the
- * member directory.
+ * Completes `understudy release`: removes Understudy's files from the data directory, and its password files, promised
+ * term and adoption record. On an adopted server, also reduces Understudy's rules in pg_hba.conf to those for the
+ * replication role, and sets Debian's start.conf back to `auto`.
  */
 export async function removeManagedFiles({ paths }: ServerSpec): Promise<void> {
   const { dataDirectory, memberDirectory, passfileDirectory } = paths;

@@ -21,8 +21,8 @@ export class BlockWriter {
 
   #unsyncedBytes = 0;
   /**
-   * The fdatasync in progress, the last one if it failed, or null. A failed sync is kept so that end() reports it: the
-   * kernel reports a lost write only once, so a later sync would succeed and hide the failure.
+   * The fdatasync in progress, or null. If the sync fails, its promise stays here so that end() reports the failure.
+   * The kernel reports a lost write only once, so a later sync would succeed and hide it.
    */
   #pendingSync: Promise<void> | null = null;
 

@@ -65,8 +65,9 @@ export class DiskProbe {
   }
 
   /**
-   * Frees one block of the probe file, so that a failover can still write its small files on a full disk: promise.json
-   * (the member's vote in an election) and understudy.conf. The next successful probe restores the file.
+   * Frees one block of the probe file, or deletes the file if it cannot be shortened. A failover can then still write
+   * its small files on a full disk: understudy.conf, and the member's election vote in promise.json. The next
+   * successful probe restores the file.
    */
   freeReservedSpace(): void {
     const path = join(this.#directory, PROBE_FILE);

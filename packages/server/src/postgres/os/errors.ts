@@ -4,10 +4,7 @@
 export type PostgresErrorCode =
   /** There are no binaries for this platform, or none in the given directory. */
   | 'binaries-not-found'
-  /**
-   * The binaries exist but do not run. The next code, `version-unsupported`, means that their major version is outside
-   * 14 to 19.
-   */
+  /** The binaries exist but do not run. */
   | 'binaries-unusable'
   | 'version-unsupported'
   /** Running as root and neither `postgres` nor `nobody` exists. */

@@ -1,4 +1,5 @@
-// File system helpers: atomic writes, fsync, and permissions for PostgreSQL's account.
+// File system helpers: atomic writes, fsync, and permissions. `account` is the operating system account that PostgreSQL
+// runs as. If it is null, file ownership is not changed.
 
 import { execFile } from 'node:child_process';
 import { randomBytes } from 'node:crypto';

@@ -10,9 +10,9 @@ export interface ServerProcessStats {
   /** True if one of the server's processes is in uninterruptible sleep, usually for disk I/O. */
   readonly waitsForDisk: boolean;
   /**
-   * The cumulative time spent waiting for a CPU, in milliseconds, for each server process and each thread of the
-   * calling process. The values are not summed, because a task's counter disappears when it exits, so a sum could
-   * decrease between two samples.
+   * The cumulative time spent waiting for a CPU, in milliseconds, by task. A task is one of the server's processes or
+   * one of the calling process's threads, and its key is its path in /proc. The values are not summed, because a task's
+   * counter disappears when the task exits, so a sum could decrease between two samples.
    */
   readonly cpuWaitMsByTask: ReadonlyMap<string, number>;
 }
@@ -35,7 +35,7 @@ export function readServerProcessStats(postmasterPid: number): ServerProcessStat
     tasks.map(task => [task, parseSchedstatCpuWaitMs(tryRead(`${task}/schedstat`) ?? '')]),
   );
   const waitsForDisk = pids.some(pid => parseProcessState(tryRead(`/proc/${pid}/stat`) ?? '') === 'D');
-  return { stopped: isStoppedState(stat), waitsForDisk, cpuWaitMsByTask };
+  return { stopped: isSuspendedState(stat), waitsForDisk, cpuWaitMsByTask };
 }
 
 /**
@@ -64,10 +64,10 @@ export function parseWalFileFromProcessTitle(title: string): string | null {
  * only one small file, so the agent can afford it in every iteration of its loop.
  */
 export function isProcessSuspended(pid: number): boolean {
-  return isStoppedState(tryRead(`/proc/${pid}/stat`) ?? '');
+  return isSuspendedState(tryRead(`/proc/${pid}/stat`) ?? '');
 }
 
-function isStoppedState(stat: string): boolean {
+function isSuspendedState(stat: string): boolean {
   const state = parseProcessState(stat);
   return state === 'T' || state === 't';
 }

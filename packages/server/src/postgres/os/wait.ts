@@ -9,7 +9,7 @@ export function monotonicMs(): number {
 
 /**
  * Calls `probe` every `intervalMs` until it returns a non-null value, and returns that value. Returns null after
- * `timeoutMs`. The probe runs at least once. An abort rejects with the signal's reason.
+ * `timeoutMs`. The probe runs at least once unless `signal` is already aborted. Rejects if `signal` is aborted.
  */
 export async function pollUntil<T>(
   probe: () => Promise<T | null>,

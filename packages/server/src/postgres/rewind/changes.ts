@@ -14,7 +14,7 @@ const DATABASE_FILE_COPY = 0x00;
 /** This flag means that the record changes files in a way that its block references do not show. */
 const XLR_SPECIAL_REL_UPDATE = 0x01;
 
-/** The header IDs at the start of a record's body, and their flags (xlogrecord.h). */
+/** The IDs that begin the headers in a record's body, and the flags in block and image headers (xlogrecord.h). */
 const BLOCK_ID = { lastBlock: 32, topLevel: 252, origin: 253, longData: 254, shortData: 255 };
 const BLOCK = { forkMask: 0x0f, hasImage: 0x10, sameRelation: 0x80 };
 const IMAGE = { hasHole: 0x01, compressedIn14: 0x02, compressed: 0x1c };
@@ -67,9 +67,9 @@ export function assertNotCommitOfPreCheckpointXid(
 }
 
 /**
- * Throws `rewind-impossible` for a record that cannot be replayed after a rewind. Replaying such a record copies or
- * removes a whole directory (dbase_redo, tblspc_redo). After a rewind, that directory no longer has the content it had
- * when the record was written.
+ * Throws `rewind-impossible` if the record copies a database file by file, or creates or drops a tablespace. Replaying
+ * such a record acts on a whole directory (dbase_redo, tblspc_redo). After a rewind, that directory no longer has the
+ * content it had when the record was written.
  */
 export function assertReplayableAfterRewind({ resourceManager, info }: WalRecord): void {
   if (resourceManager === RMGR.database && (info & 0xf0) === DATABASE_FILE_COPY)

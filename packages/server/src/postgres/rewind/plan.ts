@@ -93,11 +93,11 @@ function parseRelationFile(path: string): RelationFile | null {
 
 /**
  * Plans a rewind. For the main forks of tables and indexes, the plan fetches the blocks that were changed on the target
- * (`local`) and the blocks that only the source has. All other files are fetched completely. Blocks that only the
- * source changed are updated later, when the target replays the source's WAL.
+ * and the blocks that only the source has. All other files are fetched completely. Blocks that only the source changed
+ * are updated later, when the target replays the source's WAL.
  */
 export function planRewind(
-  local: FileListing,
+  target: FileListing,
   source: FileListing,
   changes: RelationChanges,
   { blockBytes, relationSegmentBytes }: BlockAndSegmentSizes,
@@ -110,15 +110,15 @@ export function planRewind(
   for (const [path, size] of sourceEntries) {
     if (size === null) continue;
     const file = parseRelationFile(path);
-    const localSize = local.get(path) ?? null;
+    const targetSize = target.get(path) ?? null;
     // Fetch the whole file unless the target's WAL records every block that changed in the file. The WAL has no such
     // records for a table that is unlogged on the target, and the source may have reused that table's file number for a
     // different table (findings/rewind-keeps-unlogged-rows.sh).
     if (
       file?.fork !== 'main' ||
-      localSize === null ||
+      targetSize === null ||
       changes.databases.has(file.database) ||
-      isUnlogged(path, local)
+      isUnlogged(path, target)
     ) {
       truncateTo.set(path, 0);
       // For a non-relation file, request one block more than the listed size, because the source may replace the file
@@ -129,9 +129,9 @@ export function planRewind(
     const offsetOf = (block: number): number => block * blockBytes - file.segment * relationSegmentBytes;
     const reusableBytes = Math.max(
       0,
-      Math.min(size, localSize, offsetOf(changes.firstInvalidBlock.get(file.relation) ?? Number.POSITIVE_INFINITY)),
+      Math.min(size, targetSize, offsetOf(changes.firstInvalidBlock.get(file.relation) ?? Number.POSITIVE_INFINITY)),
     );
-    if (reusableBytes < localSize) truncateTo.set(path, reusableBytes);
+    if (reusableBytes < targetSize) truncateTo.set(path, reusableBytes);
     const blocks = changes.blocks.get(file.relation);
     for (let offset = 0; blocks !== undefined && offset < reusableBytes; offset += blockBytes)
       if (blocks.has((file.segment * relationSegmentBytes + offset) / blockBytes))
@@ -139,9 +139,9 @@ export function planRewind(
     if (reusableBytes < size) appendOrMergeRange(fetch, { path, offset: reusableBytes, length: size - reusableBytes });
   }
   return {
-    remove: [...local.keys()].filter(path => !sourceEntries.has(path)),
+    remove: [...target.keys()].filter(path => !sourceEntries.has(path)),
     createDirectories: [...sourceEntries.keys()]
-      .filter(path => sourceEntries.get(path) === null && !local.has(path))
+      .filter(path => sourceEntries.get(path) === null && !target.has(path))
       .sort(),
     truncateTo,
     fetch,

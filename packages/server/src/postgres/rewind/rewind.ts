@@ -80,7 +80,7 @@ interface PreparedRewind {
  * number of bytes fetched.
  *
  * @throws `rewind-failed` if the disk failed while the files were being changed, in which case the data directory is
- *   gone. With any other error (`rewind-impossible`, or those of withConnection) nothing was changed.
+ *   gone. After `already-running`, `rewind-impossible` or a connection error, the data directory is unchanged.
  */
 export async function rewindServer(
   spec: ServerSpec,
@@ -141,16 +141,16 @@ async function fetchAndApply(
   const filePlan = planRewind(localFiles, sourceFiles, divergence.changes, source);
   // Fail early if the source no longer has the WAL, before fetching a lot of data.
   await planWalFetch(query, source, divergence);
-  const directory = `${dataDirectory}.fetched`;
-  await rm(directory, { recursive: true, force: true });
-  await mkdir(directory, { mode: 0o700 });
-  const spoolFile = await open(join(directory, 'blocks'), 'ax+', 0o600);
+  const fetchDirectory = `${dataDirectory}.fetched`;
+  await rm(fetchDirectory, { recursive: true, force: true });
+  await mkdir(fetchDirectory, { mode: 0o700 });
+  const spoolFile = await open(join(fetchDirectory, 'blocks'), 'ax+', 0o600);
   try {
     const fetch: FileRangeReader = ranges => readSourceFileRanges(query, ranges);
     const readSpooled = await spoolRangesToFile(spoolFile, filePlan.fetch, fetch);
     const { wal, lastCheckpointLsn } = await planWalFetch(query, source, divergence);
-    const walBytes = await applyRewindPlan({ account: null, directory }, wal, fetch);
-    const walDirectory = join(directory, 'pg_wal');
+    const walBytes = await applyRewindPlan({ account: null, directory: fetchDirectory }, wal, fetch);
+    const walDirectory = join(fetchDirectory, 'pg_wal');
     const endLsn = await verifySourceWal(walDirectory, source, divergence);
     if (walBytes < wal.fetch.reduce((sum, { length }) => sum + length, 0) || endLsn <= lastCheckpointLsn)
       throw rewindImpossibleError('the WAL of the source cannot be read to its end');
@@ -160,7 +160,7 @@ async function fetchAndApply(
     );
   } finally {
     await spoolFile.close();
-    await rm(directory, { recursive: true, force: true });
+    await rm(fetchDirectory, { recursive: true, force: true });
   }
 }
 
@@ -193,14 +193,14 @@ async function planWalFetch(
  */
 async function applyChangesInStagingDirectory(
   { account, paths }: ServerSpec,
-  fetched: PreparedRewind,
+  prepared: PreparedRewind,
 ): Promise<number> {
   const directory = stagingDirectoryPath(paths);
   await rm(directory, { recursive: true, force: true });
   await rename(paths.dataDirectory, directory);
   try {
     await syncDirectory(dirname(directory));
-    const bytes = await applyChanges({ account, directory }, fetched);
+    const bytes = await applyChanges({ account, directory }, prepared);
     // WAL and tablespaces may be on separate disks.
     const tablespaceLocations = (await listLinkedTablespaces(directory)).map(({ location }) => location);
     for (const root of [directory, join(directory, 'pg_wal'), ...tablespaceLocations]) await syncTree(root);

@@ -23,7 +23,10 @@ export interface RewindTarget {
  */
 export type FileRangeReader = (ranges: readonly FileRange[]) => Promise<readonly (Buffer | null)[]>;
 
-/** Recursively lists these folders of a local directory, like listSourceFiles. Missing folders are skipped. */
+/**
+ * Recursively lists `folders` in a local directory, in the same format as `listSourceFiles`. Missing folders are
+ * skipped.
+ */
 export async function listRewindTargetFiles(directory: string, folders: readonly string[]): Promise<FileListing> {
   const listing = new Map<string, number | null>();
   const pendingFolders = [...folders];

@@ -9,7 +9,7 @@ export interface ClientTlsOptions {
   readonly key: string;
   /** CAs for client certificates (mutual TLS), or null to request none. */
   readonly clientCa: string | null;
-  /** If true, clients without TLS are refused. */
+  /** If true, clients without TLS are refused. They are also refused whenever `clientCa` is set. */
   readonly required: boolean;
 }
 

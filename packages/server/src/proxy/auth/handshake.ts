@@ -95,7 +95,7 @@ export async function performHandshake(plainSocket: Socket, tls: ClientTls | nul
           return { kind: 'refused', socket, failure: protocolViolationError(`unexpected ${packet.kind} request`) };
         seenRequests.add(packet.kind);
         // Bytes after the request were sent unencrypted, before the response, and may have been injected by an attacker
-        // (CVE-2021-23222).
+        // (CVE-2021-23214).
         if (unreadBytes.length > 0)
           return {
             kind: 'refused',

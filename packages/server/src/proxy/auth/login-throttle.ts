@@ -12,7 +12,7 @@ export interface LoginThrottleOptions {
   readonly maxFailures: number;
   /** The count of recorded failures drops by one every `decayMs`. */
   readonly decayMs: number;
-  /** Maximum number of tracked (address, role) pairs. The oldest pair is evicted first. */
+  /** Maximum number of tracked (address, role) pairs. The pair whose last failure is oldest is evicted first. */
   readonly maxEntries: number;
 }
 

@@ -62,7 +62,7 @@ interface CacheEntry {
 }
 
 /** The secret that a client is authenticated against, with the role's connection limit and login properties. */
-export interface RoleSecretAndLoginProperties {
+export interface RoleLookupResult {
   readonly secret: ScramSecret;
   /** The role's connection limit, or -1 for none. */
   readonly connectionLimit: number;
@@ -93,11 +93,11 @@ export class ScramVerifierStore {
   }
 
   /**
-   * Returns the secret to authenticate `user` against, or a mock secret if there is no such role. The secret is fetched
-   * on every login, so that new roles and passwords work immediately. If no server is reachable, a recently cached
-   * secret is used, and the promise rejects if none is cached.
+   * Returns the secret to authenticate `user` against, or a mock secret if there is no such role. A secret that is
+   * stored on the servers is fetched on every login, so that new roles and passwords work immediately. If no server is
+   * reachable, returns a recently cached secret, or rejects if there is none.
    */
-  async lookup(user: string, database: string): Promise<RoleSecretAndLoginProperties> {
+  async lookup(user: string, database: string): Promise<RoleLookupResult> {
     const role = await this.#lookupCoalesced(user, database).catch((error: unknown) =>
       this.#getCachedOrThrow(user, database, error as Error),
     );

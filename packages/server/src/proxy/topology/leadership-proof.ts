@@ -8,9 +8,10 @@ import type { ProxyOptions } from '../options.ts';
 /**
  * Commits a WAL message, which the synchronous standbys must acknowledge, and returns synchronous_standby_names.
  *
- * Each standby's name contains the term (election number) of the primary that it streams from. A new primary is elected
- * only after enough standbys have stopped streaming to leave the old primary unable to commit. Therefore, if the names
- * contain the expected term and the commit succeeds, the server was still the primary when the commit was sent.
+ * Each election starts a new numbered term, and each standby's name contains the term of the primary that it streams
+ * from. A new primary is elected only after so many standbys have stopped streaming that the old primary cannot commit.
+ * Therefore, if the names contain the expected term and the commit succeeds, the server was still the primary when the
+ * commit was sent.
  */
 const LEADERSHIP_CHECK_SQL = `SELECT pg_catalog.pg_logical_emit_message(true, 'understudy', ''), pg_catalog.current_setting('synchronous_standby_names')`;
 
@@ -87,8 +88,8 @@ export class PrimaryLeadershipCheck {
 }
 
 /**
- * True if synchronous_standby_names requires acknowledgements, and every standby name in it ends in the given term
- * (election number). For example, `ANY 1 (n2_t7, n3_t7)` matches term 7.
+ * True if synchronous_standby_names requires acknowledgements, and every standby name in it ends in the given term. For
+ * example, `ANY 1 (n2_t7, n3_t7)` matches term 7.
  */
 export function synchronousStandbysAreAllInTerm(synchronousNames: string, term: number): boolean {
   const names = /^ANY [1-9]\d* \((.+)\)$/.exec(synchronousNames)?.[1]?.split(', ') ?? [];

@@ -21,7 +21,7 @@ const INITIAL_TOPOLOGY: Topology = {
 };
 
 /** Specifies how a router confirms that its view (its copy of the cluster state) is still valid. */
-export interface TopologyConfirmationOptions {
+export interface TopologyFreshnessOptions {
   /** A view that has not been confirmed for this long is stale. */
   readonly ttlMs: number;
   /**
@@ -39,12 +39,12 @@ export interface StoreTopologyOptions {
    * How the view is confirmed. Null if it needs no confirmation, because the store is on this machine and cannot become
    * unreachable.
    */
-  readonly confirmation: TopologyConfirmationOptions | null;
+  readonly confirmation: TopologyFreshnessOptions | null;
 }
 
 /**
- * The primary is asked directly once the view has gone unconfirmed for `ttlMs / LEADERSHIP_CHECK_TTL_DIVISOR`. The
- * view's age is checked every `ttlMs / CHECKS_PER_TTL`.
+ * The primary is asked directly once the view has gone unconfirmed for `ttlMs / PRIMARY_CHECK_TTL_DIVISOR`. The view's
+ * age is checked every `ttlMs / AGE_CHECKS_PER_TTL`.
  */
 const PRIMARY_CHECK_TTL_DIVISOR = 3;
 const AGE_CHECKS_PER_TTL = 10;
@@ -57,7 +57,7 @@ export class StoreTopologySource implements ProxyTopologySource {
   readonly #reports = new Map<MemberId, MemberReport>();
   readonly #unwatch: () => void;
   readonly #membersDirectory: string | null;
-  readonly #confirmation: TopologyConfirmationOptions | null;
+  readonly #confirmation: TopologyFreshnessOptions | null;
   readonly #ageTimer: NodeJS.Timeout | null;
   #confirmedAtMs: number;
   #versionedState: VersionedState | null = null;
@@ -99,8 +99,8 @@ export class StoreTopologySource implements ProxyTopologySource {
   }
 
   /**
-   * ID of the switchover request for which the router is draining transactions from the primary, or null if it is not
-   * draining. The cluster state holds that request in its `operation` field.
+   * ID of the operator request for which the router is draining transactions from the primary, or null if the router is
+   * not draining. The request is a switchover or a restart of the primary. The cluster state holds it in `intent`.
    */
   get drainingSwitchoverId(): string | null {
     return this.#topology.primary.kind === 'draining' ? (this.#drainDeadline?.intentId ?? null) : null;
@@ -156,7 +156,7 @@ export class StoreTopologySource implements ProxyTopologySource {
    * If the store has not confirmed the view recently, checks with the primary instead. Marks the view stale when the
    * TTL expires.
    */
-  #checkAge({ ttlMs, isStillPrimary }: TopologyConfirmationOptions): void {
+  #checkAge({ ttlMs, isStillPrimary }: TopologyFreshnessOptions): void {
     const startedAtMs = this.#now();
     const rule = this.#versionedState?.state.rule;
     const { primary } = this.#topology;

@@ -96,7 +96,10 @@ export class WorkerDrainTracker {
     this.#getRunningWorkers = getRunningWorkers;
   }
 
-  /** Records that a worker has drained. Returns true if it was the last worker to do so. */
+  /**
+   * Records that a worker has drained. Returns true if this completes the drain, which happens only once per
+   * switchover.
+   */
   record(workerIndex: number, switchoverId: string): boolean {
     if (switchoverId !== this.#switchoverId) {
       this.#switchoverId = switchoverId;

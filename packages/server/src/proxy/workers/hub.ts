@@ -1,4 +1,5 @@
-// Runs the proxy's worker threads and presents them to the supervisor as a single proxy.
+// The hub: the proxy's main thread, which runs the worker threads and presents them to the supervisor as a single
+// proxy.
 
 import { Worker } from 'node:worker_threads';
 import { SharedCommitCounter } from '@understudy/router';
@@ -13,7 +14,7 @@ import { SharedListeningSocket } from './listening-socket.ts';
 import { PeerRequestTracker } from './peer-requests.ts';
 import { createMessagePortLink } from './port-link.ts';
 import { PerWorkerCounter } from './shared-counts.ts';
-import type { MessageFromHub, MessageToHub, WorkerThreadData } from './thread-context.ts';
+import type { MessageFromHub, MessageToMainThread, WorkerThreadData } from './thread-context.ts';
 
 const STATS_INTERVAL_MS = 500;
 const MIN_RESTART_DELAY_MS = 100;
@@ -33,7 +34,7 @@ interface RunningWorker {
   failure: string | null;
 }
 
-export interface WorkerHubOptions {
+export interface WorkerCoordinatorOptions {
   readonly startMessage: ProxyStartMessage;
   readonly link: IpcLink;
   /** Number of workers. */
@@ -49,7 +50,7 @@ export interface WorkerHubOptions {
  * their statistics and events, and relays messages between them. A worker sends the hub the same messages that a proxy
  * process sends its supervisor. Client and server traffic never passes through the hub.
  */
-export class WorkerHub {
+export class WorkerCoordinator {
   readonly #startMessage: ProxyStartMessage;
   readonly #threadModuleUrl: URL;
   readonly #exit: (code: number) => void;
@@ -71,7 +72,7 @@ export class WorkerHub {
   #hasReportedListening = false;
   #stopping = false;
 
-  constructor({ startMessage, link, workerCount, threadModuleUrl, exit }: WorkerHubOptions) {
+  constructor({ startMessage, link, workerCount, threadModuleUrl, exit }: WorkerCoordinatorOptions) {
     this.#startMessage = startMessage;
     this.#options = startMessage.options;
     this.#workerCount = workerCount;
@@ -182,7 +183,7 @@ export class WorkerHub {
     this.#workers.set(workerIndex, worker);
     const stopServingStore = serveStore(this.#store, openChannel(link, 'store'));
     worker.controlChannel.onMessage(message => this.#onWorkerMessage(workerIndex, worker, message as MessageFromProxy));
-    worker.peerChannel.onMessage(message => this.#relay(workerIndex, message as MessageToHub));
+    worker.peerChannel.onMessage(message => this.#relay(workerIndex, message as MessageToMainThread));
     thread.on('error', error => {
       worker.failure = error.message;
     });
@@ -270,7 +271,7 @@ export class WorkerHub {
   }
 
   /** Relays a request, response or notification between workers. */
-  #relay(senderIndex: number, incoming: MessageToHub): void {
+  #relay(senderIndex: number, incoming: MessageToMainThread): void {
     switch (incoming.kind) {
       case 'request': {
         const recipients = [...this.#workers.keys()].filter(

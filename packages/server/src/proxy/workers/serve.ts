@@ -4,7 +4,7 @@
 
 import type { UnsavedEvent } from '@understudy/core/cluster';
 import type { ProxyTopologySource, RouterEvent, StatementSampler } from '@understudy/router';
-import { createPolledTopology, formatFailoverOutcomeCounts } from '@understudy/router';
+import { createPolledTopology, formatInterruptedWorkCounts } from '@understudy/router';
 import { type IpcLink, openChannel } from '../../store/link.ts';
 import { RemoteStore } from '../../store/remote.ts';
 import type { MessageFromProxy, MessageToProxy, ProxyStartMessage } from '../messages.ts';
@@ -184,8 +184,8 @@ function startStatementReports(
 }
 
 /**
- * During a switchover, sends `drained` once, as soon as no client has a transaction open on the primary. `intentId`
- * identifies the switchover request.
+ * Before a switchover or a restart of the primary, sends `drained` once, as soon as no client has a transaction open on
+ * the primary. `intentId` identifies the operator's request.
  */
 function startDrainReports(
   topology: ProxyTopologySource,
@@ -193,10 +193,10 @@ function startDrainReports(
   send: (message: MessageFromProxy) => void,
 ): () => void {
   let timer: NodeJS.Timeout | null = null;
-  let lastReportedSwitchoverId: string | null = null;
+  let lastReportedIntentId: string | null = null;
   const check = (): void => {
     const intentId = topology.drainingSwitchoverId;
-    if (intentId === null || intentId === lastReportedSwitchoverId) {
+    if (intentId === null || intentId === lastReportedIntentId) {
       if (timer) clearInterval(timer);
       timer = null;
       return;
@@ -205,7 +205,7 @@ function startDrainReports(
       timer ??= setInterval(check, DRAIN_POLL_MS);
       return;
     }
-    lastReportedSwitchoverId = intentId;
+    lastReportedIntentId = intentId;
     send({ kind: 'drained', intentId });
     check();
   };
@@ -237,7 +237,7 @@ function toUnsavedEvent(event: RouterEvent, term: number): UnsavedEvent {
       );
     case 'interrupted':
       return {
-        ...createEvent('work-interrupted', formatFailoverOutcomeCounts(event.counts)),
+        ...createEvent('work-interrupted', formatInterruptedWorkCounts(event.counts)),
         term: event.term,
         inputs: event.counts,
       };

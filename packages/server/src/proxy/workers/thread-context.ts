@@ -1,5 +1,5 @@
-// The `WorkerContext` of a worker thread, and the messages that it exchanges with other workers through the hub (the
-// proxy's main thread).
+// The `WorkerContext` of a worker thread, and the messages that the worker exchanges with other workers. These messages
+// pass through the proxy's main thread, which is called the hub.
 
 import type { IpcLink } from '../../store/link.ts';
 import type { ProxyStartMessage } from '../messages.ts';
@@ -23,7 +23,7 @@ export interface WorkerThreadData {
 }
 
 /** A message from a worker to the hub. */
-export type MessageToHub =
+export type MessageToMainThread =
   | {
       readonly kind: 'request';
       readonly id: number;
@@ -87,7 +87,7 @@ export class ThreadWorkerContext implements WorkerContext {
     this.#send({ kind: 'broadcast', notification });
   }
 
-  #send(message: MessageToHub): void {
+  #send(message: MessageToMainThread): void {
     this.#hub.send(message);
   }
 

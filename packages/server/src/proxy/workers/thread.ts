@@ -1,4 +1,4 @@
-// Entry point of a proxy worker thread. `WorkerHub` starts it from the proxy's main thread.
+// Entry point of a proxy worker thread. `WorkerCoordinator` starts it from the proxy's main thread.
 
 import { parentPort, workerData } from 'node:worker_threads';
 import { openChannel } from '../../store/link.ts';

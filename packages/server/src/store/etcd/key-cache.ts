@@ -4,7 +4,7 @@ import { type ClusterState, type MemberReport, UnderstudyError, type VersionedSt
 import { parseClusterState } from '@understudy/core/schemas';
 import { StoreCache } from '../cache.ts';
 import { notifyListeners } from '../listeners.ts';
-import { decodeEtcdValue, type EtcdKeyValue, type EtcdValueEnvelope, fromBase64, type WriteStamp } from './values.ts';
+import { decodeEtcdValue, type EtcdKeyValue, type EtcdValueEnvelope, fromBase64, type WriteId } from './values.ts';
 import type { EtcdKeyEvent } from './watch.ts';
 
 /**
@@ -38,7 +38,7 @@ export class EtcdKeyCache {
   readonly #topicMessages = new Map<string, TopicMessage>();
   readonly #listeners = new Set<TopicMessageListener>();
   /** The writer ID and sequence number of each key's latest value, used to ignore puts that arrive out of order. */
-  readonly #lastWriteByKey = new Map<string, WriteStamp>();
+  readonly #lastWriteByKey = new Map<string, WriteId>();
 
   constructor(prefix: string) {
     this.#prefix = prefix;

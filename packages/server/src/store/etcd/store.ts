@@ -29,7 +29,7 @@ import {
   encodeEtcdValue,
   prefixRangeEnd,
   toBase64,
-  type WriteStamp,
+  type WriteId,
 } from './values.ts';
 import { type EtcdKeyEvent, watchPrefix } from './watch.ts';
 
@@ -148,7 +148,7 @@ export class EtcdStore implements Store {
     return Math.max(this.#receivedAtMs, this.#syncedAtMs);
   }
 
-  /** See `EtcdGateway.useTls`. */
+  /** Switches to new TLS certificates; see `EtcdGateway.useTls`. */
   async useTls(tls: EtcdTls): Promise<void> {
     await this.#gateway.useTls(tls);
   }
@@ -191,7 +191,10 @@ export class EtcdStore implements Store {
     return this.#keyCache.cache.watch(listener);
   }
 
-  /** See `EtcdKeyCache.watchTopicMessages`. */
+  /**
+   * Calls the listener with every cached topic message and then with each new one. Returns a function that
+   * unsubscribes.
+   */
   watchTopicMessages(listener: TopicMessageListener): () => void {
     return this.#keyCache.watchTopicMessages(listener);
   }
@@ -219,7 +222,7 @@ export class EtcdStore implements Store {
     const content: StoredState = { change: randomUUID(), state };
     const response = await this.#gateway.call<TxnResponse>('kv/txn', {
       compare: [{ key, target: 'MOD', result: 'EQUAL', mod_revision: String(expectedRevision) }],
-      success: [{ request_put: { key, value: encodeEtcdValue({ stamp: this.#nextStamp(), content }) } }],
+      success: [{ request_put: { key, value: encodeEtcdValue({ stamp: this.#nextWriteId(), content }) } }],
       failure: [{ request_range: { key } }],
     });
     if (response.succeeded) return { kind: 'done', current: { revision: Number(response.header.revision), state } };
@@ -249,7 +252,7 @@ export class EtcdStore implements Store {
 
   async #putAndWaitForWatch(name: string, content: unknown): Promise<void> {
     const sentAtMs = monotonicMs();
-    const value = encodeEtcdValue({ stamp: this.#nextStamp(), content });
+    const value = encodeEtcdValue({ stamp: this.#nextWriteId(), content });
     const key = toBase64(`${this.#options.prefix}${name}`);
     const { header } = await this.#lease.withLease(lease =>
       this.#gateway.call<{ header: { revision: string } }>('kv/put', { key, value, lease }),
@@ -290,7 +293,7 @@ export class EtcdStore implements Store {
     }
   }
 
-  #nextStamp(): WriteStamp {
+  #nextWriteId(): WriteId {
     this.#writeCount += 1;
     return { by: this.#instanceId, n: this.#writeCount };
   }

@@ -11,16 +11,16 @@ export interface EtcdKeyValue {
 
 /**
  * Identifies a write by the process instance that made it (`by`) and a sequence number (`n`). etcd can apply a
- * timed-out put after a later put, so readers compare these stamps and ignore the older value.
+ * timed-out put after a later put, so readers compare these IDs and ignore the older value.
  */
-export interface WriteStamp {
+export interface WriteId {
   readonly by: string;
   readonly n: number;
 }
 
 /** The envelope of every value below the cluster's prefix. */
 export interface EtcdValueEnvelope<Content> {
-  readonly stamp: WriteStamp;
+  readonly stamp: WriteId;
   readonly content: Content;
 }
 

@@ -198,7 +198,7 @@ test('a primary is open in the confirmed term until its postmaster exits', () =>
   const facts = makeTracker();
   facts.recordPrimaryConfirmed(7);
   expect(facts.confirmedTerm).toBeNull();
-  facts.recordConfirmationBarrier(7, 1000n, 5);
+  facts.recordStartupBarrier(7, 1000n, 5);
   expect([facts.confirmedTerm, local(facts).startupBarrier]).toEqual([
     null,
     { term: 7, barrierLsn: 1000n, confirmed: false, recordedAtWallMs: 5 },

@@ -29,7 +29,7 @@ import { Archiver } from '../../../src/archive/archiver.ts';
 import { takeBackupToArchive } from '../../../src/archive/base-backup.ts';
 import { compressArchiveObject, decompressArchiveObject } from '../../../src/archive/compression.ts';
 import { findTableDropsNewestFirst } from '../../../src/archive/dropped-tables.ts';
-import type { ArchiverServerAddress, MessageFromArchiver } from '../../../src/archive/messages.ts';
+import type { ClusterServerAddress, MessageFromArchiver } from '../../../src/archive/messages.ts';
 import { type RecoveryStopPoint, restoreToPointInTime } from '../../../src/archive/point-in-time-recovery.ts';
 import { openArchiveStorage } from '../../../src/archive/storage/open.ts';
 import { ArchiveError, type ArchiveStorage } from '../../../src/archive/storage/storage.ts';
@@ -144,7 +144,7 @@ describe('a cluster archive in an S3 bucket', () => {
   const targetTimes: number[] = [];
   let prover: VerifyRestoreOptions;
 
-  const serverOf = ({ id, spec }: TestMember): ArchiverServerAddress => ({
+  const serverOf = ({ id, spec }: TestMember): ClusterServerAddress => ({
     id,
     host: '127.0.0.1',
     port: spec.settings.port,

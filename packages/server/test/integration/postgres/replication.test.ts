@@ -14,12 +14,12 @@ import {
 } from '../../../../../test/support/postgres-fixture.ts';
 import { TablespaceWatcher } from '../../../src/agent/maintenance/tablespace-watcher.ts';
 import {
-  archiveDivergedWal,
   CorruptionScan,
   cloneServer,
   listLinkedTablespaces,
   memberPaths,
   rewindServer,
+  saveDivergedWalFiles,
   type Upstream,
 } from '../../../src/postgres/index.ts';
 
@@ -363,7 +363,7 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     await n1.server.fence();
     const winner = await n2.server.observe(20_000);
     const forkLsn = winner.kind === 'primary' ? (winner.history[0]?.endLsn ?? 0n) : 0n;
-    const kept = await archiveDivergedWal(n1.spec, { forkLsn, name: 'term-5', maxBytes: 1e9 });
+    const kept = await saveDivergedWalFiles(n1.spec, { forkLsn, name: 'term-5', maxBytes: 1e9 });
     expect(kept.segments.length).toBeGreaterThan(0);
     expect(kept.directory).toBe(`${memberPaths(n1.spec.paths.memberDirectory).divergedDirectory}/term-5`);
     const writer = await connect(n2);

@@ -13,7 +13,7 @@ import {
   startPrimary,
   type TestMember,
 } from '../../../../../test/support/postgres-fixture.ts';
-import { archiveDivergedWal, cloneServer, rewindServer } from '../../../src/postgres/index.ts';
+import { cloneServer, rewindServer, saveDivergedWalFiles } from '../../../src/postgres/index.ts';
 import { runCommand } from '../../../src/postgres/os/command.ts';
 
 const TIMEOUT_MS = 60_000;
@@ -221,7 +221,7 @@ describe.each(availableProviders())('a rewind with the %s provider', kind => {
     await runAll(next, rowsFrom(2000));
     await runAll(third, rowsFrom(5000));
     await next.server.fence();
-    const kept = await archiveDivergedWal(next.spec, { forkLsn: 0n, name: 'lost', maxBytes: 1e9 });
+    const kept = await saveDivergedWalFiles(next.spec, { forkLsn: 0n, name: 'lost', maxBytes: 1e9 });
     expect(kept.segments).toContainEqual(expect.stringMatching(/^00000002[0-9A-F]{16}$/));
     await rewindFrom(third, next);
     await expectSameContent(next, third);

@@ -13,7 +13,7 @@ import {
   type TestMember,
 } from '../../../../../test/support/postgres-fixture.ts';
 import { lastRoute, startTestCluster, testProxyOptions } from '../../../../../test/support/proxy-fixture.ts';
-import { checkExternalServer, requireProxyReadiness } from '../../../src/node/server-check.ts';
+import { checkExternalServer, decideProxyReadiness } from '../../../src/node/server-check.ts';
 import type { ProxyOptions, VerifierSource } from '../../../src/proxy/options.ts';
 import { ProxyServer } from '../../../src/proxy/proxy-server.ts';
 
@@ -213,7 +213,7 @@ describe('a proxy that discovers the roles of external servers', () => {
         const checks = await Promise.all(
           [fixture.primary, fixture.replica].map(member => checkExternalServer(addressOf(member), complete)),
         );
-        return requireProxyReadiness(checks, complete.router.user, passwords);
+        return decideProxyReadiness(checks, complete.router.user, passwords);
       };
       expect(await evaluate(superuser)).toEqual({ kind: 'ready', secrets: { kind: 'catalog' }, unreachable: [] });
       await expect(evaluate({})).rejects.toMatchObject({

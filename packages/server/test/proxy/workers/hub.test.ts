@@ -5,7 +5,7 @@ import { afterEach, describe, expect, it } from 'vitest';
 import type { MessageFromProxy, MessageToProxy } from '../../../src/proxy/messages.ts';
 import { DEFAULT_PROXY_OPTIONS } from '../../../src/proxy/options.ts';
 import { type BoundAddress, bindSocketHandle } from '../../../src/proxy/workers/bound-handle.ts';
-import { WorkerHub } from '../../../src/proxy/workers/hub.ts';
+import { WorkerCoordinator } from '../../../src/proxy/workers/hub.ts';
 import type { ChannelEnvelope, IpcLink } from '../../../src/store/link.ts';
 
 /** The supervisor's side of a hub whose threads run worker-program.mjs. */
@@ -40,7 +40,7 @@ class FakeSupervisor {
       viewTtlMs: null,
       membersDirectory: null,
     } as const;
-    void new WorkerHub({
+    void new WorkerCoordinator({
       startMessage,
       link,
       workerCount,

@@ -7,6 +7,7 @@ import { verifyBackup } from '../../../postgres/index.ts';
 import type { CommandContext, CommonCliOptions } from '../../context/command-context.ts';
 
 export interface BackupVerifyOptions extends CommonCliOptions {
+  /** The path of the backup's directory. */
   readonly backup: string;
 }
 

@@ -7,6 +7,7 @@ import type { MachineSetupStep } from '../../../machine/join.ts';
 import type { CommandContext, CommonCliOptions } from '../../context/command-context.ts';
 
 export interface MachineCommandOptions extends CommonCliOptions {
+  /** The directory that holds this machine's configuration (--files). */
   readonly files: string;
   readonly dryRun?: boolean;
   readonly yes?: boolean;

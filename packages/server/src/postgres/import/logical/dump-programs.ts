@@ -7,7 +7,7 @@ import { Readable } from 'node:stream';
 import type { Endpoint } from '../../client/connection.ts';
 import { type Conninfo, formatConninfo } from '../../client/conninfo.ts';
 import { DEFAULT_SUPERUSER } from '../../client/credentials.ts';
-import { sourceClusterTlsConninfo } from '../../config/settings.ts';
+import { sourceTlsConnectionOptions } from '../../config/settings.ts';
 import { ensureCondaBinaries, findCondaInstaller } from '../../install/conda.ts';
 import { detectPostgresVersion, type PostgresProvider } from '../../install/provider.ts';
 import type { OsAccount } from '../../os/account.ts';
@@ -55,7 +55,7 @@ export function buildImportConninfo(
     connect_timeout: '30',
     keepalives_idle: '30',
     options: ['statement_timeout=0', 'role=none', ...settings].map(setting => `-c ${setting}`).join(' '),
-    ...(tls && 'mode' in tls ? sourceClusterTlsConninfo(tls) : {}),
+    ...(tls && 'mode' in tls ? sourceTlsConnectionOptions(tls) : {}),
   };
 }
 

@@ -78,7 +78,7 @@ export async function assertReadyForLogicalReplication(source: Endpoint): Promis
 
 /**
  * Creates a member's data directory by dump and restore and, if `followOptions` is set, by logical replication until
- * the cutover. Nothing is left behind on error.
+ * the cutover. On error, the member's directory is removed.
  *
  * @returns The number of client sessions still open on the source at the cutover, or null if `followOptions` is null.
  * @throws PostgresError, or the signal's reason if aborted.

@@ -17,7 +17,7 @@ import {
 import { buildImportConninfo, type DumpProgramRunner } from './dump-programs.ts';
 import { areDumpsEquivalent } from './roles.ts';
 
-/** Identifies one database on the source and the target. */
+/** The options for replicating one database. `source` and `target` identify that database on each side. */
 export interface SubscriptionOptions {
   readonly source: Endpoint;
   readonly target: Endpoint;
@@ -95,8 +95,10 @@ export class DatabaseSubscription {
   }
 
   /**
-   * Creates the publication and the subscription. Creating the subscription blocks until the transactions that are open
-   * on the source have ended. `passfile` is the path of a file with the source's password.
+   * Creates the publication and the subscription, unless no table can be published. First drops the target's
+   * constraints that would block the import, and disables its ALWAYS and REPLICA triggers; `finish` restores both.
+   * Creating the subscription blocks until the transactions that are open on the source have ended. `passfile` is the
+   * path of a file with the source's password.
    */
   async subscribe(passfile: string): Promise<void> {
     const { source, target, name, targetMajor, onNote, signal } = this.#options;
@@ -153,8 +155,9 @@ export class DatabaseSubscription {
   }
 
   /**
-   * Completes the import after the subscription has caught up: copies sequences, large objects and the unpublished
-   * tables, and refreshes materialized views. Throws `clone-unverified` if the schema has changed.
+   * Completes the import after the subscription has caught up. Drops the subscription, copies sequences, large objects
+   * and the unpublished tables, restores triggers and constraints, and refreshes materialized views. Throws
+   * `clone-unverified` if the schema has changed.
    */
   async finish(): Promise<void> {
     const { source, target, name, programs, signal } = this.#options;

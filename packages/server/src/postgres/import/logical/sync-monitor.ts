@@ -32,10 +32,10 @@ class StallDetector {
   }
 
   /**
-   * `progress` is any value that changes whenever the subscription advances. Throws `clone-failed` if the subscription
-   * has stalled.
+   * Records `progress`, which is any value that changes whenever the subscription advances. Throws `clone-failed` if
+   * the subscription has stalled.
    */
-  async recordProgress(progress: unknown): Promise<void> {
+  async throwIfStalled(progress: unknown): Promise<void> {
     if (this.#lastProgress !== null && progress === this.#lastProgress.progress) {
       if (monotonicMs() - this.#lastProgress.atMs < STALL_TIMEOUT_MS) return;
       const errors = (await readLogTail(this.#logFile, this.#lastProgress.logOffset)).match(/(?<=ERROR: +)\S.*/g) ?? [];
@@ -55,7 +55,7 @@ export async function waitForInitialSync(
   const stallDetector = new StallDetector(logFile);
   const checkProgress = async (): Promise<true | null> => {
     const remaining = await subscription.countUnsyncedTables();
-    await stallDetector.recordProgress(remaining);
+    await stallDetector.throwIfStalled(remaining);
     return remaining === 0 || null;
   };
   await pollUntil(checkProgress, { intervalMs: CHECK_INTERVAL_MS, timeoutMs: Number.POSITIVE_INFINITY, signal });
@@ -81,7 +81,7 @@ export async function replicateUntilCutover(
   const checkProgress = async (isCutoverRequested: boolean): Promise<number | null> => {
     const { lsn, confirmedLsn, sessions, prepared } = await readSourceStatus(source, slots);
     onLag(Number(lsn > confirmedLsn ? lsn - confirmedLsn : 0n));
-    await stallDetector.recordProgress(confirmedLsn);
+    await stallDetector.throwIfStalled(confirmedLsn);
     if (monotonicMs() - schemaCheckedAtMs > SCHEMA_CHECK_INTERVAL_MS) {
       for (const subscription of subscriptions) await subscription.assertColumnsUnchanged();
       schemaCheckedAtMs = monotonicMs();
@@ -108,7 +108,7 @@ export async function replicateUntilCutover(
       onLag(null);
       // Pass a new value to reset the stall timer. Subscription errors while the source is unreachable do not count as
       // a stall.
-      await stallDetector.recordProgress(checkedAtMs);
+      await stallDetector.throwIfStalled(checkedAtMs);
       return isCutoverRequested
         ? refuseCutover(
             `does not answer (${error.message}), and a logical copy needs it for its sequences: start it again`,
