@@ -98,11 +98,13 @@ describe.skipIf(!canSimulateMachines || !has('micromamba'))('the image and the K
     expectSuccess(
       await run('sh', ['-c', MAKE_TOOLS.replaceAll('/opt/postgresql', join(layer, 'tools'))], { timeoutMs: 300_000 }),
     );
-    const [names, init] = MANIFESTS.split('\n').flatMap(line => (line.startsWith('#   ') ? [line.slice(1)] : []));
+    const [members, proxies, init] = MANIFESTS.split('\n').flatMap(line =>
+      line.startsWith('#   ') ? [line.slice(1)] : [],
+    );
     mkdirSync(generated());
     expectSuccess(
       await reader.type(
-        `${names}\n${init!.replace('--out machines', `--out ${generated()} --data-dir /srv/etcd-data`)}`,
+        `${members}\n${proxies}\n${init!.replace('--out machines', `--out ${generated()} --data-dir /srv/etcd-data`)}`,
       ),
     );
     await Promise.all([...PODS.keys()].map(prepare));
