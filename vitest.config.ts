@@ -11,9 +11,12 @@ const SLOW = [
   'packages/server/test/integration/postgres/logical-copy.test.ts',
   'test/browser/tour.test.ts',
   'test/clients/*.test.ts',
+  'test/consistency/*.test.ts',
   'test/e2e/adoption/{adopt,adopt-patroni,copy-server}.test.ts',
   'test/e2e/cluster/{member-services,minor-upgrade,postgres-providers,published-packages,restart,topologies}.test.ts',
-  'test/e2e/disaster-recovery/standby*.test.ts',
+  'test/e2e/disaster-recovery/{backup,standby,standby-machines}.test.ts',
+  'test/e2e/docs/blog-example.test.ts',
+  'test/e2e/failover/durability.test.ts',
   'test/long/*.test.ts',
   'test/machines/*.test.ts',
 ];

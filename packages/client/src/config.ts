@@ -60,8 +60,8 @@ const ROUTING_KEYS: ReadonlySet<string> = new Set<keyof RoutingConfig>([
   'functions',
 ]);
 /**
- * Options that apply only to a pool. They are left out of the router's configuration, so two pools can share a router
- * even if these options differ.
+ * Options that apply only to a pool. They are left out of `pgOptions`. Of these options, only `idleTimeoutMillis`
+ * reaches the router, as `idleTimeoutMs`.
  */
 const POOL_KEYS: ReadonlySet<string> = new Set([
   'max',

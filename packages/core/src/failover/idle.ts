@@ -19,9 +19,9 @@ export function getLsnIfClusterIdle(view: AgentView, nowMs: number): Lsn | null 
   if (!rule?.established || isElectionInProgress(state) || state.intent !== null || state.standby || local.busy)
     return null;
   const members = Object.keys(state.members);
-  // A primary whose commits need no acknowledgement must keep reporting at the full rate: only reports renew its lease,
-  // and it is fenced (killed) when the lease expires. This applies even to a single-member cluster, where the primary
-  // needs a valid lease as soon as a replica is added.
+  // A primary whose commits need no acknowledgement must keep reporting at the full rate. Its lease is renewed only by
+  // its reports, and it is fenced (killed) when the lease expires. A primary without replicas must renew the lease too,
+  // so that the lease is already valid when a replica is added.
   if (rule.primary === self && rule.acks === 0) return null;
   // Do not idle while the primary's report is overdue. If `acks` is 0, replicas do not probe the primary. An expired
   // lease is then the only sign that the primary has failed, and must be noticed promptly.

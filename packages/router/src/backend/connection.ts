@@ -95,8 +95,8 @@ export interface BackendConnectionPool extends BackendConnectionOwner {
    * Called when a client uses currval() or lastval(), since other clients of the pool will probably do so too. From
    * then on, the pool tries harder to give each session the same connection as last time.
    */
-  enableSequenceAffinity(): void;
-  readonly hasSequenceAffinity: boolean;
+  recordCurrvalUse(): void;
+  readonly clientsUseCurrval: boolean;
 }
 
 /**

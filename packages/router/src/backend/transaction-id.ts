@@ -15,8 +15,8 @@ import { STATEMENT_NAME_PREFIX } from './query-text-cache.ts';
 const XID_QUERY = encodeQuery('transaction_id', 'SELECT pg_catalog.pg_current_xact_id_if_assigned()');
 /**
  * The client address and port as the server sees them, and two timestamps that change when the server restarts or
- * recovers from a crash. The server's agent computes the start time in the same way, so the two values can be compared.
- * Parsed by {@link recordAddressAndServerRunId}.
+ * recovers from a crash. One of them is the postmaster's start time. The agent computes that time with the same
+ * expression, so the agent's value can be compared with the router's. Parsed by {@link recordAddressAndServerRunId}.
  */
 export const ADDRESS_AND_SERVER_RUN_ID_COLUMNS = `pg_catalog.host(pg_catalog.inet_client_addr()), pg_catalog.inet_client_port(),
      (extract(epoch FROM pg_catalog.pg_postmaster_start_time()) OPERATOR(pg_catalog.*) 1000)::pg_catalog.int8,

@@ -83,8 +83,8 @@ const MIN_IN_FLIGHT_LIMIT = 4;
 const MAX_IN_FLIGHT_LIMIT = 256;
 /**
  * A read should complete within this time, so the in-flight limit is this time divided by the backend's mean service
- * time per read. Queueing time is deliberately ignored: when reads queue because the machine is saturated, moving them
- * to dedicated connections would only lower throughput.
+ * time per read. Reads over the limit use dedicated connections. The limit rests on service time and not on measured
+ * latency, because on a saturated machine moving reads off the lane would only lower throughput.
  */
 const TARGET_LATENCY_MS = 50;
 /** Service time assumed before the lane has measured any read. */

@@ -47,10 +47,10 @@ const MAX_CONCURRENT_OPENS = 4;
 const DEFAULT_AFFINITY_MAX_POOL_SIZE = 8;
 /**
  * Once a session has waited this long for a connection, a lane must give its connection back if lanes hold more than
- * 1/`POOL_CONNECTIONS_PER_LANE` of the pool.
+ * 1/`LANE_SHARE_DIVISOR` of the pool.
  */
 const LANE_YIELD_AFTER_MS = 250;
-const POOL_CONNECTIONS_PER_LANE = 8;
+const LANE_SHARE_DIVISOR = 8;
 /**
  * After the server refuses a connection (too many connections, or a revoked login), the pool opens no new connection
  * for this long.
@@ -140,7 +140,7 @@ export class BackendPool implements BackendConnectionPool {
   /**
    * True if a lane must give its connection back to the pool for the sake of waiting sessions. This is the case if:
    * - lanes hold more than half of the pool, or
-   * - lanes hold more than 1/`POOL_CONNECTIONS_PER_LANE` of the pool, and a session has waited for
+   * - lanes hold more than 1/`LANE_SHARE_DIVISOR` of the pool, and a session has waited for
    *   `LANE_YIELD_AFTER_MS`.
    *
    * Otherwise lanes keep their connections: a short queue clears quickly, and closing a lane would add all of its reads
@@ -151,7 +151,7 @@ export class BackendPool implements BackendConnectionPool {
     if (firstWaiter === undefined) return false;
     if (this.#laneCount * 2 > this.#size) return true;
     return (
-      this.#laneCount * POOL_CONNECTIONS_PER_LANE > this.#size &&
+      this.#laneCount * LANE_SHARE_DIVISOR > this.#size &&
       performance.now() - firstWaiter.queuedAtMs > LANE_YIELD_AFTER_MS
     );
   }
@@ -181,7 +181,7 @@ export class BackendPool implements BackendConnectionPool {
    * queue.
    */
   get canSpareForLane(): boolean {
-    if (this.#waiters.size > 0) return (this.#laneCount + 1) * POOL_CONNECTIONS_PER_LANE <= this.#size;
+    if (this.#waiters.size > 0) return (this.#laneCount + 1) * LANE_SHARE_DIVISOR <= this.#size;
     return this.#idle.length > 0 || this.#size < this.#options.poolSize / 2;
   }
 
@@ -223,9 +223,9 @@ export class BackendPool implements BackendConnectionPool {
       this.#takeIdle('tcp', settings, connection => hasNoSequenceOwner(connection) && isSuitable(connection)) ??
       this.#takeIdle('tcp', null, hasNoSequenceOwner);
     if (found !== null || this.#size < this.#affinityMaxPoolSize) return found;
-    // Every suitable idle connection holds the sequence values of another session, and this session may overwrite them.
-    // Sessions read those values soon after writing. So if clients of this pool use currval() or lastval(), take the
-    // connection that has been idle the longest.
+    // Every suitable idle connection holds another session's currval() and lastval(), which this session could
+    // overwrite. Sessions call those functions soon after a write. If clients of this pool use them, the connection
+    // that has been idle the longest is therefore the safest to take.
     const index = this.#hasSequenceAffinity ? this.#idle.findIndex(({ address }) => address.socket === undefined) : -1;
     return index < 0 ? this.tryAcquire(settings, isSuitable) : (this.#idle.splice(index, 1)[0] ?? null);
   }
@@ -237,11 +237,11 @@ export class BackendPool implements BackendConnectionPool {
     return this.#hasSequenceAffinity ? halfOfLimit : Math.min(halfOfLimit, DEFAULT_AFFINITY_MAX_POOL_SIZE);
   }
 
-  enableSequenceAffinity(): void {
+  recordCurrvalUse(): void {
     this.#hasSequenceAffinity = true;
   }
 
-  get hasSequenceAffinity(): boolean {
+  get clientsUseCurrval(): boolean {
     return this.#hasSequenceAffinity;
   }
 
@@ -298,8 +298,8 @@ export class BackendPool implements BackendConnectionPool {
       connection.end();
       return;
     }
-    // A replica connection on which user-defined code has run is closed rather than reset. This is rare, because such
-    // code runs on a replica only if the client explicitly routes it there.
+    // A replica connection is closed rather than reset if it ran code that may have changed its settings. Few
+    // connections are closed for this reason, because the router normally sends such code to the primary.
     const isUnusable =
       !this.#reusableConnections.has(connection) ||
       !connection.isIdle ||
@@ -386,8 +386,9 @@ export class BackendPool implements BackendConnectionPool {
   }
 
   /**
-   * True if the pool may keep `count` idle connections. Once new clients get another pool (`isCurrent` is false, for
-   * example after ALTER ROLE … SET), this pool keeps at most one idle connection per remaining client.
+   * True if the pool may keep `count` idle connections. After a newer pool has replaced this one for new logins
+   * (`isCurrent` is false, for example after ALTER ROLE … SET), this pool keeps at most one idle connection per
+   * remaining client.
    */
   #mayKeepIdle(count: number): boolean {
     const { isCurrent, clientCount } = this.key.user;
@@ -400,9 +401,9 @@ export class BackendPool implements BackendConnectionPool {
   }
 
   /**
-   * True if the connection has exceeded its lifetime. Once new clients get another pool (`isCurrent` is false),
-   * connections never expire. A new connection would start with the changed role or database defaults, which the
-   * remaining clients did not log in with.
+   * True if the connection has exceeded its lifetime. After a newer pool has replaced this one for new logins
+   * (`isCurrent` is false), connections never expire. A new connection would start with the changed role or database
+   * defaults, which the remaining clients did not log in with.
    */
   #isExpired({ openedAtMs }: BackendConnection): boolean {
     return this.key.user.isCurrent && performance.now() - openedAtMs > this.#options.serverLifetimeMs;

@@ -6,7 +6,7 @@ import { performance } from 'node:perf_hooks';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import {
   type ClientRequest,
-  getIndirectSessionEffects,
+  getSideEffectsOfCalledCode,
   getUnresolvedCatalogNames,
   mayWrite,
   mayWriteDespiteClassification,
@@ -24,7 +24,7 @@ export const mayHaveChangedSessionState = (
 ): Promise<boolean> =>
   anyMatchesWithCurrentCatalog(
     requests,
-    request => getIndirectSessionEffects(request) === 'state' || getIndirectSessionEffects(request) === 'unknown',
+    request => getSideEffectsOfCalledCode(request) === 'state' || getSideEffectsOfCalledCode(request) === 'unknown',
     components,
   );
 

@@ -11,7 +11,7 @@
 //
 // Before a replay, the caller must check that the transaction had no effects outside the database.
 
-import { onlyReadsCommittedRows, type SqlClassifier, type Statement } from '@understudy/core/sql';
+import { isTransactionIndependentRead, type SqlClassifier, type Statement } from '@understudy/core/sql';
 import { BackendMessageType } from '@understudy/wire';
 import type { BackendConnection, BackendConnectionOwner } from '../backend/connection.ts';
 import type { ResponseProgress } from '../backend/pending-responses.ts';
@@ -139,7 +139,7 @@ function dropLeadingReads(recorded: readonly RecordedRequest[]): readonly Record
   return recorded.filter(
     ({ request }, i) =>
       (firstWriteIndex >= 0 && i >= firstWriteIndex) ||
-      !request.texts.every(text => onlyReadsCommittedRows(text.parsed)) ||
+      !request.texts.every(text => isTransactionIndependentRead(text.parsed)) ||
       mayFetchFromPortalLater(request),
   );
 }

@@ -410,7 +410,7 @@ export function runsUserCode({ reason }: Statement): boolean {
  * Returns the effects that the request may have on session state through functions and other code that is not visible
  * in its SQL.
  */
-export function getIndirectSessionEffects(request: ClientRequest): SideEffectLevel {
+export function getSideEffectsOfCalledCode(request: ClientRequest): SideEffectLevel {
   if (request.texts.some(text => text.parsed.sideEffects === 'unknown')) return 'unknown';
   const runsUnseenCode = request.kind === 'function' || request.runsUnknownSql || request.usedStaleCatalog;
   return runsUnseenCode || request.texts.some(text => text.parsed.sideEffects === 'state') ? 'state' : 'nothing';

@@ -23,7 +23,7 @@ import {
   type ClientMessage,
   type ClientRequest,
   containsDeallocateAll,
-  getIndirectSessionEffects,
+  getSideEffectsOfCalledCode,
 } from './client-request.ts';
 import { sendInternalExtendedCommand, sendQueryWithInternalCommands } from './internal-commands.ts';
 import {
@@ -63,7 +63,7 @@ export function sendRequest(
   if (request.invalidStatement?.connection !== connection) request.invalidStatement = null;
   updateConnectionFlags(request, connection);
   if (mayCacheClientSpecificPlans(request, context.catalogLookup)) connection.hasStalePlans = true;
-  if (getIndirectSessionEffects(request) !== 'nothing') connection.statementCache.forgetXidQuery();
+  if (getSideEffectsOfCalledCode(request) !== 'nothing') connection.statementCache.forgetXidQuery();
   const target: RequestOnConnection = { request, connection, textCache: context.textCache };
   if (beforeSync !== null && request.kind === 'query') {
     sendAsExtended(request.messages[0] as ClientMessage, connection, beforeSync);

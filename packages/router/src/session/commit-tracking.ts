@@ -11,7 +11,7 @@ import type { TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { requestTransactionId } from '../backend/transaction-id.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
-import { type ClientRequest, getIndirectSessionEffects, mayWrite } from '../requests/client-request.ts';
+import { type ClientRequest, getSideEffectsOfCalledCode, mayWrite } from '../requests/client-request.ts';
 import type { PendingCommit } from '../requests/pending-commit.ts';
 
 const isQueryOrDml = ({ kind, reason }: Statement): boolean =>
@@ -115,7 +115,7 @@ function isSingleWriteWithoutParameters(request: ClientRequest): boolean {
   const isWrite = kind === 'query' && statements.length === 1 && statements[0]?.kind === 'write';
   return (
     isWrite &&
-    getIndirectSessionEffects(request) === 'nothing' &&
+    getSideEffectsOfCalledCode(request) === 'nothing' &&
     text !== undefined &&
     !text.fingerprint.includes(DOLLAR)
   );

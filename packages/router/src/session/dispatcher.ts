@@ -340,12 +340,12 @@ export class RequestDispatcher {
         : null;
     if (setTransactionSql !== null) {
       const readsSequences = this.#mayReadSequenceState(request);
-      if (readsSequences) connection.pool?.enableSequenceAffinity();
+      if (readsSequences) connection.pool?.recordCurrvalUse();
       const sequenceOwner = connection.sequenceOwner;
       if (
         readsSequences ||
         (sequenceOwner !== null &&
-          (sequenceOwner.hasEnded || connection.pool?.hasSequenceAffinity === true || mayRunDynamicSql(request)))
+          (sequenceOwner.hasEnded || connection.pool?.clientsUseCurrval === true || mayRunDynamicSql(request)))
       ) {
         const discard = setTransactionSql === '' ? 'DISCARD SEQUENCES' : `${setTransactionSql}; DISCARD SEQUENCES`;
         return connection.query(discard).then(() => void (connection.sequenceOwner = backends));

@@ -25,7 +25,7 @@ import { areAllInOneNewTransaction, classifyLostRequests } from '../recovery/los
 import { mayHaveChangedSessionState } from '../recovery/lost-session-state.ts';
 import {
   type ClientRequest,
-  getIndirectSessionEffects,
+  getSideEffectsOfCalledCode,
   getUnresolvedCatalogNames,
   isCommit,
   isOnlySetOrShow,
@@ -121,7 +121,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
       connection.customSettingNames.add(name);
       state.customSettingNames.add(name);
     }
-    const sideEffects = getIndirectSessionEffects(request);
+    const sideEffects = getSideEffectsOfCalledCode(request);
     connection.mayHaveUntrackedSettings ||= sideEffects !== 'nothing';
     if (sideEffects !== 'nothing' || request.effects.length > 0)
       state.settings.markPossiblyAtServerDefault(

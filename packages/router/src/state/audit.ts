@@ -12,8 +12,8 @@ import type { BackendPinReason, SessionAuditResult } from './pins.ts';
  * protocol level. Extension settings are null unless the session has set them.
  *
  * All names are schema-qualified, because the client's search path and role are in effect. The query runs after every
- * transaction that may have had side effects, so it scans no catalog and calls the functions behind PostgreSQL's views
- * directly, once each.
+ * transaction that may have had side effects, so it must be cheap. Its only catalog access is a lookup in pg_depend,
+ * and it calls the functions behind PostgreSQL's views directly, once each.
  */
 export const buildSessionAuditQuery = (user: string, customNames: readonly string[]): string => `SELECT
   EXISTS (SELECT FROM pg_catalog.pg_depend WHERE refclassid OPERATOR(pg_catalog.=) ${PG_NAMESPACE_OID} AND refobjid OPERATOR(pg_catalog.=) pg_catalog.pg_my_temp_schema()),

@@ -9,7 +9,7 @@ import type { TransactionStatus } from '@understudy/wire';
 import { quoteAsciiLiteral, quoteSettingName, type SettingValueMap } from '../backend/settings-set.ts';
 import {
   type ClientRequest,
-  getIndirectSessionEffects,
+  getSideEffectsOfCalledCode,
   isCommit,
   predictTransactionStatus,
 } from '../requests/client-request.ts';
@@ -120,7 +120,7 @@ export function mayResetStartupSettingsIndirectly(
 ): boolean {
   const resetsAny =
     namesResetByFunctions?.has('all') === true ||
-    (request.statements.some(isDoBlock) && getIndirectSessionEffects(request) === 'unknown');
+    (request.statements.some(isDoBlock) && getSideEffectsOfCalledCode(request) === 'unknown');
   if (!resetsAny && !namesResetByFunctions?.size) return false;
   if (
     status === 'I' &&
@@ -143,7 +143,7 @@ export function findSettingsPossiblyAtServerDefault(
   startupSettings: SettingValueMap,
 ): readonly string[] {
   const { request } = inFlight;
-  const sideEffects = getIndirectSessionEffects(request);
+  const sideEffects = getSideEffectsOfCalledCode(request);
   const applied = getAppliedSessionEffects(inFlight);
   const resets = request.internalCommands === null ? findStartupSettingResets(applied, startupSettings) : NO_RESETS;
   const resetsAny = sideEffects === 'unknown' || namesResetByFunctions?.has('all') === true;

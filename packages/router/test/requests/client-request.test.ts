@@ -5,7 +5,7 @@ import {
   addSqlTextToRequest,
   createRequest,
   getCommitOrRollback,
-  getIndirectSessionEffects,
+  getSideEffectsOfCalledCode,
   getUnresolvedCatalogNames,
   isSyntacticallyRead,
   mayCommit,
@@ -49,7 +49,7 @@ describe('a request whose catalog has changed since it arrived', () => {
       [text, true],
     ] as const)
       addSqlTextToRequest(request, sql, runs);
-    expect([request.destination, getIndirectSessionEffects(request), request.statements.length]).toEqual([
+    expect([request.destination, getSideEffectsOfCalledCode(request), request.statements.length]).toEqual([
       'primary',
       'nothing',
       2,
@@ -61,15 +61,15 @@ describe('a request whose catalog has changed since it arrived', () => {
     classifier.invalidate();
     reclassifyRequest(read, classifier);
     reclassifyRequest(request, classifier);
-    expect([read.destination, mayWrite(read), getIndirectSessionEffects(read)]).toEqual(['primary', true, 'state']);
+    expect([read.destination, mayWrite(read), getSideEffectsOfCalledCode(read)]).toEqual(['primary', true, 'state']);
     expect(request.statements.map(({ reason }) => reason.code)).toEqual(['function-leads', 'function-leads']);
   });
 
   it('may have written or changed the session if the catalog was stale', () => {
     const request = requestFromSql('select 1');
-    expect([mayWriteDespiteClassification(request), getIndirectSessionEffects(request)]).toEqual([false, 'nothing']);
+    expect([mayWriteDespiteClassification(request), getSideEffectsOfCalledCode(request)]).toEqual([false, 'nothing']);
     request.usedStaleCatalog = true;
-    expect([mayWriteDespiteClassification(request), getIndirectSessionEffects(request)]).toEqual([true, 'state']);
+    expect([mayWriteDespiteClassification(request), getSideEffectsOfCalledCode(request)]).toEqual([true, 'state']);
   });
 });
 

@@ -31,7 +31,7 @@ import { ArchiveError, type ArchiveStorage } from './storage/storage.ts';
  * Identifies the cluster that owns an archive. This record is the first object written to an archive, and never
  * changes.
  */
-export interface ArchiveOwner {
+export interface ArchivedClusterIdentity {
   readonly schema: 1;
   /**
    * The cluster's ID. It distinguishes a cluster from its copies, which have the same system identifier but write
@@ -80,9 +80,9 @@ const VERIFICATION_FILE = 'proof.json';
 /** An archive of WAL and base backups. docs/operating/backups.md describes the layout. */
 export class Archive {
   readonly storage: ArchiveStorage;
-  readonly owner: ArchiveOwner;
+  readonly owner: ArchivedClusterIdentity;
 
-  private constructor(storage: ArchiveStorage, owner: ArchiveOwner) {
+  private constructor(storage: ArchiveStorage, owner: ArchivedClusterIdentity) {
     this.storage = storage;
     this.owner = owner;
   }
@@ -102,7 +102,7 @@ export class Archive {
   /** Opens an existing archive, or returns null if the storage has none. Throws `archive-damaged`. */
   static async openIfExists(storage: ArchiveStorage): Promise<Archive | null> {
     const content = await storage.read(OWNER_FILE);
-    return content === null ? null : new Archive(storage, readJson<ArchiveOwner>(OWNER_FILE, content));
+    return content === null ? null : new Archive(storage, readJson<ArchivedClusterIdentity>(OWNER_FILE, content));
   }
 
   /**
@@ -114,7 +114,11 @@ export class Archive {
    * @throws `archive-foreign` if the archive belongs to another cluster.
    * @throws `archive-unreachable` if no archive exists and `mayCreate` is false.
    */
-  static async openOrCreate(storage: ArchiveStorage, owner: ArchiveOwner, mayCreate: boolean): Promise<Archive> {
+  static async openOrCreate(
+    storage: ArchiveStorage,
+    owner: ArchivedClusterIdentity,
+    mayCreate: boolean,
+  ): Promise<Archive> {
     if (!(await storage.read(OWNER_FILE))) {
       if (!mayCreate) throw archiveMissingError(storage);
       await storage.create(OWNER_FILE, toJson(owner));

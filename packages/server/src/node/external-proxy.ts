@@ -12,7 +12,7 @@ import { loadRouterTls } from '../cluster-dir/tls.ts';
 import type { ClientTlsOptions } from '../proxy/auth/client-tls.ts';
 import type { MessageFromProxy, MessageToProxy, ProxyStartMessage } from '../proxy/messages.ts';
 import { type ProxyOptions, resolveWorkerCount, type VerifierSource } from '../proxy/options.ts';
-import { WorkerCoordinator, workerThreadUrl } from '../proxy/workers/hub.ts';
+import { WorkerCoordinator, workerThreadUrl } from '../proxy/workers/coordinator.ts';
 import { createMessagePortLink } from '../proxy/workers/port-link.ts';
 import { runProxyWorker } from '../proxy/workers/serve.ts';
 import { createSingleWorkerContext } from '../proxy/workers/worker-context.ts';

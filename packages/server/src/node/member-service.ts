@@ -24,7 +24,7 @@ import { writeRuntimeFile } from '../cluster-dir/runtime-file.ts';
 import { mirrorStateToDisk, readPersistedMemberState } from '../cluster-dir/state-copy.ts';
 import { isWildcardAddress } from '../cluster-dir/tls.ts';
 import type { Logger } from '../log/log.ts';
-import { OperationRunner } from '../operations/operator.ts';
+import { OperationRunner } from '../operations/operation-runner.ts';
 import { deriveAgentLogin } from '../postgres/client/credentials.ts';
 import { type PostgresProvider } from '../postgres/index.ts';
 import { buildAgentOptions } from '../provision/agent-options.ts';

@@ -20,7 +20,7 @@ import { formatHostPort } from '../cluster-dir/ports.ts';
 import type { ProgressListener } from '../cluster-dir/progress.ts';
 import { removeRuntimeFile, writeRuntimeFile } from '../cluster-dir/runtime-file.ts';
 import { listRouterCertificatePaths, loadRouterTls } from '../cluster-dir/tls.ts';
-import { OperationRunner } from '../operations/operator.ts';
+import { OperationRunner } from '../operations/operation-runner.ts';
 import { buildArchiverOptions, selectServersToArchiveFrom } from '../provision/archive-config.ts';
 import { describeRecoveredData } from '../provision/origin.ts';
 import { type PreparedCluster, requireValidPostgresSettings } from '../provision/prepare-cluster.ts';
@@ -28,7 +28,7 @@ import { readStandbySourcePassword } from '../provision/standby-source.ts';
 import type { ReloadCause } from '../settings/reloads.ts';
 import { ClusterView } from '../status/cluster-view.ts';
 import { EventLog } from '../status/event-log.ts';
-import { isStandbyHealthyExceptForSource } from '../status/standby-status.ts';
+import { isStandbyClusterHealthyIgnoringSource } from '../status/standby-status.ts';
 import { sleep } from '../waiting.ts';
 import { PostgresSettingsReloader } from './postgres-reloader.ts';
 import { ArchiverProcess } from './processes/archiver-process.ts';
@@ -214,7 +214,7 @@ export class Supervisor {
     for (;;) {
       const status = this.status();
       const nowMs = monotonicMs();
-      if (status.verdict === 'healthy' || isStandbyHealthyExceptForSource(status)) {
+      if (status.verdict === 'healthy' || isStandbyClusterHealthyIgnoringSource(status)) {
         this.#progress.emit({ kind: 'step', step: 'ready', state: 'done', message: status.summary });
         return status;
       }

@@ -5,7 +5,7 @@ import { openChannel } from '../store/link.ts';
 import { createLinkToParent } from '../store/process-link.ts';
 import type { MessageToProxy } from './messages.ts';
 import { resolveWorkerCount } from './options.ts';
-import { WorkerCoordinator, workerThreadUrl } from './workers/hub.ts';
+import { WorkerCoordinator, workerThreadUrl } from './workers/coordinator.ts';
 import { runProxyWorker } from './workers/serve.ts';
 import { createSingleWorkerContext } from './workers/worker-context.ts';
 

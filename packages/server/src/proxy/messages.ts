@@ -1,5 +1,5 @@
-// The IPC messages between a proxy and its supervisor. Worker threads exchange the same messages with their hub (the
-// proxy's main thread).
+// The IPC messages between a proxy and its supervisor. Worker threads exchange the same messages with their coordinator
+// (the proxy's main thread).
 
 import type { FailoverConfig, UnsavedEvent } from '@understudy/core/cluster';
 import type { StatementSample } from '@understudy/core/routing';

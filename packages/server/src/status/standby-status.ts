@@ -84,7 +84,7 @@ export function computeStandbyHealth(
  * that waits for a healthy cluster stops waiting then, because the source may be lost and the operator may need to
  * promote the cluster.
  */
-export function isStandbyHealthyExceptForSource({ standby, members, alarms }: StatusDocument): boolean {
+export function isStandbyClusterHealthyIgnoringSource({ standby, members, alarms }: StatusDocument): boolean {
   if (!standby || standby.streamsFrom !== null || !alarms.some(({ code }) => code === 'source-unreachable'))
     return false;
   return members.every(member => isRunningReplica(member) && (member.standbyLeader || member.detail === null));

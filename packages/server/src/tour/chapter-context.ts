@@ -1,4 +1,5 @@
-// The context that a chapter of the tour runs in, and helpers for waiting on the cluster and selecting members.
+// The context for one step (a chapter) of the guided tour that `understudy demo` runs, and helpers for waiting on the
+// cluster and selecting members.
 
 import { setTimeout as pause } from 'node:timers/promises';
 import { UnderstudyError } from '@understudy/core/cluster';

@@ -181,8 +181,9 @@ export function findFurthestSourceWalPosition(
 }
 
 /**
- * Returns the state that starts a promotion: an ordinary cluster with an election in progress. The cluster has no
- * synchronous standbys yet, so the election needs the standby leader's vote unless the operator accepts data loss.
+ * Returns the state that starts a promotion: an ordinary cluster with an election in progress. A standby cluster has no
+ * synchronous standbys, so only its leader is known to have all the WAL. The election therefore needs the leader's
+ * vote, unless the operator accepts data loss.
  */
 export function createPromotedClusterState(
   state: ClusterState,

@@ -4,8 +4,8 @@
 import type { SqlToken } from '../syntax/tokenizer.ts';
 
 /**
- * Maps each keyword that PostgreSQL's grammar turns into operators to those operators. The lists include the operators
- * for the negated forms, such as NOT LIKE.
+ * The operators that each keyword expands to in PostgreSQL's grammar. The lists include the operators for the negated
+ * forms, such as NOT LIKE.
  */
 const OPERATORS_BY_KEYWORD: ReadonlyMap<string, readonly string[]> = new Map([
   ['between', ['<', '<=', '>', '>=']],

@@ -72,7 +72,7 @@ export function* readCatalog(cache: FunctionSourceAnalysisCache): Generator<stri
   );
   const relationNames =
     relationIds.size === 0 ? [] : parseRows<RelationNameRow>(yield buildRelationNamesQuery([...relationIds]));
-  const sourceFacts = yield* readAndAnalyzeFunctionSources(functions, cache);
+  const functionAnalyses = yield* readAndAnalyzeFunctionSources(functions, cache);
   return {
     fingerprint,
     relations,
@@ -82,7 +82,7 @@ export function* readCatalog(cache: FunctionSourceAnalysisCache): Generator<stri
     dependencies,
     builtinCalls,
     relationNames,
-    sourceFacts,
+    sourceFacts: functionAnalyses,
   };
 }
 

@@ -35,7 +35,7 @@ const TRANSACTION_TIME_FUNCTIONS: ReadonlySet<string> = new Set(['now', 'transac
  * statement takes a new snapshot anyway. A query does not qualify if it may read the transaction's start time, or calls
  * code that may set transaction-local state.
  */
-export function onlyReadsCommittedRows({
+export function isTransactionIndependentRead({
   destination,
   reason,
   sideEffects,

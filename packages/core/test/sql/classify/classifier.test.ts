@@ -3,8 +3,8 @@ import {
   describeClassificationReason,
   EMPTY_CATALOG_LOOKUP,
   type FunctionCall,
+  isTransactionIndependentRead,
   NO_EFFECTS,
-  onlyReadsCommittedRows,
   SqlClassifier,
   type SqlParser,
   StatementCache,
@@ -226,6 +226,6 @@ describe('queries that count as writes', () => {
 
   it('a replica hint does not exempt a statement from transaction replay', () => {
     const { parsed } = classifier.classifyText('/* understudy:replica */ select f()');
-    expect(onlyReadsCommittedRows({ ...parsed, sideEffects: 'nothing' })).toBe(false);
+    expect(isTransactionIndependentRead({ ...parsed, sideEffects: 'nothing' })).toBe(false);
   });
 });

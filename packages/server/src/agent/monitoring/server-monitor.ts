@@ -19,7 +19,8 @@ import { WalReceiverMessageAgeTracker } from './receiver-message-clock.ts';
 /** How often the disk is probed. Each probe is a write and an fsync. */
 const DISK_PROBE_INTERVAL_MS = 1000;
 /**
- * How often the disk is probed in idle mode. Probing continues in that mode because other programs can fill the disk.
+ * How often the disk is probed while the cluster has no writes. Probing continues then, because other programs can fill
+ * the disk.
  */
 const IDLE_DISK_PROBE_INTERVAL_MS = 3000;
 /**
@@ -53,9 +54,9 @@ const SERVER_ALIVE_ERRORS: ReadonlySet<string> = new Set(['authentication-failed
 /**
  * Monitors one server. The latest result is always available without waiting, so a hung server cannot hang its agent.
  *
- * Every observation has a timeout, and a refused login counts as a response. At most one periodic observation runs at a
- * time, but an observation that follows an action may overlap with the periodic one. In that case the result of the
- * observation that started last is kept.
+ * Every observation has a timeout. Once the server has responded, a refused login does not count as a hang. At most one
+ * periodic observation runs at a time, but one started by `observeAfterChange` may overlap with it. In that case the
+ * result of the observation that started last is kept.
  */
 export class ServerMonitor {
   readonly #server: PostgresServer;
@@ -210,7 +211,10 @@ export class ServerMonitor {
     return this.#diskFailureReport(lastRole) ?? this.#report;
   }
 
-  /** Must be called whenever the postmaster starts or exits. Discards everything except the state of the disk. */
+  /**
+   * Must be called whenever the postmaster starts or exits. Discards the last observation and the ping, login and hang
+   * state.
+   */
   reset(): void {
     this.#observation = null;
     this.#respondedAtMs = null;

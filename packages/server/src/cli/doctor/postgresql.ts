@@ -42,15 +42,18 @@ export const checkOsAccount: DoctorCheck = async () => {
 export const checkPostgresBinaries: DoctorCheck = async context => {
   const settings = effectiveSettings(context);
   try {
-    const missing = planCondaInstall(settings, await choosePostgresOsAccount());
-    if (missing?.installer === null)
+    const installPlan = planCondaInstall(settings, await choosePostgresOsAccount());
+    if (installPlan?.installer === null)
       return failedResult(
         'programs',
         'micromamba, which installs PostgreSQL from conda-forge, is missing',
         `Install it. Or: ${INSTALL_HINT}`,
       );
-    if (missing)
-      return passedResult('programs', `${missing.installer} will install PostgreSQL ${missing.major} from conda-forge`);
+    if (installPlan)
+      return passedResult(
+        'programs',
+        `${installPlan.installer} will install PostgreSQL ${installPlan.major} from conda-forge`,
+      );
     const { provider } = await findOrInstallPostgres(settings);
     return passedResult('programs', `PostgreSQL ${provider.version.text} in ${provider.binDirectory}`);
   } catch (error) {

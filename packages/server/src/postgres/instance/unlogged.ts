@@ -38,17 +38,17 @@ export interface UnloggedRelation {
   readonly kind: 'TABLE' | 'SEQUENCE';
 }
 
-/** `formatTruncatedNameList` shows at most this many names, followed by the number of remaining ones. */
+/** `formatAbbreviatedNameList` shows at most this many names, followed by the number of remaining ones. */
 const MAX_LISTED_NAMES = 10;
 
-export function formatTruncatedNameList(names: readonly string[]): string {
+export function formatAbbreviatedNameList(names: readonly string[]): string {
   const rest = names.length - MAX_LISTED_NAMES;
   return `${names.slice(0, MAX_LISTED_NAMES).join(', ')}${rest > 0 ? ` and ${rest} more` : ''}`;
 }
 
 /** Formats relation names for a message. */
 export function formatRelationNames(relations: readonly UnloggedRelation[]): string {
-  return formatTruncatedNameList(relations.map(({ database, name }) => `${name} (database ${database})`));
+  return formatAbbreviatedNameList(relations.map(({ database, name }) => `${name} (database ${database})`));
 }
 
 /**
@@ -159,6 +159,6 @@ export async function listSwitchoverWarnings(endpoint: Endpoint): Promise<readon
     ...tempTableWarnings.flat(),
     ...(prepared.length === 0
       ? []
-      : [`Prepared transactions stay open, with all their locks: ${formatTruncatedNameList(prepared)}.`]),
+      : [`Prepared transactions stay open, with all their locks: ${formatAbbreviatedNameList(prepared)}.`]),
   ];
 }

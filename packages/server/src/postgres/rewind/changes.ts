@@ -67,9 +67,9 @@ export function assertNotCommitOfPreCheckpointXid(
 }
 
 /**
- * Throws `rewind-impossible` if the record copies a database file by file, or creates or drops a tablespace. Replaying
- * such a record acts on a whole directory (dbase_redo, tblspc_redo). After a rewind, that directory no longer has the
- * content it had when the record was written.
+ * Throws `rewind-impossible` if the record copies a database's directory (the FILE_COPY strategy), or creates or drops
+ * a tablespace. Replaying such a record acts on a whole directory (dbase_redo, tblspc_redo). After a rewind, that
+ * directory no longer has the content it had when the record was written.
  */
 export function assertReplayableAfterRewind({ resourceManager, info }: WalRecord): void {
   if (resourceManager === RMGR.database && (info & 0xf0) === DATABASE_FILE_COPY)

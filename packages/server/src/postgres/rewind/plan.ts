@@ -111,9 +111,9 @@ export function planRewind(
     if (size === null) continue;
     const file = parseRelationFile(path);
     const targetSize = target.get(path) ?? null;
-    // Fetch the whole file unless the target's WAL records every block that changed in the file. The WAL has no such
-    // records for a table that is unlogged on the target, and the source may have reused that table's file number for a
-    // different table (findings/rewind-keeps-unlogged-rows.sh).
+    // Fetch the whole file unless all changes to it were WAL-logged on the target. Changes to a table that is unlogged
+    // on the target were not, and the source may have reused that table's file number for a different table
+    // (findings/rewind-keeps-unlogged-rows.sh).
     if (
       file?.fork !== 'main' ||
       targetSize === null ||

@@ -1,5 +1,5 @@
-// Tracks requests from one proxy worker to the others. The tracker runs in the hub (the proxy's main thread), which
-// relays all messages between workers.
+// Tracks requests from one proxy worker to the others. The tracker runs in the coordinator (the proxy's main thread),
+// which relays all messages between workers.
 
 import type { WorkerPeerRequest, WorkerPeerResponse } from './worker-context.ts';
 

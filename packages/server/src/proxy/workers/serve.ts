@@ -1,6 +1,6 @@
 // Runs one proxy worker, as a process or as a thread. The worker connects a `ProxyServer` to the cluster's topology and
-// to the parent's control channel. The parent is either the supervisor or, in a proxy with several workers, the hub
-// (the main thread).
+// to the parent's control channel. The parent is either the supervisor or, in a proxy with several workers, the
+// coordinator (the main thread).
 
 import type { UnsavedEvent } from '@understudy/core/cluster';
 import type { ProxyTopologySource, RouterEvent, StatementSampler } from '@understudy/router';

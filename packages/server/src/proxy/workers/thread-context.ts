@@ -1,5 +1,5 @@
 // The `WorkerContext` of a worker thread, and the messages that the worker exchanges with other workers. These messages
-// pass through the proxy's main thread, which is called the hub.
+// pass through the proxy's main thread, which is called the coordinator.
 
 import type { IpcLink } from '../../store/link.ts';
 import type { ProxyStartMessage } from '../messages.ts';
@@ -22,7 +22,7 @@ export interface WorkerThreadData {
   readonly clientCountMemory: SharedArrayBuffer;
 }
 
-/** A message from a worker to the hub. */
+/** A message from a worker to the coordinator. */
 export type MessageToMainThread =
   | {
       readonly kind: 'request';
@@ -33,20 +33,20 @@ export type MessageToMainThread =
   | { readonly kind: 'response'; readonly id: number; readonly response: WorkerPeerResponse | null }
   | { readonly kind: 'broadcast'; readonly notification: WorkerPeerNotification };
 
-/** A message from the hub to a worker. */
-export type MessageFromHub =
+/** A message from the coordinator to a worker. */
+export type MessageFromCoordinator =
   | { readonly kind: 'peer-request'; readonly id: number; readonly request: WorkerPeerRequest }
   | { readonly kind: 'responses'; readonly id: number; readonly responses: readonly WorkerPeerResponse[] }
   | { readonly kind: 'notification'; readonly notification: WorkerPeerNotification };
 
-/** Reaches the other workers by sending messages through the hub. */
+/** Reaches the other workers by sending messages through the coordinator. */
 export class ThreadWorkerContext implements WorkerContext {
   readonly workerIndex: number;
   readonly workerCount: number;
   readonly listenFd: number;
   readonly commitCounterMemory: SharedArrayBuffer;
   readonly clientCounts: PerWorkerCounter;
-  readonly #hub: IpcLink;
+  readonly #coordinator: IpcLink;
   readonly #pendingRequests = new Map<number, (responses: readonly WorkerPeerResponse[]) => void>();
   #handler: PeerMessageHandler | null = null;
   #lastId = 0;
@@ -59,15 +59,15 @@ export class ThreadWorkerContext implements WorkerContext {
       commitCounterMemory,
       clientCountMemory,
     }: Omit<WorkerThreadData, 'startMessage'>,
-    hub: IpcLink,
+    coordinator: IpcLink,
   ) {
     this.workerIndex = workerIndex;
     this.workerCount = workerCount;
     this.listenFd = listenFd;
     this.commitCounterMemory = commitCounterMemory;
     this.clientCounts = new PerWorkerCounter(clientCountMemory);
-    this.#hub = hub;
-    hub.onMessage(message => this.#onMessage(message as MessageFromHub));
+    this.#coordinator = coordinator;
+    coordinator.onMessage(message => this.#onMessage(message as MessageFromCoordinator));
   }
 
   setPeerHandler(handler: PeerMessageHandler): void {
@@ -88,10 +88,10 @@ export class ThreadWorkerContext implements WorkerContext {
   }
 
   #send(message: MessageToMainThread): void {
-    this.#hub.send(message);
+    this.#coordinator.send(message);
   }
 
-  #onMessage(message: MessageFromHub): void {
+  #onMessage(message: MessageFromCoordinator): void {
     switch (message.kind) {
       case 'peer-request':
         void this.#respondTo(message.request).then(response =>

@@ -7,7 +7,7 @@ import { runProxyWorker } from './serve.ts';
 import { ThreadWorkerContext, type WorkerThreadData } from './thread-context.ts';
 
 function main(): void {
-  if (parentPort === null) throw new Error('this program is started by the hub of the workers only');
+  if (parentPort === null) throw new Error('this program is started by the coordinator of the workers only');
   const { startMessage, ...threadData } = workerData as WorkerThreadData;
   const link = createMessagePortLink(parentPort);
   runProxyWorker(startMessage, link, new ThreadWorkerContext(threadData, openChannel(link, 'peers')));

@@ -45,7 +45,7 @@ const ENDPOINT_REFRESH_INTERVAL_MS = 30_000;
 const MIN_BACKOFF_MS = 50;
 /**
  * The backoff stays short. etcd nodes reject requests while they elect a new etcd leader, and a PostgreSQL failover may
- * be waiting for the store to return.
+ * be waiting for etcd to become available again.
  */
 const MAX_BACKOFF_MS = 250;
 /** Maximum number of broadcasts that are queued while etcd is unreachable. */

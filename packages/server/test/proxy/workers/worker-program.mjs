@@ -1,4 +1,4 @@
-// A fake worker for the hub's tests. It listens on the given descriptor, sends its index to each client, and
+// A fake worker for the coordinator's tests. It listens on the given descriptor, sends its index to each client, and
 // executes the commands that clients send.
 
 import { createServer } from 'node:net';

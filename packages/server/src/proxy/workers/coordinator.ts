@@ -1,5 +1,5 @@
-// The hub: the proxy's main thread, which runs the worker threads and presents them to the supervisor as a single
-// proxy.
+// The coordinator: the proxy's main thread, which runs the worker threads and presents them to the supervisor as a
+// single proxy.
 
 import { Worker } from 'node:worker_threads';
 import { SharedCommitCounter } from '@understudy/router';
@@ -14,7 +14,7 @@ import { SharedListeningSocket } from './listening-socket.ts';
 import { PeerRequestTracker } from './peer-requests.ts';
 import { createMessagePortLink } from './port-link.ts';
 import { PerWorkerCounter } from './shared-counts.ts';
-import type { MessageFromHub, MessageToMainThread, WorkerThreadData } from './thread-context.ts';
+import type { MessageFromCoordinator, MessageToMainThread, WorkerThreadData } from './thread-context.ts';
 
 const STATS_INTERVAL_MS = 500;
 const MIN_RESTART_DELAY_MS = 100;
@@ -46,9 +46,9 @@ export interface WorkerCoordinatorOptions {
 }
 
 /**
- * The main thread of a proxy with several workers. The hub starts the worker threads, restarts any that die, aggregates
- * their statistics and events, and relays messages between them. A worker sends the hub the same messages that a proxy
- * process sends its supervisor. Client and server traffic never passes through the hub.
+ * The main thread of a proxy with several workers. The coordinator starts the worker threads, restarts any that die,
+ * aggregates their statistics and events, and relays messages between them. A worker sends the coordinator the same
+ * messages that a proxy process sends its supervisor. Client and server traffic never passes through the coordinator.
  */
 export class WorkerCoordinator {
   readonly #startMessage: ProxyStartMessage;
@@ -296,7 +296,7 @@ export class WorkerCoordinator {
     }
   }
 
-  #sendToWorker(workerIndex: number, message: MessageFromHub): void {
+  #sendToWorker(workerIndex: number, message: MessageFromCoordinator): void {
     this.#workers.get(workerIndex)?.peerChannel.send(message);
   }
 }

@@ -2,7 +2,7 @@ import { join } from 'node:path';
 import type { ClusterState, QuorumRule } from '@understudy/core/cluster';
 import { parseSettings } from '@understudy/core/schemas';
 import { describe, expect, test } from 'vitest';
-import { OperationRunner } from '../../src/operations/operator.ts';
+import { OperationRunner } from '../../src/operations/operation-runner.ts';
 import { EventLog } from '../../src/status/event-log.ts';
 import { EmbeddedStore } from '../../src/store/embedded.ts';
 import { testDirectory, threeMembers, until } from '../store/fixture.ts';

@@ -5,15 +5,15 @@ import { afterEach, describe, expect, it } from 'vitest';
 import type { MessageFromProxy, MessageToProxy } from '../../../src/proxy/messages.ts';
 import { DEFAULT_PROXY_OPTIONS } from '../../../src/proxy/options.ts';
 import { type BoundAddress, bindSocketHandle } from '../../../src/proxy/workers/bound-handle.ts';
-import { WorkerCoordinator } from '../../../src/proxy/workers/hub.ts';
+import { WorkerCoordinator } from '../../../src/proxy/workers/coordinator.ts';
 import type { ChannelEnvelope, IpcLink } from '../../../src/store/link.ts';
 
-/** The supervisor's side of a hub whose threads run worker-program.mjs. */
+/** The supervisor's side of a coordinator whose threads run worker-program.mjs. */
 class FakeSupervisor {
   readonly received: MessageFromProxy[] = [];
   readonly exited: Promise<number>;
   port = 0;
-  readonly #toHub = new Set<(message: unknown) => void>();
+  readonly #toCoordinator = new Set<(message: unknown) => void>();
   readonly #waiting = new Set<() => void>();
   readonly #sockets: Socket[] = [];
 
@@ -28,7 +28,7 @@ class FakeSupervisor {
         if (channel === 'control') this.received.push(body as MessageFromProxy);
         for (const wake of this.#waiting) wake();
       },
-      onMessage: listener => this.#toHub.add(listener),
+      onMessage: listener => this.#toCoordinator.add(listener),
       onClose: () => undefined,
     };
     const options = { ...DEFAULT_PROXY_OPTIONS, port, router: { user: 'r', password: 'p', database: 'd' } };
@@ -50,10 +50,10 @@ class FakeSupervisor {
   }
 
   send(body: MessageToProxy): void {
-    for (const listener of this.#toHub) listener({ channel: 'control', body });
+    for (const listener of this.#toCoordinator) listener({ channel: 'control', body });
   }
 
-  /** Resolves with the first message from the hub, past or future, for which `pick` returns a value. */
+  /** Resolves with the first message from the coordinator, past or future, for which `pick` returns a value. */
   async waitFor<T>(pick: (incoming: MessageFromProxy) => T | null): Promise<T> {
     for (;;) {
       for (const incoming of this.received) {
@@ -110,7 +110,7 @@ const sendCommand = async (socket: Socket, command: string): Promise<void> => {
   await once(socket, 'data');
 };
 
-describe('the hub of several workers', () => {
+describe('the coordinator of several workers', () => {
   let supervisor: FakeSupervisor;
   afterEach(() => supervisor.stop());
 

@@ -1,5 +1,6 @@
 // Implements `ClusterFacade`, the interface behind the HTTP API: serves status and events, and dispatches each
-// requested operation to the module that runs it. The supervisor and the member service both use this implementation.
+// requested operation to the module that runs it. Both `understudy up` (one machine) and `understudy member` (several
+// machines) use this implementation.
 
 import {
   type ClusterEvent,
@@ -53,7 +54,7 @@ import {
   requireStandbyClusterPromotable,
 } from './standby-operations.ts';
 
-export interface ClusterOperatorDeps extends OperationContextDeps {
+export interface OperationRunnerDeps extends OperationContextDeps {
   readonly secrets: () => ClusterSecrets;
   readonly settings: Settings;
   /** The major version of the PostgreSQL binaries. */
@@ -83,7 +84,7 @@ export class OperationRunner implements ClusterFacade {
   readonly tour: Tour;
   readonly adoptedServer: AdoptedServer | null;
   readonly #paths: ClusterPaths;
-  readonly #deps: ClusterOperatorDeps;
+  readonly #deps: OperationRunnerDeps;
   readonly #context: OperationContext;
   readonly #urls: ConnectionUrls;
   readonly #primaryChanger: PrimaryChanger;
@@ -91,7 +92,7 @@ export class OperationRunner implements ClusterFacade {
   readonly #rollingRestart: RollingRestart;
   readonly #resourceUsageCache: ResourceUsageCache;
 
-  constructor(deps: ClusterOperatorDeps) {
+  constructor(deps: OperationRunnerDeps) {
     this.#deps = deps;
     this.#paths = clusterPaths(deps.directory);
     this.adoptedServer = readAdoptedServerFile(this.#paths);
@@ -241,9 +242,9 @@ export class OperationRunner implements ClusterFacade {
   }
 
   /**
-   * Checks from this machine that the cluster to replicate from is reachable and compatible. This machine may reach
-   * fewer of that cluster's servers than the member that will stream from it. One reachable server is enough, because
-   * any server reveals an incompatibility.
+   * Checks from this machine that the source cluster is reachable and compatible. Some of its servers may be reachable
+   * only from the member that will stream from them. One reachable server is enough, because any server reveals an
+   * incompatibility.
    */
   async #checkSourceCluster(source: SourceConnectionSpec, slotName: string): Promise<void> {
     const { secrets, settings, machineTls, major } = this.#deps;
