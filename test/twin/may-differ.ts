@@ -418,6 +418,12 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
       router.some(line => line.includes('C:40001') && line.includes('could not continue on another server')),
   },
   {
+    what: 'Describe of a prepared statement before the first query of a `REPEATABLE READ` transaction',
+    how: 'The transaction may take its snapshot at the Describe instead of at the first query, and so miss commits made between the two.',
+    why: 'The statement may have to be prepared on this connection first, and a Parse takes the snapshot.',
+    allows: null,
+  },
+  {
     what: 'The snapshot of a `REPEATABLE READ` transaction that moves',
     how: 'It continues with a newer snapshot, in which all its earlier results are the same. It sees one consistent state, but that may include commits made after its first query, without an error. If the moment of the snapshot matters, set `understudy.route` to `primary`.',
     why: 'A snapshot cannot be taken to another server.',

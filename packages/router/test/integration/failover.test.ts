@@ -92,13 +92,17 @@ describe('a primary is lost', () => {
     const c = await connectClient(fixture);
     await c.query('INSERT INTO t VALUES (-1)');
     await caughtUp();
-    await chmod(join(fixture.primary.spec.paths.dataDirectory, 'pg_wal'), 0o500);
+    const walDirectory = join(fixture.primary.spec.paths.dataDirectory, 'pg_wal');
+    await chmod(walDirectory, 0o500);
     const fill = async (): Promise<void> => {
       for (let i = 0; i < 200; i++)
         await c.query('INSERT INTO t SELECT generate_series($1::int, $1::int + 19999)', [i * 20_000]);
     };
-    expect((await expectFailure(fill())).code).toBe('08007');
+    const { code } = await expectFailure(fill());
     await fixture.primary.server.fence();
+    // Only root could delete the directory otherwise.
+    await chmod(walDirectory, 0o700);
+    expect(code).toBe('08007');
     markPrimaryAbsent('n1 is down');
     const writing = c.query('INSERT INTO t VALUES (-2)');
     await failOver();

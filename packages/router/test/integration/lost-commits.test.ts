@@ -106,7 +106,7 @@ describe('a commit in flight', () => {
       `CREATE EXTENSION postgres_fdw;
        CREATE SERVER far FOREIGN DATA WRAPPER postgres_fdw OPTIONS (host '127.0.0.1', port '${fixture.primary.spec.settings.port}', dbname 'postgres',
          options '-c synchronous_commit=${synchronousCommit}');
-       CREATE USER MAPPING FOR postgres SERVER far OPTIONS (password ${pg.escapeLiteral(CREDENTIALS.superuser)});
+       CREATE USER MAPPING FOR postgres SERVER far OPTIONS (user 'postgres', password ${pg.escapeLiteral(CREDENTIALS.superuser)});
        CREATE FOREIGN TABLE far (i int) SERVER far OPTIONS (table_name 't')`,
     );
 
