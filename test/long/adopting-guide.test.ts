@@ -1,11 +1,11 @@
-import { afterAll, beforeAll, describe, expect, it } from 'vitest';
+import { afterAll, beforeAll, expect, it } from 'vitest';
 import { findCodeBlock } from '../machines/doc-commands.ts';
-import { canSimulateMachines, createDocRunner } from '../machines/doc-runner.ts';
+import { createDocRunner, describeOnMachines } from '../machines/doc-runner.ts';
 import { DirectWriter } from '../support/direct-writer.ts';
 import { expectSuccess } from '../support/program.ts';
 import { until } from '../support/wait.ts';
 
-describe.runIf(canSimulateMachines)('adopting servers on machines', () => {
+describeOnMachines('adopting servers on machines', [], () => {
   const { network, begin, type, typeOn, whenHealthy } = createDocRunner();
   const [SERVERS, OTHERS] = [
     [1, 2, 3],

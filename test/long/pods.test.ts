@@ -1,10 +1,9 @@
 import { cpSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { afterAll, beforeAll, describe, expect, it } from 'vitest';
+import { afterAll, beforeAll, expect, it } from 'vitest';
 import { parseAllDocuments } from 'yaml';
-import { canSimulateMachines, createDocRunner } from '../machines/doc-runner.ts';
+import { createDocRunner, describeOnMachines } from '../machines/doc-runner.ts';
 import { expectSuccess, run } from '../support/program.ts';
-import { has } from '../support/requirements.ts';
 import { until } from '../support/wait.ts';
 
 const read = (path: string): string => readFileSync(new URL(`../../packaging/${path}`, import.meta.url), 'utf8');
@@ -33,7 +32,7 @@ const MEMBERS = [1, 2, 3];
  * No container engine is used. The Dockerfile's RUN lines prepare machines in namespaces, and the test plays the part
  * of the kubelet for the manifests.
  */
-describe.skipIf(!canSimulateMachines || !has('micromamba'))('the image and the Kubernetes manifests', () => {
+describeOnMachines('the image and the Kubernetes manifests', ['micromamba'], () => {
   const reader = createDocRunner();
   const { network, machines, trusted, layer, typeOn } = reader;
   const machine = (n: number) => machines.get(network.address(n))!;

@@ -1,10 +1,10 @@
-import { afterAll, beforeAll, describe, expect, it } from 'vitest';
+import { afterAll, beforeAll, expect, it } from 'vitest';
 import { findCodeBlock } from '../machines/doc-commands.ts';
-import { canSimulateMachines, createDocRunner } from '../machines/doc-runner.ts';
+import { createDocRunner, describeOnMachines } from '../machines/doc-runner.ts';
 import { expectSuccess } from '../support/program.ts';
 import { until } from '../support/wait.ts';
 
-describe.runIf(canSimulateMachines)('a standby cluster on machines', () => {
+describeOnMachines('a standby cluster on machines', [], () => {
   const { network, machines, begin, boot, type, typeOn, operate, follow, whenHealthy, queryOn } = createDocRunner();
   const docBlock = (words: string): string => findCodeBlock('standby-cluster.md', words);
   const waitForSum = (n: number, sum: string): Promise<true> =>

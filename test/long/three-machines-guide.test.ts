@@ -2,12 +2,12 @@ import { X509Certificate } from 'node:crypto';
 import { mkdirSync, readFileSync, renameSync, symlinkSync } from 'node:fs';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { afterAll, beforeAll, describe, expect, it } from 'vitest';
+import { afterAll, beforeAll, expect, it } from 'vitest';
 import { deriveAgentLogin, ROUTER_ROLE } from '../../packages/server/src/postgres/client/credentials.ts';
 import { REPLICATION_ROLE } from '../../packages/server/src/postgres/config/settings.ts';
 import { copyBinaries } from '../../packages/server/src/postgres/install/binary-copy.ts';
 import { passwordMatchesVerifier } from '../../packages/server/src/postgres/instance/managed-roles.ts';
-import { canSimulateMachines, createDocRunner, RELAXED_FAILOVER_YAML } from '../machines/doc-runner.ts';
+import { createDocRunner, describeOnMachines, RELAXED_FAILOVER_YAML } from '../machines/doc-runner.ts';
 import { DirectWriter } from '../support/direct-writer.ts';
 import { installFromLockFile } from '../support/install.ts';
 import { expectSuccess, run } from '../support/program.ts';
@@ -27,7 +27,7 @@ const EXTRA_SETTINGS = `${RELAXED_FAILOVER_YAML}\nbinDir: ${SHARE}/postgres/bin\
  * machines that have only Debian, Node.js and the packages. Each test continues with the state that the previous test
  * left. The first cluster has an upgradable PostgreSQL and an archive; the restored one uses the defaults.
  */
-describe.skipIf(!canSimulateMachines)('the three-machine guide', () => {
+describeOnMachines('the three-machine guide', [], () => {
   const reader = createDocRunner();
   const {
     network,

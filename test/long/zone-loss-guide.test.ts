@@ -1,13 +1,13 @@
-import { afterAll, beforeAll, describe, expect, it } from 'vitest';
+import { afterAll, beforeAll, expect, it } from 'vitest';
 import { findCodeBlock } from '../machines/doc-commands.ts';
-import { canSimulateMachines, createDocRunner, RELAXED_FAILOVER_YAML } from '../machines/doc-runner.ts';
+import { createDocRunner, describeOnMachines, RELAXED_FAILOVER_YAML } from '../machines/doc-runner.ts';
 import { DirectWriter } from '../support/direct-writer.ts';
 import { expectSuccess } from '../support/program.ts';
 import { until } from '../support/wait.ts';
 
 // A cluster in two zones behind one floating address, set up as in three-machines.md and topologies.md, loses the
 // larger zone. Each test continues with the state that the previous test left.
-describe.runIf(canSimulateMachines)('a cluster in two zones', () => {
+describeOnMachines('a cluster in two zones', [], () => {
   const reader = createDocRunner();
   const { network, machines, inSection, type, typeOn, operate, follow, whenStatus, whenHealthy, queryOn } = reader;
   const FLOATING = 100;

@@ -4,6 +4,7 @@ import { appendFileSync, chmodSync, mkdirSync, readdirSync, readFileSync, writeF
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import pg from 'pg';
+import { describe, it } from 'vitest';
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
 import { createFetchWithCa } from '../../packages/server/src/cli/client/https-fetch.ts';
 import { type ClusterSecrets, readSecrets } from '../../packages/server/src/cluster-dir/secrets.ts';
@@ -30,17 +31,17 @@ root=$(cat "$MACHINES/\${host%%:*}")
 mkdir -p "$root\${host#*:}" && cp -r "\${@:1:$#-1}" "$root\${host#*:}"
 `;
 
-/** True if this host can simulate machines. */
-export const canSimulateMachines: boolean = hasSystemWith(
-  'etcd',
-  'nft',
-  'ip',
-  'nsenter',
-  'unshare',
-  'openssl',
-  'systemctl',
-  'postgresql-15',
-);
+/**
+ * Declares a suite that boots machines, or one skipped test if this system cannot. Vitest runs the body of a skipped
+ * suite too, and these bodies create a network.
+ */
+export function describeOnMachines(title: string, requirements: readonly string[], body: () => void): void {
+  if (
+    hasSystemWith('etcd', 'nft', 'ip', 'nsenter', 'unshare', 'openssl', 'systemctl', 'postgresql-15', ...requirements)
+  )
+    describe(title, body);
+  else it.skip(title);
+}
 
 /**
  * Returns helpers that run the commands of the guides. Machine n has the address that the guides call 10.0.0.n or
