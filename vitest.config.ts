@@ -16,7 +16,7 @@ const SLOW = [
   'test/e2e/cluster/{member-services,minor-upgrade,postgres-providers,published-packages,restart,topologies}.test.ts',
   'test/e2e/disaster-recovery/{backup,standby,standby-machines}.test.ts',
   'test/e2e/docs/blog-example.test.ts',
-  'test/e2e/failover/durability.test.ts',
+  'test/e2e/failover/{durability,logical-replication}.test.ts',
   'test/long/*.test.ts',
   'test/machines/*.test.ts',
 ];

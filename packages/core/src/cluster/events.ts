@@ -53,6 +53,10 @@ export const EVENT_KINDS = {
   'data-lost': 'The new primary lacks writes that the old primary had. The event says how many bytes.',
   alarm: 'An operator has to decide or repair something.',
   'alarm-cleared': 'The cause of an alarm is gone.',
+  'slot-lost': 'The new primary lacks a logical slot that the old primary had. Its consumer must start again.',
+  'slot-dropped': 'A former primary dropped a replication slot that nothing had used since it became a replica.',
+  'subscription-protected':
+    'A subscription was set to synchronous_commit = on, so that it confirms to its publisher only what a failover keeps.',
   'router-switched': 'The router now sends writes to another primary.',
   'router-held': 'The router holds statements, because no primary accepts them.',
   'router-released': 'The router forwards the statements that it was holding.',

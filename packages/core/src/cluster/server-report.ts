@@ -1,6 +1,7 @@
 // The state of one PostgreSQL server, as its agent observes it and publishes it in member reports.
 
 import type { Lsn } from './lsn.ts';
+import type { LogicalSlotFiles, ReplicationSlot } from './replication-slot.ts';
 import type { TimelineHistory, WalPosition } from './timeline.ts';
 
 /** One row of pg_stat_replication on a primary. */
@@ -38,11 +39,8 @@ export interface PrimaryServerReport {
   readonly synchronousNames: string;
   /** True if every walsender has loaded `synchronousNames`, as shown by the walsender's sync_priority. */
   readonly synchronousNamesInForce: boolean;
-  /**
-   * Names of the logical failover slots, which are synchronized to the replicas (PostgreSQL 17+). Absent in reports
-   * from older Understudy versions.
-   */
-  readonly failoverSlots?: readonly string[];
+  /** The persistent logical slots. Absent if there are none. */
+  readonly logicalSlots?: readonly ReplicationSlot[];
 }
 
 export interface ReplicaServerReport {
@@ -76,6 +74,8 @@ export interface ReplicaServerReport {
    * replayed.
    */
   readonly replayedCommitAtMs?: number | null;
+  /** Names of the primary's logical slots of which this replica has a usable copy. Absent if there are none. */
+  readonly syncedSlots?: readonly string[];
 }
 
 /** The state of a PostgreSQL server, as observed on its own machine. */
@@ -93,6 +93,8 @@ export type ServerReport =
       readonly timeline: number;
       readonly checkpointLsn: Lsn;
       readonly crashed: boolean;
+      /** The logical slots after a clean shutdown as a primary. Absent if there are none. */
+      readonly logicalSlotFiles?: LogicalSlotFiles;
     }
   /**
    * The postmaster is running but has not accepted a query yet. `sinceMs` is a duration: how long the agent has been

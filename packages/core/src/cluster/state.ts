@@ -8,6 +8,7 @@
 
 import type { Lsn } from './lsn.ts';
 import type { MemberId, MemberSpec } from './member.ts';
+import type { SlotHandover } from './replication-slot.ts';
 import type { QuorumRule } from './rule.ts';
 import type { ServerReport } from './server-report.ts';
 import type { SourceClusterReport, StandbyClusterSpec } from './standby.ts';
@@ -129,6 +130,8 @@ export interface ClusterState {
    * restarted.
    */
   readonly restarting?: Readonly<Record<MemberId, number>> | undefined;
+  /** Present from the old primary's shutdown in a switchover until the next term is established. */
+  readonly slotHandover?: SlotHandover | undefined;
   /** Set while an operator has paused automatic failover. `atMs` is when the pause began. */
   readonly paused: { readonly atMs: number } | null;
   /** Present once an operator has run `understudy release`, which takes the cluster out of Understudy's management. */
@@ -245,6 +248,8 @@ export interface MemberReport {
    * In a standby cluster: the member's latest observation of the source cluster (the cluster that is being replicated).
    */
   readonly source?: SourceClusterReport | null;
+  /** On a replica: the position from which its WAL is complete. Absent until the agent has looked. */
+  readonly oldestWalLsn?: Lsn;
   /** Codes of the alarms that this member has raised and that need an operator. */
   readonly alarms: readonly string[];
   /**

@@ -31,6 +31,7 @@ import { decideForElectedPrimary, handlePrimaryDiskFull } from './primary/become
 import { decideAsRunningPrimary } from './primary/running-primary.ts';
 import { followPrimary } from './replication/follow.ts';
 import { decideRestartForHotStandbySettings } from './replication/hot-standby-limits.ts';
+import { reconcileAsyncStandbySlots, removeOrphanedSlotCopies } from './replication/logical-slots.ts';
 import { reconcileSlots } from './replication/slots.ts';
 import { bootstrapStandbyCluster } from './standby/bootstrap.ts';
 import { decideStandbyClusterActions } from './standby/decide.ts';
@@ -99,7 +100,8 @@ function decideAsPrimary(view: AgentView, rule: QuorumRule, nowMs: number): read
   if (diskFullDecision?.action.kind === 'change-store') return [diskFullDecision];
   return [
     ...decideAsRunningPrimary(view, rule, server, nowMs),
-    ...reconcileSlots(view, rule, nowMs),
+    ...reconcileSlots(view),
+    ...reconcileAsyncStandbySlots(view, rule, server, nowMs),
     ...(diskFullDecision === null ? [] : [diskFullDecision]),
   ];
 }
@@ -113,7 +115,8 @@ function decideAsReplica(view: AgentView, rule: QuorumRule, nowMs: number): read
     ...decideRestartOnReplica(view, rule, nowMs),
     ...decideElectionIfPrimaryFailed(view, rule, nowMs),
     ...followPrimary(view, rule, nowMs),
-    ...reconcileSlots(view, rule, nowMs),
+    ...reconcileSlots(view),
+    ...removeOrphanedSlotCopies(view),
   ];
 }
 

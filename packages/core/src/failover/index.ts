@@ -24,9 +24,12 @@ export {
   nextSyncQuorumChangeStep,
   type SyncQuorumChangeStep,
 } from './replication/cohort-plan.ts';
-export { ARCHIVE_SLOT, memberSlotName } from './replication/slots.ts';
+export { assessLogicalSlots, isUsableSlotCopy, type LogicalSlotRisk } from './replication/logical-slots.ts';
+export * from './replication/slot-maintenance.ts';
+export { ARCHIVE_SLOT, MANAGED_SLOT_PREFIX, memberSlotName } from './replication/slots.ts';
 export { formatSynchronousStandbyNames, parseSyncQuorum, type SyncQuorum } from './replication/synchronous-names.ts';
 export { isStreamingInTerm, resolveCascadeUpstream } from './replication/upstream.ts';
+export * from './replication/vacuum-horizon.ts';
 export { filterSyncStandbysByZone, shouldBeSyncStandby } from './replication/zones.ts';
 export * from './standby/index.ts';
 export * from './store-recovery.ts';

@@ -9,6 +9,7 @@
 
 import * as z from 'zod';
 import { MAX_APPLY_DELAY_MS } from '../cluster/member.ts';
+import { SLOT_FILE_PATH } from '../cluster/replication-slot.ts';
 import type { CommitQuorum } from '../cluster/rule.ts';
 import { MAX_SOURCE_HOSTS } from '../cluster/standby.ts';
 import {
@@ -71,6 +72,8 @@ const standby = z.looseObject({
   }),
   sinceMs: z.number(),
 });
+
+const lsnText = z.string().regex(/^[0-9A-F]{1,8}\/[0-9A-F]{1,8}$/);
 
 /**
  * During a rolling upgrade, the state may have been written by a newer version. Unknown keys are therefore preserved
@@ -142,6 +145,15 @@ const schema = z.looseObject({
     ])
     .nullable(),
   restarting: z.record(memberId, z.number()).optional(),
+  slotHandover: z
+    .looseObject({
+      from: memberId,
+      timeline: term,
+      checkpointLsn: lsnText,
+      slots: z.array(z.looseObject({ name: z.string(), restartLsn: lsnText, confirmedLsn: lsnText })),
+      files: z.record(z.string().regex(SLOT_FILE_PATH), z.string()),
+    })
+    .optional(),
   paused: z.looseObject({ atMs: z.number() }).nullable(),
   released: z.looseObject({ atMs: z.number(), done: z.array(memberId) }).optional(),
   durability: z.looseObject({

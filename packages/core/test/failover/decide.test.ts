@@ -79,23 +79,6 @@ describe('a healthy cluster', () => {
   });
 });
 
-describe('a logical failover slot left on a former primary', () => {
-  const local = { managedSlots: ['understudy_n1', 'understudy_n3'], leftoverFailoverSlots: ['feed'] };
-  const drops = (failoverSlots: readonly string[], server = streaming('n2')) =>
-    actions({ self: 'n2', reports: healthyReports({ n1: primary({ failoverSlots }), n2: server }), local }).flatMap(
-      action => (action.kind === 'slots' ? action.drop : []),
-    );
-
-  it('is dropped once this replica streams from a primary that has the slot', () => {
-    expect(drops(['feed'])).toEqual(['feed']);
-  });
-
-  it('is kept while the primary has no such slot, or this replica does not stream', () => {
-    expect(drops([])).toEqual([]);
-    expect(drops(['feed'], replica({ followsAs: 'n2_t7' }))).toEqual([]);
-  });
-});
-
 describe('failure detection', () => {
   it('raises the term immediately on the agent of a primary that has exited', () => {
     const next = nextState({ self: 'n1', reports: healthyReports({ n1: stopped(true) }) });

@@ -138,7 +138,7 @@ const LOCAL: LocalAgentState = {
   primaryFlush: null,
   routersDrained: false,
   managedSlots: null,
-  leftoverFailoverSlots: [],
+  slots: [],
   isReconfiguredAsUnmanaged: false,
 };
 

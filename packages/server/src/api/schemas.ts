@@ -128,6 +128,18 @@ export const statusResponseSchema: z.ZodType<types.StatusDocument> = z.strictObj
       provenAtMs: z.number().nullable(),
     })
     .optional(),
+  logicalSlots: z
+    .array(
+      z.strictObject({
+        name: z.string(),
+        survivesSwitchover: z.boolean(),
+        survivesFailover: z.boolean(),
+        lostInSwitchoverTo: z.array(memberIdSchema),
+        lostInFailoverTo: z.array(memberIdSchema),
+        failoverProblem: z.string().nullable(),
+      }),
+    )
+    .optional(),
   alarms: z.array(z.strictObject({ member: memberIdSchema, code: z.string(), message: z.string() })),
   supervisorPid: count,
   dataDirectory: z.string(),

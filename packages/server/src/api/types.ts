@@ -2,6 +2,7 @@
 
 import type { ArchiveStatus } from '@understudy/core/archive';
 import type { ClusterEvent, ErrorCode, MemberId, TermRecord } from '@understudy/core/cluster';
+import type { LogicalSlotRisk } from '@understudy/core/failover';
 
 import type { RouterTraffic } from '@understudy/core/routing';
 
@@ -39,10 +40,18 @@ export interface StatusDocument {
   readonly standby?: StandbyStatus | undefined;
   /** Present only if WAL and base backups are archived. */
   readonly archive?: ArchiveStatus | undefined;
+  /** The primary's valid logical slots, and whether a change of the primary would keep them. Absent if there are none. */
+  readonly logicalSlots?: readonly LogicalSlotStatus[] | undefined;
   /** Conditions that need an operator's decision. */
   readonly alarms: readonly { readonly member: MemberId; readonly code: string; readonly message: string }[];
   readonly supervisorPid: number;
   readonly dataDirectory: string;
+}
+
+/** A logical slot survives if it would exist on every member that can be elected. */
+export interface LogicalSlotStatus extends LogicalSlotRisk {
+  readonly survivesSwitchover: boolean;
+  readonly survivesFailover: boolean;
 }
 
 /** GET /load: resource usage of the servers and the disk, with warnings. */

@@ -24,6 +24,13 @@ export { saveDivergedWalFiles } from './datadir/diverged-wal.ts';
 export { initializeDataDirectory } from './datadir/initdb.ts';
 export { findDivergedWalRange } from './datadir/wal-fork.ts';
 export { memberPaths } from './formats/layout.ts';
+export { readOldestWalLsn } from './formats/oldest-wal.ts';
+export {
+  readFormerPrimarySlots,
+  recordFormerPrimarySlots,
+  removeSlotFiles,
+  writeLogicalSlotFiles,
+} from './formats/slot-files.ts';
 export {
   detectPostgresVersion,
   embeddedPackageJsonPath,
@@ -36,7 +43,14 @@ export { CorruptionScan } from './instance/corruption.ts';
 export type { ServerObservation } from './instance/observe.ts';
 export type { PostmasterExit } from './instance/postmaster.ts';
 export { PostgresServer } from './instance/server.ts';
-export { dropSlot, ensureSlot } from './instance/slots.ts';
+export {
+  advanceLogicalSlots,
+  dropSlot,
+  enableSlotFailover,
+  ensureSlot,
+  setSlotHorizon,
+  signalSlotSyncWorker,
+} from './instance/slots.ts';
 export {
   maintainSlotOnSourceServer,
   observeSourceServer,

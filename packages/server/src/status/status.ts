@@ -22,6 +22,7 @@ import {
 import {
   ALARMS,
   type AlarmCode,
+  assessLogicalSlots,
   isDelayingReplay,
   shouldBeSyncStandby,
   toMajorVersion,
@@ -62,10 +63,20 @@ export function buildStatusDocument(inputs: StatusInputs): StatusDocument {
     router: inputs.router,
     ...(state.standby ? { standby: buildStandbyStatus(inputs, state.standby) } : {}),
     ...(inputs.archive ? { archive: inputs.archive } : {}),
+    ...buildLogicalSlotStatus(inputs),
     alarms: [...storeAlarms(inputs), ...members.flatMap(({ id }) => memberAlarms(inputs, id))],
     supervisorPid: inputs.supervisorPid,
     dataDirectory: inputs.dataDirectory,
   };
+}
+
+function buildLogicalSlotStatus({ state, reports }: StatusInputs): Pick<StatusDocument, 'logicalSlots'> {
+  const logicalSlots = assessLogicalSlots(state, id => reports.get(id)?.report).map(risk => ({
+    ...risk,
+    survivesSwitchover: risk.lostInSwitchoverTo.length === 0,
+    survivesFailover: risk.lostInFailoverTo.length === 0,
+  }));
+  return logicalSlots.length === 0 ? {} : { logicalSlots };
 }
 
 function memberAlarms({ reports }: StatusInputs, member: MemberId): StatusDocument['alarms'] {

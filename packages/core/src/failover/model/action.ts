@@ -1,7 +1,15 @@
 // The output of `decideNextActions`: the actions that an agent can be asked to execute. In these actions, `term` is the
 // election epoch, and `synchronousNames` is a value for synchronous_standby_names.
 
-import type { ClusterState, Lsn, MemberId, SourceConnectionSpec, WalPosition } from '../../cluster/index.ts';
+import type {
+  ClusterState,
+  HandedOverSlot,
+  Lsn,
+  MemberId,
+  SlotHandover,
+  SourceConnectionSpec,
+  WalPosition,
+} from '../../cluster/index.ts';
 
 /** An action for the agent to execute. Every action is idempotent, and safe to interrupt at any point. */
 export type AgentAction =
@@ -41,9 +49,16 @@ export type AgentAction =
     }
   /**
    * Promote the server onto the given timeline. Until `synchronousNames` is applied, synchronous_standby_names has a
-   * value that no replica can satisfy, so no commit is acknowledged.
+   * value that no replica can satisfy, so no commit is acknowledged. The logical slots in `advanceSlots` are first
+   * advanced to their `confirmedLsn`.
    */
-  | { readonly kind: 'promote'; readonly term: number; readonly timeline: number; readonly synchronousNames: string }
+  | {
+      readonly kind: 'promote';
+      readonly term: number;
+      readonly timeline: number;
+      readonly synchronousNames: string;
+      readonly advanceSlots?: readonly HandedOverSlot[];
+    }
   /**
    * Change synchronous_standby_names on the running primary. When every walsender has loaded the new value, the agent
    * records the insert LSN in `LocalAgentState.appliedSynchronousNames`.
@@ -115,6 +130,17 @@ export type AgentAction =
    * neither list are left alone.
    */
   | { readonly kind: 'slots'; readonly ensure: readonly string[]; readonly drop: readonly string[] }
+  /**
+   * Shut the replica down, remove the logical slots in `remove`, and install those of `handover`. A later decision
+   * starts the server again. PostgreSQL loads slots only at startup, and does not let a replica drop a synchronized one.
+   */
+  | {
+      readonly kind: 'replace-logical-slots';
+      readonly remove: readonly string[];
+      readonly handover: SlotHandover | null;
+    }
+  /** Set synchronized_standby_slots on a primary whose commits wait for no standby. */
+  | { readonly kind: 'set-standby-slots'; readonly slots: readonly string[] }
   /** Alert the operator. An alarm is logged once, and stays active until its cause is gone. */
   | { readonly kind: 'alarm'; readonly code: string }
   | { readonly kind: 'leave' }

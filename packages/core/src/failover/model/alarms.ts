@@ -41,7 +41,10 @@ export type ServerProblemAlarmCode =
   | 'replica-damaged'
   | 'primary-damaged'
   | 'tablespace-shared'
-  | 'collation-changed';
+  | 'collation-changed'
+  | 'vacuum-held-back'
+  | 'slot-invalidated'
+  | 'subscription-unprotected';
 
 /** The text of every alarm. An alarm stays active for as long as `decideNextActions` keeps returning it. */
 export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
@@ -163,6 +166,20 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
       'Text is sorted differently on this machine, so indexes on text may miss rows. A replica gets no reads until this is solved, unless the primary has the same problem.',
     remedy:
       'Install the same release of the operating system on all machines. If this is the primary, rebuild the indexes (REINDEX DATABASE name), then run ALTER DATABASE name REFRESH COLLATION VERSION.',
+  },
+  'vacuum-held-back': {
+    sentence: 'Dead rows cannot be removed, so tables and indexes grow and queries get slower.',
+    remedy:
+      'End the session (pg_terminate_backend), commit or roll back the prepared transaction, or let the consumer of the slot catch up. Drop a slot that nobody needs (pg_drop_replication_slot).',
+  },
+  'slot-invalidated': {
+    sentence: 'PostgreSQL has removed WAL or rows that a logical slot needed, so its consumer cannot continue.',
+    remedy: 'Drop the slot (pg_drop_replication_slot), create it again, and copy the data to the consumer again.',
+  },
+  'subscription-unprotected': {
+    sentence:
+      'A subscription confirms changes to its publisher before a replica has them, so a failover could lose them.',
+    remedy: 'Run ALTER SUBSCRIPTION name SET (synchronous_commit = on). The change is retried automatically.',
   },
   'own-objects-lost': {
     sentence: 'Something that Understudy needs inside PostgreSQL was changed, and could not be restored.',

@@ -4,7 +4,7 @@
 // standbys), and the number of acknowledgements that a commit needs (`acks`). `proposal` is the most recently proposed
 // term, and `intent` is a pending operator request.
 
-import type { ClusterState, FailoverConfig, MemberId, MemberReport } from '../../cluster/index.ts';
+import type { ClusterState, FailoverConfig, MemberId, MemberReport, ReplicationSlot } from '../../cluster/index.ts';
 import type { ObservedSourceCluster } from './standby-source.ts';
 
 /** A member's newest report, and when this agent received it. */
@@ -113,11 +113,12 @@ export interface LocalAgentState {
   readonly routersDrained: boolean;
   /** Names of the managed physical slots (understudy_*) on this server, or null while unknown. */
   readonly managedSlots: readonly string[] | null;
-  /**
-   * On a replica: the logical failover slots that remain from when this server was the primary. Such a slot retains WAL
-   * forever, and prevents the primary's slot of the same name from being synchronized.
-   */
-  readonly leftoverFailoverSlots: readonly string[];
+  /** All slots on this server at the last observation. */
+  readonly slots: readonly ReplicationSlot[];
+  /** The slots in synchronized_standby_slots. Absent before PostgreSQL 17, and while unknown. */
+  readonly synchronizedStandbySlots?: readonly string[] | undefined;
+  /** The `checkpointLsn` of the last slot handover that this agent has tried to install. */
+  readonly installedHandoverLsn?: string | undefined;
   /** When each member last reported a full disk. Members that never did are absent. */
   readonly diskFullAtMs?: Readonly<Record<MemberId, number>>;
   /** True if the local data is corrupt and must be cloned again. */

@@ -4,7 +4,7 @@
 // `rule` is the result of the last election, as stored in the cluster state. It holds the term, the elected primary,
 // and the timeline on which that primary must write.
 
-import type { QuorumRule, ServerReport } from '../../cluster/index.ts';
+import { formatLsn, type QuorumRule, type ServerReport } from '../../cluster/index.ts';
 import { isPrimaryLeaseValid } from '../election/fencing.ts';
 import { decideToStartElection } from '../election/triggers.ts';
 import type { AgentDecision } from '../model/action.ts';
@@ -20,6 +20,7 @@ import {
   isInFailoverCooldown,
 } from '../model/view-queries.ts';
 import { startSwitchoverElection } from '../operations/operator-requests.ts';
+import { planSlotTakeover } from '../replication/logical-slots.ts';
 import { formatSynchronousStandbyNames } from '../replication/synchronous-names.ts';
 
 /**
@@ -104,6 +105,9 @@ function promoteReplica(
         `Timeline ${rule.timeline} has been used before; writes can only resume in a new term.`,
       ),
     ];
+  const takeover = planSlotTakeover(view, walEnd);
+  if (takeover.kind === 'restart') return [takeover.decision];
+  const { advanceSlots } = takeover;
   return [
     createDecision(
       {
@@ -111,6 +115,7 @@ function promoteReplica(
         term: rule.term,
         timeline: rule.timeline,
         synchronousNames: formatSynchronousStandbyNames(rule, rule.term),
+        ...(advanceSlots.length > 0 ? { advanceSlots } : {}),
       },
       `Elected for term ${rule.term}.`,
       { term: rule.term, timeline: rule.timeline, walEnd: walEnd.lsn.toString(), acks: rule.acks },
@@ -128,7 +133,9 @@ function handleStoppedPrimary(
     return hasRepairBackoffElapsed(view, nowMs)
       ? [createDecision({ kind: 'start-isolated' }, `Start as a standby to be promoted for term ${rule.term}.`)]
       : [];
-  const switchoverDecision = server.crashed ? null : startSwitchoverElection(view, rule, nowMs);
+  const switchoverDecision = server.crashed
+    ? null
+    : startSwitchoverElection(withSlotHandover(view, server), rule, nowMs);
   if (switchoverDecision !== null) return [switchoverDecision];
   const { attempts } = view.local.repair;
   if ((server.crashed || attempts >= 2) && canReplacePrimary(view, rule, nowMs))
@@ -160,6 +167,20 @@ function handleStoppedPrimary(
     { term: rule.term, crashed: server.crashed, attempts },
   );
   return [startDecision, ...alarms];
+}
+
+/** Adds the stopped primary's logical slots to the view's state, so that the proposal of the next term stores them. */
+function withSlotHandover(
+  view: AgentView,
+  { logicalSlotFiles, timeline, checkpointLsn }: Extract<ServerReport, { kind: 'stopped' }>,
+): AgentView {
+  const slotHandover = logicalSlotFiles && {
+    ...logicalSlotFiles,
+    from: view.self,
+    timeline,
+    checkpointLsn: formatLsn(checkpointLsn),
+  };
+  return slotHandover ? { ...view, state: { ...view.state, slotHandover } } : view;
 }
 
 function handleHungPrimary(

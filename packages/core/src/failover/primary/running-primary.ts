@@ -100,7 +100,8 @@ function buildEstablishedState(
   const history = state.history.map(record =>
     record.term === rule.term ? { ...record, promotedAtMs, establishedAtMs: wallMs } : record,
   );
-  return { ...state, rule: { ...rule, established: true, before: [] }, history };
+  const { slotHandover: _completed, ...rest } = state;
+  return { ...rest, rule: { ...rule, established: true, before: [] }, history };
 }
 
 /**

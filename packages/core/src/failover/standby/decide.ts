@@ -23,6 +23,7 @@ import {
 } from '../model/view-queries.ts';
 import { rejectOperatorRequest } from '../operations/operator-requests.ts';
 import { removeDepartedMember } from '../primary/running-primary.ts';
+import { removeOrphanedSlotCopies } from '../replication/logical-slots.ts';
 import { reconcileSlots } from '../replication/slots.ts';
 import { followStandbyLeader } from './follower.ts';
 import { decideToStreamFromSource } from './leader.ts';
@@ -96,7 +97,8 @@ function decideAsLeader(view: AgentView, rule: QuorumRule, nowMs: number): reado
   return [
     ...decideToStreamFromSource(view, rule, server, nowMs),
     ...removeDepartedMember(view, rule),
-    ...reconcileSlots(view, rule, nowMs),
+    ...reconcileSlots(view),
+    ...removeOrphanedSlotCopies(view),
   ];
 }
 
@@ -125,7 +127,8 @@ function decideAsFollower(view: AgentView, rule: QuorumRule, nowMs: number): rea
   return [
     ...replaceLeaderIfFailed(view, rule, nowMs),
     ...followStandbyLeader(view, rule, nowMs),
-    ...reconcileSlots(view, rule, nowMs),
+    ...reconcileSlots(view),
+    ...removeOrphanedSlotCopies(view),
   ];
 }
 

@@ -181,6 +181,9 @@ export class SimActionExecutor {
       case 'release':
       case 'end-release':
       case 'alarm':
+      // The simulator has no logical slots.
+      case 'replace-logical-slots':
+      case 'set-standby-slots':
       // The simulator has no source cluster.
       case 'follow-source':
       case 'copy-source':

@@ -309,7 +309,7 @@ export class SimAgent {
       primaryFlush: this.primaryFlush,
       routersDrained: this.world.routersDrained,
       managedSlots: this.slots,
-      leftoverFailoverSlots: [],
+      slots: [],
       isReconfiguredAsUnmanaged: false,
     };
     return {

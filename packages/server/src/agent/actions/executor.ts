@@ -11,6 +11,7 @@
 import { type MemberOperation, parseReplicaApplicationName } from '@understudy/core/cluster';
 import type { AgentAction, AgentDecision } from '@understudy/core/failover';
 import {
+  advanceLogicalSlots,
   ensureSlot,
   initializeDataDirectory,
   isDiskFullError,
@@ -23,6 +24,7 @@ import {
 import type { ActionContext } from './context.ts';
 import { assertServerOutlivesAgent } from './release-check.ts';
 import { replaceDataWithClone, resyncFromSourceCluster, rewindOrClone } from './repair.ts';
+import { replaceLogicalSlots } from './replace-logical-slots.ts';
 import { parseSynchronousStandbyNames } from './synchronous-names.ts';
 
 /** Timeout for short calls to a server, such as changing a setting or creating a slot. */
@@ -30,6 +32,7 @@ const SETTINGS_TIMEOUT_MS = 3000;
 /** Timeout for handing the server back to the operator (`understudy release`). */
 const RELEASE_TIMEOUT_MS = 30_000;
 const PROMOTE_TIMEOUT_MS = 10_000;
+const ADVANCE_SLOTS_TIMEOUT_MS = 1000;
 const CHECKPOINT_TIMEOUT_MS = 300_000;
 /** A failed action is retried with exponential backoff between these bounds. */
 const MIN_BACKOFF_MS = 100;
@@ -254,6 +257,13 @@ export class ActionExecutor {
         for (const name of action.ensure) await server.ensureSlot(name, SETTINGS_TIMEOUT_MS);
         for (const name of action.drop) await server.dropSlot(name, SETTINGS_TIMEOUT_MS);
         return;
+      case 'replace-logical-slots':
+        emit('decision', reason, inputs);
+        await replaceLogicalSlots(this.#context, action);
+        return;
+      case 'set-standby-slots':
+        await server.setAsyncStandbySlots(action.slots);
+        return;
       case 'release':
         await assertServerOutlivesAgent(server.pid);
         await server.convertToUnmanaged(RELEASE_TIMEOUT_MS);
@@ -363,7 +373,12 @@ export class ActionExecutor {
    * If the promotion fails or times out, the server is killed, because the promotion could still take effect at any
    * later time.
    */
-  async #promote({ term, timeline, synchronousNames }: Extract<AgentAction, { kind: 'promote' }>): Promise<void> {
+  async #promote({
+    term,
+    timeline,
+    synchronousNames,
+    advanceSlots,
+  }: Extract<AgentAction, { kind: 'promote' }>): Promise<void> {
     const { server, promotionMarker, localState } = this.#context;
     const { synchronousNames: currentNames } = await server.readReplicationSettings();
     if (currentNames.kind !== 'blocked') await server.setSynchronousNames({ kind: 'blocked' }, SETTINGS_TIMEOUT_MS);
@@ -376,6 +391,14 @@ export class ActionExecutor {
         this.#context.log(`sequences could not skip numbers after the promotion: ${error.message}`),
       );
     try {
+      // The slots are advanced first, because a consumer cannot use a slot while it is being advanced. A failure only
+      // means that a consumer receives some changes twice.
+      if (advanceSlots) {
+        await promoted;
+        await advanceLogicalSlots(server.endpoint, advanceSlots, ADVANCE_SLOTS_TIMEOUT_MS).catch((error: Error) =>
+          this.#context.emit('decision', `Logical consumers may receive some changes twice: ${error.message}`),
+        );
+      }
       const [{ xidBoundary }] = await Promise.all([
         promoted,
         server.setSynchronousNamesNoWait(parseSynchronousStandbyNames(synchronousNames)),
@@ -473,6 +496,7 @@ function toReportedOperation(action: LocalAction): MemberOperation {
       return { kind: 'rewinding' };
     case 'fence':
     case 'shutdown':
+    case 'replace-logical-slots':
     case 'leave':
       return { kind: 'stopping' };
     default:

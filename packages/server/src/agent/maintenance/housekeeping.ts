@@ -43,16 +43,24 @@ export class LogAndSlotHousekeeping {
     members: ReadonlyMap<MemberId, ObservedMember>,
   ): Promise<void> {
     for (const [id, { report }] of members) {
-      const lsn = id === self ? null : durableLsn(report.server);
+      const lsn = id === self ? null : releasableLsn(report.server);
       if (lsn !== null && slots.includes(memberSlotName(id)))
         await this.#server.advanceSlot(memberSlotName(id), lsn, QUERY_TIMEOUT_MS);
     }
   }
 }
 
-/** Returns an LSN up to which the member certainly has WAL on its own disk, or null if that is unknown. */
-function durableLsn(server: ServerReport): Lsn | null {
-  if (server.kind === 'primary') return server.flushLsn;
+/**
+ * Returns the position up to which the member's slot may be advanced, or null if that is unknown. The member certainly
+ * has the earlier WAL on its own disk. The primary's slot also retains the WAL of the primary's logical slots, so that
+ * those slots can be moved to this server.
+ */
+function releasableLsn(server: ServerReport): Lsn | null {
+  if (server.kind === 'primary')
+    return (server.logicalSlots ?? []).reduce(
+      (oldest, { restartLsn, isLost }) => (isLost || restartLsn === null || restartLsn > oldest ? oldest : restartLsn),
+      server.flushLsn,
+    );
   if (server.kind !== 'replica' || server.replayLsn === null) return null;
   return maxLsn(server.receiveLsn ?? 0n, server.replayLsn);
 }

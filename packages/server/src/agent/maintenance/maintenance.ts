@@ -1,7 +1,9 @@
 // Coordinates the agent's background work that is unrelated to failover:
 //
 // - restoring the managed objects (the roles, database and `pg_hba.conf` lines that Understudy needs);
-// - checking for corruption, collation changes and tablespace directories shared with another member.
+// - maintaining replication slots and subscriptions;
+// - checking for corruption, collation changes, tablespace directories shared with another member, and anything that
+//   holds back VACUUM.
 //
 // In the cluster state, `rule.primary` is the elected primary, and `released` is set once Understudy has stopped
 // managing the cluster.
@@ -14,13 +16,16 @@ import type {
   ServerProblem,
   UnsavedEvent,
 } from '@understudy/core/cluster';
-import type { AgentView } from '@understudy/core/failover';
+import type { AgentView, ServerProblemAlarmCode } from '@understudy/core/failover';
 import type { PostgresServer } from '../../postgres/index.ts';
 import { CollationCheck } from './collation-check.ts';
 import { CorruptionCheck } from './corruption-check.ts';
 import { ServerProblemTracker } from './problem-tracker.ts';
 import { ManagedObjectRepairTask } from './reconciler.ts';
+import { describeInvalidatedSlots, SlotMaintenance } from './slot-maintenance.ts';
+import { SubscriptionGuard } from './subscription-guard.ts';
 import { TablespaceWatcher } from './tablespace-watcher.ts';
+import { VacuumHorizonCheck } from './vacuum-horizon-check.ts';
 
 /**
  * A replica that has refused the agent's login for this long is cloned again, because further WAL replay is not
@@ -53,6 +58,9 @@ export class ServerMaintenance {
   readonly #corruptionCheck: CorruptionCheck;
   readonly #collationCheck: CollationCheck;
   readonly #tablespaceWatcher: TablespaceWatcher;
+  readonly #slotMaintenance: SlotMaintenance;
+  readonly #subscriptionGuard: SubscriptionGuard;
+  readonly #vacuumHorizonCheck: VacuumHorizonCheck;
   #needsClone = false;
   /** True if this server may have written to another member's tablespace files. */
   #hasSharedTablespace = false;
@@ -70,6 +78,14 @@ export class ServerMaintenance {
     );
     this.#corruptionCheck = new CorruptionCheck(server, now, maintenanceClock);
     this.#collationCheck = new CollationCheck(server, maintenanceClock);
+    this.#slotMaintenance = new SlotMaintenance(server, now, emit);
+    this.#subscriptionGuard = new SubscriptionGuard(server, maintenanceClock, subscription =>
+      emit(
+        'subscription-protected',
+        `The subscription ${subscription} now has synchronous_commit = on, so that a failover loses none of its changes.`,
+      ),
+    );
+    this.#vacuumHorizonCheck = new VacuumHorizonCheck(server, now, maintenanceClock);
     this.#tablespaceWatcher = new TablespaceWatcher(server, ({ location }, outcome) => {
       this.#hasSharedTablespace ||= outcome === 'shared-files';
       emit(
@@ -84,11 +100,13 @@ export class ServerMaintenance {
     return this.#needsClone;
   }
 
-  /** The fields for the member's report. Empty if there are no problems. */
-  get reportFields(): Pick<MemberReport, 'findings' | 'isDamaged'> {
+  /** The fields for the member's report. */
+  get reportFields(): Pick<MemberReport, 'findings' | 'isDamaged' | 'oldestWalLsn'> {
+    const { oldestWalLsn } = this.#slotMaintenance;
     const findings: readonly ServerProblem[] = this.#problems.activeProblems;
     return {
       ...(findings.length === 0 ? {} : { findings }),
+      ...(oldestWalLsn === null ? {} : { oldestWalLsn }),
       ...(this.#needsClone ? { isDamaged: true as const } : {}),
     };
   }
@@ -138,6 +156,27 @@ export class ServerMaintenance {
     if (!view.local.busy && view.state.paused === null && view.state.released === undefined)
       this.#repairManagedObjects(mayWrite);
     this.#checkData(view, report);
+    this.#maintainReplication(view, report, acceptsWrites);
+  }
+
+  #maintainReplication(view: AgentView, { server }: MemberReport, acceptsWrites: boolean): void {
+    const { state, local } = view;
+    const { log } = this.#deps;
+    const track = (code: ServerProblemAlarmCode, result: Promise<string | null | undefined> | null): void => {
+      if (result === null) this.#problems.update(code, null);
+      result?.then(
+        problem => problem !== undefined && this.#problems.update(code, problem),
+        (error: Error) => log(`checking for ${code}: ${error.message}`),
+      );
+    };
+    this.#slotMaintenance.runIfDue(view).catch((error: Error) => log(`maintaining slots: ${error.message}`));
+    this.#problems.update('slot-invalidated', server.kind === 'primary' ? describeInvalidatedSlots(local.slots) : null);
+    const guardsSubscriptions =
+      acceptsWrites && state.durability.mode === 'quorum' && state.paused === null && state.released === undefined;
+    track('subscription-unprotected', guardsSubscriptions ? this.#subscriptionGuard.runIfDue() : null);
+    // The check opens a connection, so it waits until a failover is complete.
+    const isServing = acceptsWrites || (server.kind === 'replica' && server.receiver?.streaming === true);
+    track('vacuum-held-back', isServing ? this.#vacuumHorizonCheck.runIfDue() : null);
   }
 
   #repairManagedObjects(mayWrite: boolean): void {

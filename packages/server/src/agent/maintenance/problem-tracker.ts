@@ -8,7 +8,11 @@ import { ALARMS, type ServerProblemAlarmCode } from '@understudy/core/failover';
  * be repaired quickly.
  */
 const GRACE_PERIOD_MS = 5000;
-const TRANSIENT_CODES: ReadonlySet<ServerProblemAlarmCode> = new Set(['login-refused', 'own-objects-lost']);
+const TRANSIENT_CODES: ReadonlySet<ServerProblemAlarmCode> = new Set([
+  'login-refused',
+  'own-objects-lost',
+  'subscription-unprotected',
+]);
 
 /** The set of current problems on the local server. Emits one event when a problem appears and one when it clears. */
 export class ServerProblemTracker {

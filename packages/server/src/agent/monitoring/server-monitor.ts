@@ -411,7 +411,7 @@ function toServerReport(observed: ServerObservation): ServerReport {
       senders,
       synchronousNames,
       synchronousNamesInForce,
-      failoverSlots,
+      logicalSlots,
     } = observed;
     return {
       kind,
@@ -422,11 +422,21 @@ function toServerReport(observed: ServerObservation): ServerReport {
       senders,
       synchronousNames,
       synchronousNamesInForce,
-      failoverSlots: failoverSlots ?? [],
+      ...(logicalSlots ? { logicalSlots } : {}),
     };
   }
   const { kind, timeline, history, receiveLsn, replayLsn, walEnd, receiver, replayPaused, followsAs } = observed;
-  const { followsAt = null, replayedCommitAtMs = null, lacks } = observed;
+  const { followsAt = null, replayedCommitAtMs = null, lacks, syncedSlots } = observed;
   const replay = { receiveLsn, replayLsn, replayPaused, replayedCommitAtMs, ...(lacks ? { lacks } : {}) };
-  return { kind, timeline, history, walEnd, receiver, followsAs, followsAt, ...replay };
+  return {
+    kind,
+    timeline,
+    history,
+    walEnd,
+    receiver,
+    followsAs,
+    followsAt,
+    ...replay,
+    ...(syncedSlots ? { syncedSlots } : {}),
+  };
 }

@@ -16,12 +16,14 @@ import {
   type PrimaryRestart,
   parseAnyApplicationName,
   parseReplicaApplicationName,
+  type ReplicationSlot,
 } from '@understudy/core/cluster';
 import {
   getActivePrimary,
   isDelayingReplay,
   isStreamingInTerm,
   type LocalAgentState,
+  MANAGED_SLOT_PREFIX,
   type ObservedSourceCluster,
   type RepairFailureCause,
 } from '@understudy/core/failover';
@@ -35,8 +37,6 @@ const NO_REPAIR_FAILURES: LocalAgentState['repair'] = { attempts: 0, lastAttempt
  * report that does.
  */
 const PRIMARY_UPTIME_RESET_AFTER_MS = 2000;
-
-type Slot = ServerObservation['slots'][number];
 
 /**
  * The agent's memory between iterations. The agent passes in every cluster state, member report and observation.
@@ -67,7 +67,9 @@ export class LocalAgentStateTracker {
   #applicationNameChangedAtMs: number;
   readonly #diskFullAtMs: Record<MemberId, number> = {};
   #usableManagedSlotNames: readonly string[] | null = null;
-  #leftoverFailoverSlotNames: readonly string[] = [];
+  #slots: readonly ReplicationSlot[] = [];
+  #synchronizedStandbySlots: readonly string[] | undefined;
+  #installedHandoverLsn: string | undefined;
   #isServerUnmanaged = false;
   #isDamaged = false;
   #repairFailures = NO_REPAIR_FAILURES;
@@ -141,8 +143,8 @@ export class LocalAgentStateTracker {
   recordObservation(observation: ServerObservation, nowMs: number): void {
     this.#primaryStartedAtMs = observation.kind === 'primary' ? observation.startedAtMs : null;
     this.#usableManagedSlotNames = observation.slots.filter(isUsableManagedSlot).map(slot => slot.name);
-    this.#leftoverFailoverSlotNames =
-      observation.kind === 'replica' ? observation.slots.filter(isLeftoverFailoverSlot).map(slot => slot.name) : [];
+    this.#slots = observation.slots;
+    this.#synchronizedStandbySlots = observation.synchronizedStandbySlots;
     const term = this.#state?.rule?.term;
     if (term === undefined) return;
     if (observation.kind === 'replica') {
@@ -187,7 +189,8 @@ export class LocalAgentStateTracker {
     this.xidBoundary = null;
     this.#appliedSynchronousNames = null;
     this.#usableManagedSlotNames = null;
-    this.#leftoverFailoverSlotNames = [];
+    this.#slots = [];
+    this.#synchronizedStandbySlots = undefined;
   }
 
   /**
@@ -287,6 +290,11 @@ export class LocalAgentStateTracker {
     return this.#startupBarrier?.confirmed ? this.#startupBarrier.barrierLsn : null;
   }
 
+  /** Records that the agent has tried to install the slot handover with this `checkpointLsn`. */
+  recordSlotHandover(checkpointLsn: string): void {
+    this.#installedHandoverLsn = checkpointLsn;
+  }
+
   snapshot(promisedTerm: number, busy: boolean): LocalAgentState {
     return {
       promisedTerm,
@@ -311,7 +319,9 @@ export class LocalAgentStateTracker {
       primaryFlush: this.#primaryFlush,
       routersDrained: this.#drainedIntentId !== null && this.#drainedIntentId === this.#intentId,
       managedSlots: this.#usableManagedSlotNames,
-      leftoverFailoverSlots: this.#leftoverFailoverSlotNames,
+      slots: this.#slots,
+      synchronizedStandbySlots: this.#synchronizedStandbySlots,
+      installedHandoverLsn: this.#installedHandoverLsn,
       isReconfiguredAsUnmanaged: this.#isServerUnmanaged,
       isDamaged: this.#isDamaged,
       diskFullAtMs: { ...this.#diskFullAtMs },
@@ -324,14 +334,6 @@ export class LocalAgentStateTracker {
  * True for a physical slot that Understudy manages and that has not lost its WAL. A slot that has lost its WAL counts
  * as missing, so that it is recreated.
  */
-function isUsableManagedSlot(slot: Slot): boolean {
-  return slot.kind === 'physical' && slot.name.startsWith('understudy_') && slot.walStatus !== 'lost';
-}
-
-/**
- * True for a failover slot that is inactive and not synchronized from the primary. On a replica, such a slot is left
- * over from when this server was the primary.
- */
-function isLeftoverFailoverSlot(slot: Slot): boolean {
-  return slot.kind === 'logical' && slot.failover && !slot.synced && !slot.active;
+function isUsableManagedSlot(slot: ReplicationSlot): boolean {
+  return slot.kind === 'physical' && slot.name.startsWith(MANAGED_SLOT_PREFIX) && !slot.temporary && !slot.isLost;
 }

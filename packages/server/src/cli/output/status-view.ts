@@ -42,7 +42,9 @@ export function renderStatus(status: StatusDocument, { columns, colors, warnings
     ...healthLines(status, { columns, colors }),
     ...pendingRestartLines(status, columns).map(line => colors.yellow(line)),
     ...status.alarms.flatMap(alarm => withLabel('  alarm ', alarm)).map(line => colors.red(line)),
-    ...warnings.flatMap(warning => withLabel('  warning ', warning)).map(line => colors.yellow(line)),
+    ...[...logicalSlotWarnings(status), ...warnings]
+      .flatMap(warning => withLabel('  warning ', warning))
+      .map(line => colors.yellow(line)),
     '',
     colors.dim(titles),
     ...rows,
@@ -58,6 +60,20 @@ function healthLines(status: StatusDocument, { columns, colors }: StatusViewOpti
   const colorize = { healthy: colors.green, degraded: colors.yellow, 'no-primary': colors.red }[status.verdict];
   const [first = '', ...otherLines] = wrapText(`${status.cluster} ${healthLabel} ${status.summary}`, columns);
   return [first.replace(healthLabel, colors.bold(colorize(healthLabel))), ...otherLines];
+}
+
+/** Names the logical slots that a change of the primary would lose. */
+function logicalSlotWarnings({ logicalSlots = [] }: StatusDocument): readonly { member: null; message: string }[] {
+  return logicalSlots
+    .filter(slot => !slot.survivesFailover)
+    .map(({ name, lostInFailoverTo, lostInSwitchoverTo, failoverProblem }) => {
+      const switchover =
+        lostInSwitchoverTo.length === 0
+          ? 'A switchover keeps it.'
+          : `A switchover to ${lostInSwitchoverTo.join(' or ')} would lose it too.`;
+      const failover = `A failover to ${lostInFailoverTo.join(' or ')} would lose the logical slot ${name}.`;
+      return { member: null, message: `${failover} ${failoverProblem} ${switchover}` };
+    });
 }
 
 /** Lists the pending changes that need `understudy restart` or `understudy upgrade`. */

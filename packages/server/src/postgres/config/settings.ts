@@ -43,6 +43,8 @@ export interface ReplicationSettings {
   readonly synchronousNames: SynchronousStandbyNames;
   /** Null if the server streams from no upstream. */
   readonly upstream: Upstream | null;
+  /** synchronized_standby_slots while commits wait for no standby. Otherwise the synchronous standbys' slots apply. */
+  readonly asyncStandbySlots?: readonly string[];
 }
 
 /**
@@ -93,6 +95,13 @@ export interface PreAdoptionSettings {
   readonly maxWalSenders: number;
   readonly maxReplicationSlots: number;
 }
+
+/**
+ * How long a member's replication connection may be silent. Each side requests a reply after half this time. While the
+ * primary is alive, a replica has therefore always received a recent message from it. The replica's agent reports that
+ * contact, which prevents a needless failover.
+ */
+const MEMBER_STREAM_TIMEOUT = '2000ms';
 
 /** The minimum for max_replication_slots. */
 const MIN_REPLICATION_SLOTS = 32;
@@ -153,6 +162,8 @@ export function primaryConninfo(upstream: Upstream, passfile: string, tlsDirecto
     // Needed by sync_replication_slots, ignored by a walreceiver.
     dbname: upstream.source ? 'postgres' : AGENT_DATABASE,
     application_name: upstream.applicationName,
+    // The timeout is set per connection, because other clients, such as subscribers, may be silent for much longer.
+    options: `-c wal_sender_timeout=${MEMBER_STREAM_TIMEOUT}`,
     connect_timeout: '2',
     keepalives: '1',
     keepalives_idle: '1',
@@ -260,13 +271,6 @@ export function renderUnderstudyConf(
     ['max_replication_slots', String(Math.max(MIN_REPLICATION_SLOTS, settings.adopted?.maxReplicationSlots ?? 0))],
     ['wal_keep_size', `${settings.walKeepMb}MB`],
     ['max_slot_wal_keep_size', `${settings.slotWalKeepMb}MB`],
-    // With the default of 5 s, replicas would take that long to reconnect to a restarted primary.
-    ['wal_retrieve_retry_interval', '20ms'],
-    // An idle walreceiver requests a reply from the primary after half this time. While the primary is alive, a replica
-    // has therefore always received a recent message from it. The replica's agent reports that contact, which prevents
-    // a needless failover.
-    ['wal_receiver_timeout', '2000ms'],
-    ['wal_sender_timeout', '2000ms'],
     ['wal_receiver_status_interval', '1s'],
     ['tcp_keepalives_idle', '5'],
     ['tcp_keepalives_interval', '1'],
@@ -284,6 +288,14 @@ export function renderUnderstudyConf(
     ['primary_conninfo', upstream ? primaryConninfo(upstream, passfile, settings.tlsDirectory) : ''],
     ['primary_slot_name', upstream?.slotName ?? ''],
   ];
+  // On a primary, these two settings apply to subscriptions instead, for which the values would be far too short. Only a
+  // replica has blocked names for more than a moment.
+  if (replication.synchronousNames.kind === 'blocked')
+    lines.push(
+      ['wal_receiver_timeout', MEMBER_STREAM_TIMEOUT],
+      // With the default of 5 s, replicas would take that long to reconnect to a restarted primary.
+      ['wal_retrieve_retry_interval', '20ms'],
+    );
   if (settings.tlsDirectory !== null) {
     const { ca, cert, key } = tlsFilePaths(settings.tlsDirectory);
     lines.push(
@@ -295,12 +307,13 @@ export function renderUnderstudyConf(
     );
   }
   if (major >= 17) {
-    // Slots can only be synchronized from a primary. If the upstream is another replica, PostgreSQL would retry
-    // forever.
+    // Slots can only be synchronized from a primary, and only with hot_standby_feedback, which a delayed replica has
+    // turned off. In the other cases PostgreSQL would retry forever.
     const streamsFromPrimary =
       upstream?.slotName && parseAnyApplicationName(upstream.applicationName)?.upstream === null;
-    lines.push(['sync_replication_slots', streamsFromPrimary && settings.walLevel === 'logical' ? 'on' : 'off']);
-    lines.push(['synchronized_standby_slots', synchronousStandbySlotNames(replication.synchronousNames).join(', ')]);
+    const synchronizesSlots = streamsFromPrimary && settings.walLevel === 'logical' && settings.applyDelayMs === 0;
+    lines.push(['sync_replication_slots', synchronizesSlots ? 'on' : 'off']);
+    lines.push(['synchronized_standby_slots', synchronizedStandbySlots(replication).join(', ')]);
   }
   // The agent advances the WAL archiver's slots with a function call instead of streaming from them, so PostgreSQL
   // always considers those slots idle. If the archive were unreachable for long, an idle timeout would invalidate the
@@ -316,8 +329,11 @@ export function renderUnderstudyConf(
  * everything that the consumer has seen. Without the setting, the consumer's position could be ahead of the new
  * primary's WAL, and the consumer would skip the new primary's changes up to that position.
  */
-function synchronousStandbySlotNames(names: SynchronousStandbyNames): readonly string[] {
-  if (names.kind !== 'quorum') return [];
+function synchronizedStandbySlots({
+  synchronousNames: names,
+  asyncStandbySlots = [],
+}: ReplicationSettings): readonly string[] {
+  if (names.kind !== 'quorum') return asyncStandbySlots;
   return names.names.flatMap(name => parseReplicaApplicationName(name)?.id ?? []).map(memberSlotName);
 }
 

@@ -2,13 +2,16 @@
 // builds the report that it sends to the other members from this observation.
 
 import {
+  isPersistentLogicalSlot,
   type Lsn,
   type PrimaryServerReport,
   parseLsn,
   type ReplicaServerReport,
+  type ReplicationSlot,
   type WalReceiver,
   type WalSender,
 } from '@understudy/core/cluster';
+import { isUsableSlotCopy } from '@understudy/core/failover';
 import { ADMIN_APPLICATION_NAME, type Connection, type QueryRow } from '../client/connection.ts';
 import { parseConninfo } from '../client/conninfo.ts';
 import { STAT_ACTIVITY_SQL, STAT_REPLICATION_SQL } from '../client/stat-functions.ts';
@@ -17,7 +20,7 @@ import { haveWalSendersLoadedStandbyNames } from '../config/synchronous-names.ts
 import { readTimelineHistory, summarizeHistoryFiles } from '../formats/timeline-files.ts';
 import { computeWalEnd } from '../formats/wal-end.ts';
 import { PostgresError } from '../os/errors.ts';
-import { buildReplicationSlotsQuery, parseSlotRows, type ReplicationSlot } from './slots.ts';
+import { buildReplicationSlotsQuery, parseSlotRows } from './slots.ts';
 
 /** The fields of an observation that primaries and replicas have in common. */
 interface CommonObservation {
@@ -32,6 +35,8 @@ interface CommonObservation {
   readonly serverVersion: number;
   /** The value of synchronous_standby_names that the postmaster has loaded. */
   readonly synchronousNames: string;
+  /** The slots in synchronized_standby_slots. Absent before PostgreSQL 17. */
+  readonly synchronizedStandbySlots?: readonly string[] | undefined;
   readonly slots: readonly ReplicationSlot[];
 }
 
@@ -58,7 +63,7 @@ export type ServerObservation = CommonObservation &
 const IDENTITY_SQL = `SELECT pg_catalog.pg_is_in_recovery() AS in_recovery, (SELECT system_identifier FROM pg_catalog.pg_control_system()) AS system_id,
   (extract(epoch FROM pg_catalog.pg_postmaster_start_time()) * 1000)::pg_catalog.int8 AS started_at_ms,
   pg_catalog.current_setting('server_version_num') AS version, pg_catalog.current_setting('synchronous_standby_names') AS sync_names,
-  pg_catalog.current_setting('primary_conninfo') AS conninfo`;
+  pg_catalog.current_setting('primary_conninfo') AS conninfo, pg_catalog.current_setting('synchronized_standby_slots', true) AS standby_slots`;
 const STARTUP_WAIT_SQL = `SELECT EXISTS (SELECT FROM ${STAT_ACTIVITY_SQL} WHERE backend_type = 'startup' AND wait_event IN ('RecoveryRetrieveRetryInterval', 'RecoveryWalStream')) AS waits`;
 const RECEIVE_LSN_SQL = 'SELECT pg_catalog.pg_last_wal_receive_lsn() AS lsn';
 const REPLAY_SQL = `SELECT pg_catalog.pg_last_wal_replay_lsn() AS lsn, CASE WHEN pg_catalog.pg_is_in_recovery() THEN pg_catalog.pg_is_wal_replay_paused() END AS paused,
@@ -127,7 +132,13 @@ async function tryObserve(
     replayTimeline,
     conninfo: row['conninfo'] ?? '',
   });
-  return { ...common, ...replica, ...(lacks.length > 0 ? { lacks } : {}) };
+  const syncedSlots = common.slots.filter(isUsableSlotCopy).map(slot => slot.name);
+  return {
+    ...common,
+    ...replica,
+    ...(lacks.length > 0 ? { lacks } : {}),
+    ...(syncedSlots.length > 0 ? { syncedSlots } : {}),
+  };
 }
 
 /** The number of observations made on each connection. */
@@ -154,6 +165,7 @@ function readCommonFields(row: QueryRow): Omit<CommonObservation, 'slots'> {
     startedAtMs: Number(row['started_at_ms']),
     serverVersion: Number(row['version']),
     synchronousNames: row['sync_names'] ?? '',
+    synchronizedStandbySlots: row['standby_slots']?.split(', ').filter(name => name !== ''),
   };
 }
 
@@ -176,6 +188,7 @@ async function buildPrimaryReport(
   common: Pick<CommonObservation, 'synchronousNames' | 'slots'>,
 ): Promise<PrimaryServerReport> {
   const timeline = Number.parseInt((writePosition['segment'] ?? '').slice(0, 8), 16);
+  const logicalSlots = common.slots.filter(isPersistentLogicalSlot);
   return {
     kind: 'primary',
     timeline,
@@ -185,7 +198,7 @@ async function buildPrimaryReport(
     senders,
     synchronousNames: common.synchronousNames,
     synchronousNamesInForce: haveWalSendersLoadedStandbyNames(common.synchronousNames, senders),
-    failoverSlots: common.slots.filter(slot => slot.kind === 'logical' && slot.failover).map(slot => slot.name),
+    ...(logicalSlots.length > 0 ? { logicalSlots } : {}),
   };
 }
 

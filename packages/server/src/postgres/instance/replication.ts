@@ -230,6 +230,18 @@ export async function setSynchronousNamesNoWait(
   running.reload();
 }
 
+/** Sets synchronized_standby_slots on a primary whose commits wait for no standby. Does not wait for the reload. */
+export async function setAsyncStandbySlots(
+  spec: ServerSpec,
+  running: Pick<RunningServer, 'reload'>,
+  asyncStandbySlots: readonly string[],
+): Promise<void> {
+  const replication = await loadReplicationSettings(spec.paths.dataDirectory);
+  await updateRunningReplicationSettings(spec, { ...replication, asyncStandbySlots });
+  await fsyncManagedConfig(spec.paths.dataDirectory);
+  running.reload();
+}
+
 function parseWalSenderSyncRow(row: QueryRow): { applicationName: string; state: string; syncPriority: number } {
   return {
     applicationName: row['application_name'] ?? '',

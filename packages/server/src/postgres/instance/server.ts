@@ -2,7 +2,13 @@
 // and delegates most operations to the other files of this folder.
 
 import { join } from 'node:path';
-import type { Lsn, PostgresSettings, ReplicaServerReport, ServerReport } from '@understudy/core/cluster';
+import type {
+  Lsn,
+  PostgresSettings,
+  ReplicaServerReport,
+  ReplicationSlot,
+  ServerReport,
+} from '@understudy/core/cluster';
 import { type Connection, type Endpoint, withConnection } from '../client/connection.ts';
 import { ConnectionCache, type ConnectionCacheMode } from '../client/connection-cache.ts';
 import { type Credentials, superuserLoginWithFallbacks } from '../client/credentials.ts';
@@ -18,6 +24,7 @@ import type { SynchronousStandbyNames } from '../config/synchronous-names.ts';
 import { readControlFile } from '../formats/control-file.ts';
 import { hasDataDirectory } from '../formats/layout.ts';
 import { readPostmasterPidFile } from '../formats/postmaster-pid.ts';
+import { readLogicalSlotFiles } from '../formats/slot-files.ts';
 import { readStoppedPrimaryTimeline } from '../formats/timeline-files.ts';
 import type { PostgresProvider } from '../install/provider.ts';
 import { DiskProbe, type DiskProbeResult } from '../os/disk.ts';
@@ -38,6 +45,7 @@ import {
 import { type PromotionResult, promoteServer, waitForPromotion } from './promote.ts';
 import {
   refreshUpstreamPassfile,
+  setAsyncStandbySlots,
   setSynchronousNames,
   setSynchronousNamesNoWait,
   setUpstream,
@@ -46,7 +54,7 @@ import {
 } from './replication.ts';
 import type { RunningServer } from './running-server.ts';
 import { advanceSequences } from './sequences.ts';
-import { advanceSlot, dropSlot, ensureSlot, listSlots, type ReplicationSlot } from './slots.ts';
+import { advanceSlot, disconnectLogicalConsumers, dropSlot, ensureSlot, listSlots } from './slots.ts';
 import { walEndsWithShutdownCheckpoint } from './standby-source.ts';
 import { classifyStartFailure, FENCE_TIMEOUT_MS, prepareServerStart, type ServerStartRole } from './start.ts';
 import { convertToUnmanagedServer, removeManagedFiles } from './unmanage.ts';
@@ -58,6 +66,7 @@ export interface StopResult {
 }
 
 const READY_POLL_MS = 10;
+const DISCONNECT_TIMEOUT_MS = 500;
 /**
  * The timeout of the first attempt to connect to a starting server. The timeout doubles after each failed attempt, up
  * to the maximum.
@@ -82,7 +91,7 @@ export class PostgresServer {
   readonly #disk: DiskProbe;
   readonly #onExit: (exit: PostmasterExit) => void;
   readonly #connections = new ConnectionCache();
-  /** Separate connections for reconciling roles, which may block on catalog locks and must not delay observations. */
+  /** Separate connections for maintenance, which may block on catalog locks and must not delay observations. */
   readonly #maintenanceConnections = new ConnectionCache();
   #objectReconciler: ManagedObjectReconciler;
   #postmaster: Postmaster | null = null;
@@ -291,6 +300,8 @@ export class PostgresServer {
   async stop(timeoutMs: number): Promise<StopResult> {
     const postmaster = this.#postmaster;
     if (!postmaster) return { clean: true };
+    // If this fails, the consumers can only delay the shutdown until the timeout.
+    await this.#withConnection(DISCONNECT_TIMEOUT_MS, disconnectLogicalConsumers).catch(() => undefined);
     trySignal(postmaster.pid, 'SIGINT');
     const exit = await raceTimeout(postmaster.exited, timeoutMs);
     if (exit) return { clean: true };
@@ -356,12 +367,15 @@ export class PostgresServer {
       ? await readStoppedPrimaryTimeline(paths.dataDirectory, checkpointTimeline)
       : checkpointTimeline;
     const cleanShutdown = state === 'shut-down';
+    // A switchover goes on without slots that cannot be read. The new primary reports them as lost.
+    const logicalSlotFiles = cleanShutdown ? await readLogicalSlotFiles(paths.dataDirectory).catch(() => null) : null;
     return {
       kind: 'stopped',
       cleanShutdown,
       timeline,
       checkpointLsn,
       crashed: !cleanShutdown && state !== 'shut-down-in-recovery',
+      ...(logicalSlotFiles ? { logicalSlotFiles } : {}),
     };
   }
 
@@ -454,6 +468,11 @@ export class PostgresServer {
   /** Durably sets the standbys that commits wait for and reloads, without waiting for the change to take effect. */
   async setSynchronousNamesNoWait(names: SynchronousStandbyNames): Promise<void> {
     await setSynchronousNamesNoWait(this.spec, this.#asRunningServer(), names);
+  }
+
+  /** Makes logical consumers wait for these physical slots, on a primary whose commits wait for no standby. */
+  async setAsyncStandbySlots(slots: readonly string[]): Promise<void> {
+    await setAsyncStandbySlots(this.spec, this.#asRunningServer(), slots);
   }
 
   /**
@@ -556,6 +575,12 @@ export class PostgresServer {
     return await this.#withConnection(timeoutMs, connection =>
       describeCollationMismatches(connection, this.spec.provider.version.major),
     );
+  }
+
+  /** Runs `use` on a cached connection that observations never wait for. Throws `not-running` and connection errors. */
+  async withMaintenanceConnection<T>(timeoutMs: number, use: (connection: Connection) => Promise<T>): Promise<T> {
+    this.#requirePostmaster();
+    return await this.#maintenanceConnections.use(this.endpoint, 'cached', timeoutMs, use);
   }
 
   /** Creates a physical replication slot unless it exists. A slot that has lost its WAL is recreated. */

@@ -1,21 +1,9 @@
-// Creates, advances, drops and lists replication slots.
+// Creates, changes, drops and lists the replication slots of a running server.
 
-import { formatLsn, type Lsn, parseLsn } from '@understudy/core/cluster';
-import type { Connection, QueryRow } from '../client/connection.ts';
-
-/** A replication slot (pg_replication_slots). */
-export interface ReplicationSlot {
-  readonly name: string;
-  readonly kind: 'physical' | 'logical';
-  readonly active: boolean;
-  readonly restartLsn: Lsn | null;
-  /** `reserved`, `extended`, `unreserved` or `lost`. Null until the slot reserves WAL. */
-  readonly walStatus: string | null;
-  /** True for a logical slot that should survive a failover (PostgreSQL 17 and later). */
-  readonly failover: boolean;
-  /** True for a logical slot that was synchronized from the primary (PostgreSQL 17 and later). */
-  readonly synced: boolean;
-}
+import { once } from 'node:events';
+import { formatLsn, type HandedOverSlot, type Lsn, parseLsn, type ReplicationSlot } from '@understudy/core/cluster';
+import { type Connection, type Endpoint, type QueryRow, withConnection } from '../client/connection.ts';
+import { STAT_ACTIVITY_SQL } from '../client/stat-functions.ts';
 
 /**
  * The function behind the pg_replication_slots view. Calling the function directly avoids the view's join with
@@ -25,16 +13,23 @@ const SLOTS_FUNCTION = 'pg_catalog.pg_get_replication_slots()';
 
 export function buildReplicationSlotsQuery(major: number): string {
   const failover = major >= 17 ? 'failover, synced' : 'false AS failover, false AS synced';
-  return `SELECT slot_name, slot_type, active, restart_lsn, wal_status, ${failover} FROM ${SLOTS_FUNCTION} WHERE NOT temporary ORDER BY slot_name LIMIT 200`;
+  return `SELECT slot_name, slot_type, active, temporary, restart_lsn, confirmed_flush_lsn, wal_status, xmin, catalog_xmin, ${failover}
+    FROM ${SLOTS_FUNCTION} ORDER BY slot_name`;
 }
 
 export function parseSlotRows(rows: readonly QueryRow[]): readonly ReplicationSlot[] {
+  const parse = <T>(text: string | null | undefined, convert: (text: string) => T): T | null =>
+    text == null ? null : convert(text);
   return rows.map(row => ({
     name: row['slot_name'] ?? '',
     kind: row['slot_type'] === 'logical' ? 'logical' : 'physical',
     active: row['active'] === 't',
-    restartLsn: row['restart_lsn'] == null ? null : parseLsn(row['restart_lsn']),
-    walStatus: row['wal_status'] ?? null,
+    temporary: row['temporary'] === 't',
+    isLost: row['wal_status'] === 'lost',
+    restartLsn: parse(row['restart_lsn'], parseLsn),
+    confirmedLsn: parse(row['confirmed_flush_lsn'], parseLsn),
+    xmin: parse(row['xmin'], Number),
+    catalogXmin: parse(row['catalog_xmin'], Number),
     failover: row['failover'] === 't',
     synced: row['synced'] === 't',
   }));
@@ -77,15 +72,111 @@ export async function advanceSlot(connection: Connection, name: string, to: Lsn)
   );
 }
 
-/** Drops a slot if it exists. Throws `query-failed` if it is active. */
-export async function dropSlot(connection: Connection, name: string): Promise<void> {
-  await connection.query(
+/** Drops a slot, and returns true if it existed. Throws `query-failed` if it is active. */
+export async function dropSlot(connection: Connection, name: string): Promise<boolean> {
+  const [dropped] = await connection.query(
     `SELECT pg_catalog.pg_drop_replication_slot(slot_name) FROM ${SLOTS_FUNCTION} WHERE slot_name = ${quoteSlotName(name)}`,
   );
+  return dropped?.length === 1;
 }
 
-/** Returns the first 200 slots in name order, leaving out temporary slots. */
+/** Returns all slots in name order. Their number is limited by max_replication_slots. */
 export async function listSlots(connection: Connection, major: number): Promise<readonly ReplicationSlot[]> {
   const [slots] = await connection.query(buildReplicationSlotsQuery(major));
   return parseSlotRows(slots ?? []);
+}
+
+/**
+ * Clears the xmin of an inactive physical slot, and sets its catalog_xmin (null clears it). Throws `query-failed` if the
+ * slot is active.
+ *
+ * PostgreSQL has no function for this, and a slot that was dropped and created again would no longer retain its WAL.
+ * This function therefore streams from the slot and sends hot standby feedback, as a replica would:
+ * https://www.postgresql.org/docs/current/protocol-replication.html. It confirms no WAL, so restart_lsn stays.
+ */
+export async function setSlotHorizon(connection: Connection, name: string, catalogXmin: number | null): Promise<void> {
+  quoteSlotName(name);
+  const [snapshot] = await connection.query(
+    'SELECT pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot()) AS xid',
+  );
+  const nextXid = BigInt(snapshot?.[0]?.['xid'] ?? 0);
+  const [system] = await connection.query('IDENTIFY_SYSTEM');
+  const wire = connection.client.connection as unknown as CopyConnection;
+  const started = once(wire, 'replicationStart');
+  const finished = connection.query(`START_REPLICATION SLOT "${name}" PHYSICAL ${system?.[0]?.['xlogpos']}`);
+  await Promise.race([started, finished]);
+  // Feedback cannot move a horizon backwards unless it is cleared first (PhysicalReplicationSlotNewXmin in walsender.c).
+  wire.sendCopyFromChunk(encodeHotStandbyFeedback(0n));
+  if (catalogXmin !== null)
+    wire.sendCopyFromChunk(encodeHotStandbyFeedback(nextXid + BigInt.asIntN(32, BigInt(catalogXmin) - nextXid)));
+  wire.endCopyFrom();
+  await finished;
+}
+
+/** The methods of the driver's connection that its type declarations leave out. */
+interface CopyConnection extends NodeJS.EventEmitter {
+  sendCopyFromChunk(data: Buffer): void;
+  endCopyFrom(): void;
+}
+
+/** Encodes a feedback message without a time or an xmin. `catalogXmin` includes the epoch; 0 means none. */
+function encodeHotStandbyFeedback(catalogXmin: bigint): Buffer {
+  const message = Buffer.alloc(25);
+  message.write('h');
+  message.writeUInt32BE(Number(BigInt.asUintN(32, catalogXmin)), 17);
+  message.writeUInt32BE(Number(BigInt.asUintN(32, catalogXmin >> 32n)), 21);
+  return message;
+}
+
+/**
+ * Turns on the failover option of a logical slot (PostgreSQL 17 and later). Does nothing if the slot is active, because
+ * the command would wait until the consumer disconnects.
+ */
+export async function enableSlotFailover(connection: Connection, name: string): Promise<void> {
+  const [idle] = await connection.query(
+    `SELECT FROM ${SLOTS_FUNCTION} WHERE slot_name = ${quoteSlotName(name)} AND NOT active`,
+  );
+  if (idle?.length === 1) await connection.query(`ALTER_REPLICATION_SLOT "${name}" (FAILOVER true)`);
+}
+
+/**
+ * Advances logical slots on a primary, so that their consumers do not receive changes twice. `timeoutMs` applies to each
+ * connection. Throws connection errors.
+ */
+export async function advanceLogicalSlots(
+  endpoint: Endpoint,
+  slots: readonly HandedOverSlot[],
+  timeoutMs: number,
+): Promise<void> {
+  const [rows = []] = await withConnection(endpoint, { timeoutMs }, connection =>
+    connection.query('SELECT slot_name, database FROM pg_catalog.pg_replication_slots'),
+  );
+  await Promise.all(
+    slots.map(async ({ name, confirmedLsn }) => {
+      const database = rows.find(row => row['slot_name'] === name)?.['database'];
+      if (database == null) return;
+      await withConnection({ ...endpoint, database }, { timeoutMs }, connection =>
+        connection.query(`SELECT pg_catalog.pg_replication_slot_advance(${quoteSlotName(name)}, '${confirmedLsn}')`),
+      );
+    }),
+  );
+}
+
+/**
+ * Ends the sessions that stream from logical slots. A shutdown would otherwise wait until each consumer has confirmed
+ * all changes (WalSndDone in walsender.c). The consumers lose nothing, because their slots keep their positions.
+ */
+export async function disconnectLogicalConsumers(connection: Connection): Promise<void> {
+  await connection.query(
+    `SELECT pg_catalog.pg_terminate_backend(a.pid) FROM ${SLOTS_FUNCTION} s JOIN ${STAT_ACTIVITY_SQL} a ON a.pid = s.active_pid
+     WHERE s.slot_type = 'logical' AND a.backend_type = 'walsender'`,
+  );
+}
+
+/** Sends a signal to a replica's slot sync worker, if one is running. SIGHUP wakes it, and SIGTERM ends it. */
+export async function signalSlotSyncWorker(connection: Connection, signal: 'SIGHUP' | 'SIGTERM'): Promise<void> {
+  const [rows = []] = await connection.query(
+    `SELECT pid FROM ${STAT_ACTIVITY_SQL} WHERE backend_type = 'slotsync worker'`,
+  );
+  for (const { pid } of rows) process.kill(Number(pid), signal);
 }

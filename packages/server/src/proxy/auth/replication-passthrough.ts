@@ -1,9 +1,22 @@
 // Connects replication clients (pg_basebackup, logical subscribers) directly to the primary, bypassing the router.
 
 import { connect, type Socket } from 'node:net';
+import { Transform } from 'node:stream';
 import type { ServerAddress } from '@understudy/router';
 import { BackendLogin, type BackendTlsCredentials, startBackendTls } from '@understudy/router';
-import { encodeStartupMessage, FrameScanner, type ScramCredential } from '@understudy/wire';
+import { encodeStartupMessage, FrameScanner, frontend, type ScramCredential } from '@understudy/wire';
+
+/** How to log in to the primary as the client. */
+interface PrimaryLogin {
+  readonly server: ServerAddress;
+  readonly parameters: ReadonlyMap<string, string>;
+  readonly credential: ScramCredential;
+  /** Null for an unencrypted connection. */
+  readonly tls: BackendTlsCredentials | null;
+  readonly timeoutMs: number;
+}
+
+const [AUTHENTICATION, DATA_ROW, READY_FOR_QUERY] = [0x52, 0x44, 0x5a];
 
 /**
  * Logs in to the primary and then pipes bytes unchanged in both directions. Resolves with the socket to the primary
@@ -12,74 +25,23 @@ import { encodeStartupMessage, FrameScanner, type ScramCredential } from '@under
  * Replication commands and bidirectional COPY cannot be routed, so the client's connection does not survive a failover.
  * It closes together with the connection to the primary.
  */
-export async function pipeReplicationClientToPrimary(request: {
-  readonly client: Socket;
-  readonly buffered: Buffer;
-  readonly server: ServerAddress;
-  readonly parameters: ReadonlyMap<string, string>;
-  readonly credential: ScramCredential;
-  /** Null for an unencrypted connection. */
-  readonly tls: BackendTlsCredentials | null;
-  readonly timeoutMs: number;
-}): Promise<Socket> {
-  const plainSocket = connect({ host: request.server.host, port: request.server.port, noDelay: true, keepAlive: true });
-  const login = new BackendLogin(request.credential);
-  const timer = setTimeout(
-    () => plainSocket.destroy(new Error('the server did not answer the login in time')),
-    request.timeoutMs,
-  );
-  // Everything after authentication is forwarded to the client: parameters, the server's own cancel key and
-  // ReadyForQuery.
-  const messagesForClient: Buffer[] = [];
-  let server: Socket = plainSocket;
-  try {
-    if (request.tls !== null) server = await startBackendTls(plainSocket, request.tls);
-    await new Promise<void>((resolve, reject) => {
-      const scanner = new FrameScanner(
-        {
-          onFrame: (type, chunk, start, end) => {
-            const frame = chunk.subarray(start, end);
-            const step = login.handleMessage(type, frame);
-            if (step.kind === 'send') server.write(step.bytes);
-            if (type !== AUTHENTICATION) messagesForClient.push(frame);
-            if (step.kind === 'ready') resolve();
-          },
-          onFramePart: () => undefined,
-        },
-        { streamedTypes: new Set(), minStreamedBytes: 0, maxAssembledBytes: 1024 * 1024 },
-      );
-      server.on('data', chunk => {
-        try {
-          scanner.push(chunk as Buffer);
-        } catch (error) {
-          reject(error as Error);
-        }
-      });
-      server.once('error', reject);
-      server.once('close', () => reject(new Error('the server closed the connection')));
-      server.write(encodeStartupMessage(request.parameters));
-    });
-  } catch (error) {
-    plainSocket.destroy();
-    throw error;
-  } finally {
-    clearTimeout(timer);
-  }
-  server.removeAllListeners('data');
-  server.removeAllListeners('error');
-  server.removeAllListeners('close');
-  pipeBothWays(request.client, server);
-  request.client.write(Buffer.concat(messagesForClient));
-  if (request.buffered.length > 0) server.write(request.buffered);
-  return server;
-}
-
-const AUTHENTICATION = 0x52;
-
-/** Pipes both ways with backpressure. Closing either socket closes the other. */
-function pipeBothWays(client: Socket, server: Socket): void {
-  client.pipe(server);
-  server.pipe(client);
+export async function pipeReplicationClientToPrimary(
+  request: PrimaryLogin & { readonly client: Socket; readonly buffered: Buffer },
+): Promise<Socket> {
+  const { client, buffered } = request;
+  const { server, messagesForClient } = await logIn(request);
+  const toServer = new Transform({
+    transform: (chunk: Buffer, _encoding, forward) => {
+      const slot = findStartedLogicalSlot(chunk);
+      if (slot === null) return forward(null, chunk);
+      // The consumer may stream even if the option cannot be set. `status` then shows the slot as unprotected.
+      const proceed = (): void => forward(null, chunk);
+      enableSlotFailover(request, slot).then(proceed, proceed);
+    },
+  });
+  client.write(Buffer.concat(messagesForClient));
+  if (buffered.length > 0) toServer.write(buffered);
+  client.pipe(toServer).pipe(server).pipe(client);
   for (const [socket, peerSocket] of [
     [client, server],
     [server, client],
@@ -87,4 +49,94 @@ function pipeBothWays(client: Socket, server: Socket): void {
     socket.on('error', () => socket.destroy());
     socket.on('close', () => peerSocket.destroy());
   }
+  return server;
+}
+
+/** Returns the slot's name if the chunk begins with a Query message that starts logical replication. */
+function findStartedLogicalSlot(chunk: Buffer): string | null {
+  const text = chunk.toString('latin1', 0, 128);
+  return /^Q.{4}\s*START_REPLICATION\s+SLOT\s+"?([a-z0-9_]+)"?\s+LOGICAL\b/s.exec(text)?.[1] ?? null;
+}
+
+/**
+ * Turns on the failover option of a logical slot (PostgreSQL 17 and later), so that the slot is copied to the replicas.
+ * The option can only be changed while the slot is inactive, and a consumer may stay connected for months. The moment
+ * before it starts to stream is therefore the only chance that costs it no disconnect.
+ */
+async function enableSlotFailover(login: PrimaryLogin, slot: string): Promise<void> {
+  const { server } = await logIn(login);
+  const timer = setTimeout(() => server.destroy(), login.timeoutMs);
+  const returnsRows = async (sql: string): Promise<boolean> => {
+    let hasRows = false;
+    await exchange(server, frontend.encodeQuery(sql), type => {
+      hasRows ||= type === DATA_ROW;
+      return type === READY_FOR_QUERY;
+    });
+    return hasRows;
+  };
+  try {
+    // For an active slot, the ALTER would wait until the other consumer disconnects.
+    const needsChange = await returnsRows(
+      `SELECT FROM pg_catalog.pg_replication_slots s WHERE pg_catalog.to_jsonb(s) OPERATOR(pg_catalog.@>)
+       '{"slot_name": "${slot}", "failover": false, "active": false, "temporary": false}'`,
+    );
+    if (needsChange) await returnsRows(`ALTER_REPLICATION_SLOT "${slot}" (FAILOVER true)`);
+  } finally {
+    clearTimeout(timer);
+    server.on('error', () => undefined).end(frontend.TERMINATE);
+  }
+}
+
+/** `messagesForClient` has everything after authentication: parameters, the cancel key and ReadyForQuery. */
+async function logIn(request: PrimaryLogin): Promise<{ server: Socket; messagesForClient: readonly Buffer[] }> {
+  const plainSocket = connect({ host: request.server.host, port: request.server.port, noDelay: true, keepAlive: true });
+  const login = new BackendLogin(request.credential);
+  const timer = setTimeout(
+    () => plainSocket.destroy(new Error('the server did not answer the login in time')),
+    request.timeoutMs,
+  );
+  try {
+    const server = request.tls === null ? plainSocket : await startBackendTls(plainSocket, request.tls);
+    const messagesForClient: Buffer[] = [];
+    await exchange(server, encodeStartupMessage(request.parameters), (type, frame) => {
+      const step = login.handleMessage(type, frame);
+      if (step.kind === 'send') server.write(step.bytes);
+      if (type !== AUTHENTICATION) messagesForClient.push(frame);
+      return step.kind === 'ready';
+    });
+    return { server, messagesForClient };
+  } catch (error) {
+    plainSocket.destroy();
+    throw error;
+  } finally {
+    clearTimeout(timer);
+  }
+}
+
+/** Sends a message, and passes each message of the response to `isLast` until that returns true or throws. */
+async function exchange(
+  server: Socket,
+  message: Buffer,
+  isLast: (type: number, frame: Buffer) => boolean,
+): Promise<void> {
+  await new Promise<void>((resolve, reject) => {
+    const scanner = new FrameScanner(
+      {
+        onFrame: (type, chunk, start, end) => isLast(type, chunk.subarray(start, end)) && resolve(),
+        onFramePart: () => undefined,
+      },
+      { streamedTypes: new Set(), minStreamedBytes: 0, maxAssembledBytes: 1024 * 1024 },
+    );
+    server.on('data', chunk => {
+      try {
+        scanner.push(chunk as Buffer);
+      } catch (error) {
+        reject(error as Error);
+      }
+    });
+    server.once('error', reject);
+    server.once('close', () => reject(new Error('the server closed the connection')));
+    server.write(message);
+  });
+  for (const event of ['data', 'error', 'close']) server.removeAllListeners(event);
 }

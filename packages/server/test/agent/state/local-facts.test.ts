@@ -277,7 +277,11 @@ describe('slots', () => {
       kind: 'physical',
       active: false,
       restartLsn: 1n,
-      walStatus: 'reserved',
+      temporary: false,
+      isLost: false,
+      confirmedLsn: null,
+      xmin: null,
+      catalogXmin: null,
       failover: false,
       synced: false,
       ...change,
@@ -287,17 +291,10 @@ describe('slots', () => {
   test('are tracked only if they are managed and have not lost their WAL', () => {
     const facts = makeTracker();
     facts.recordObservation(
-      asPrimary({ slots: [slot('understudy_n2'), slot('understudy_n3', { walStatus: 'lost' }), slot('barman'), feed] }),
+      asPrimary({ slots: [slot('understudy_n2'), slot('understudy_n3', { isLost: true }), slot('barman'), feed] }),
       300,
     );
-    expect(local(facts)).toMatchObject({ managedSlots: ['understudy_n2'], leftoverFailoverSlots: [] });
-  });
-
-  test('left over from being the primary are distinguished from synchronized slots', () => {
-    const facts = makeTracker('n2');
-    const copy = slot('copy', { kind: 'logical', failover: true, synced: true });
-    facts.recordObservation(asReplica({ slots: [feed, copy, slot('local', { kind: 'logical' })] }), 300);
-    expect(local(facts).leftoverFailoverSlots).toEqual(['feed']);
+    expect(local(facts)).toMatchObject({ managedSlots: ['understudy_n2'] });
   });
 });
 

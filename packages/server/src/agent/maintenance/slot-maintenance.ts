@@ -1,0 +1,137 @@
+// Runs the steps of `planSlotMaintenance` on the local server, and reports logical slots that were lost.
+
+import type { EventKind, Lsn, ReplicationSlot, UnsavedEvent } from '@understudy/core/cluster';
+import {
+  type AgentView,
+  getActivePrimary,
+  planSlotMaintenance,
+  type SlotMaintenanceStep,
+} from '@understudy/core/failover';
+import {
+  type Connection,
+  dropSlot,
+  enableSlotFailover,
+  type PostgresServer,
+  readFormerPrimarySlots,
+  readOldestWalLsn,
+  setSlotHorizon,
+  signalSlotSyncWorker,
+} from '../../postgres/index.ts';
+import { PeriodicTask } from './periodic-task.ts';
+
+/** A run that finds nothing to do sends no query, because it uses the agent's last observation. */
+const INTERVAL_MS = 500;
+/** How often a replica lists its WAL files. They are removed only at a restartpoint. */
+const OLDEST_WAL_INTERVAL_MS = 5000;
+const QUERY_TIMEOUT_MS = 3000;
+
+type Emit = (kind: EventKind, message: string, inputs?: UnsavedEvent['inputs']) => void;
+
+/** The agent's background work on replication slots. */
+export class SlotMaintenance {
+  readonly #server: PostgresServer;
+  readonly #now: () => number;
+  readonly #emit: Emit;
+  readonly #task: PeriodicTask;
+  readonly #oldestWalTask: PeriodicTask;
+  #idleSinceMs: ReadonlyMap<string, number> = new Map();
+  /** The slots that the server had as a primary, read once for each postmaster. */
+  #formerPrimarySlots: { readonly pid: number; readonly slots: ReadonlyMap<string, Lsn> } | null = null;
+  /** The valid logical slots in the last report of a running primary. */
+  #primarySlots: { readonly term: number; readonly names: readonly string[] } | null = null;
+  #oldestWalLsn: Lsn | null = null;
+
+  constructor(server: PostgresServer, now: () => number, emit: Emit) {
+    this.#server = server;
+    this.#now = now;
+    this.#emit = emit;
+    this.#task = new PeriodicTask(INTERVAL_MS, now);
+    this.#oldestWalTask = new PeriodicTask(OLDEST_WAL_INTERVAL_MS, now);
+  }
+
+  /** The position from which the local replica's WAL is complete. Null if unknown, or if the server is no replica. */
+  get oldestWalLsn(): Lsn | null {
+    return this.#oldestWalLsn;
+  }
+
+  /** Must be called in every iteration of the agent's loop. Rejects if a step fails; the next run retries it. */
+  async runIfDue(view: AgentView): Promise<void> {
+    this.#reportLostSlots(view);
+    await this.#updateOldestWal(view);
+    await this.#task.runIfDue(() => this.#maintain(view));
+  }
+
+  async #updateOldestWal({ members, self }: AgentView): Promise<void> {
+    const server = members[self]?.report.server;
+    const replayLsn = server?.kind === 'replica' ? server.replayLsn : null;
+    if (replayLsn === null) {
+      this.#oldestWalLsn = null;
+      this.#oldestWalTask.markDue();
+      return;
+    }
+    await this.#oldestWalTask.runIfDue(async () => {
+      this.#oldestWalLsn = await readOldestWalLsn(this.#server.spec.paths.dataDirectory, replayLsn);
+    });
+  }
+
+  /** On a new primary, emits an event for each logical slot that the previous primary had and this one lacks. */
+  #reportLostSlots({ state: { rule }, members, self }: AgentView): void {
+    const primary = rule?.established ? getActivePrimary(members[rule.primary]?.report ?? null, rule) : null;
+    if (!rule || primary === null) return;
+    const names = (primary.logicalSlots ?? []).filter(slot => !slot.isLost).map(slot => slot.name);
+    const previous = this.#primarySlots;
+    this.#primarySlots = { term: rule.term, names };
+    if (rule.primary !== self || previous === null || previous.term === rule.term) return;
+    for (const slot of previous.names.filter(name => !names.includes(name)))
+      this.#emit(
+        'slot-lost',
+        `The logical slot ${slot} does not exist on the new primary ${self}. Create it again, and copy the data to its consumer again.`,
+        { slot },
+      );
+  }
+
+  async #maintain(view: AgentView): Promise<void> {
+    const { pid, spec } = this.#server;
+    const idleMs = this.#measureIdleTimes(view.local.slots);
+    if (pid === null) return;
+    if (this.#formerPrimarySlots?.pid !== pid)
+      this.#formerPrimarySlots = { pid, slots: await readFormerPrimarySlots(spec.paths) };
+    const steps = planSlotMaintenance(view, { idleMs, formerPrimarySlots: this.#formerPrimarySlots.slots });
+    if (steps.length === 0) return;
+    await this.#server.withMaintenanceConnection(QUERY_TIMEOUT_MS, async connection => {
+      for (const step of steps) await this.#runStep(connection, step);
+    });
+  }
+
+  #measureIdleTimes(slots: readonly ReplicationSlot[]): ReadonlyMap<string, number> {
+    const nowMs = this.#now();
+    const idleSlots = slots.filter(slot => !slot.active);
+    this.#idleSinceMs = new Map(idleSlots.map(({ name }) => [name, this.#idleSinceMs.get(name) ?? nowMs]));
+    return new Map([...this.#idleSinceMs].map(([name, sinceMs]) => [name, nowMs - sinceMs]));
+  }
+
+  async #runStep(connection: Connection, step: SlotMaintenanceStep): Promise<void> {
+    switch (step.kind) {
+      case 'set-horizon':
+        return await setSlotHorizon(connection, step.slot, step.catalogXmin);
+      case 'enable-failover':
+        return await enableSlotFailover(connection, step.slot);
+      case 'drop':
+        if (await dropSlot(connection, step.slot))
+          this.#emit('slot-dropped', `The slot ${step.slot} was dropped on this former primary.`, { slot: step.slot });
+        return;
+      case 'wake-sync-worker':
+        return await signalSlotSyncWorker(connection, 'SIGHUP');
+      case 'restart-sync-worker':
+        return await signalSlotSyncWorker(connection, 'SIGTERM');
+      default:
+        step satisfies never;
+    }
+  }
+}
+
+/** Returns a sentence that names the invalidated logical slots, or null if there are none. */
+export function describeInvalidatedSlots(slots: readonly ReplicationSlot[]): string | null {
+  const names = slots.filter(slot => slot.kind === 'logical' && slot.isLost).map(slot => slot.name);
+  return names.length === 0 ? null : `Invalidated: ${names.join(', ')}`;
+}

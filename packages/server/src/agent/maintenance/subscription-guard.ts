@@ -1,0 +1,59 @@
+// Makes the cluster's subscriptions wait for the synchronous standbys, like every other writer.
+//
+// A subscription ignores the server's synchronous_commit and uses `off` by default. It then confirms changes that only
+// the primary has. After a failover the publisher does not send those changes again, and reports no error:
+// https://www.postgresql.org/docs/current/sql-createsubscription.html.
+
+import { type PostgresServer, withConnection } from '../../postgres/index.ts';
+import { PeriodicTask } from './periodic-task.ts';
+
+/** A new subscription is unprotected for up to this long. */
+const INTERVAL_MS = 1000;
+const QUERY_TIMEOUT_MS = 5000;
+
+/** `remote_write` is not enough, because a replica that has not flushed the WAL can lose it. */
+const UNPROTECTED_SQL = `SELECT d.datname AS database, pg_catalog.quote_ident(s.subname) AS name
+  FROM pg_catalog.pg_subscription s JOIN pg_catalog.pg_database d ON d.oid = s.subdbid
+  WHERE pg_catalog.lower(s.subsynccommit) NOT IN ('on', 'true', 'yes', '1', 'remote_apply') ORDER BY 1, 2`;
+/** The change need not wait for a standby, because the next primary repeats it. It fires no event triggers. */
+const SESSION_SQL = "SET synchronous_commit = local; SET lock_timeout = '1s'; SET session_replication_role = replica";
+
+/** Periodically sets synchronous_commit on the subscriptions of the local primary. */
+export class SubscriptionGuard {
+  readonly #server: PostgresServer;
+  readonly #task: PeriodicTask;
+  readonly #onChanged: (subscription: string) => void;
+
+  constructor(server: PostgresServer, now: () => number, onChanged: (subscription: string) => void) {
+    this.#server = server;
+    this.#task = new PeriodicTask(INTERVAL_MS, now);
+    this.#onChanged = onChanged;
+  }
+
+  /**
+   * Returns a sentence that names a subscription that could not be changed, or null if all are protected. Returns
+   * undefined if the run was not due. Throws connection errors.
+   */
+  async runIfDue(): Promise<string | null | undefined> {
+    return await this.#task.runIfDue(async () => {
+      const [rows = []] = await this.#server.withMaintenanceConnection(QUERY_TIMEOUT_MS, connection =>
+        connection.query(UNPROTECTED_SQL),
+      );
+      let problem: string | null = null;
+      for (const { database, name } of rows) {
+        const label = `${name} in database ${database}`;
+        await withConnection(
+          { ...this.#server.endpoint, database: database! },
+          { timeoutMs: QUERY_TIMEOUT_MS },
+          connection => connection.query(`${SESSION_SQL}; ALTER SUBSCRIPTION ${name} SET (synchronous_commit = on)`),
+        ).then(
+          () => this.#onChanged(label),
+          (error: Error) => {
+            problem ??= `The subscription ${label} could not be changed (${error.message})`;
+          },
+        );
+      }
+      return problem;
+    });
+  }
+}

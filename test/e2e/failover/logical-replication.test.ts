@@ -1,0 +1,194 @@
+// Replication slots and subscriptions when the primary changes. PostgreSQL 15 has no slot synchronization, so it
+// depends entirely on the handover at a switchover.
+
+import pg from 'pg';
+import { afterAll, beforeAll, describe, expect, it } from 'vitest';
+import { primaryOf, TestCluster } from '../../support/cluster.ts';
+import { expectSuccess } from '../../support/program.ts';
+import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
+import { has } from '../../support/requirements.ts';
+import { isSettled } from '../../support/settled.ts';
+import { until } from '../../support/wait.ts';
+
+const VERSIONS = [
+  { name: 'the default version', options: [], synchronizesSlots: true, isAvailable: true },
+  {
+    name: 'PostgreSQL 15',
+    options: ['--provider', 'system', '--postgres', '15'],
+    synchronizesSlots: false,
+    isAvailable: has('postgresql-15'),
+  },
+];
+
+useRelaxedTimeouts();
+
+for (const { name, options, synchronizesSlots, isAvailable } of VERSIONS)
+  describe.runIf(isAvailable)(name, () => {
+    let cluster: TestCluster;
+    let pool: pg.Pool;
+
+    beforeAll(async () => {
+      cluster = await TestCluster.prepare();
+      expectSuccess(await cluster.up(...options));
+      pool = cluster.pool(4);
+      await pool.query('create table notes (n int) with (autovacuum_enabled = off)');
+    });
+
+    afterAll(async () => {
+      await pool.end();
+      await cluster.destroy();
+    });
+
+    const column = async (sql: string): Promise<unknown[]> =>
+      (await pool.query({ text: sql, rowMode: 'array' })).rows.map(([value]) => value);
+    const createSlot = (slot: string) =>
+      pool.query(`select pg_create_logical_replication_slot('${slot}', 'test_decoding')`);
+    const dropSlot = (slot: string) =>
+      until('an inactive slot', () =>
+        pool.query(`select pg_drop_replication_slot('${slot}')`).then(
+          () => true,
+          () => null,
+        ),
+      );
+    /** Consumes a slot's changes. The agent locks a new slot for a moment, when it turns on the failover option. */
+    const consume = async (slot: string): Promise<number[]> => {
+      const lines = await until('an inactive slot', () =>
+        column(`select data from pg_logical_slot_get_changes('${slot}', null, null)`).catch(
+          (error: pg.DatabaseError) => (error.code === '55006' ? null : Promise.reject(error)),
+        ),
+      );
+      return lines.flatMap(line => /INSERT: n\[integer\]:(\d+)/.exec(String(line))?.[1] ?? []).map(Number);
+    };
+    const switchOver = async (): Promise<void> => {
+      await cluster.waitForStatus('a settled cluster', isSettled);
+      expectSuccess(await cluster.command('switchover', '--yes'));
+    };
+    const killPrimary = async (): Promise<void> => {
+      const before = await cluster.waitForStatus('a settled cluster', isSettled);
+      process.kill(primaryOf(before).postmasterPid!, 'SIGKILL');
+      await cluster.waitForStatus('another primary', s => s.primary !== before.primary && s.verdict !== 'no-primary');
+    };
+    const connectTo = async (port: number, config: pg.ClientConfig & { replication?: string } = {}) => {
+      const { username: user, password } = new URL(cluster.url);
+      const client = new pg.Client({ host: '127.0.0.1', port, user, password, database: 'postgres', ...config });
+      client.on('error', () => undefined);
+      await client.connect();
+      return client;
+    };
+    const queryMember = async (port: number, sql: string): Promise<unknown[]> => {
+      const client = await connectTo(port);
+      return await client
+        .query({ text: sql, rowMode: 'array' })
+        .then(({ rows }) => rows.flat())
+        .finally(() => client.end());
+    };
+    /** Waits until no slot on the primary holds back a transaction that has ended by now. */
+    const waitUntilHorizonMoves = async (): Promise<void> => {
+      const [xid] = await column('select txid_current()');
+      const held = `select slot_name from pg_replication_slots
+        where greatest(age(xmin), age(catalog_xmin)) >= age((${xid}::int8 % 4294967296)::text::xid)`;
+      const { port } = primaryOf(await cluster.status());
+      await until('the vacuum horizon to move', async () =>
+        (await queryMember(port, held)).length === 0 ? true : null,
+      );
+    };
+    const waitForFeedback = async (): Promise<void> => {
+      const { port } = primaryOf(await cluster.waitForStatus('a settled cluster', isSettled));
+      const sql = 'select slot_name from pg_replication_slots where xmin is not null';
+      await until('feedback from both replicas', async () =>
+        (await queryMember(port, sql)).length === 2 ? true : null,
+      );
+    };
+
+    it('a switchover keeps an ordinary logical slot at its position, and the old primary holds nothing back', async () => {
+      await waitForFeedback();
+      await createSlot('feed');
+      await pool.query('insert into notes values (1)');
+      expect(await consume('feed')).toEqual([1]);
+      await pool.query('insert into notes values (2)');
+      await switchOver();
+      await pool.query('insert into notes values (3)');
+      expect(await consume('feed')).toEqual([2, 3]);
+      await dropSlot('feed');
+      await waitForFeedback();
+      await waitUntilHorizonMoves();
+    });
+
+    it('a switchover keeps a transaction that began while an older one was running', async () => {
+      await createSlot('overlap');
+      const [older, newer] = [await pool.connect(), await pool.connect()];
+      // Each checkpoint logs the running transactions, and the slot restarts from the last such record before `newer`.
+      await older.query('begin; insert into notes values (10)');
+      await pool.query('checkpoint');
+      expect(await consume('overlap')).toEqual([]);
+      await newer.query('begin; insert into notes values (11)');
+      await older.query('commit');
+      await pool.query('checkpoint');
+      expect(await consume('overlap')).toEqual([10]);
+      await newer.query('commit');
+      for (const client of [older, newer]) client.release();
+      await switchOver();
+      expect(await consume('overlap')).toEqual([11]);
+      await dropSlot('overlap');
+    });
+
+    it('a consumer that confirms nothing has the default timeout, and does not hold up a switchover', async () => {
+      await createSlot('stalled');
+      const consumer = await connectTo(cluster.port, { replication: 'database' });
+      expect((await consumer.query('show wal_sender_timeout')).rows).toEqual([{ wal_sender_timeout: '1min' }]);
+      const streaming = consumer.query('START_REPLICATION SLOT stalled LOGICAL 0/0').catch((error: Error) => error);
+      await pool.query('insert into notes values (20)');
+      if (synchronizesSlots)
+        await cluster.waitForStatus('a copied slot', s => s.logicalSlots?.[0]?.survivesFailover === true);
+      await switchOver();
+      expect(await streaming).toBeInstanceOf(Error);
+      expect(await consume('stalled')).toEqual([20]);
+      await dropSlot('stalled');
+    });
+
+    it("subscriptions have PostgreSQL's timeouts, and wait for the synchronous standbys", async () => {
+      const { port } = primaryOf(await cluster.waitForStatus('a settled cluster', isSettled));
+      const timeouts = "select current_setting('wal_receiver_timeout'), current_setting('wal_retrieve_retry_interval')";
+      expect(await queryMember(port, timeouts)).toEqual(['1min', '5s']);
+      await pool.query(
+        `create subscription "In" connection 'port=1' publication p with (connect = false, slot_name = none)`,
+      );
+      await until('synchronous_commit on the subscription', async () =>
+        (await queryMember(port, 'select subsynccommit from pg_subscription'))[0] === 'on' ? true : null,
+      );
+      await pool.query('drop subscription "In"');
+    });
+
+    it.runIf(synchronizesSlots)('a failover keeps an ordinary logical slot whose consumer is away', async () => {
+      await cluster.waitForStatus('a settled cluster', isSettled);
+      await createSlot('away');
+      await pool.query('insert into notes values (30)');
+      await pool.query('insert into notes values (31)');
+      await cluster.waitForStatus('a copied slot', s =>
+        (s.logicalSlots ?? []).some(slot => slot.name === 'away' && slot.survivesFailover),
+      );
+      await killPrimary();
+      await pool.query('insert into notes values (32)');
+      expect(await consume('away')).toEqual([30, 31, 32]);
+      await dropSlot('away');
+      await waitForFeedback();
+      await waitUntilHorizonMoves();
+    });
+
+    it.runIf(!synchronizesSlots)(
+      'status names a slot that a failover would lose, and an event reports the loss',
+      async () => {
+        await createSlot('doomed');
+        await cluster.waitForStatus(
+          'the slot',
+          s => s.logicalSlots?.[0]?.name === 'doomed' && s.logicalSlots[0].survivesSwitchover,
+        );
+        const { stdout } = await cluster.command('status');
+        expect(stdout.replace(/\s+/g, ' ')).toMatch(/would lose the logical slot doomed.*A switchover keeps it/);
+        await killPrimary();
+        await waitForFeedback();
+        await waitUntilHorizonMoves();
+        expect((await cluster.command('events')).stdout).toContain('The logical slot doomed does not exist');
+      },
+    );
+  });
