@@ -9,7 +9,22 @@ import {
   type TermRecord,
   UnderstudyError,
 } from '@understudy/core/cluster';
-import type { ClusterFacade, OperationRequest, OperationResult, TourController } from '../../server/src/api/facade.ts';
+import { checkOperation } from '@understudy/core/failover';
+import {
+  buildState,
+  DEFAULT_RULE,
+  memberSpec,
+  primary,
+  report,
+  streaming,
+} from '../../core/test/failover/view-builder.ts';
+import type {
+  ClusterFacade,
+  OperationPlanWithWarnings,
+  OperationRequest,
+  OperationResult,
+  TourController,
+} from '../../server/src/api/facade.ts';
 import type { MemberStatus, StatusDocument } from '../../server/src/api/types.ts';
 
 /** The state of a member in a scenario. */
@@ -34,7 +49,6 @@ export interface FakeMember {
  */
 export class FakeCluster implements ClusterFacade {
   readonly token = 'dev';
-  readonly newMemberLocation = 'here';
   readonly members = new Map<MemberId, FakeMember>();
   term = 3;
   primary: MemberId | null = 'n1';
@@ -107,8 +121,24 @@ export class FakeCluster implements ClusterFacade {
     );
   }
 
-  planRestart(): readonly [] {
-    return [];
+  async plan(request: OperationRequest): Promise<OperationPlanWithWarnings> {
+    const ids = [...this.members.keys()];
+    const running = ids.filter(id => this.members.get(id)!.state === 'running');
+    const cohort = ids.filter(id => this.members.get(id)!.inCohort);
+    const rule = { ...DEFAULT_RULE, primary: this.primary ?? 'n1', cohort, acks: Math.min(1, cohort.length) };
+    const senders = running.map(id => ({ ...primary().senders[0]!, applicationName: streaming(id).followsAs! }));
+    const reports = running.map(id =>
+      id === this.primary ? report(id, primary({ senders }), { openTerm: rule.term }) : report(id, streaming(id)),
+    );
+    const members = Object.fromEntries(ids.map(id => [id, memberSpec(id)]));
+    const inputs = {
+      state: buildState({ rule, members, paused: this.paused ? { atMs: 0 } : null }),
+      reports: new Map(reports.map(each => [each.id, each])),
+      newMemberLocation: 'here',
+      adoptedServer: null,
+      isRestartRunning: false,
+    } as const;
+    return { ...checkOperation(inputs, request), warnings: [] };
   }
 
   status(): StatusDocument {

@@ -2,7 +2,6 @@
 
 import { type MemberId, UnderstudyError } from '@understudy/core/cluster';
 import type { OperationRequest, OperationResult } from '../../server/src/api/facade.ts';
-import { planOperation } from '../../server/src/api/plan.ts';
 import { type FakeCluster, healthyReplica } from './fake-cluster.ts';
 
 /** For development only. Each scenario puts the fake cluster into one state, except `story`, which keeps changing. */
@@ -242,13 +241,13 @@ async function operate(
       return done(`${id} was added and follows ${cluster.primary}.`, id);
     }
     case 'remove-replica':
-      throwIfRefused(cluster, request);
+      await cluster.plan(request);
       cluster.members.delete(request.id);
       cluster.emit('member-left', `${request.id} was removed.`, { member: request.id });
       return done(`${request.id} was removed.`, request.id);
     case 'switchover':
     case 'failover': {
-      throwIfRefused(cluster, request);
+      await cluster.plan(request);
       const [from, to] = [cluster.primary!, request.to ?? 'n2'];
       if (request.kind === 'switchover')
         cluster.emit('switchover-requested', `An operator asked for ${to} instead of ${from}.`, { agoMs: 330 });
@@ -263,12 +262,4 @@ async function operate(
     default:
       return request satisfies never;
   }
-}
-
-function throwIfRefused(
-  cluster: FakeCluster,
-  request: Extract<OperationRequest, { kind: 'switchover' | 'failover' | 'remove-replica' }>,
-): void {
-  const { refusal } = planOperation(cluster, request);
-  if (refusal) throw new UnderstudyError(refusal.code, refusal.details);
 }

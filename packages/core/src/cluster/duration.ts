@@ -1,4 +1,4 @@
-// Parses and formats durations such as `30s` or `7d`.
+// Parses and formats durations such as `30s` or `7d`, and formats points in time.
 
 const UNITS_MS: Readonly<Record<string, number>> = { ms: 1, s: 1000, min: 60_000, h: 3_600_000, d: 86_400_000 };
 
@@ -15,4 +15,9 @@ export function parseDuration(text: string): number | null {
 export function formatDuration(ms: number): string {
   const [unit, size] = Object.entries(UNITS_MS).findLast(([, unitMs]) => ms % unitMs === 0) ?? ['ms', 1];
   return ms === 0 ? '0 s' : `${ms / size} ${unit}`;
+}
+
+/** Formats Unix milliseconds in ISO 8601, in UTC. */
+export function formatIsoTime(atMs: number): string {
+  return new Date(atMs).toISOString();
 }

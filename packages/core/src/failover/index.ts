@@ -2,8 +2,12 @@
 //
 // Each subfolder imports only those listed before it: `model` (the inputs and outputs of a decision), `replication`
 // (synchronous standbys, slots, streaming), `election`, `operations` (operator requests), `primary`, `standby` (standby
-// clusters).
+// clusters), `checks` (whether an operation is allowed, and what it would do).
 
+export { checkOperation } from './checks/check-operation.ts';
+export type { OperationInputs, OperationPlan, OperationRequest, RestartRequest } from './checks/operation.ts';
+export { resolveRestartScope } from './checks/primary-checks.ts';
+export { planPromotion, requireDemotable } from './checks/standby-checks.ts';
 export { decideNextActions } from './decide.ts';
 export * from './election/reachability.ts';
 export { getVoteFromReport } from './election/votes.ts';

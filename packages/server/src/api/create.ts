@@ -12,14 +12,13 @@ import { checkHealth, HEALTH_CHECKS, type HealthCheckPath } from './health.ts';
 import { FailoverMetrics } from './metrics/failover-metrics.ts';
 import { buildOpenApiDocument } from './openapi.ts';
 import { addOperationRoutes, buildRestartRequest, resolveMemberId, validateRequest } from './operations.ts';
-import { operationChangesPrimary, planOperation } from './plan.ts';
 import { removeUrlPassword } from './redact.ts';
 import { eventsQuerySchema, type PlanQueryParameters, planQuerySchema } from './schemas.ts';
 import { rejectCrossSiteRequests, rejectDnsRebinding, requireToken } from './security.ts';
 import { createStatementSampleStream } from './statements.ts';
 import { addTopologyRoute } from './topology.ts';
 import { addTourRoutes } from './tour.ts';
-import type { StatusDocument } from './types.ts';
+import type { OperationPlanResponse, StatusDocument } from './types.ts';
 import { buildResourceUsageResponse } from './warnings.ts';
 
 export interface ApiOptions {
@@ -121,20 +120,15 @@ function addReadRoutes(app: Hono, facade: ClusterFacade, options: ApiOptions): v
   );
   app.get('/history', c => c.json({ terms: facade.state().history }));
   app.get('/events', c => respondWithEvents(c, facade, options.keepAliveMs ?? KEEP_ALIVE_MS));
+  // The dry run of a demotion sends the replication password to a server that the request names.
+  app.get('/plan', (c, next) => (c.req.query('kind') === 'demote' ? requireToken(facade)(c, next) : next()));
   app.get('/plan', async c => {
     const query = validateRequest(planQuerySchema, c.req.query());
     // When planning to move a member, do not require that member to exist. A repeated request may name a member that
     // has already been moved and removed.
     const member = query.kind === 'move' ? (query.member ?? null) : resolveMemberId(facade, query.member);
-    const request = toOperationRequest(member, query);
-    const plan = planOperation(facade, request);
-    if (!plan.allowed || !operationChangesPrimary(facade, request)) return c.json(plan);
-    const unreplicatedDataWarnings = await facade.describeUnreplicatedData();
-    return c.json({
-      ...plan,
-      steps: [...plan.steps, ...unreplicatedDataWarnings],
-      ...(unreplicatedDataWarnings.length > 0 ? { losses: unreplicatedDataWarnings } : {}),
-    });
+    resolveMemberId(facade, query.follows);
+    return c.json(await respondWithPlan(facade, toOperationRequest(member, query)));
   });
   const failoverMetrics = new FailoverMetrics(facade);
   app.get('/metrics', async c => {
@@ -163,6 +157,17 @@ function addReadRoutes(app: Hono, facade: ClusterFacade, options: ApiOptions): v
 
 function withoutRouterPassword(status: StatusDocument): StatusDocument {
   return { ...status, endpoints: { ...status.endpoints, router: removeUrlPassword(status.endpoints.router) } };
+}
+
+async function respondWithPlan(facade: ClusterFacade, request: OperationRequest): Promise<OperationPlanResponse> {
+  try {
+    const { member, steps, warnings } = await facade.plan(request);
+    const losses = warnings.length > 0 ? { losses: warnings } : {};
+    return { allowed: true, member, steps: [...steps, ...warnings], refusal: null, ...losses };
+  } catch (error) {
+    if (!(error instanceof UnderstudyError)) throw error;
+    return { allowed: false, member: null, steps: [], refusal: toErrorResponse(error).error };
+  }
 }
 
 function toOperationRequest(

@@ -1,47 +1,20 @@
 // The interface between the HTTP API and the running cluster. The API depends only on `ClusterFacade`, so tests and the
 // dashboard's development server can supply a fake.
 
-import type { ClusterEvent, ClusterState, MemberId, UnderstudyError } from '@understudy/core/cluster';
-import type { ClusterPromotionCheck, ClusterPromotionOptions, RestartStep } from '@understudy/core/failover';
+import type { ClusterEvent, ClusterState, MemberId } from '@understudy/core/cluster';
+import type { OperationPlan, OperationRequest } from '@understudy/core/failover';
 import type { StatementSample, Topology } from '@understudy/core/routing';
 import type { ServerStatistics } from '../postgres/instance/statistics.ts';
 import type { EtcdNodeStatus } from '../store/etcd/nodes.ts';
 import type { StatusDocument, StatusSample, TourChapter, TourStatus } from './types.ts';
 
-/** An operation that an operator requests. */
-export type OperationRequest =
-  | { readonly kind: 'switchover'; readonly to: MemberId | null }
-  | { readonly kind: 'failover'; readonly to: MemberId | null; readonly acceptDataLoss: boolean }
-  | { readonly kind: 'pause' }
-  | { readonly kind: 'resume' }
-  | { readonly kind: 'add-replica'; readonly applyDelayMs?: number | undefined; readonly follows?: MemberId | null }
-  | { readonly kind: 'remove-replica'; readonly id: MemberId }
-  | RestartRequest
-  /** Replaces the member `from` with the member `to` on another machine. */
-  | { readonly kind: 'move'; readonly from: MemberId; readonly to: MemberId }
-  /** Stops managing the cluster, and leaves all PostgreSQL servers running without Understudy. */
-  | { readonly kind: 'release' }
-  /** Promotes a standby cluster so that it accepts writes. */
-  | ({ readonly kind: 'promote' } & ClusterPromotionOptions)
-  /** Turns the cluster into a standby of the cluster at the connection string `standbyOf`. */
-  | { readonly kind: 'demote'; readonly standbyOf: string }
-  | { readonly kind: 'shutdown' };
+export type { OperationRequest };
 
-/** A rolling restart. */
-export type RestartRequest =
-  | {
-      readonly kind: 'restart';
-      /**
-       * Selects the servers to restart: those with a changed setting that needs a restart (`pending`), all servers, or
-       * one member.
-       */
-      readonly which:
-        | { readonly kind: 'pending' }
-        | { readonly kind: 'all' }
-        | { readonly kind: 'member'; readonly id: MemberId };
-    }
-  /** Restarts the servers that run a different minor version than the installed one. */
-  | { readonly kind: 'upgrade' };
+/** The result of an operation's dry run. */
+export interface OperationPlanWithWarnings extends OperationPlan {
+  /** Sentences about what the operation would lose or leave behind. */
+  readonly warnings: readonly string[];
+}
 
 /** The result of a successful operation. Refusals and failures are thrown as `UnderstudyError`. */
 export interface OperationResult {
@@ -84,30 +57,8 @@ export interface ClusterFacade {
   watchStatements(listener: (sample: StatementSample) => void): () => void;
   /** Performs the operation and waits up to `timeoutMs` for its result. Throws `UnderstudyError`. */
   perform(request: OperationRequest, timeoutMs: number): Promise<OperationResult>;
-  /** Returns the steps that a restart or an upgrade would take now. Throws `UnderstudyError`. */
-  planRestart(request: RestartRequest): readonly RestartStep[];
-  /** Returns the error with which the `release` operation would be refused now, or null if the operation is allowed. */
-  findReleaseRefusal(): UnderstudyError | null;
-  /**
-   * Returns what promoting this standby cluster would do now. Throws `UnderstudyError` if the promotion would be
-   * refused.
-   */
-  checkPromotion(options: ClusterPromotionOptions): Extract<ClusterPromotionCheck, { kind: 'ready' }>;
-  /**
-   * Throws `UnderstudyError` if this cluster cannot become a standby of the cluster at `standbyOf`. The check is local
-   * and does not connect to `standbyOf`.
-   */
-  checkDemotion(standbyOf: string): void;
-  /**
-   * Where `add-replica` puts a new member. `here`: the operation creates the member on this machine. `elsewhere`: an
-   * operator must start the member on another machine.
-   */
-  readonly newMemberLocation: 'here' | 'elsewhere';
-  /**
-   * The user's pre-existing PostgreSQL server. Set only in a single-machine cluster that `understudy adopt` created
-   * from that server.
-   */
-  readonly adoptedServer?: { readonly member: MemberId; readonly dataDirectory: string } | null;
+  /** The dry run of `perform`: changes nothing, and throws the error with which `perform` would be refused now. */
+  plan(request: OperationRequest): Promise<OperationPlanWithWarnings>;
   readonly tour: TourController;
   /** The bearer token that operations require. */
   readonly token: string;
@@ -123,11 +74,6 @@ export interface ClusterFacade {
   verifiedUrl(role: ConnectionUrlRole): Promise<string>;
   /** Returns the current resource usage, possibly from a short-lived cache. */
   resourceUsage(): Promise<ClusterResourceUsage>;
-  /**
-   * Describes the data that exists only on the current primary and would be lost by a change of primary, one sentence
-   * per item.
-   */
-  describeUnreplicatedData(): Promise<readonly string[]>;
 }
 
 /** The target of a connection URL. `agent` means the primary, with the login that the agent uses. */

@@ -139,18 +139,22 @@ function readOnlyPaths(): Json {
       jsonResponse('Load', 'The load.'),
     ),
     '/history': get('How each term came to be.', jsonResponse('History', 'The last terms.')),
-    '/plan': get('What an operation would do now. Touches nothing.', jsonResponse('Plan', 'The plan.'), [
-      {
-        ...queryParameter('kind', 'The operation.', { enum: schemas.PLANNABLE_OPERATIONS }),
-        required: true,
-      },
-      queryParameter('member', 'The member that is meant.'),
-      queryParameter('acceptDataLoss', 'For failover.', { enum: ['true', 'false'] }),
-      queryParameter('to', 'For move: the member that takes the place.'),
-      queryParameter('all', 'For restart: every server.', { enum: ['true', 'false'] }),
-      queryParameter('applyDelayMs', 'For add-replica: a delayed one.', integer),
-      queryParameter('follows', 'For add-replica: the member that it streams from.'),
-    ]),
+    '/plan': get(
+      'What an operation would do now. Touches nothing. For demote, needs the token.',
+      jsonResponse('Plan', 'The plan.'),
+      [
+        {
+          ...queryParameter('kind', 'The operation.', { enum: schemas.PLANNABLE_OPERATIONS }),
+          required: true,
+        },
+        queryParameter('member', 'The member that is meant.'),
+        queryParameter('acceptDataLoss', 'For failover.', { enum: ['true', 'false'] }),
+        queryParameter('to', 'For move: the member that takes the place.'),
+        queryParameter('all', 'For restart: every server.', { enum: ['true', 'false'] }),
+        queryParameter('applyDelayMs', 'For add-replica: a delayed one.', integer),
+        queryParameter('follows', 'For add-replica: the member that it streams from.'),
+      ],
+    ),
     '/statements': get(
       'What the router routes now: samples as server-sent events, without literals.',
       textResponse(

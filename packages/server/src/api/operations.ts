@@ -1,10 +1,11 @@
 // The HTTP routes that change the cluster. One table defines both the routes and their OpenAPI entries.
 
 import { isMemberId, type MemberId, UnderstudyError } from '@understudy/core/cluster';
+import type { RestartRequest } from '@understudy/core/failover';
 import type { Context, Hono } from 'hono';
 import { bodyLimit } from 'hono/body-limit';
 import * as z from 'zod';
-import type { ClusterFacade, OperationRequest, RestartRequest } from './facade.ts';
+import type { ClusterFacade, OperationRequest } from './facade.ts';
 import { applyDelayMsSchema, memberIdSchema } from './schemas.ts';
 import { rejectCrossSiteRequests, requireToken } from './security.ts';
 

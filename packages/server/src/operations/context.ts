@@ -1,8 +1,14 @@
 // The primitives from which operations such as switchover and restart are built. An operation only changes the cluster
 // state; the agents act on the change, and the operation waits for the result.
 
-import { type ClusterState, type MemberId, type MemberSpec, UnderstudyError } from '@understudy/core/cluster';
-import type { LiveMemberReports } from '@understudy/core/failover';
+import { type ClusterState, UnderstudyError } from '@understudy/core/cluster';
+import {
+  checkOperation,
+  type LiveMemberReports,
+  type OperationInputs,
+  type OperationPlan,
+  type OperationRequest,
+} from '@understudy/core/failover';
 import type { OperationResult } from '../api/facade.ts';
 import type { StatusDocument } from '../api/types.ts';
 import type { EventLog } from '../status/event-log.ts';
@@ -12,6 +18,8 @@ import { EtcdError } from '../store/etcd/gateway.ts';
 /** The maximum number of attempts at a state update when its compare-and-swap keeps conflicting with other writers. */
 export const MAX_STATE_UPDATE_ATTEMPTS = 20;
 const POLL_MS = 20;
+/** How long a refusal waits for newer reports. */
+const NEWER_REPORTS_TIMEOUT_MS = 2000;
 
 export interface OperationContextDeps {
   readonly store: StoreWithCurrentState;
@@ -27,8 +35,10 @@ export interface OperationContextDeps {
  */
 export class OperationContext {
   readonly #deps: OperationContextDeps;
+  readonly #localInputs: () => Omit<OperationInputs, 'state' | 'reports'>;
 
-  constructor(deps: OperationContextDeps) {
+  constructor(deps: OperationContextDeps, localInputs: () => Omit<OperationInputs, 'state' | 'reports'>) {
+    this.#localInputs = localInputs;
     this.#deps = deps;
   }
 
@@ -42,6 +52,32 @@ export class OperationContext {
 
   get status(): StatusDocument {
     return this.#deps.status();
+  }
+
+  /** Returns what the operation would do in `state`. Throws the error with which it is refused. */
+  check(request: OperationRequest, state: ClusterState = this.state): OperationPlan {
+    return checkOperation({ ...this.#localInputs(), state, reports: this.reports }, request);
+  }
+
+  /**
+   * Like `check`, but refuses a change of the primary only on reports that were made after the call. For example, the
+   * primary's last report may not yet list a replica that has just restarted. The next report of a member may already
+   * be in transit, so the one after that counts.
+   */
+  async checkWithCurrentReports(request: OperationRequest): Promise<OperationPlan> {
+    const before = this.reports;
+    const areReportsNewer = (): boolean =>
+      [...this.reports].every(([id, { sequence }]) => sequence > (before.get(id)?.sequence ?? -1) + 1);
+    const isDecided = (): boolean => {
+      try {
+        this.check(request);
+        return true;
+      } catch (error) {
+        return !(error instanceof UnderstudyError && error.code === 'intent-refused') || areReportsNewer();
+      }
+    };
+    await this.waitUntil(isDecided, '', NEWER_REPORTS_TIMEOUT_MS).catch(() => undefined);
+    return this.check(request);
   }
 
   /**
@@ -91,11 +127,4 @@ export class OperationContext {
   buildResult(message: string): OperationResult {
     return { message, member: null, term: this.state.rule?.term ?? null };
   }
-}
-
-/** Returns the member's spec. Throws `unknown-member`. */
-export function requireMember({ members }: ClusterState, id: MemberId): MemberSpec {
-  const spec = members[id];
-  if (!spec) throw new UnderstudyError('unknown-member', { id, members: Object.keys(members).join(', ') });
-  return spec;
 }

@@ -1,25 +1,23 @@
 // Demotes a stopped single-machine cluster by editing its state file.
 
 import { formatSourceHosts, standbyClusterSlotName, UnderstudyError } from '@understudy/core/cluster';
-import { createDemotedClusterState } from '@understudy/core/failover';
+import { createDemotedClusterState, requireDemotable } from '@understudy/core/failover';
 import { requireNoManagedAdoptedServer } from '../cluster-dir/adopted-server.ts';
 import { inspectClusterDirectory } from '../cluster-dir/directory.ts';
 import { lockDirectory } from '../cluster-dir/lock.ts';
 import { clusterPaths } from '../cluster-dir/paths.ts';
 import { readSecrets } from '../cluster-dir/secrets.ts';
-import { checkSourceCluster, parseStandbyOfOption } from '../provision/standby-source.ts';
+import { checkSourceCluster } from '../provision/standby-source.ts';
 import { EventLog } from '../status/event-log.ts';
 import { EmbeddedStore } from '../store/embedded.ts';
-import { findDemotionBlocker } from './standby-operations.ts';
 
 /**
  * Turns a stopped cluster into a standby cluster that replicates from the source cluster named by `standbyOf`. The
  * stopped cluster is not started for this, so its former primary has no chance to accept another write. The source
- * cluster must be reachable. Returns a message for the user. Throws `demotion-refused`, `source-unusable`,
- * `already-running` or `no-cluster`.
+ * cluster must be reachable. A dry run makes the same checks and changes nothing. Returns a message for the user.
+ * Throws `demotion-refused`, `source-unusable`, `already-running` or `no-cluster`.
  */
-export async function demoteStoppedCluster(directory: string, standbyOf: string): Promise<string> {
-  const source = parseStandbyOfOption(standbyOf);
+export async function demoteStoppedCluster(directory: string, standbyOf: string, isDryRun: boolean): Promise<string> {
   const paths = clusterPaths(directory);
   const content = inspectClusterDirectory(paths);
   if (content.kind === 'new') throw new UnderstudyError('no-cluster', { path: directory });
@@ -28,8 +26,7 @@ export async function demoteStoppedCluster(directory: string, standbyOf: string)
   try {
     const store = EmbeddedStore.open(paths.state);
     const { revision, state } = store.current;
-    const blocker = findDemotionBlocker(state, source);
-    if (blocker !== null) throw new UnderstudyError('demotion-refused', { why: blocker });
+    const source = requireDemotable(state, standbyOf);
     const password = readSecrets(paths.secrets).replication;
     const requirements = {
       systemId: state.systemId,
@@ -38,6 +35,7 @@ export async function demoteStoppedCluster(directory: string, standbyOf: string)
       slotName: standbyClusterSlotName(state.name),
     };
     await checkSourceCluster(source, { password, tls: null, requirements });
+    if (isDryRun) return `The stopped cluster in ${directory} becomes a standby of ${formatSourceHosts(source)}.`;
     const demotedState = createDemotedClusterState(state, source, Date.now());
     await store.compareAndSwap(revision, demotedState);
     const message = `The cluster in ${directory} is now a standby of ${formatSourceHosts(source)}.`;

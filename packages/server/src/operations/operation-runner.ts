@@ -2,37 +2,22 @@
 // requested operation to the module that runs it. Both `understudy up` (one machine) and `understudy member` (several
 // machines) use this implementation.
 
-import {
-  type ClusterEvent,
-  type ClusterState,
-  formatSourceHosts,
-  type Settings,
-  type SourceConnectionSpec,
-  UnderstudyError,
-} from '@understudy/core/cluster';
-import {
-  type ClusterPromotionCheck,
-  type ClusterPromotionOptions,
-  type MemberMoveRequest,
-  type RestartStep,
-} from '@understudy/core/failover';
+import { setTimeout } from 'node:timers/promises';
+import { type ClusterEvent, type ClusterState, type Settings, standbyClusterSlotName } from '@understudy/core/cluster';
+import type { OperationPlan } from '@understudy/core/failover';
 import type { StatementSample, Topology } from '@understudy/core/routing';
+import { MAX_VERSION_REPORT_DELAY_MS } from '../agent/monitoring/pending-restart.ts';
 import type {
   ClusterFacade,
   ClusterResourceUsage,
   ConnectionUrlRole,
+  OperationPlanWithWarnings,
   OperationRequest,
   OperationResult,
-  RestartRequest,
 } from '../api/facade.ts';
-import { OPERATIONS_REQUIRING_PRIMARY } from '../api/plan.ts';
 import { StatusSampler } from '../api/status-samples.ts';
 import type { StatusDocument, StatusSample } from '../api/types.ts';
-import {
-  type AdoptedServer,
-  readAdoptedServerFile,
-  requireNoManagedAdoptedServer,
-} from '../cluster-dir/adopted-server.ts';
+import { type AdoptedServer, readAdoptedServerFile } from '../cluster-dir/adopted-server.ts';
 import { type ClusterPaths, clusterPaths } from '../cluster-dir/paths.ts';
 import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
 import type { TlsFilePaths } from '../postgres/client/tls-files.ts';
@@ -44,15 +29,10 @@ import { ConnectionUrls } from './connection-urls.ts';
 import { OperationContext, type OperationContextDeps } from './context.ts';
 import { moveMember } from './member-move.ts';
 import { PrimaryChanger } from './primary-change.ts';
-import { findReleaseError, stopManagingAdoptedServer, stopManagingAllMembers } from './release.ts';
+import { stopManagingAdoptedServer, stopManagingAllMembers } from './release.ts';
 import { addReplica, type MemberPlacement, removeReplica } from './replica-operations.ts';
 import { RollingRestart } from './rolling-restart.ts';
-import {
-  demoteToStandbyCluster,
-  findDemotionBlocker,
-  promoteStandbyCluster,
-  requireStandbyClusterPromotable,
-} from './standby-operations.ts';
+import { demoteToStandbyCluster, promoteStandbyCluster, waitForPromotionVerdict } from './standby-operations.ts';
 
 export interface OperationRunnerDeps extends OperationContextDeps {
   readonly secrets: () => ClusterSecrets;
@@ -82,7 +62,7 @@ export interface OperationRunnerDeps extends OperationContextDeps {
  */
 export class OperationRunner implements ClusterFacade {
   readonly tour: Tour;
-  readonly adoptedServer: AdoptedServer | null;
+  readonly #adoptedServer: AdoptedServer | null;
   readonly #paths: ClusterPaths;
   readonly #deps: OperationRunnerDeps;
   readonly #context: OperationContext;
@@ -95,9 +75,13 @@ export class OperationRunner implements ClusterFacade {
   constructor(deps: OperationRunnerDeps) {
     this.#deps = deps;
     this.#paths = clusterPaths(deps.directory);
-    this.adoptedServer = readAdoptedServerFile(this.#paths);
+    this.#adoptedServer = readAdoptedServerFile(this.#paths);
     this.#statusSampler = new StatusSampler(deps.status);
-    this.#context = new OperationContext(deps);
+    this.#context = new OperationContext(deps, () => ({
+      newMemberLocation: deps.memberPlacement.where,
+      adoptedServer: this.#adoptedServer,
+      isRestartRunning: this.#rollingRestart.isRunning,
+    }));
     this.#urls = new ConnectionUrls(deps);
     this.#primaryChanger = new PrimaryChanger(this.#context, deps.events, () => this.#urls.primaryEndpoint());
     this.#rollingRestart = new RollingRestart(this.#context, this.#primaryChanger);
@@ -111,10 +95,6 @@ export class OperationRunner implements ClusterFacade {
       ...deps.infrastructureProbes,
     });
     this.tour = new Tour(this, deps.memberPlacement.where);
-  }
-
-  get newMemberLocation(): 'here' | 'elsewhere' {
-    return this.#deps.memberPlacement.where;
   }
 
   get token(): string {
@@ -166,17 +146,13 @@ export class OperationRunner implements ClusterFacade {
     return this.#resourceUsageCache.read(performance.now());
   }
 
-  async describeUnreplicatedData(): Promise<readonly string[]> {
-    const primary = this.#urls.primaryEndpoint();
-    return primary === null
-      ? []
-      : await listSwitchoverWarnings(primary).catch((error: Error) => [
-          `Cannot find out what would be lost: ${error.message}.`,
-        ]);
+  async plan(request: OperationRequest): Promise<OperationPlanWithWarnings> {
+    const plan = await this.#check(request, Number.POSITIVE_INFINITY);
+    return { ...plan, warnings: await this.#listWarnings(plan) };
   }
 
   async perform(request: OperationRequest, timeoutMs: number): Promise<OperationResult> {
-    this.#rejectIfUnsupportedOnStandbyCluster(request);
+    await this.#check(request, timeoutMs);
     switch (request.kind) {
       case 'switchover':
       case 'failover':
@@ -199,25 +175,20 @@ export class OperationRunner implements ClusterFacade {
           timeoutMs,
         );
       case 'remove-replica':
-        if (request.id === this.adoptedServer?.member) requireNoManagedAdoptedServer(this.#paths, 'replica remove');
         return removeReplica(this.#context, request.id, null, timeoutMs);
       case 'restart':
       case 'upgrade':
         return this.#rollingRestart.run(request, timeoutMs);
       case 'move':
-        return this.#move(request, timeoutMs);
+        return moveMember(this.#context, this.#primaryChanger, request, timeoutMs);
       case 'release':
-        return this.#release(timeoutMs);
+        return this.#adoptedServer
+          ? stopManagingAdoptedServer(this.#context, this.#paths, this.#adoptedServer, timeoutMs)
+          : stopManagingAllMembers(this.#context, timeoutMs);
       case 'promote':
         return promoteStandbyCluster(this.#context, request, timeoutMs);
       case 'demote':
-        requireNoManagedAdoptedServer(this.#paths, 'demote');
-        return demoteToStandbyCluster(
-          this.#context,
-          parseStandbyOfOption(request.standbyOf),
-          (source, slot) => this.#checkSourceCluster(source, slot),
-          timeoutMs,
-        );
+        return demoteToStandbyCluster(this.#context, request.standbyOf, timeoutMs);
       case 'shutdown':
         setImmediate(() => this.#deps.stop());
         return this.#context.buildResult('The cluster is stopping.');
@@ -226,19 +197,28 @@ export class OperationRunner implements ClusterFacade {
     }
   }
 
-  planRestart(request: RestartRequest): readonly RestartStep[] {
-    return this.#rollingRestart.plan(request);
+  /** Decides whether the operation is allowed, for the dry run and the operation alike. Changes nothing. */
+  async #check(request: OperationRequest, timeoutMs: number): Promise<OperationPlan> {
+    const context = this.#context;
+    // The agents need time to report newly installed binaries. Without those reports, an upgrade could find nothing to
+    // restart, or could restart the primary while some replicas still run the old version.
+    if (request.kind === 'upgrade') await setTimeout(MAX_VERSION_REPORT_DELAY_MS);
+    if (request.kind === 'promote') await waitForPromotionVerdict(context, request, timeoutMs);
+    const plan = await context.checkWithCurrentReports(request);
+    if (request.kind === 'demote') await this.#checkSourceCluster(request.standbyOf);
+    return plan;
   }
 
-  checkPromotion(options: ClusterPromotionOptions): Extract<ClusterPromotionCheck, { kind: 'ready' }> {
-    return requireStandbyClusterPromotable(this.state(), this.#context.reports, options);
-  }
-
-  checkDemotion(standbyOf: string): void {
-    requireNoManagedAdoptedServer(this.#paths, 'demote');
-    if (this.state().paused) throw new UnderstudyError('cluster-paused');
-    const blocker = findDemotionBlocker(this.state(), parseStandbyOfOption(standbyOf));
-    if (blocker !== null) throw new UnderstudyError('demotion-refused', { why: blocker });
+  /**
+   * Returns what the plan's switchover, if it has one, would lose or leave behind on the current primary. A dry run
+   * lists these warnings after the steps, and the command prints them before it begins, also with --yes.
+   */
+  async #listWarnings({ switchoverTo }: OperationPlan): Promise<readonly string[]> {
+    const primary = this.#urls.primaryEndpoint();
+    if (switchoverTo === undefined || primary === null) return [];
+    return await listSwitchoverWarnings(primary).catch((error: Error) => [
+      `Cannot find out what would be lost: ${error.message}.`,
+    ]);
   }
 
   /**
@@ -246,41 +226,15 @@ export class OperationRunner implements ClusterFacade {
    * only from the member that will stream from them. One reachable server is enough, because any server reveals an
    * incompatibility.
    */
-  async #checkSourceCluster(source: SourceConnectionSpec, slotName: string): Promise<void> {
+  async #checkSourceCluster(standbyOf: string): Promise<void> {
     const { secrets, settings, machineTls, major } = this.#deps;
-    const { systemId } = this.state();
+    const { systemId, name } = this.state();
     const password = readStandbySourcePassword(settings).source ?? secrets().replication;
-    await checkSourceCluster(source, {
+    await checkSourceCluster(parseStandbyOfOption(standbyOf), {
       password,
       tls: machineTls,
-      requirements: { systemId, major, standbyLimits: null, slotName },
+      requirements: { systemId, major, standbyLimits: null, slotName: standbyClusterSlotName(name) },
     });
-  }
-
-  /** Throws `standby-cluster` if the operation needs a primary but this is a standby cluster, which has none. */
-  #rejectIfUnsupportedOnStandbyCluster({ kind }: OperationRequest): void {
-    const { standby } = this.state();
-    if (standby && OPERATIONS_REQUIRING_PRIMARY.has(kind))
-      throw new UnderstudyError('standby-cluster', { source: formatSourceHosts(standby.source), what: kind });
-  }
-
-  async #move({ from, to }: MemberMoveRequest, timeoutMs: number): Promise<OperationResult> {
-    if (this.newMemberLocation === 'here') throw new UnderstudyError('no-other-machine', { id: from });
-    if (this.state().paused) throw new UnderstudyError('cluster-paused');
-    if (from === to) throw new UnderstudyError('bad-request', { why: 'a member cannot replace itself' });
-    return await moveMember(this.#context, this.#primaryChanger, { from, to }, timeoutMs);
-  }
-
-  async #release(timeoutMs: number): Promise<OperationResult> {
-    if (this.adoptedServer)
-      return await stopManagingAdoptedServer(this.#context, this.#paths, this.adoptedServer, timeoutMs);
-    if (this.newMemberLocation === 'here') throw new UnderstudyError('release-here');
-    return await stopManagingAllMembers(this.#context, timeoutMs);
-  }
-
-  findReleaseRefusal(): UnderstudyError | null {
-    if (this.newMemberLocation === 'here' && !this.adoptedServer) return new UnderstudyError('release-here');
-    return findReleaseError(this.#context, this.state(), this.adoptedServer?.member ?? null);
   }
 }
 

@@ -13,7 +13,7 @@ import {
 import type { OperationRequest, OperationResult } from '../api/facade.ts';
 import { type Endpoint, withConnection } from '../postgres/client/connection.ts';
 import type { EventLog } from '../status/event-log.ts';
-import { type OperationContext, requireMember } from './context.ts';
+import { type OperationContext } from './context.ts';
 import { UnloggedTablePreserver } from './unlogged-tables.ts';
 
 const CHECKPOINT_TIMEOUT_MS = 60_000;
@@ -35,32 +35,26 @@ export class PrimaryChanger {
     this.#unloggedTables = new UnloggedTablePreserver(context, events, primaryEndpoint);
   }
 
-  /**
-   * Makes another member the primary. The errors it throws include `no-primary`, `intent-refused`, `intent-pending`,
-   * `cluster-paused` and `timed-out`.
-   */
+  /** Makes another member the primary. Throws the errors of `checkOperation`, `intent-refused` or `timed-out`. */
   async run(request: PrimaryChangeRequest, timeoutMs: number): Promise<OperationResult> {
-    const submit = (): Promise<OperationResult> => this.#submitAndWait(request, timeoutMs);
-    return request.kind === 'switchover'
-      ? await this.#unloggedTables.preserveDuring(request.to, submit)
-      : await submit();
+    if (request.kind === 'failover') return await this.#submitAndWait(request, timeoutMs);
+    // The request names the chosen target even if the operator did not. The election could otherwise prefer another.
+    const { member: to } = await this.#context.checkWithCurrentReports(request);
+    return await this.#unloggedTables.preserveDuring(to!, async () => {
+      await this.checkpointPrimary();
+      await this.#context.checkWithCurrentReports({ ...request, to });
+      return await this.#submitAndWait({ ...request, to }, timeoutMs);
+    });
   }
 
   async #submitAndWait(request: PrimaryChangeRequest, timeoutMs: number): Promise<OperationResult> {
     const context = this.#context;
     const id = randomUUID();
     let fromTerm = 0;
-    if (request.kind === 'switchover') await this.checkpointPrimary();
     await context.updateState(
       state => {
-        const { rule } = state;
-        if (!rule) throw new UnderstudyError('no-primary', { why: 'the cluster is being created' });
-        if (state.paused) throw new UnderstudyError('cluster-paused');
-        if (state.intent) throw new UnderstudyError('intent-pending', { kind: state.intent.kind });
-        if (request.to !== null) requireMember(state, request.to);
-        if (request.to === rule.primary)
-          throw new UnderstudyError('intent-refused', { why: `${request.to} is the primary already.` });
-        fromTerm = rule.term;
+        context.check(request, state);
+        fromTerm = state.rule!.term;
         const commonFields = { id, to: request.to, fromTerm, atMs: Date.now() };
         const intent: PendingOperatorRequest =
           request.kind === 'switchover'

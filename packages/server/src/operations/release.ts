@@ -1,8 +1,7 @@
 // Implements `understudy release`: stops managing the servers and leaves them running as plain PostgreSQL. The command
 // sets `state.released`, whose `done` field lists the members that are no longer managed.
 
-import { type ClusterState, type MemberId, UnderstudyError } from '@understudy/core/cluster';
-import { findReleaseCommandBlocker } from '@understudy/core/failover';
+import type { MemberId } from '@understudy/core/cluster';
 import type { OperationResult } from '../api/facade.ts';
 import { type AdoptedServer, isAdoptedServerStillManaged } from '../cluster-dir/adopted-server.ts';
 import type { ClusterPaths } from '../cluster-dir/paths.ts';
@@ -10,32 +9,13 @@ import type { OperationContext } from './context.ts';
 import { removeReplica } from './replica-operations.ts';
 
 /**
- * Returns the error that prevents `understudy release` in this state, or null. `remainingMember` is the ID of the
- * adopted server if the release keeps only that server, and null if the release keeps all servers.
- */
-export function findReleaseError(
-  context: OperationContext,
-  state: ClusterState,
-  remainingMember: MemberId | null,
-): UnderstudyError | null {
-  if (state.paused) return new UnderstudyError('cluster-paused');
-  if (state.intent) return new UnderstudyError('intent-pending', { kind: state.intent.kind });
-  const blocker =
-    remainingMember !== null && state.rule?.primary !== remainingMember
-      ? `your own server, ${remainingMember}, is not the primary. Run \`understudy switchover --to ${remainingMember}\` first`
-      : findReleaseCommandBlocker(state, context.reports);
-  return blocker === null ? null : new UnderstudyError('release-refused', { why: blocker });
-}
-
-/**
  * Turns every member into a plain PostgreSQL server. If that is already in progress, only waits for the remaining
- * members. Throws the error from `findReleaseError`, or `timed-out`.
+ * members. Throws the errors of `checkOperation`, or `timed-out`.
  */
 export async function stopManagingAllMembers(context: OperationContext, timeoutMs: number): Promise<OperationResult> {
   await context.updateState(state => {
     if (state.released) return state;
-    const refusal = findReleaseError(context, state, null);
-    if (refusal) throw refusal;
+    context.check({ kind: 'release' }, state);
     return { ...state, released: { atMs: Date.now(), done: [] } };
   }, 'An operator asked to release the cluster.');
   const stillManagedMembers = (): readonly MemberId[] =>
@@ -65,8 +45,7 @@ export async function stopManagingAdoptedServer(
 ): Promise<OperationResult> {
   await context.updateState(state => {
     if (state.released) return state;
-    const refusal = findReleaseError(context, state, server.member);
-    if (refusal) throw refusal;
+    context.check({ kind: 'release' }, state);
     return { ...state, durability: { ...state.durability, whenAlone: 'continue' } };
   }, 'An operator asked to release the cluster: writes must continue without replicas.');
   for (const id of Object.keys(context.state.members))

@@ -2,7 +2,6 @@
 
 import {
   type ClusterState,
-  MAX_REPLICAS,
   type MemberId,
   type MemberSpec,
   type Settings,
@@ -12,7 +11,7 @@ import { reassignCascadingReplicas } from '@understudy/core/failover';
 import type { OperationResult } from '../api/facade.ts';
 import { type AddMemberOptions, createMemberSpec, nextMemberId } from '../cluster-dir/members.ts';
 import { choosePort } from '../cluster-dir/ports.ts';
-import { MAX_STATE_UPDATE_ATTEMPTS, type OperationContext, requireMember } from './context.ts';
+import { MAX_STATE_UPDATE_ATTEMPTS, type OperationContext } from './context.ts';
 
 /**
  * Where new members run. With `here` they run on this machine and must not use any of `reservedPorts`. With `elsewhere`
@@ -22,10 +21,7 @@ export type MemberPlacement =
   | { readonly where: 'here'; readonly reservedPorts: () => readonly number[] }
   | { readonly where: 'elsewhere' };
 
-/**
- * Adds a member and waits until it runs as a replica. Throws `member-elsewhere`, `too-many-members`, `cluster-paused`
- * or `timed-out`.
- */
+/** Adds a member and waits until it runs as a replica. Throws the errors of `checkOperation`, or `timed-out`. */
 export async function addReplica(
   context: OperationContext,
   placement: MemberPlacement,
@@ -33,8 +29,8 @@ export async function addReplica(
   options: AddMemberOptions,
   timeoutMs: number,
 ): Promise<OperationResult> {
-  if (placement.where === 'elsewhere') throw new UnderstudyError('member-elsewhere');
-  const { id, port } = await addMemberToState(context, placement.reservedPorts, settings, options);
+  const reservedPorts = placement.where === 'here' ? placement.reservedPorts : () => [];
+  const { id, port } = await addMemberToState(context, reservedPorts, settings, options);
   const isReady = (): boolean =>
     context.status.members.some(m => m.id === id && m.role === 'replica' && m.state === 'running' && m.detail === null);
   await context.waitUntil(isReady, `A running ${id}`, timeoutMs);
@@ -62,9 +58,7 @@ async function addMemberToState(
     );
     let addedMember: MemberSpec | null = null;
     await context.updateState(state => {
-      if (state.paused) throw new UnderstudyError('cluster-paused');
-      if (Object.keys(state.members).length > MAX_REPLICAS)
-        throw new UnderstudyError('too-many-members', { limit: MAX_REPLICAS + 1 });
+      context.check({ kind: 'add-replica', ...options }, state);
       addedMember = usedPorts(state).includes(port)
         ? null
         : createMemberSpec(nextMemberId(state), settings.host, port, options);
@@ -77,8 +71,7 @@ async function addMemberToState(
 
 /**
  * Marks a member as leaving and waits until the agents have removed it. If `successor` is given, the replicas that
- * stream from the member are switched to `successor`. Throws `unknown-member`, `remove-primary`, `cluster-paused` or
- * `timed-out`.
+ * stream from the member are switched to `successor`. Throws the errors of `checkOperation`, or `timed-out`.
  */
 export async function removeReplica(
   context: OperationContext,
@@ -87,15 +80,11 @@ export async function removeReplica(
   timeoutMs: number,
 ): Promise<OperationResult> {
   await context.updateState(state => {
-    const spec = requireMember(state, id);
-    // The primary cannot be removed. In a standby cluster, however, `rule.primary` names the standby leader: the member
-    // that replicates from the other cluster. The standby leader can be removed, because another member takes over its
-    // role and it then leaves like any replica.
-    const canReplaceStandbyLeader =
-      state.standby && Object.values(state.members).some(member => member.id !== id && member.lifecycle === 'member');
-    if (state.rule?.primary === id && !canReplaceStandbyLeader) throw new UnderstudyError('remove-primary', { id });
-    if (state.paused) throw new UnderstudyError('cluster-paused');
-    const members: ClusterState['members'] = { ...state.members, [id]: { ...spec, lifecycle: 'leaving' } };
+    context.check({ kind: 'remove-replica', id }, state);
+    const members: ClusterState['members'] = {
+      ...state.members,
+      [id]: { ...state.members[id]!, lifecycle: 'leaving' },
+    };
     return {
       ...state,
       members: successor === null ? members : reassignCascadingReplicas(members, { from: id, to: successor }),

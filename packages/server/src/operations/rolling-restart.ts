@@ -5,19 +5,16 @@
 // request to the agents, and `rule` records the current primary and its election term.
 
 import { randomUUID } from 'node:crypto';
-import { setTimeout } from 'node:timers/promises';
 import { type ClusterState, type MemberId, UnderstudyError } from '@understudy/core/cluster';
 import {
   buildRollingRestartView,
-  findMajorVersionMismatch,
-  type LiveMemberReports,
   nextRestartStep,
-  planRestartSteps,
+  type RestartRequest,
   type RestartStep,
   type RollingRestartScope,
+  resolveRestartScope,
 } from '@understudy/core/failover';
-import { MAX_VERSION_REPORT_DELAY_MS } from '../agent/monitoring/pending-restart.ts';
-import type { OperationResult, RestartRequest } from '../api/facade.ts';
+import type { OperationResult } from '../api/facade.ts';
 import type { OperationContext } from './context.ts';
 import type { PrimaryChanger } from './primary-change.ts';
 
@@ -35,54 +32,19 @@ export class RollingRestart {
     this.#primaryChanger = primaryChanger;
   }
 
-  /** Returns the steps that `run` would take now. Throws `different-major` or `cluster-paused`. */
-  plan(request: RestartRequest): readonly RestartStep[] {
-    const context = this.#context;
-    this.#requireRestartAllowed(request);
-    return planRestartSteps(
-      buildRollingRestartView(
-        context.state,
-        context.reports,
-        resolveRestartScope(request, context.state, context.reports),
-      ),
-    );
+  get isRunning(): boolean {
+    return this.#isRunning;
   }
 
-  /**
-   * Runs the restart. Throws `restart-refused`, `different-major`, `cluster-paused`, `intent-pending`, `timed-out`, and
-   * the errors of a switchover.
-   */
+  /** Runs the restart. Throws `intent-pending`, `restart-refused`, `timed-out`, and the errors of a switchover. */
   async run(request: RestartRequest, timeoutMs: number): Promise<OperationResult> {
     if (this.#isRunning) throw new UnderstudyError('intent-pending', { kind: 'restart' });
     this.#isRunning = true;
     try {
-      this.#requireRestartAllowed(request);
-      if (request.kind === 'upgrade') await this.#waitForVersionReports(request);
       return this.#buildResult(await this.#runSteps(await this.#resolveAndPersistScope(request), timeoutMs));
     } finally {
       this.#isRunning = false;
     }
-  }
-
-  #requireRestartAllowed(request: RestartRequest): void {
-    const context = this.#context;
-    if (context.state.paused) throw new UnderstudyError('cluster-paused');
-    const mismatch = request.kind === 'upgrade' ? findMajorVersionMismatch(context.reports) : null;
-    if (mismatch)
-      throw new UnderstudyError('different-major', {
-        member: mismatch.id,
-        running: mismatch.running,
-        installed: mismatch.installed,
-      });
-  }
-
-  /**
-   * Gives all agents time to report newly installed binaries. Without those reports, the upgrade could find nothing to
-   * restart, or could restart the primary while some replicas still run the old version.
-   */
-  async #waitForVersionReports(request: RestartRequest): Promise<void> {
-    await setTimeout(MAX_VERSION_REPORT_DELAY_MS);
-    this.#requireRestartAllowed(request);
   }
 
   /**
@@ -194,34 +156,5 @@ export class RollingRestart {
         ? 'No server needs a restart.'
         : `Restarted: ${restarted.join(', ')}. ${rule?.primary ?? 'Nobody'} is the primary of term ${rule?.term ?? 0}.`;
     return { message, member: rule?.primary ?? null, term: rule?.term ?? null };
-  }
-}
-
-/**
- * Determines which servers the request covers. If all servers are requested and such a restart is already in progress,
- * returns the stored scope of that restart.
- */
-function resolveRestartScope(
-  request: RestartRequest,
-  state: ClusterState,
-  reports: LiveMemberReports,
-): RollingRestartScope {
-  if (request.kind === 'upgrade') return { kind: 'upgrade' };
-  const { which } = request;
-  const scopeFor = (ids: readonly MemberId[]): RollingRestartScope => ({
-    kind: 'postmasters',
-    startedAtMs: Object.fromEntries(ids.flatMap(id => [[id, reports.get(id)?.startedAtMs ?? 0] as const])),
-  });
-  switch (which.kind) {
-    case 'pending':
-      return { kind: 'pending' };
-    case 'all':
-      return state.restarting
-        ? { kind: 'postmasters', startedAtMs: state.restarting }
-        : scopeFor(Object.keys(state.members));
-    case 'member':
-      return scopeFor([which.id]);
-    default:
-      return which satisfies never;
   }
 }

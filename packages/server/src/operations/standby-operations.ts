@@ -1,29 +1,17 @@
 // Promotes a standby cluster to a writable cluster, and demotes a writable cluster to a standby cluster. A standby
 // cluster replicates from another cluster, called its source.
-//
-// In the cluster state, `rule` records the current primary and its election term, and is `established` once enough
-// synchronous standbys have flushed the WAL up to that primary's promotion. `intent` is an operator's pending request,
-// such as a switchover.
 
+import { formatSourceHosts } from '@understudy/core/cluster';
 import {
-  type ClusterState,
-  formatSourceHosts,
-  type SourceConnectionSpec,
-  standbyClusterSlotName,
-  UnderstudyError,
-} from '@understudy/core/cluster';
-import {
-  type ClusterPromotionCheck,
   type ClusterPromotionOptions,
   checkClusterPromotion,
   createDemotedClusterState,
   createPromotedClusterState,
   hasLeaderCheckedSourceSinceRequest,
-  type LiveMemberReports,
-  SOURCE_CLUSTER_LOST_ADVICE,
+  planPromotion,
+  requireDemotable,
 } from '@understudy/core/failover';
 import type { OperationResult } from '../api/facade.ts';
-import { formatLagBehindSource, formatPromotionWarnings } from '../api/promotion-messages.ts';
 import type { StatusDocument } from '../api/types.ts';
 import type { OperationContext } from './context.ts';
 
@@ -33,34 +21,15 @@ import type { OperationContext } from './context.ts';
  */
 const CHECK_TIMEOUT_MS = 15_000;
 
-type ReadyToPromote = Extract<ClusterPromotionCheck, { kind: 'ready' }>;
-
 /**
- * Checks that the cluster can be promoted now. A check that is still pending counts as a refusal. Throws
- * `promotion-refused` or `cluster-paused`.
+ * Waits until the cluster is verified to have all of the source's WAL, or until it is clear that the promotion must be
+ * refused. Returns silently after `timeoutMs`, because the check that follows gives the actual reason.
  */
-export function requireStandbyClusterPromotable(
-  state: ClusterState,
-  reports: LiveMemberReports,
-  options: ClusterPromotionOptions,
-): ReadyToPromote {
-  if (state.paused) throw new UnderstudyError('cluster-paused');
-  const check = checkClusterPromotion(state, reports, options);
-  if (check.kind === 'ready') return check;
-  const remedy = check.kind === 'refused' ? check.remedy : SOURCE_CLUSTER_LOST_ADVICE;
-  throw new UnderstudyError('promotion-refused', { why: check.reason.replace(/\.$/, ''), remedy });
-}
-
-/**
- * Promotes a standby cluster so that it accepts writes. First waits until the cluster is verified to have all of the
- * source's WAL, unless the operator has waived that check.
- */
-export async function promoteStandbyCluster(
+export async function waitForPromotionVerdict(
   context: OperationContext,
   options: ClusterPromotionOptions,
   timeoutMs: number,
-): Promise<OperationResult> {
-  const source = context.state.standby?.source;
+): Promise<void> {
   const requestedAtMs = performance.now();
   const reportsAtRequest = context.reports;
   const isDecided = (): boolean => {
@@ -72,18 +41,23 @@ export async function promoteStandbyCluster(
         hasLeaderCheckedSourceSinceRequest(state, reportsAtRequest, reports, performance.now() - requestedAtMs))
     );
   };
-  // A timeout is ignored here, because `requireStandbyClusterPromotable` below throws with the actual reason.
   await context.waitUntil(isDecided, 'A verdict', Math.min(timeoutMs, CHECK_TIMEOUT_MS)).catch(() => undefined);
-  const { lag, loss } = requireStandbyClusterPromotable(context.state, context.reports, options);
-  const details = [
-    formatLagBehindSource(lag),
-    ...formatPromotionWarnings(loss, source ? formatSourceHosts(source) : 'the source'),
-  ];
-  const reason = `An operator promoted the standby cluster. ${details.join(' ')}`;
-  await context.updateState(state => {
-    requireStandbyClusterPromotable(state, context.reports, options);
-    return createPromotedClusterState(state, context.reports, Date.now());
-  }, reason);
+}
+
+/** Promotes a standby cluster so that it accepts writes. Throws the errors of `checkOperation`, or `timed-out`. */
+export async function promoteStandbyCluster(
+  context: OperationContext,
+  options: ClusterPromotionOptions,
+  timeoutMs: number,
+): Promise<OperationResult> {
+  const { details } = planPromotion(context, options);
+  await context.updateState(
+    state => {
+      context.check({ ...options, kind: 'promote' }, state);
+      return createPromotedClusterState(state, context.reports, Date.now());
+    },
+    `An operator promoted the standby cluster. ${details.join(' ')}`,
+  );
   const acceptsWrites = ({ primary, verdict }: StatusDocument): boolean => primary !== null && verdict !== 'no-primary';
   await context.waitUntil(() => acceptsWrites(context.status), 'An open primary', timeoutMs);
   const { primary, term, members } = context.status;
@@ -95,40 +69,19 @@ export async function promoteStandbyCluster(
   };
 }
 
-/** Returns why the cluster cannot become a standby of this source now, or null if it can. */
-export function findDemotionBlocker(state: ClusterState, source: SourceConnectionSpec): string | null {
-  if (state.standby) return `it is already a standby of ${formatSourceHosts(state.standby.source)}`;
-  if (state.rule === null || !state.rule.established || state.systemId === null)
-    return 'its primary is not established';
-  if (state.intent !== null) return `a ${state.intent.kind} is in progress`;
-  const memberListedAsSource = Object.values(state.members).find(member =>
-    source.hosts.some(({ host, port }) => host === member.host && port === member.port),
-  );
-  return memberListedAsSource
-    ? `${memberListedAsSource.host}:${memberListedAsSource.port} is its own member ${memberListedAsSource.id}`
-    : null;
-}
-
 /**
  * Makes a writable cluster a standby of another cluster: the primary shuts down cleanly and then streams from the
- * source. `verifySourceCluster` must throw `source-unusable` unless the source is reachable and compatible.
+ * source, which the caller must have checked. Throws the errors of `checkOperation`, or `timed-out`.
  */
 export async function demoteToStandbyCluster(
   context: OperationContext,
-  source: SourceConnectionSpec,
-  verifySourceCluster: (source: SourceConnectionSpec, slot: string) => Promise<void>,
+  standbyOf: string,
   timeoutMs: number,
 ): Promise<OperationResult> {
-  const requireDemotable = (state: ClusterState): void => {
-    if (state.paused) throw new UnderstudyError('cluster-paused');
-    const blocker = findDemotionBlocker(state, source);
-    if (blocker !== null) throw new UnderstudyError('demotion-refused', { why: blocker });
-  };
-  requireDemotable(context.state);
-  await verifySourceCluster(source, standbyClusterSlotName(context.state.name));
+  const source = requireDemotable(context.state, standbyOf);
   await context.updateState(
     state => {
-      requireDemotable(state);
+      context.check({ kind: 'demote', standbyOf }, state);
       return createDemotedClusterState(state, source, Date.now());
     },
     `An operator made the cluster a standby of ${formatSourceHosts(source)}.`,

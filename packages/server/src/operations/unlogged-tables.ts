@@ -37,9 +37,9 @@ export class UnloggedTablePreserver {
   /**
    * Runs `change` with the unlogged tables temporarily logged. If some tables cannot be made logged, an event names
    * them and `change` runs anyway. Those tables lose their rows. `targetMember` is the replica that must catch up
-   * before `change` runs, or null for any replica.
+   * before `change` runs.
    */
-  async preserveDuring<T>(targetMember: MemberId | null, change: () => Promise<T>): Promise<T> {
+  async preserveDuring<T>(targetMember: MemberId, change: () => Promise<T>): Promise<T> {
     const logged = await this.#makeLogged(targetMember);
     try {
       return await change();
@@ -48,10 +48,9 @@ export class UnloggedTablePreserver {
     }
   }
 
-  async #makeLogged(targetMember: MemberId | null): Promise<readonly UnloggedRelation[]> {
+  async #makeLogged(targetMember: MemberId): Promise<readonly UnloggedRelation[]> {
     const endpoint = this.#primaryEndpoint();
-    const { paused, intent } = this.#context.state;
-    if (endpoint === null || paused !== null || intent !== null) return [];
+    if (endpoint === null) return [];
     const { preserved, lost } = await listUnloggedRelations(endpoint).catch(() => ({ preserved: [], lost: [] }));
     if (preserved.length + lost.length === 0) return [];
     const logged = await setRelationPersistence(endpoint, preserved, 'LOGGED');
@@ -61,10 +60,7 @@ export class UnloggedTablePreserver {
         `The next primary will not have the rows of ${formatRelationNames(remaining)}: unlogged, and too large or locked.`,
       );
     const isCaughtUp = ({ id, role, lagBytes }: MemberStatus): boolean =>
-      role === 'replica' &&
-      (targetMember === null || id === targetMember) &&
-      lagBytes !== null &&
-      lagBytes < MAX_CAUGHT_UP_LAG_BYTES;
+      role === 'replica' && id === targetMember && lagBytes !== null && lagBytes < MAX_CAUGHT_UP_LAG_BYTES;
     const isReady = (): boolean => this.#context.status.members.some(isCaughtUp);
     await this.#context.waitUntil(isReady, 'A replica that has the tables', CATCH_UP_TIMEOUT_MS).catch(() => undefined);
     return logged;

@@ -517,24 +517,19 @@ describe('restarts and moves', () => {
     const { app, cluster } = setup();
     const plan = async (query: string): Promise<OperationPlanResponse> =>
       (await (await app.request(`/plan?${query}`, { headers: { host: 'localhost' } })).json()) as OperationPlanResponse;
-    // A lagging replica catches up when the primary shuts down, so priority decides, then the name.
-    cluster.document = status({
-      members: [member('n1', { role: 'primary', inCohort: false }), member('n2', { lagBytes: 999 }), member('n3')],
-    });
     expect(await plan('kind=switchover')).toMatchObject({ member: 'n2' });
     const { members: specs } = threeMembers();
     cluster.specs = { ...specs, n3: { ...specs['n3']!, priority: 200 } };
     expect(await plan('kind=switchover')).toMatchObject({ member: 'n3' });
     cluster.specs = { ...specs, n2: { ...specs['n2']!, nofailover: true } };
     expect(await plan('kind=switchover')).toMatchObject({ member: 'n3' });
-    cluster.document = status();
-    cluster.steps = [{ kind: 'restart', member: 'n2' }, { kind: 'switchover', from: 'n1', to: 'n2' }, { kind: 'done' }];
-    expect((await plan('kind=restart')).steps).toHaveLength(3);
-    cluster.steps = [{ kind: 'refused', reason: 'too few' }];
+    expect((await plan('kind=restart&all=true')).steps).toHaveLength(4);
+    cluster.specs = { n1: specs['n1']!, n2: specs['n2']! };
     expect(await plan('kind=restart&all=true')).toMatchObject({
       allowed: false,
-      refusal: { code: 'restart-refused', message: 'too few' },
+      refusal: { code: 'restart-refused', message: expect.stringMatching(/fewer replicas/) },
     });
+    cluster.specs = specs;
     expect(await plan('kind=move&member=n2&to=n4')).toMatchObject({
       allowed: false,
       refusal: { code: 'no-other-machine' },
@@ -543,10 +538,11 @@ describe('restarts and moves', () => {
     expect((await plan('kind=add-replica&applyDelayMs=3600000&follows=n2')).steps.join(' ')).toMatch(
       /data of n2 is copied [^]* follows n2, and applies each change 1 h later\. No commit waits for it/,
     );
-    expect((await plan('kind=add-replica&follows=n9')).refusal?.code).toBe('unknown-member');
+    expect(await plan('kind=add-replica&follows=n9')).toMatchObject({ error: { code: 'unknown-member' } });
     cluster.newMemberLocation = 'elsewhere';
     expect((await plan('kind=move&member=n2&to=n4')).steps).toHaveLength(2);
-    expect((await plan('kind=move&member=n9&to=n4')).steps).toEqual(['Nothing: n9 is no longer a member.']);
+    expect((await plan('kind=move&member=n9&to=n3')).steps).toEqual(['Nothing: n9 is no longer a member.']);
+    expect((await plan('kind=move&member=n9&to=n4')).refusal?.code).toBe('unknown-member');
   });
 });
 

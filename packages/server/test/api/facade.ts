@@ -7,9 +7,10 @@ import {
   type TermRecord,
   UnderstudyError,
 } from '@understudy/core/cluster';
-import type { ClusterPromotionCheck, RestartStep } from '@understudy/core/failover';
+import { checkOperation } from '@understudy/core/failover';
 import type { StatementSample, Topology } from '@understudy/core/routing';
-import type { ClusterResourceUsage } from '../../src/api/facade.ts';
+import { buildState, healthyReports } from '../../../core/test/failover/view-builder.ts';
+import type { ClusterResourceUsage, OperationPlanWithWarnings } from '../../src/api/facade.ts';
 import type {
   ClusterFacade,
   OperationRequest,
@@ -91,21 +92,14 @@ export class FakeClusterFacade implements ClusterFacade {
     },
   ];
 
-  specs: ClusterState['members'] = {};
+  specs: ClusterState['members'] = buildState().members;
 
   state(): ClusterState {
-    return {
-      schema: 1,
-      name: 'main',
-      systemId: '7000000000000000001',
-      proposal: null,
-      rule: null,
+    return buildState({
       members: this.specs,
-      intent: null,
-      paused: null,
-      durability: { mode: 'quorum', acks: 1, whenAlone: 'continue', acksFrom: 'any-zone', maxLossBytes: 0 },
+      paused: this.document.paused ? { atMs: 1 } : null,
       history: this.history,
-    };
+    });
   }
 
   eventsAfter(afterId: number, limit: number): readonly ClusterEvent[] {
@@ -117,24 +111,13 @@ export class FakeClusterFacade implements ClusterFacade {
     return () => this.listeners.delete(listener);
   }
 
-  steps: readonly RestartStep[] = [];
+  warnings: readonly string[] = [];
 
-  findReleaseRefusal(): null {
-    return null;
+  async plan(request: OperationRequest): Promise<OperationPlanWithWarnings> {
+    const reports = new Map(healthyReports().map(report => [report.id, { ...report, startedAtMs: 1 }]));
+    const local = { newMemberLocation: this.newMemberLocation, adoptedServer: null, isRestartRunning: false };
+    return { ...checkOperation({ state: this.state(), reports, ...local }, request), warnings: this.warnings };
   }
-
-  planRestart(): readonly RestartStep[] {
-    return this.steps;
-  }
-
-  verdict: ClusterPromotionCheck = { kind: 'refused', reason: 'This is no standby cluster', remedy: 'Nothing.' };
-
-  checkPromotion(): Extract<ClusterPromotionCheck, { kind: 'ready' }> {
-    if (this.verdict.kind === 'ready') return this.verdict;
-    throw new UnderstudyError('promotion-refused', { why: this.verdict.reason, remedy: '' });
-  }
-
-  checkDemotion(): void {}
 
   async perform(
     request: OperationRequest,
@@ -157,12 +140,6 @@ export class FakeClusterFacade implements ClusterFacade {
 
   async resourceUsage(): Promise<ClusterResourceUsage> {
     return this.currentLoad;
-  }
-
-  lost: readonly string[] = [];
-
-  async describeUnreplicatedData(): Promise<readonly string[]> {
-    return this.lost;
   }
 
   readonly tour: TourController = {

@@ -184,6 +184,14 @@ describe('with a remote cluster', () => {
     expect(cluster.requests.at(-1)?.request).toEqual({ kind: 'failover', to: null, acceptDataLoss: true });
   });
 
+  it('shows the warnings of a switchover in the dry run, with --yes and with --json', async () => {
+    cluster.warnings = ['Something is lost.'];
+    expect((await withToken('switchover', '--dry-run')).out).toContain('5. Something is lost.');
+    expect((await withToken('switchover', '--yes')).err).toMatch(/^Something is lost\./);
+    expect(JSON.parse((await withToken('restart', '--all', '--json')).out)).toMatchObject({ losses: cluster.warnings });
+    cluster.warnings = [];
+  });
+
   it('plans an operation without running it', async () => {
     const before = cluster.requests.length;
     const plan = await withToken('switchover', '--dry-run');

@@ -1,22 +1,15 @@
 import { join } from 'node:path';
-import type { ClusterState, QuorumRule } from '@understudy/core/cluster';
+import type { ClusterState } from '@understudy/core/cluster';
 import { parseSettings } from '@understudy/core/schemas';
 import { describe, expect, test } from 'vitest';
+import { DEFAULT_RULE, healthyReports } from '../../../core/test/failover/view-builder.ts';
 import { OperationRunner } from '../../src/operations/operation-runner.ts';
 import { EventLog } from '../../src/status/event-log.ts';
 import { EmbeddedStore } from '../../src/store/embedded.ts';
 import { testDirectory, threeMembers, until } from '../store/fixture.ts';
 import { member, status } from '../support/status.ts';
 
-const RULE: QuorumRule = {
-  term: 1,
-  primary: 'n1',
-  cohort: ['n2', 'n3'],
-  acks: 1,
-  timeline: 1,
-  established: true,
-  before: [],
-};
+const RULE = DEFAULT_RULE;
 const SWITCHOVER = { kind: 'switchover', to: 'n2' } as const;
 
 function settingsOf(input: Record<string, unknown>) {
@@ -30,6 +23,7 @@ function operator(change: Partial<ClusterState> = {}, host = '127.0.0.1') {
   const store = EmbeddedStore.create(join(directory, 'state.json'), { ...threeMembers(), rule: RULE, ...change });
   const events = new EventLog(join(directory, 'events.jsonl'));
   const secrets = { superuser: 'p/w', superuserRole: 'postgres', replication: 'r', router: 'x', token: 't' };
+  let sequence = 0;
   const made = new OperationRunner({
     store,
     events,
@@ -48,7 +42,7 @@ function operator(change: Partial<ClusterState> = {}, host = '127.0.0.1') {
         term: store.current.state.rule?.term ?? 0,
         primary: store.current.state.rule?.primary ?? null,
       }),
-    reports: () => new Map(),
+    reports: () => new Map(healthyReports().map(report => [report.id, { ...report, sequence: ++sequence }])),
     topology: () => ({ term: 0, primary: { kind: 'absent', reason: 'not asked' }, replicas: [], history: [] }),
     stop: () => undefined,
     watchStatements: () => () => undefined,
@@ -79,11 +73,11 @@ describe('a change of the primary', () => {
     const pending = made.operator.perform(SWITCHOVER, 10_000);
     await settle(
       made,
-      state => ({ ...state, rule: { ...RULE, term: 2, primary: 'n2', cohort: ['n3'] } }),
+      state => ({ ...state, rule: { ...RULE, term: 8, primary: 'n2', cohort: ['n3'] } }),
       'Elected.',
       0,
     );
-    expect(await pending).toEqual({ message: 'n2 is the primary of term 2.', member: 'n2', term: 2 });
+    expect(await pending).toEqual({ message: 'n2 is the primary of term 8.', member: 'n2', term: 8 });
   });
 
   test('fails if it is refused, even when the event arrives after the state change', async () => {
@@ -102,7 +96,7 @@ describe('a change of the primary', () => {
     await made.store.compareAndSwap(revision, {
       ...state,
       intent: null,
-      rule: { ...RULE, term: 2, primary: 'n2', cohort: ['n3'] },
+      rule: { ...RULE, term: 8, primary: 'n2', cohort: ['n3'] },
     });
     expect(await pending).toMatchObject({ member: 'n2' });
   });
@@ -120,7 +114,7 @@ describe('a change of the primary', () => {
     const late = expect(pending).rejects.toMatchObject({ code: 'timed-out' });
     await until(() => made.store.current.state.intent !== null, 'the stored intent');
     const { revision, state } = made.store.current;
-    const proposal = { term: 2, by: 'n1', trigger: 'switchover', atMs: 0, noticedMs: 0 } as const;
+    const proposal = { term: 8, by: 'n1', trigger: 'switchover', atMs: 0, noticedMs: 0 } as const;
     await made.store.compareAndSwap(revision, { ...state, proposal });
     await late;
     expect(made.store.current.state.intent).not.toBeNull();
@@ -131,7 +125,7 @@ describe('a change of the primary', () => {
     ['while paused', { paused: { atMs: 1 } }, 'n2', 'cluster-paused'],
     [
       'while another is in progress',
-      { intent: { kind: 'switchover', id: 'w', to: null, fromTerm: 1, atMs: 0 } },
+      { intent: { kind: 'switchover', id: 'w', to: null, fromTerm: 7, atMs: 0 } },
       'n2',
       'intent-pending',
     ],

@@ -20,7 +20,7 @@ import type {
 } from '../../cluster/index.ts';
 import { hasElectionQuorum, isElectable, isSyncEligible } from '../../cluster/index.ts';
 import type { AgentAction, AgentDecision } from './action.ts';
-import type { AgentView } from './view.ts';
+import type { AgentView, LiveMemberReports } from './view.ts';
 
 /** Combines an action with the reason and inputs that are logged for it. */
 export function createDecision(
@@ -163,16 +163,33 @@ export function isDiskFull(report: MemberReport | null): boolean {
   return report?.diskFullForMs !== undefined;
 }
 
+/** Returns the reports of the members that are live. */
+export function getLiveReports(view: AgentView, nowMs: number): LiveMemberReports {
+  const live = Object.entries(view.members).filter(([id]) => isMemberLive(view, id, nowMs));
+  return new Map(live.map(([id, { report }]) => [id, report]));
+}
+
+/** Returns true if the report shows a server that has this cluster's data and can vote without a repair. */
+export function canVote(state: ClusterState, report: MemberReport | null | undefined): boolean {
+  if (!report || hasForeignSystemId(state, report)) return false;
+  return report.server.kind === 'replica' || report.server.kind === 'starting' || report.server.kind === 'stopped';
+}
+
 /** Returns the live members, other than the primary, that have data and can vote without a repair. Sorted by name. */
 export function listPotentialVoters(view: AgentView, rule: QuorumRule, nowMs: number): readonly MemberId[] {
   return Object.keys(view.state.members)
-    .filter(id => {
-      if (id === rule.primary || !isMemberLive(view, id, nowMs)) return false;
-      const report = getMemberReport(view, id);
-      if (report === null || hasForeignSystemId(view.state, report)) return false;
-      return report.server.kind === 'replica' || report.server.kind === 'starting' || report.server.kind === 'stopped';
-    })
+    .filter(
+      id => id !== rule.primary && isMemberLive(view, id, nowMs) && canVote(view.state, getMemberReport(view, id)),
+    )
     .sort();
+}
+
+/** Returns true if these voters have every acknowledged commit, and one of them can be promoted. */
+export function canElectWithoutLoss(state: ClusterState, rule: QuorumRule, voters: readonly MemberReport[]): boolean {
+  return (
+    hasElectionQuorum(rule, new Set(voters.map(({ id }) => id))) &&
+    voters.some(report => canBecomePrimary(state.members[report.id]) && !isDiskFull(report))
+  );
 }
 
 /**
@@ -180,11 +197,8 @@ export function listPotentialVoters(view: AgentView, rule: QuorumRule, nowMs: nu
  * because starting one fences (kills) the primary.
  */
 export function canReplacePrimary(view: AgentView, rule: QuorumRule, nowMs: number): boolean {
-  const voters = listPotentialVoters(view, rule, nowMs);
-  return (
-    hasElectionQuorum(rule, new Set(voters)) &&
-    voters.some(id => canBecomePrimary(view.state.members[id]) && !isDiskFull(getMemberReport(view, id)))
-  );
+  const voters = listPotentialVoters(view, rule, nowMs).map(id => getMemberReport(view, id)!);
+  return canElectWithoutLoss(view.state, rule, voters);
 }
 
 /** Returns true if the member's data directory belongs to another cluster. */

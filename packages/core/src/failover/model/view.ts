@@ -7,6 +7,9 @@
 import type { ClusterState, FailoverConfig, MemberId, MemberReport } from '../../cluster/index.ts';
 import type { ObservedSourceCluster } from './standby-source.ts';
 
+/** The newest report of each member that has reported recently. */
+export type LiveMemberReports = ReadonlyMap<MemberId, MemberReport>;
+
 /** A member's newest report, and when this agent received it. */
 export interface ObservedMember {
   readonly report: MemberReport;

@@ -1,7 +1,9 @@
 // Plans the move of a member to another machine, which is done by adding a new member there and removing the old one.
 
 import type { ClusterState, MemberId, MemberSpec } from '../../cluster/index.ts';
-import { buildRollingRestartView, type LiveMemberReports } from './restart-view.ts';
+import type { LiveMemberReports } from '../model/view.ts';
+import { buildRollingRestartView } from './restart-view.ts';
+import { type RollingRestartView, simulateRestartStep } from './rolling-restart.ts';
 
 /** A request to replace member `from` with member `to`, which runs on another machine. */
 export interface MemberMoveRequest {
@@ -27,9 +29,23 @@ export type MemberMoveStep =
 export function nextMemberMoveStep(
   state: ClusterState,
   reports: LiveMemberReports,
-  { from, to }: MemberMoveRequest,
+  move: MemberMoveRequest,
 ): MemberMoveStep {
+  return planMemberMoveSteps(state, reports, move)[0]!;
+}
+
+/** Returns the next step of a move and, if that is a switchover, the step that is expected after it. */
+export function planMemberMoveSteps(
+  state: ClusterState,
+  reports: LiveMemberReports,
+  move: MemberMoveRequest,
+): readonly MemberMoveStep[] {
   const view = buildRollingRestartView(state, reports, { kind: 'postmasters', startedAtMs: {} });
+  const step = chooseStep(state, view, move);
+  return step.kind === 'switchover' ? [step, chooseStep(state, simulateRestartStep(view, step), move)] : [step];
+}
+
+function chooseStep(state: ClusterState, view: RollingRestartView, { from, to }: MemberMoveRequest): MemberMoveStep {
   const successor = view.members.find(({ id }) => id === to);
   if (successor === undefined)
     return { kind: 'wait', reason: `${to} has not joined yet: start \`understudy member\` on the other machine` };
@@ -41,10 +57,8 @@ export function nextMemberMoveStep(
     return successor.isElectable
       ? { kind: 'switchover', from, to }
       : { kind: 'refused', reason: `${from} leads, and ${to} is marked nofailover.` };
-  const others = view.members.filter(({ id }) => id !== from);
-  const remainingSyncStandbys = others.filter(({ isSyncStandby, isHealthy }) => isSyncStandby && isHealthy).length;
-  const hasEnoughSyncStandbys = !view.usesQuorum || remainingSyncStandbys >= Math.max(1, view.acks);
-  const unhealthy = others.find(({ isHealthy }) => !isHealthy);
+  const hasEnoughSyncStandbys = staysSynchronousWithout(view, from);
+  const unhealthy = view.members.find(({ id, isHealthy }) => id !== from && !isHealthy);
   // After a switchover, some replicas take a moment to reconnect.
   if (!hasEnoughSyncStandbys && unhealthy !== undefined)
     return { kind: 'wait', reason: `${unhealthy.id} is ${unhealthy.healthProblem ?? 'not back yet'}` };
@@ -54,6 +68,12 @@ export function nextMemberMoveStep(
       reason: `Without ${from} fewer replicas would be left than commits wait for (${view.acks}).`,
     };
   return { kind: 'remove', member: from };
+}
+
+/** Returns true if enough healthy synchronous standbys remain without the member, or if commits need none. */
+export function staysSynchronousWithout({ usesQuorum, acks, members }: RollingRestartView, removed: MemberId): boolean {
+  const remaining = members.filter(({ id, isSyncStandby, isHealthy }) => id !== removed && isSyncStandby && isHealthy);
+  return !usesQuorum || remaining.length >= Math.max(1, acks);
 }
 
 /**

@@ -5,9 +5,9 @@
 
 import type { ClusterState, ReleaseCommandProgress } from '../../cluster/index.ts';
 import type { AgentDecision } from '../model/action.ts';
-import type { AgentView } from '../model/view.ts';
+import type { AgentView, LiveMemberReports } from '../model/view.ts';
 import { createDecision, createStateChangeDecision, isElectionInProgress } from '../model/view-queries.ts';
-import { buildRollingRestartView, type LiveMemberReports } from './restart-view.ts';
+import { buildRollingRestartView } from './restart-view.ts';
 
 /**
  * Returns this member's next step in releasing the cluster; the agent makes no other decisions meanwhile. Each member

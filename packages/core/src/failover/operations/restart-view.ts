@@ -6,6 +6,7 @@
 
 import type { ClusterState, MemberId, MemberReport, MemberSpec, QuorumRule } from '../../cluster/index.ts';
 import { parseAnyApplicationName } from '../../cluster/index.ts';
+import type { LiveMemberReports } from '../model/view.ts';
 import {
   canBecomePrimary,
   getActivePrimary,
@@ -24,9 +25,6 @@ export type RollingRestartScope =
   | { readonly kind: 'upgrade' }
   /** Specific postmasters, identified by member and start time. */
   | { readonly kind: 'postmasters'; readonly startedAtMs: Readonly<Record<MemberId, number>> };
-
-/** The newest report of each member that has reported recently. */
-export type LiveMemberReports = ReadonlyMap<MemberId, MemberReport>;
 
 /** Builds the input for `nextRestartStep` from the cluster state and the reports of live members. */
 export function buildRollingRestartView(
@@ -47,7 +45,8 @@ export function buildRollingRestartView(
   };
 }
 
-function isAcceptingWrites(state: ClusterState, rule: QuorumRule, report: MemberReport | undefined): boolean {
+/** Returns true if routers may use the rule's primary, given that member's report. */
+export function isAcceptingWrites(state: ClusterState, rule: QuorumRule, report: MemberReport | undefined): boolean {
   return (
     rule.established &&
     !isElectionInProgress(state) &&

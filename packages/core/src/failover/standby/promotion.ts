@@ -16,8 +16,8 @@ import {
   type SourceConnectionSpec,
   type SourceServerStatus,
 } from '../../cluster/index.ts';
+import type { LiveMemberReports } from '../model/view.ts';
 import { getHighestTerm } from '../model/view-queries.ts';
-import type { LiveMemberReports } from '../operations/restart-view.ts';
 import { buildStateWithNewStandbyLeader, getReplicaWalPosition } from './succession.ts';
 
 /**

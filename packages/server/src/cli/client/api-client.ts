@@ -18,12 +18,14 @@ import { createFetchWithCa, type Fetch, type FetchInit } from './https-fetch.ts'
 export type SqlConnectionTarget = 'router' | 'primary' | 'replica';
 
 /** Timeout for GET requests. The API answers them from memory, so a request that takes longer than this has hung. */
-const GET_TIMEOUT_MS = 5000;
+export const GET_TIMEOUT_MS = 5000;
 /**
  * Timeout for GET /load, which queries the PostgreSQL servers. The timeout is short so that a hung server does not
  * delay `understudy status`.
  */
 const RESOURCE_USAGE_TIMEOUT_MS = 1000;
+/** Timeout for GET /plan, which may wait for the agents' reports and query servers. */
+const PLAN_TIMEOUT_MS = 60_000;
 /** How long after an operation's own timeout the client still waits for the response. */
 const OPERATION_GRACE_MS = 5000;
 
@@ -71,10 +73,13 @@ export class ApiClient {
   }
 
   /** Fetches the dry-run plan of an operation. Undefined parameters are omitted. */
-  async plan(query: Readonly<Record<string, string | undefined>>): Promise<OperationPlanResponse> {
+  async plan(
+    query: Readonly<Record<string, string | undefined>>,
+    timeoutMs: number = PLAN_TIMEOUT_MS,
+  ): Promise<OperationPlanResponse> {
     const params = new URLSearchParams();
     for (const [name, value] of Object.entries(query)) if (value !== undefined) params.set(name, value);
-    return (await this.#getJson(`/plan?${params}`)) as OperationPlanResponse;
+    return (await this.#getJson(`/plan?${params}`, timeoutMs)) as OperationPlanResponse;
   }
 
   async tour(): Promise<TourStatus> {
@@ -112,8 +117,8 @@ export class ApiClient {
     return response.body!;
   }
 
-  async #getJson(path: string): Promise<unknown> {
-    const response = await this.#request(path, { signal: AbortSignal.timeout(GET_TIMEOUT_MS) });
+  async #getJson(path: string, timeoutMs: number = GET_TIMEOUT_MS): Promise<unknown> {
+    const response = await this.#request(path, { signal: AbortSignal.timeout(timeoutMs) });
     return await response.json();
   }
 

@@ -59,7 +59,11 @@ export async function runOperation(
   await requireConfirmation(context, options, operation);
   if (!options.json) terminal.err(`${operation.progressText}…\n`);
   const result = await client.performOperation(method, path, body, timeoutMs);
-  terminal.out(options.json ? `${JSON.stringify(result)}\n` : `${result.message}\n`);
+  terminal.out(
+    options.json
+      ? `${JSON.stringify({ ...result, ...(losses.length > 0 ? { losses } : {}) })}\n`
+      : `${result.message}\n`,
+  );
   return EXIT_CODES.ok;
 }
 

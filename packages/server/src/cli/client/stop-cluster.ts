@@ -5,6 +5,7 @@ import type { OperationPlanResponse } from '../../api/types.ts';
 import { findLockHolderPid } from '../../cluster-dir/lock.ts';
 import { clearRestartRequest, requestRestart } from '../../cluster-dir/restart-request.ts';
 import { poll } from '../../waiting.ts';
+import { GET_TIMEOUT_MS } from './api-client.ts';
 import { createLocalClient, type LocalCluster } from './target.ts';
 
 /** The timeout is long, because PostgreSQL's shutdown checkpoint writes out all dirty buffers. */
@@ -74,7 +75,7 @@ export async function planClusterStop(cluster: LocalCluster): Promise<OperationP
       `No supervisor is running. PostgreSQL servers that are still running in ${paths.root} are stopped.`,
     );
   return await createLocalClient(cluster)
-    .plan({ kind: 'shutdown' })
+    .plan({ kind: 'shutdown' }, GET_TIMEOUT_MS)
     .catch(() =>
       planWith(
         `The supervisor (process ${supervisorPid}) does not answer. It gets a signal, and then stops everything.`,

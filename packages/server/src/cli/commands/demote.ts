@@ -2,7 +2,7 @@
 
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { loadSettings } from '../../settings/load.ts';
-import { type OperationCliOptions, runOperation } from '../client/run-operation.ts';
+import { type OperationCliOptions, printPlan, runOperation } from '../client/run-operation.ts';
 import { inspectLocalCluster } from '../client/target.ts';
 import type { CommandContext } from '../context/command-context.ts';
 import { findClusterDirectory } from '../options/data-dir.ts';
@@ -22,7 +22,7 @@ export async function run(context: CommandContext, options: DemoteOptions): Prom
       why: 'Name the cluster to follow: --standby-of "host=…"',
       help: 'understudy demote --help',
     });
-  if (options.url === undefined && !options.dryRun) {
+  if (options.url === undefined) {
     const loadedSettings = loadSettings({
       flags: { data: options.data },
       env: context.env,
@@ -50,11 +50,15 @@ async function confirmAndDemoteOffline(
   path: string,
   standbyOf: string,
 ): Promise<ExitCode> {
+  const { demoteStoppedCluster } = await import('../../operations/demote-offline.ts');
+  if (options.dryRun) {
+    const steps = [await demoteStoppedCluster(path, standbyOf, true)];
+    return printPlan(context, options, { allowed: true, member: null, steps, refusal: null });
+  }
   const question = `The cluster in ${path} is not running. It will start as a standby next time. Continue?`;
   if (!options.yes && !options.json && context.confirm !== null && !(await context.confirm(question)))
     throw new UnderstudyError('not-confirmed', { what: '`understudy demote`' });
-  const { demoteStoppedCluster } = await import('../../operations/demote-offline.ts');
-  const message = await demoteStoppedCluster(path, standbyOf);
+  const message = await demoteStoppedCluster(path, standbyOf, false);
   context.terminal.out(options.json ? `${JSON.stringify({ message })}\n` : `${message}\n`);
   return EXIT_CODES.ok;
 }

@@ -1,0 +1,132 @@
+// Checks and describes the operations that change which servers belong to the cluster: adding, removing and moving a
+// member, and releasing all members.
+
+import { formatDuration, MAX_REPLICAS, type MemberId, UnderstudyError } from '../../cluster/index.ts';
+import { type MemberMoveRequest, planMemberMoveSteps, staysSynchronousWithout } from '../operations/move.ts';
+import { findReleaseCommandBlocker } from '../operations/release.ts';
+import { buildRollingRestartView } from '../operations/restart-view.ts';
+import {
+  type OperationInputs,
+  type OperationPlan,
+  type OperationRequest,
+  requireMember,
+  requireNoAdoptedServer,
+  requireNoPendingRequest,
+} from './operation.ts';
+import { planSwitchover } from './primary-checks.ts';
+
+/** Throws `member-elsewhere`, `unknown-member` or `too-many-members`. */
+export function planAddReplica(
+  { state, newMemberLocation }: OperationInputs,
+  { applyDelayMs = 0, follows = null }: Extract<OperationRequest, { kind: 'add-replica' }>,
+): OperationPlan {
+  if (newMemberLocation === 'elsewhere') throw new UnderstudyError('member-elsewhere');
+  if (follows !== null) requireMember(state, follows);
+  if (Object.keys(state.members).length > MAX_REPLICAS)
+    throw new UnderstudyError('too-many-members', { limit: MAX_REPLICAS + 1 });
+  const upstream = follows ?? state.rule?.primary ?? 'the primary, once there is one,';
+  const delay = applyDelayMs > 0 ? `, and applies each change ${formatDuration(applyDelayMs)} later` : '';
+  return {
+    member: null,
+    steps: [
+      'A new member is created on this machine, with its own name, directory and port.',
+      `All data of ${upstream} is copied while it keeps working, and every file is checked. The copy needs the same amount of disk space.`,
+      ...(delay === '' && follows === null
+        ? [`It follows ${upstream}, and its acknowledgement counts as soon as it has caught up.`]
+        : [`It follows ${upstream}${delay}. No commit waits for it.`]),
+      delay === ''
+        ? 'The router sends it reads, only a few at first.'
+        : 'The router sends it no reads, and it never becomes the primary.',
+    ],
+  };
+}
+
+/** Throws `unknown-member`, `adopted-server` or `remove-primary`. */
+export function planRemoveReplica(inputs: OperationInputs, id: MemberId): OperationPlan {
+  const { state, reports } = inputs;
+  requireMember(state, id);
+  if (id === inputs.adoptedServer?.member) requireNoAdoptedServer(inputs, 'replica remove');
+  // The primary cannot be removed. In a standby cluster, however, `rule.primary` names the standby leader: the member
+  // that replicates from the other cluster. The standby leader can be removed, because another member takes over its
+  // role and it then leaves like any replica.
+  const canReplaceStandbyLeader =
+    state.standby && Object.values(state.members).some(member => member.id !== id && member.lifecycle === 'member');
+  if (state.rule?.primary === id && !canReplaceStandbyLeader) throw new UnderstudyError('remove-primary', { id });
+  const view = buildRollingRestartView(state, reports, { kind: 'postmasters', startedAtMs: {} });
+  const consequence = state.durability.whenAlone === 'block' ? 'WRITES WILL BLOCK' : 'WRITES WILL NOT BE PROTECTED';
+  return {
+    member: id,
+    steps: [
+      `${id} gets no more reads, and its acknowledgement no longer counts. Then it is stopped, and its data is deleted.`,
+      ...(state.standby || staysSynchronousWithout(view, id)
+        ? []
+        : [`${consequence}: too few replicas are left to acknowledge them.`]),
+    ],
+  };
+}
+
+/**
+ * Throws `no-other-machine`, `bad-request`, `unknown-member` or `move-refused`. If the first step is a switchover, also
+ * throws the errors of `planSwitchover`.
+ */
+export function planMove(inputs: OperationInputs, { from, to }: MemberMoveRequest): OperationPlan {
+  const { state, reports } = inputs;
+  if (inputs.newMemberLocation === 'here') throw new UnderstudyError('no-other-machine', { id: from });
+  if (from === to) throw new UnderstudyError('bad-request', { why: 'a member cannot replace itself' });
+  // `from` is gone after a finished move, and `to` may have yet to join, but one of them must exist.
+  if (!state.members[to]) requireMember(state, from);
+  const steps = planMemberMoveSteps(state, reports, { from, to });
+  const refusal = steps.find(step => step.kind === 'refused');
+  if (refusal) throw new UnderstudyError('move-refused', { why: refusal.reason });
+  if (steps[0]?.kind === 'switchover') planSwitchover(inputs, to);
+  if (!state.members[from]) return { member: to, steps: [`Nothing: ${from} is no longer a member.`] };
+  const isPrimary = state.rule?.primary === from;
+  const downstream = Object.values(state.members).flatMap(({ id, follows }) =>
+    follows === from && id !== to ? [id] : [],
+  );
+  return {
+    member: to,
+    switchoverTo: isPrimary ? to : undefined,
+    steps: [
+      `The command waits until ${to} has joined, has a copy of all data, and its acknowledgement counts.`,
+      ...(isPrimary ? [`${to} becomes the primary; ${from} follows it.`] : []),
+      `${from} is stopped, its data is deleted, and its service ends.`,
+      ...(downstream.length > 0 ? [`${downstream.join(', ')} streams from ${to} instead of ${from}.`] : []),
+    ],
+  };
+}
+
+/** Throws `release-here`, `intent-pending` or `release-refused`. */
+export function planRelease({ state, reports, newMemberLocation, adoptedServer }: OperationInputs): OperationPlan {
+  if (newMemberLocation === 'here' && !adoptedServer) throw new UnderstudyError('release-here');
+  if (state.released)
+    return { member: null, steps: ['The release has begun. The command waits until it is complete.'] };
+  requireNoPendingRequest(state);
+  const primary = state.rule?.primary;
+  const blocker =
+    adoptedServer && adoptedServer.member !== primary
+      ? `your own server, ${adoptedServer.member}, is not the primary. Run \`understudy switchover --to ${adoptedServer.member}\` first`
+      : findReleaseCommandBlocker(state, reports);
+  if (blocker !== null) throw new UnderstudyError('release-refused', { why: blocker });
+  const others = Object.keys(state.members).filter(id => id !== primary);
+  if (adoptedServer)
+    return {
+      member: null,
+      steps: [
+        ...others.map(id => `The replica ${id} is stopped, and its copy of the data is deleted.`),
+        `Your server in ${adoptedServer.dataDirectory} keeps running with all the data, without Understudy.`,
+        'The router and the dashboard stop. Connect your application to the server again.',
+      ],
+    };
+  return {
+    member: null,
+    steps: [
+      `${primary} becomes a plain primary. Commits no longer wait for replicas.`,
+      ...(others.length === 0
+        ? []
+        : [`${others.join(', ')}: plain replicas, which keep streaming from the same server.`]),
+      'No server is restarted. From then on, there is no automatic failover.',
+      'The services of the members end. Stop the proxies too: they would only hold what clients send them.',
+    ],
+  };
+}

@@ -1,0 +1,128 @@
+// Decides whether an operator's switchover or failover may go ahead. The command and its dry run apply these rules
+// before the request is stored, and the agent that carries out the request applies them again.
+//
+// The state's `rule` names the current primary and its cohort (the synchronous standbys).
+
+import type { ClusterState, MemberId, PrimaryServerReport, QuorumRule } from '../../cluster/index.ts';
+import { lagBytes } from '../../cluster/index.ts';
+import type { LiveMemberReports } from '../model/view.ts';
+import {
+  canBecomePrimary,
+  canElectWithoutLoss,
+  canVote,
+  isDiskFull,
+  isElectionInProgress,
+} from '../model/view-queries.ts';
+import { getStreamingMembers } from '../replication/cohort.ts';
+import { filterSyncStandbysByZone } from '../replication/zones.ts';
+
+/**
+ * The maximum lag of a switchover's target. With more lag the switchover is refused, because clients would have to wait
+ * for the target to catch up.
+ */
+const MAX_SWITCHOVER_LAG_BYTES = 16 * 1024 * 1024;
+
+/** `reason` is a full sentence. */
+type Refusal = { readonly kind: 'refused'; readonly reason: string };
+
+/**
+ * Returns the member that takes over in a switchover, or why none can. If `to` is null, the target is the eligible
+ * member with the highest priority, and then the first by name. `server` is the report of the running primary.
+ */
+export function checkSwitchover(
+  state: ClusterState,
+  rule: QuorumRule,
+  server: PrimaryServerReport,
+  reports: LiveMemberReports,
+  to: MemberId | null,
+): { readonly kind: 'allowed'; readonly target: MemberId } | Refusal {
+  const replicas = Object.values(state.members)
+    .filter(({ id }) => id !== rule.primary)
+    .sort((a, b) => b.priority - a.priority || (a.id < b.id ? -1 : 1));
+  const blockers: string[] = [];
+  for (const target of to === null ? replicas.map(({ id }) => id) : [to]) {
+    const blocker =
+      findTargetBlocker(state, rule, reports, target) ?? findReplicationBlocker(state, rule, server, target);
+    if (blocker === null) return { kind: 'allowed', target };
+    blockers.push(blocker);
+  }
+  return { kind: 'refused', reason: `Switchover refused: ${blockers.join('; ') || 'there is no replica'}.` };
+}
+
+export type FailoverCheck =
+  /** `candidates` are the members that could win the election. Which one does is known only once they have voted. */
+  | { readonly kind: 'allowed'; readonly candidates: readonly MemberId[]; readonly isLossless: boolean }
+  /** The failover needs `acceptDataLoss`, or the return of the `missing` members. */
+  | { readonly kind: 'would-lose-data'; readonly reason: string; readonly missing: readonly MemberId[] }
+  | Refusal;
+
+/** Returns whether an election that an operator requests now could succeed. `to` is the preferred winner, if any. */
+export function checkFailover(
+  state: ClusterState,
+  rule: QuorumRule,
+  reports: LiveMemberReports,
+  { to, acceptDataLoss }: { readonly to: MemberId | null; readonly acceptDataLoss: boolean },
+): FailoverCheck {
+  const refuse = (why: string): Refusal => ({ kind: 'refused', reason: `Failover refused: ${why}.` });
+  // The old primary counts only in an election that has already begun, because it has been fenced by then.
+  const voterIds = Object.keys(state.members)
+    .filter(id => (id !== rule.primary || isElectionInProgress(state)) && canVote(state, reports.get(id)))
+    .sort();
+  if (to !== null) {
+    const blocker =
+      findTargetBlocker(state, rule, reports, to) ?? (voterIds.includes(to) ? null : `${to} is not a working replica`);
+    if (blocker !== null) return refuse(blocker);
+  }
+  const candidates = voterIds.filter(id => canBecomePrimary(state.members[id]));
+  if (candidates.length === 0) return refuse('no other member can become the primary');
+  const isLossless = canElectWithoutLoss(
+    state,
+    rule,
+    voterIds.map(id => reports.get(id)!),
+  );
+  if (isLossless || acceptDataLoss) return { kind: 'allowed', candidates, isLossless };
+  if (candidates.every(id => isDiskFull(reports.get(id)!)))
+    return refuse(`the disk of ${candidates.join(', ')} is full`);
+  const missing = rule.cohort.filter(id => !voterIds.includes(id));
+  return {
+    kind: 'would-lose-data',
+    reason: 'Failover refused: too few members answer to be sure of every commit (see --accept-data-loss).',
+    missing: missing.length > 0 ? missing : [rule.primary],
+  };
+}
+
+/** Returns why an operator cannot name `target` as the next primary, or null. */
+function findTargetBlocker(
+  state: ClusterState,
+  rule: QuorumRule,
+  reports: LiveMemberReports,
+  target: MemberId,
+): string | null {
+  const spec = state.members[target];
+  if (spec === undefined) return `there is no member ${target}`;
+  if (target === rule.primary) return `${target} is already the primary`;
+  if (spec.applyDelayMs > 0) return `${target} is a delayed replica`;
+  if (!canBecomePrimary(spec)) return `${target} is marked ${spec.nofailover ? 'nofailover' : 'leaving'}`;
+  const report = reports.get(target);
+  if (report === undefined) return `${target} does not answer`;
+  return isDiskFull(report) ? `the disk of ${target} is full` : null;
+}
+
+/** Returns why `target` cannot take over from the running primary without a delay or data loss, or null if it can. */
+function findReplicationBlocker(
+  state: ClusterState,
+  rule: QuorumRule,
+  server: PrimaryServerReport,
+  target: MemberId,
+): string | null {
+  const walSender = getStreamingMembers(server, rule).get(target);
+  if (walSender === undefined) return `${target} does not stream from the primary`;
+  const behindBytes = lagBytes(server.flushLsn, walSender.flushLsn ?? 0n);
+  if (behindBytes > MAX_SWITCHOVER_LAG_BYTES) return `${target} is ${behindBytes} bytes behind`;
+  // The target must be in the cohort (the synchronous standbys), unless commits wait for no standby or the target's
+  // zone excludes it from the cohort. A target from such a zone can safely take over, because it receives the primary's
+  // last WAL record during the clean shutdown.
+  const isZoneAllowedToAck = filterSyncStandbysByZone(state, rule.primary, [...rule.cohort, target]).includes(target);
+  if (rule.acks > 0 && isZoneAllowedToAck && !rule.cohort.includes(target)) return `${target} is not in the cohort`;
+  return null;
+}
