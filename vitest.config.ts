@@ -13,7 +13,7 @@ const SLOW = [
   'test/clients/*.test.ts',
   'test/consistency/*.test.ts',
   'test/e2e/adoption/{adopt,adopt-patroni,copy-server}.test.ts',
-  'test/e2e/cluster/{member-services,minor-upgrade,postgres-providers,published-packages,restart,topologies}.test.ts',
+  'test/e2e/cluster/{lost-store,member-services,minor-upgrade,postgres-providers,published-packages,restart,topologies}.test.ts',
   'test/e2e/disaster-recovery/{backup,standby,standby-machines}.test.ts',
   'test/e2e/docs/blog-example.test.ts',
   'test/e2e/failover/durability.test.ts',

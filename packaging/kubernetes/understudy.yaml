@@ -53,6 +53,7 @@ data:
     host: __HOST__
     httpHost: 0.0.0.0
     httpTls: machine
+    initialMembers: 3
     cluster: main
     data: /var/lib/understudy/data
     etcd:

@@ -154,6 +154,7 @@ export class MemberServiceFactory {
       etcd: { endpoints: this.#etcd },
       ...this.#programs,
       ...(this.#machineTls ? { machineTls: this.#machineTls } : {}),
+      initialMembers: 1,
       postgres: { work_mem: '5MB' },
       ...overrides,
     };

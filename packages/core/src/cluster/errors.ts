@@ -285,7 +285,8 @@ export const ERROR_CATALOG = {
   },
   'foreign-data': {
     message: '{path} belongs to another cluster (system identifier {found}, ours is {ours}).',
-    action: 'It was not touched. Move it away, and the member gets a new copy of the primary.',
+    action:
+      'It was not touched. Check which of the two has the data that you need. If the primary has it, give this member an empty data directory.',
     exit: 'error',
   },
   'missing-program': { message: '{program} was not found.', action: '{hint}', exit: 'error' },

@@ -112,6 +112,11 @@ export interface ClusterState {
   readonly name: string;
   /** PostgreSQL's system identifier in decimal, or null until the first member is initialized. */
   readonly systemId: string | null;
+  /**
+   * Present from the creation of a cluster until it has its first primary. Nothing else writes this field, and no member
+   * runs initdb without it.
+   */
+  readonly creation?: PendingCreation | undefined;
   /** The most recently proposed term, or null if there has been none. */
   readonly proposal: TermProposal | null;
   /**
@@ -151,6 +156,16 @@ export interface ClusterState {
    */
   readonly secretsGeneration?: number | undefined;
   readonly history: readonly TermRecord[];
+}
+
+export interface PendingCreation {
+  /** True if the cluster is meant to start empty. False if a member has been given its data. */
+  readonly initdb: boolean;
+  /**
+   * The number of members that must report before there is a first primary. A member that has not reported may have the
+   * data of a cluster whose store was lost.
+   */
+  readonly members: number;
 }
 
 export interface ArchiveSpec {

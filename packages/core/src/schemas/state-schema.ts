@@ -81,6 +81,7 @@ const schema = z.looseObject({
   schema: z.literal(1),
   name: z.string().min(1).max(63),
   systemId: z.string().regex(/^\d+$/).nullable(),
+  creation: z.looseObject({ initdb: z.boolean(), members: z.number().int().positive() }).optional(),
   proposal: z.looseObject({ term, by: memberId, trigger, atMs: z.number(), noticedMs: z.number() }).nullable(),
   standby: standby.nullable().optional(),
   rule: z

@@ -861,7 +861,7 @@ describe('the cohort', () => {
 });
 
 describe('bootstrap', () => {
-  const state = { rule: null, proposal: null, systemId: null } as const;
+  const state = { rule: null, proposal: null, systemId: null, creation: { initdb: true, members: 3 } } as const;
   const empty = (id: string): MemberReport => report(id, { kind: 'absent' }, { promisedTerm: 0, systemId: null });
   const reports = ['n1', 'n2', 'n3'].map(empty);
   const claimed = { ...state, proposal: { term: 1, by: 'n1', trigger: 'bootstrap', atMs: 0, noticedMs: 0 } } as const;
@@ -875,6 +875,21 @@ describe('bootstrap', () => {
       systemId: '42',
       rule: { term: 1, primary: 'n1', acks: 0, timeline: 1, established: true },
     });
+  });
+
+  it('uses up the creation with the first primary', () => {
+    const made = [report('n1', stopped(false, 1), { promisedTerm: 0 }), empty('n2'), empty('n3')];
+    expect(nextState({ self: 'n1', reports: made, state: claimed }).creation).toBeUndefined();
+  });
+
+  it.each([
+    ['no creation is pending', { creation: undefined }, reports, 'initial-data-missing'],
+    ['the creation brings its data', { creation: { initdb: false, members: 3 } }, reports, 'initial-data-missing'],
+    ['a member has not reported', {}, reports.slice(0, 2), 'creation-waits'],
+    ['a member has not joined', { creation: { initdb: true, members: 4 } }, reports, 'creation-waits'],
+  ] as const)('runs no initdb if %s', (_name, change, reported, alarm) => {
+    for (const base of [state, claimed])
+      expect(kinds({ self: 'n1', reports: reported, state: { ...base, ...change } })).toEqual([`alarm ${alarm}`]);
   });
 
   it('does nothing on a stale view of the store', () => {

@@ -302,6 +302,12 @@ export class InvariantChecker {
     if (own) this.#fail('S8', `${agent.id} discards the acknowledged write at ${own.endLsn} that ${primary} lacks`);
   }
 
+  /** S13: no member runs initdb while any member has data, whether or not that member has reported. */
+  runsInitdb({ id }: SimAgent): void {
+    const holder = [...this.#world.servers.values()].find(server => server.data === 'whole');
+    if (holder) this.#fail('S13', `${id} runs initdb although ${holder.id} has data`);
+  }
+
   streams(prefix: boolean, primary: SimPostgres, replica: SimPostgres): void {
     if (!prefix) this.#fail('corrupt', `${replica.id} received WAL from ${primary.id} on top of a different history`);
   }

@@ -27,6 +27,7 @@ const CAUGHT_BY: Readonly<Record<string, readonly string[]>> = {
   'the status of a lost commit is queried without an XID boundary': ['C1'],
   'the XID boundary is taken after the promotion': ['C1'],
   'a commit without a response is retried without a status check': ['C2'],
+  'initdb runs whenever no member has reported data': ['S13'],
 };
 
 /**
@@ -40,6 +41,7 @@ const FIRST_SEED: Readonly<Record<string, number>> = {
   'LSNs are compared across timelines': 785,
   'a half-cloned member is electable': 919,
   'synchronous_standby_names changes while a store write is unresolved': 2047,
+  'initdb runs whenever no member has reported data': 133,
 };
 
 describe('the simulator catches each injected bug', () => {

@@ -11,6 +11,7 @@ import type {
 import { formatReplicaApplicationName, parseAnyApplicationName } from '../../src/cluster/index.ts';
 import type { AgentDecision, AgentView } from '../../src/failover/index.ts';
 import { isElectionInProgress } from '../../src/failover/index.ts';
+import { isMemberLive } from '../../src/failover/model/view-queries.ts';
 import type { CommitStatusStep } from '../../src/routing/index.ts';
 import type { SimAgent } from './cluster/agent.ts';
 import type { SimPostgres } from './cluster/postgres.ts';
@@ -336,6 +337,17 @@ class RetriesWithoutStatusCheck extends Mutation {
   }
 }
 
+/** A cluster without a primary counts as new, and a member that has not reported counts as empty. */
+class InitdbWithoutCreation extends Mutation {
+  override view(view: AgentView, agent: SimAgent): AgentView {
+    const { state } = view;
+    if (state.rule !== null) return view;
+    const members = Object.entries(state.members).filter(([id]) => isMemberLive(view, id, agent.monotonicMs));
+    const creation = { initdb: true, members: 1 };
+    return { ...view, state: { ...state, creation, members: Object.fromEntries(members) } };
+  }
+}
+
 export const MUTATIONS: Readonly<Record<string, new () => Mutation>> = {
   'a single vote wins an election': OneVoteElects,
   'rules before the current one are ignored': NoJointRules,
@@ -356,6 +368,7 @@ export const MUTATIONS: Readonly<Record<string, new () => Mutation>> = {
   'the status of a lost commit is queried without an XID boundary': NoXidBoundary,
   'the XID boundary is taken after the promotion': LateXidBoundary,
   'a commit without a response is retried without a status check': RetriesWithoutStatusCheck,
+  'initdb runs whenever no member has reported data': InitdbWithoutCreation,
 };
 
 export const NO_MUTATION: Mutation = new Mutation();

@@ -56,7 +56,10 @@ export function generateScenario(seed: number): SimScenario {
     }),
   );
   const options = { seed, members, durability, fromScratch: random.chance(0.1), specs: zoned };
-  return { options, faults: generateFaults(random, members, FAULT_PERIOD_MS) };
+  const faults = generateFaults(random, members, FAULT_PERIOD_MS);
+  if (!options.fromScratch || random.chance(0.5)) return { options, faults };
+  const member = random.pick(Object.keys(zoned).filter(id => specs[id] === undefined));
+  return { options: { ...options, restoredOn: { member, lateMs: random.pick([10, 300, 12_000]) } }, faults };
 }
 
 export function runScenario(
@@ -84,7 +87,6 @@ export function runScenario(
         code: 'L1',
         message: `L1: not healthy after ${RECOVERY_TIMEOUT_MS} ms: ${world.findHealthProblem()}`,
       });
-    if (world.store.state.rule === null) return outcome(null);
     const before = world.checks.acknowledgements;
     if (!world.runUntil(() => world.checks.acknowledgements > before, 5000))
       return outcome({ code: 'L1', message: 'L1: the cluster is healthy, but no write is acknowledged' });

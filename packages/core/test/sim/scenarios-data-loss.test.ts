@@ -130,6 +130,14 @@ describe('known causes of data loss in failover systems', () => {
     cluster.healAndRecover();
   });
 
+  it('after a restore, the members without data wait for the one that has it', () => {
+    const cluster = new ScriptedCluster({ fromScratch: true, restoredOn: { member: 'n3', lateMs: 30_000 } });
+    cluster.advance(20_000);
+    expect([cluster.state.rule, cluster.alarms]).toEqual([null, ['initial-data-missing', 'initial-data-missing']]);
+    cluster.waitUntilHealthy();
+    expect(cluster.primary).toBe('n3');
+  });
+
   it('8. a restarted replica that is still replaying does not understate its end of WAL', () => {
     for (let seed = 0; seed < 30; seed++) {
       const cluster = new ScriptedCluster({ seed });

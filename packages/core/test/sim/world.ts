@@ -24,7 +24,7 @@ import { runWalReceiver } from './cluster/streaming.ts';
 import { appendRecord, type SimWalRecord } from './cluster/wal.ts';
 import { SimWriters } from './cluster/writers.ts';
 import { EventQueue } from './event-queue.ts';
-import type { FaultTrigger } from './faults.ts';
+import { type FaultTrigger, injectFault } from './faults.ts';
 import { InvariantChecker } from './invariants.ts';
 import { type Mutation, NO_MUTATION } from './mutations.ts';
 import { SeededRandom } from './random.ts';
@@ -33,7 +33,10 @@ export interface SimWorldOptions {
   readonly seed: number;
   readonly members: number;
   readonly durability: DurabilitySettings;
+  /** Start without a primary. The cluster is created empty, unless `restoredOn` is set. */
   readonly fromScratch: boolean;
+  /** The member that has the data of a restore. Its agent starts `lateMs` after the others. */
+  readonly restoredOn?: { readonly member: MemberId; readonly lateMs: number };
   readonly config?: Partial<FailoverConfig>;
   readonly specs?: Readonly<Record<MemberId, Partial<MemberSpec>>>;
   readonly mutation?: Mutation;
@@ -89,7 +92,13 @@ export class SimWorld {
     }
     if (options.standby) this.#initStandbyCluster(ids);
     else if (!options.fromScratch) this.#initRunningCluster(ids, options.durability);
+    else if (options.restoredOn) this.#initRestoredCluster(options.restoredOn.member);
+    else this.store.state = { ...this.store.state, creation: { initdb: true, members: ids.length } };
     for (const agent of this.agents.values()) agent.start();
+    if (options.restoredOn) {
+      const { member, lateMs } = options.restoredOn;
+      injectFault(this, { atMs: 0, kind: 'crash-host', target: ids.indexOf(member), other: 0, forMs: lateMs });
+    }
     this.writers = new SimWriters(this);
   }
 
@@ -126,6 +135,16 @@ export class SimWorld {
     first.namesText = formatSynchronousStandbyNames(rule, 1);
     const proposal = { term: 1, by: primary, trigger: 'bootstrap', atMs: 0, noticedMs: 0 } as const;
     this.store.state = { ...this.store.state, systemId: 'sys', rule, proposal };
+  }
+
+  /** Sets up a cluster after a restore: one member has the data, and no primary is recorded. */
+  #initRestoredCluster(member: MemberId): void {
+    const server = this.servers.get(member)!;
+    server.initialise('sys');
+    for (let i = 0; i < 5; i++) appendRecord(server.wal, 1, 'write');
+    server.flushed = server.wal.length;
+    this.checks.acknowledged = [...server.wal];
+    this.store.state = { ...this.store.state, systemId: 'sys' };
   }
 
   /** Sets up a standby cluster whose leader, n1, has WAL that the others lack. */
@@ -227,14 +246,10 @@ export class SimWorld {
     return server?.isPrimary && server.timeline === rule?.timeline ? server : null;
   }
 
-  #hasAlarm(alarm: string): boolean {
-    return [...this.agents.values()].some(agent => agent.alarms.includes(alarm));
-  }
-
   /** Returns why the cluster is not healthy, or null if it is. */
   findHealthProblem(): string | null {
     const { rule, members, durability, proposal } = this.store.state;
-    if (rule === null) return this.#hasAlarm('several-data-directories') ? null : 'no rule';
+    if (rule === null) return 'no rule';
     if (proposal !== null && proposal.term > rule.term) return 'an election is under way';
     if (!rule.established) return 'the term is not established';
     const { activePrimary } = this;
@@ -246,7 +261,7 @@ export class SimWorld {
     );
     const counted = filterSyncStandbysByZone(this.store.state, activePrimary.id, eligible);
     for (const { id, lifecycle } of Object.values(members)) {
-      if (id === activePrimary.id || this.agents.get(id)!.alarms.includes('foreign-data')) continue;
+      if (id === activePrimary.id) continue;
       if (lifecycle === 'leaving') return `${id} has not left`;
       const from = this.servers.get(resolveCascadeUpstream(this.store.state, rule, id) ?? activePrimary.id)!;
       if (from.connections.get(id) === undefined) return `${id} does not stream from ${from.id}`;

@@ -89,6 +89,7 @@ function generateMemberConfig(layout: ClusterLayout, address: string, name: stri
     httpPort: 8008,
     httpTls: 'machine',
     provider: layout.provider,
+    initialMembers: layout.members.length,
     ...(layout.restore && { restore: { ...layout.restore, by: 'n1' } }),
   });
 }

@@ -39,7 +39,7 @@ export function planBootstrap(
   onProgress: (activity: string) => void,
   signal: AbortSignal,
 ): BootstrapPlan {
-  const { name, restore, settings } = config;
+  const { name, initialMembers, restore, settings } = config;
   // A member belonged to a cluster before if it has voted in an election (`promisedTerm` > 0), or if it still has both
   // its directory and a saved cluster state that names a primary. Such a member must not create a new cluster, because
   // that would lose data that only the other members have.
@@ -51,15 +51,29 @@ export function planBootstrap(
     };
   if (restore !== null && restore.by !== name)
     return { kind: 'wait', reason: `${restore.by} has not restored the data yet` };
+  const initdb = restore === null && settings.standby.of === null;
+  if (initdb && initialMembers === null)
+    return {
+      kind: 'wait',
+      reason: `etcd has no cluster, and ${name} creates none because its file does not set \`initialMembers\``,
+    };
+  // A member with an empty disk cannot tell a new cluster from one whose etcd was emptied. In the second case the
+  // members that have data refuse to join this state, so the creation never completes.
+  const creation = settings.standby.of === null ? { initdb, members: initialMembers ?? 1 } : undefined;
   const buildInitialState = async (): Promise<ClusterState> => {
     const empty = {
       ...createInitialState(settings.cluster, [], durabilityFromSettings(settings)),
       ...initialStandbyClusterState(settings),
     };
-    // Restored data already has a system identifier. Recording it in the state prevents any member from running initdb.
     const systemId = restore && (await restoreData(config, restore, resources, onProgress, signal));
     return withMemberUpserted(
-      { ...empty, id: randomUUID(), systemId, secretsGeneration: readSecretGenerations(config.secretsPath).generation },
+      {
+        ...empty,
+        id: randomUUID(),
+        creation,
+        systemId,
+        secretsGeneration: readSecretGenerations(config.secretsPath).generation,
+      },
       buildMemberSpec(config),
     );
   };

@@ -30,6 +30,7 @@ import { DEFAULT_SUPERUSER } from '../postgres/client/credentials.ts';
 import { DEFAULT_SETTINGS } from '../postgres/config/settings.ts';
 import type { ServerSpec } from '../postgres/config/spec.ts';
 import { validateSettings } from '../postgres/config/validate.ts';
+import { readControlFile } from '../postgres/formats/control-file.ts';
 import { memberPaths } from '../postgres/formats/layout.ts';
 import type { PostgresProvider } from '../postgres/install/provider.ts';
 import { removeMemberDirectory } from '../postgres/instance/fence.ts';
@@ -163,7 +164,8 @@ async function createOrResumeCluster(
   const directoryMarker = content.kind === 'ours' ? content.marker : null;
   const isNewCluster = directoryMarker === null || !existsSync(paths.state);
   if (isNewCluster && existsSync(paths.copyMarker)) await removeMemberDirectories(paths);
-  if (isNewCluster && hasMemberDataDirectory(paths))
+  // An event log shows that a cluster has run here, even if its data is elsewhere or on a disk that is not mounted.
+  if (isNewCluster && (hasMemberDataDirectory(paths) || existsSync(paths.events)))
     throw new UnderstudyError('state-corrupt', { path: paths.state, why: 'it is missing' });
   const existing = isNewCluster
     ? null
@@ -194,16 +196,16 @@ async function createOrResumeCluster(
     ...initialStandbyClusterState(settings),
     archive: resolveArchiveSpec(undefined, loadedSettings.settings),
   };
+  if (origin === null) {
+    const creation = state.standby ? undefined : { initdb: true, members: Object.keys(state.members).length };
+    const store = EmbeddedStore.create(paths.state, { ...state, creation });
+    return { store, secrets, ports, isNewCluster, recoveryOutcome: null };
+  }
+  const spec = await prepareFirstMember(state, settings, { paths, secrets, provider, account });
   const context = { progress, minTimeline: null, paths, ...(signal && { signal }) };
-  const recoveryOutcome =
-    origin === null
-      ? null
-      : await restoreFromOrigin(
-          await prepareFirstMember(state, settings, { paths, secrets, provider, account }),
-          origin,
-          context,
-        );
-  const store = EmbeddedStore.create(paths.state, state);
+  const recoveryOutcome = await restoreFromOrigin(spec, origin, context);
+  const { systemId } = await readControlFile(spec.paths.dataDirectory);
+  const store = EmbeddedStore.create(paths.state, { ...state, systemId });
   rmSync(paths.copyMarker, { force: true });
   return { store, secrets, ports, isNewCluster, recoveryOutcome };
 }

@@ -28,6 +28,7 @@ import { DEFAULT_SETTINGS } from '../postgres/config/settings.ts';
 import { copySettingsFiles } from '../postgres/config/settings-files.ts';
 import type { ServerSpec } from '../postgres/config/spec.ts';
 import { postRestoreStatements } from '../postgres/datadir/restore.ts';
+import { readControlFile } from '../postgres/formats/control-file.ts';
 import { memberPaths } from '../postgres/formats/layout.ts';
 import { removeMemberDirectory } from '../postgres/instance/fence.ts';
 import { chownToAccount } from '../postgres/os/account.ts';
@@ -187,8 +188,8 @@ export async function checkCanSwapInRestoredData(
 
 /**
  * Replaces the current data with the staged data, and returns the directory to which the current data was moved. The
- * cluster must be stopped. The cluster state is reset, so the next start is like that of a new cluster: one member
- * already has data, and the other members clone it.
+ * cluster must be stopped. The cluster state is reset, so at the next start the member that has the data becomes
+ * the primary, and the other members clone it.
  *
  * Throws `already-running` or `set-back-failed`. Throws `set-back-overtaken` if failovers have meanwhile brought the
  * cluster to the restored data's timeline. If an error occurs before the swap is committed, the cluster keeps its
@@ -210,6 +211,7 @@ export async function swapInRestoredData(plan: RestorePlan, { recovered, spec }:
       // who may connect, and the base backup may have been taken from a replica.
       const { dataDirectory } = memberPaths(memberDirectory(paths, primaryOrFirstMember(state).id));
       await copySettingsFiles(spec.account, dataDirectory, spec.paths.dataDirectory);
+      const { systemId: recoveredSystemId } = await readControlFile(spec.paths.dataDirectory);
       beginDataSwap(
         paths,
         { id: primaryOrFirstMember(plan.state).id, directory: stagingDirectory(plan) },
@@ -218,6 +220,7 @@ export async function swapInRestoredData(plan: RestorePlan, { recovered, spec }:
       const members = Object.values(state.members);
       await store.compareAndSwap(revision, {
         ...createInitialState(state.name, members, state.durability),
+        systemId: recoveredSystemId,
         archive: state.archive,
       });
       await store.close();

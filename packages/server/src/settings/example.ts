@@ -46,7 +46,9 @@ ${kind === 'member' ? API_TLS_EXAMPLE : ''}etcd:
   # passwordFile: etcd-password
 `;
 
-const MEMBER_EXAMPLE = `# Preference among equally advanced replicas in a failover, higher first.
+const MEMBER_EXAMPLE = `# A new cluster is created when so many members have started, and none has data. Without it, no empty cluster is created.
+initialMembers: 3
+# Preference among equally advanced replicas in a failover, higher first.
 # priority: 100
 # Never promoted.
 # nofailover: false

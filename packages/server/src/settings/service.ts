@@ -3,7 +3,14 @@
 
 import { dirname, resolve } from 'node:path';
 import { parseRecoveryTarget, type RecoveryTarget } from '@understudy/core/archive';
-import { didYouMean, isMemberId, MAX_APPLY_DELAY_MS, type Settings, UnderstudyError } from '@understudy/core/cluster';
+import {
+  didYouMean,
+  isMemberId,
+  MAX_APPLY_DELAY_MS,
+  MAX_REPLICAS,
+  type Settings,
+  UnderstudyError,
+} from '@understudy/core/cluster';
 import { describeSettings, parseSettings } from '@understudy/core/schemas';
 import * as z from 'zod';
 import { defaultReadWeight } from '../cluster-dir/members.ts';
@@ -51,6 +58,13 @@ const serviceKeysSchema = z.strictObject({
   follows: z.string().refine(isMemberId, 'must be the name of a member, e.g. n2').nullable().default(null),
   zone: z.string().min(1).max(63).nullable().default(null),
   readWeight: z.number().min(0).max(1000).optional(),
+  initialMembers: z
+    .number()
+    .int()
+    .min(1)
+    .max(MAX_REPLICAS + 1)
+    .nullable()
+    .default(null),
   restore: z
     .strictObject({
       from: path,
@@ -109,6 +123,11 @@ export interface ServiceSettings {
   readonly follows: string | null;
   readonly zone: string | null;
   readonly readWeight: number;
+  /**
+   * The number of members with which a new cluster is created; all must report first. Ignored once the cluster exists.
+   * If null, this member never creates an empty cluster.
+   */
+  readonly initialMembers: number | null;
   /**
    * Restores a new cluster from an archive: `from` is the archive, `at` the recovery target, and `by` the member that
    * runs the restore. Ignored once the cluster exists. If null, a new cluster starts empty.

@@ -8,6 +8,7 @@ data:
     host: __HOST__
     httpHost: 0.0.0.0
     httpTls: machine
+    initialMembers: {{ .Values.member.replicas }}
     {{- include "understudy.config" . | nindent 4 }}
   proxy.yaml: |
     host: 0.0.0.0

@@ -1,6 +1,6 @@
-// Bootstraps a new cluster. Its state has no `rule` yet, so no primary is recorded. One member claims the task by
-// proposing an election term in the store. That member runs initdb unless it already has data, and records itself as
-// the first primary. The other members then clone it.
+// Bootstraps a cluster whose state has no `rule` yet, so no primary is recorded. The member that has the data claims
+// the task by proposing an election term in the store, and records itself as the first primary. The other members then
+// clone it. If no member has data, the first one runs initdb, but only if `state.creation` asks for an empty cluster.
 
 import type { ClusterState, MemberId, MemberReport, QuorumRule } from '../../cluster/index.ts';
 import type { AgentDecision } from '../model/action.ts';
@@ -18,9 +18,8 @@ import {
 } from '../model/view-queries.ts';
 
 /**
- * Returns this member's next bootstrap step. Does nothing if the agent has not synchronized with the store recently:
- * acting on an outdated state, two members could both run initdb, and their data directories could never replicate from
- * each other.
+ * Returns this member's next bootstrap step. Does nothing if the agent has not synchronized with the store recently,
+ * because the cluster may have got a primary meanwhile.
  */
 export function bootstrapCluster(view: AgentView, nowMs: number): readonly AgentDecision[] {
   const report = getLocalMemberReport(view);
@@ -29,7 +28,18 @@ export function bootstrapCluster(view: AgentView, nowMs: number): readonly Agent
   const membersWithData = listMembersWithData(view, nowMs);
   if (membersWithData.length > 1 && membersWithData.includes(view.self))
     return [createAlarmDecision('several-data-directories', { members: membersWithData.join(', ') })];
-  if (chooseBootstrapMember(view, membersWithData, nowMs) !== view.self) return [];
+  const ids = Object.keys(state.members).sort();
+  const reporting = ids.filter(id => isMemberLive(view, id, nowMs));
+  const expected = state.creation === undefined ? 1 : Math.max(state.creation.members, ids.length);
+  // Agents start at slightly different times, which is no reason for an alarm.
+  const isOverdue = nowMs - view.local.startedAtMs > view.config.replicaTimeoutMs;
+  if (reporting.length < expected)
+    return isOverdue ? [createAlarmDecision('creation-waits', { reporting: reporting.join(', '), expected })] : [];
+  if (membersWithData.length === 0 && state.creation?.initdb !== true)
+    return isOverdue ? [createAlarmDecision('initial-data-missing')] : [];
+  // A claim never passes to a member without data, because the claimant may be running initdb.
+  const chosen = membersWithData[0] ?? state.proposal?.by ?? ids.find(id => canBecomePrimary(state.members[id]));
+  if (chosen !== view.self) return [];
   if (state.proposal?.by !== view.self) {
     const proposal = {
       term: getHighestTerm(state) + 1,
@@ -41,7 +51,7 @@ export function bootstrapCluster(view: AgentView, nowMs: number): readonly Agent
     return [createStateChangeDecision({ ...state, proposal }, `The cluster is new: ${view.self} will initialize it.`)];
   }
   const { server } = report;
-  if (server.kind === 'absent' && state.systemId === null)
+  if (server.kind === 'absent')
     return [
       createDecision({ kind: 'initdb' }, 'The cluster is new, and this member comes first: create its data directory.'),
     ];
@@ -57,32 +67,6 @@ export function bootstrapCluster(view: AgentView, nowMs: number): readonly Agent
       },
     ),
   ];
-}
-
-/**
- * Returns the member that should bootstrap the cluster, or null if there is none. In order of preference:
- *
- * 1. A live member that has data.
- * 2. The member that claimed the task by proposing a term.
- * 3. The first member, by name, that may become primary.
- *
- * Cases 2 and 3 apply only to live members once `electionTimeoutMs` has passed since this agent started or first saw
- * the current proposal, whichever is later.
- */
-export function chooseBootstrapMember(
-  view: AgentView,
-  membersWithData: readonly MemberId[],
-  nowMs: number,
-): MemberId | null {
-  const claimant = view.state.proposal?.by;
-  if (membersWithData[0] !== undefined) return membersWithData[0];
-  const isWithinTimeout =
-    nowMs - Math.max(view.local.startedAtMs, view.local.observed.proposalAtMs) < view.config.electionTimeoutMs;
-  if (claimant !== undefined && (isWithinTimeout || isMemberLive(view, claimant, nowMs))) return claimant;
-  const electable = Object.keys(view.state.members)
-    .filter(id => canBecomePrimary(view.state.members[id]))
-    .sort();
-  return (isWithinTimeout ? electable[0] : electable.find(id => isMemberLive(view, id, nowMs))) ?? null;
 }
 
 /** Returns the live members that have a data directory of this cluster, sorted by name. */
@@ -114,5 +98,5 @@ function createFirstState(view: AgentView, systemId: string, timeline: number): 
     establishedAtMs: wallMs,
     lostBytes: 0,
   } as const;
-  return { ...state, systemId, rule, history: [...state.history, termRecord] };
+  return { ...state, creation: undefined, systemId, rule, history: [...state.history, termRecord] };
 }

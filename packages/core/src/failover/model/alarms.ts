@@ -12,6 +12,8 @@ export interface AlarmText {
 export type AlarmCode =
   | 'foreign-data'
   | 'several-data-directories'
+  | 'creation-waits'
+  | 'initial-data-missing'
   | 'primary-away'
   | 'election-waits'
   | 'needs-accept-data-loss'
@@ -47,11 +49,23 @@ export type ServerProblemAlarmCode =
 export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
   'foreign-data': {
     sentence: 'The data directory belongs to another cluster (its system identifier differs), so it is not touched.',
-    remedy: 'Move it away, or give this member another data directory. The member then gets a copy of the primary.',
+    remedy:
+      'First check which of the two has the data that you need. If the primary has it, give this member an empty data directory, and it gets a copy. If this directory has it, keep it, stop the applications, and build a cluster around it with `understudy adopt`.',
   },
   'several-data-directories': {
     sentence: 'The cluster is new, but more than one member already has data.',
     remedy: 'Keep the data directory of the member that should become the primary, and move the others away.',
+  },
+  'creation-waits': {
+    sentence: 'The cluster is not created until all its members have reported, because a missing member may have data.',
+    remedy:
+      'Start the other members. If the cluster existed before and etcd has lost it, run `understudy machine recover` on a machine that has data.',
+  },
+  'initial-data-missing': {
+    sentence:
+      'The cluster is to start with existing data, but no member that reports has it. No empty database is created instead.',
+    remedy:
+      'Start the member that has the data, or put its data directory back. Otherwise restore or copy the data again.',
   },
   'primary-away': {
     sentence: 'The primary does not respond, and no other member is known to have every acknowledged commit.',

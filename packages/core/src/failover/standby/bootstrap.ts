@@ -2,16 +2,19 @@
 // store, clones the source, and becomes the standby leader: the member that streams from the source. The other members
 // then clone the leader.
 
-import { chooseBootstrapMember, listMembersWithData } from '../election/bootstrap.ts';
+import type { MemberId } from '../../cluster/index.ts';
+import { listMembersWithData } from '../election/bootstrap.ts';
 import type { AgentDecision } from '../model/action.ts';
 import { createAlarmDecision } from '../model/alarms.ts';
 import { chooseSourceServer } from '../model/standby-source.ts';
 import type { AgentView } from '../model/view.ts';
 import {
+  canBecomePrimary,
   createStateChangeDecision,
   getHighestTerm,
   getLocalMemberReport,
   hasRepairBackoffElapsed,
+  isMemberLive,
 } from '../model/view-queries.ts';
 import { decideRepairAlarm } from '../replication/follow.ts';
 import { createSourceCloneDecision, createUnusableSourceAlarm } from './leader.ts';
@@ -65,4 +68,26 @@ export function bootstrapStandbyCluster(view: AgentView, nowMs: number): readonl
       systemId: report.systemId,
     }),
   ];
+}
+
+/**
+ * Returns the member that should bootstrap the cluster, or null if there is none. In order of preference:
+ *
+ * 1. A live member that has data.
+ * 2. The member that claimed the task by proposing a term.
+ * 3. The first member, by name, that may become primary.
+ *
+ * Cases 2 and 3 apply only to live members once `electionTimeoutMs` has passed since this agent started or first saw
+ * the current proposal, whichever is later.
+ */
+function chooseBootstrapMember(view: AgentView, membersWithData: readonly MemberId[], nowMs: number): MemberId | null {
+  const claimant = view.state.proposal?.by;
+  if (membersWithData[0] !== undefined) return membersWithData[0];
+  const isWithinTimeout =
+    nowMs - Math.max(view.local.startedAtMs, view.local.observed.proposalAtMs) < view.config.electionTimeoutMs;
+  if (claimant !== undefined && (isWithinTimeout || isMemberLive(view, claimant, nowMs))) return claimant;
+  const electable = Object.keys(view.state.members)
+    .filter(id => canBecomePrimary(view.state.members[id]))
+    .sort();
+  return (isWithinTimeout ? electable[0] : electable.find(id => isMemberLive(view, id, nowMs))) ?? null;
 }

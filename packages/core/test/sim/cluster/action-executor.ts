@@ -117,6 +117,7 @@ export class SimActionExecutor {
     const { postgres, world } = agent;
     switch (action.kind) {
       case 'initdb':
+        world.checks.runsInitdb(agent);
         return this.#runOperation({ kind: 'initdb' }, 300, () => postgres.initialise(`sys-${agent.id}`));
       case 'start-isolated':
         this.#starting = true;

@@ -2,7 +2,7 @@
 // copy that this machine's member keeps on disk.
 
 import { join } from 'node:path';
-import { type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import { type ClusterState, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { createRecoveredState } from '@understudy/core/failover';
 import { clusterPaths } from '../../../cluster-dir/paths.ts';
 import { readPersistedMemberState } from '../../../cluster-dir/state-copy.ts';
@@ -18,7 +18,7 @@ const ETCD_TIMEOUT_MS = 30_000;
 const RETRY_MS = 250;
 
 /**
- * Writes this member's saved copy of the cluster state into etcd. Does nothing if etcd already holds a cluster state.
+ * Writes this member's saved copy of the cluster state into etcd. Does nothing if etcd already holds a cluster.
  */
 export async function run(context: CommandContext, options: MachineCommandOptions): Promise<ExitCode> {
   const { directory } = loadMachineConfig(context, options);
@@ -37,22 +37,31 @@ export async function run(context: CommandContext, options: MachineCommandOption
 }
 
 /**
- * Returns true if etcd holds a cluster state. If etcd is empty and `createInitialState` is given, first writes the
- * state which that function returns. Throws `store-unreachable`.
+ * Returns true if etcd holds a cluster. A pending creation does not count: a member with an empty disk writes one into
+ * an emptied etcd. If there is no cluster and `createState` is given, first writes the state which that function
+ * returns. Throws `store-unreachable`.
  */
 async function checkOrInitializeState(
   etcd: ServiceSettings['etcd'],
-  createInitialState: Parameters<typeof EtcdStore.open>[1],
+  createState: (() => ClusterState) | null,
 ): Promise<boolean> {
   for (const deadlineAtMs = performance.now() + ETCD_TIMEOUT_MS; ; await sleep(RETRY_MS)) {
+    let why = 'the state keeps changing';
     try {
-      const store = await EtcdStore.open(etcd, createInitialState);
-      await store?.close();
-      return store !== null;
+      const store = await EtcdStore.open(etcd, createState);
+      if (store === null) return false;
+      try {
+        const { revision, state } = await store.read();
+        if (state.creation === undefined) return true;
+        if (createState === null) return false;
+        if ((await store.compareAndSwap(revision, createState())).kind === 'done') return true;
+      } finally {
+        await store.close();
+      }
     } catch (error) {
       if (!(error instanceof EtcdError)) throw error;
-      if (performance.now() > deadlineAtMs)
-        throw new UnderstudyError('store-unreachable', { why: error.message }, { cause: error });
+      why = error.message;
     }
+    if (performance.now() > deadlineAtMs) throw new UnderstudyError('store-unreachable', { why });
   }
 }
