@@ -340,8 +340,10 @@ function checkRolesSlotsAndArchiving({ server }: AdoptionInputs): readonly Adopt
   if (logicalSlots.length > 0)
     checks.push(
       warningResult(
-        `Logical slots stay on this server, and a failover leaves them behind: ${formatNameList(logicalSlots)}.`,
-        server.major >= 17 ? 'Make them failover slots (failover = true).' : 'PostgreSQL 17 and later can keep them.',
+        `Logical slots that a failover would lose: ${formatNameList(logicalSlots)}.`,
+        server.major >= 17
+          ? 'Understudy makes each a failover slot when it is idle, or when its consumer connects through the router.'
+          : 'A switchover keeps them. In a failover, only PostgreSQL 17 and later can.',
       ),
     );
   const physicalSlots = slots

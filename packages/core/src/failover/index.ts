@@ -28,7 +28,12 @@ export {
   nextSyncQuorumChangeStep,
   type SyncQuorumChangeStep,
 } from './replication/cohort-plan.ts';
-export { assessLogicalSlots, isUsableSlotCopy, type LogicalSlotRisk } from './replication/logical-slots.ts';
+export {
+  assessLogicalSlots,
+  describeLostLogicalSlots,
+  isUsableSlotCopy,
+  type LogicalSlotRisk,
+} from './replication/logical-slots.ts';
 export * from './replication/slot-maintenance.ts';
 export { ARCHIVE_SLOT, MANAGED_SLOT_PREFIX, memberSlotName } from './replication/slots.ts';
 export { formatSynchronousStandbyNames, parseSyncQuorum, type SyncQuorum } from './replication/synchronous-names.ts';

@@ -4,7 +4,7 @@
 
 import { setTimeout } from 'node:timers/promises';
 import { type ClusterEvent, type ClusterState, type Settings, standbyClusterSlotName } from '@understudy/core/cluster';
-import type { OperationPlan } from '@understudy/core/failover';
+import { describeLostLogicalSlots, type OperationPlan } from '@understudy/core/failover';
 import type { StatementSample, Topology } from '@understudy/core/routing';
 import { MAX_VERSION_REPORT_DELAY_MS } from '../agent/monitoring/pending-restart.ts';
 import type {
@@ -148,7 +148,7 @@ export class OperationRunner implements ClusterFacade {
 
   async plan(request: OperationRequest): Promise<OperationPlanWithWarnings> {
     const plan = await this.#check(request, Number.POSITIVE_INFINITY);
-    return { ...plan, warnings: await this.#listWarnings(plan) };
+    return { ...plan, warnings: await this.#listWarnings(request, plan) };
   }
 
   async perform(request: OperationRequest, timeoutMs: number): Promise<OperationResult> {
@@ -210,15 +210,18 @@ export class OperationRunner implements ClusterFacade {
   }
 
   /**
-   * Returns what the plan's switchover, if it has one, would lose or leave behind on the current primary. A dry run
+   * Returns what a failover, or the plan's switchover if it has one, would lose or leave behind on the current primary. A dry run
    * lists these warnings after the steps, and the command prints them before it begins, also with --yes.
    */
-  async #listWarnings({ switchoverTo }: OperationPlan): Promise<readonly string[]> {
+  async #listWarnings(request: OperationRequest, { switchoverTo }: OperationPlan): Promise<readonly string[]> {
+    const { logicalSlots = [] } = this.#context.status;
+    if (request.kind === 'failover') return describeLostLogicalSlots(logicalSlots, 'lostInFailoverTo', request.to);
     const primary = this.#urls.primaryEndpoint();
     if (switchoverTo === undefined || primary === null) return [];
-    return await listSwitchoverWarnings(primary).catch((error: Error) => [
+    const warnings = await listSwitchoverWarnings(primary).catch((error: Error) => [
       `Cannot find out what would be lost: ${error.message}.`,
     ]);
+    return [...describeLostLogicalSlots(logicalSlots, 'lostInSwitchoverTo', switchoverTo), ...warnings];
   }
 
   /**

@@ -174,3 +174,20 @@ function explainMissingCopy(
 export function canSynchronizeSlots({ serverVersion }: MemberReport): boolean {
   return (serverVersion ?? 0) >= 170_000;
 }
+
+/** Returns a warning for each slot that is lost if `target` becomes the primary. Null stands for any member. */
+export function describeLostLogicalSlots(
+  risks: readonly LogicalSlotRisk[],
+  change: 'lostInSwitchoverTo' | 'lostInFailoverTo',
+  target: MemberId | null,
+): readonly string[] {
+  return risks.flatMap(risk => {
+    const members = risk[change].filter(id => target === null || id === target).join(' or ');
+    if (members === '') return [];
+    const cause =
+      change === 'lostInFailoverTo'
+        ? risk.failoverProblem
+        : 'The consumer is so far behind that only the primary still has its WAL. Let it catch up first.';
+    return [`The logical slot ${risk.name} is LOST if ${members} becomes the primary. ${cause}`];
+  });
+}

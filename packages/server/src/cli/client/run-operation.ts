@@ -38,7 +38,13 @@ export interface OperationCliOptions extends CommonCliOptions {
  * Operations that can change the primary. Before running one, the CLI warns about data that is not replicated and would
  * therefore be lost.
  */
-const PRIMARY_CHANGING_OPERATIONS: ReadonlySet<string> = new Set(['switchover', 'restart', 'upgrade', 'move']);
+const PRIMARY_CHANGING_OPERATIONS: ReadonlySet<string> = new Set([
+  'switchover',
+  'failover',
+  'restart',
+  'upgrade',
+  'move',
+]);
 
 /** Requests the operation, waits for its result and prints it. With --dry-run it only prints the plan. */
 export async function runOperation(

@@ -1,6 +1,7 @@
 // Handles data that is not replicated, for a planned change of primary. Small unlogged tables are preserved by making
 // them logged temporarily, and the operator is warned about everything else.
 
+import { isMaintainedOnEveryMember } from '@understudy/core/failover';
 import { type Connection, type Endpoint, withConnection } from '../client/connection.ts';
 
 /**
@@ -117,11 +118,12 @@ export async function setRelationPersistence(
 
 const WARNING_QUERY_TIMEOUT_MS = 3000;
 const TEMP_TABLE_SESSION_COUNT_SQL = `SELECT count(DISTINCT relnamespace) AS sessions FROM pg_catalog.pg_class WHERE relpersistence = 't' AND relkind = 'r'`;
+const PHYSICAL_SLOTS_SQL = `SELECT slot_name AS name FROM pg_catalog.pg_replication_slots WHERE slot_type = 'physical' AND NOT temporary ORDER BY 1`;
 const PREPARED_TRANSACTIONS_SQL = 'SELECT gid AS name FROM pg_catalog.pg_prepared_xacts ORDER BY prepared LIMIT 100';
 
 /**
  * Returns warnings, as sentences, about what a switchover from this primary would affect: unlogged tables, temporary
- * tables, which are lost, and prepared transactions, which stay open on the new primary. Needs superuser access, and
+ * tables and other programs' physical slots, which are lost, and prepared transactions, which stay open on the new primary. Needs superuser access, and
  * throws connection errors.
  */
 export async function listSwitchoverWarnings(endpoint: Endpoint): Promise<readonly string[]> {
@@ -144,6 +146,7 @@ export async function listSwitchoverWarnings(endpoint: Endpoint): Promise<readon
           ];
     }),
   );
+  const physicalSlots = (await queryValues(null, PHYSICAL_SLOTS_SQL)).filter(name => !isMaintainedOnEveryMember(name));
   const prepared = await queryValues(null, PREPARED_TRANSACTIONS_SQL);
   return [
     ...(lost.length === 0
@@ -157,6 +160,11 @@ export async function listSwitchoverWarnings(endpoint: Endpoint): Promise<readon
           `Unlogged tables are kept: ${formatRelationNames(preserved)}. They are written to the WAL for this. One that is locked then is EMPTIED.`,
         ]),
     ...tempTableWarnings.flat(),
+    ...(physicalSlots.length === 0
+      ? []
+      : [
+          `Physical slots of other programs do not move to the new primary: ${formatAbbreviatedNameList(physicalSlots)}. The old primary drops those that stay unused for a minute.`,
+        ]),
     ...(prepared.length === 0
       ? []
       : [`Prepared transactions stay open, with all their locks: ${formatAbbreviatedNameList(prepared)}.`]),

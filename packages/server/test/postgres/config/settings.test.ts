@@ -102,7 +102,10 @@ test('an operator cannot override any setting of understudy.conf, and gets the r
   const tls = renderUnderstudyConf(18, { ...settings, tlsDirectory: '/tls' }, ISOLATED_REPLICATION_SETTINGS, '/p');
   const owned = [...tls.matchAll(/^(\w+) = /gm)].map(match => match[1]!);
   expect(owned.length).toBeGreaterThan(30);
-  for (const name of owned) expect(validatePostgresSetting(name, 'x'), name).toMatch(/^is set by Understudy itself: /);
+  // These two are only set on a replica, where understudy.conf wins. On a primary they belong to the subscriptions.
+  const replicaOnly = new Set(['wal_receiver_timeout', 'wal_retrieve_retry_interval']);
+  for (const name of owned.filter(name => !replicaOnly.has(name)))
+    expect(validatePostgresSetting(name, 'x'), name).toMatch(/^is set by Understudy itself: /);
   expect(validatePostgresSetting('max_connections', '300')).toBeNull();
 });
 
