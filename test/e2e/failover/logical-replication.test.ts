@@ -2,8 +2,10 @@
 // depends entirely on the handover at a switchover.
 
 import pg from 'pg';
-import { afterAll, beforeAll, describe, expect, it } from 'vitest';
+import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest';
 import { primaryOf, TestCluster } from '../../support/cluster.ts';
+import { signalAll } from '../../support/freeze.ts';
+import { CREDENTIALS, createSandbox, sql, startPrimary } from '../../support/postgres-fixture.ts';
 import { expectSuccess } from '../../support/program.ts';
 import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { has } from '../../support/requirements.ts';
@@ -39,8 +41,8 @@ for (const { name, options, synchronizesSlots, isAvailable } of VERSIONS)
       await cluster.destroy();
     });
 
-    const column = async (sql: string): Promise<unknown[]> =>
-      (await pool.query({ text: sql, rowMode: 'array' })).rows.map(([value]) => value);
+    const column = async (text: string): Promise<unknown[]> =>
+      (await pool.query({ text, rowMode: 'array' })).rows.map(([value]) => value);
     const createSlot = (slot: string) =>
       pool.query(`select pg_create_logical_replication_slot('${slot}', 'test_decoding')`);
     const dropSlot = (slot: string) =>
@@ -75,10 +77,10 @@ for (const { name, options, synchronizesSlots, isAvailable } of VERSIONS)
       await client.connect();
       return client;
     };
-    const queryMember = async (port: number, sql: string): Promise<unknown[]> => {
+    const queryMember = async (port: number, text: string): Promise<unknown[]> => {
       const client = await connectTo(port);
       return await client
-        .query({ text: sql, rowMode: 'array' })
+        .query({ text, rowMode: 'array' })
         .then(({ rows }) => rows.flat())
         .finally(() => client.end());
     };
@@ -94,9 +96,9 @@ for (const { name, options, synchronizesSlots, isAvailable } of VERSIONS)
     };
     const waitForFeedback = async (): Promise<void> => {
       const { port } = primaryOf(await cluster.waitForStatus('a settled cluster', isSettled));
-      const sql = 'select slot_name from pg_replication_slots where xmin is not null';
+      const holding = 'select slot_name from pg_replication_slots where xmin is not null';
       await until('feedback from both replicas', async () =>
-        (await queryMember(port, sql)).length === 2 ? true : null,
+        (await queryMember(port, holding)).length === 2 ? true : null,
       );
     };
 
@@ -157,6 +159,35 @@ for (const { name, options, synchronizesSlots, isAvailable } of VERSIONS)
         (await queryMember(port, 'select subsynccommit from pg_subscription'))[0] === 'on' ? true : null,
       );
       await pool.query('drop subscription "In"');
+    });
+
+    it('a subscription loses no change that only the killed primary had', async () => {
+      const sandbox = await createSandbox('embedded');
+      onTestFinished(() => sandbox.close());
+      const publisher = await sandbox.member('publisher');
+      await startPrimary(publisher);
+      await sql(publisher, 'create table prices (n int); create publication p for table prices');
+      const conninfo = `host=127.0.0.1 port=${publisher.spec.settings.port} user=postgres password=${CREDENTIALS.superuser}`;
+      await pool.query('create table prices (n int)');
+      await pool.query(`create subscription s connection $$${conninfo}$$ publication p with (copy_data = false)`);
+      const before = await cluster.waitForStatus('a settled cluster', isSettled);
+      const { port, postmasterPid } = primaryOf(before);
+      const waitFor = (description: string, text: string) =>
+        until(description, async () => ((await queryMember(port, text)).length > 0 ? true : null));
+      await waitFor('a protected subscription', "select 1 from pg_subscription where subsynccommit = 'on'");
+      const senders = (await queryMember(
+        port,
+        'select pid from pg_stat_replication where sync_priority > 0',
+      )) as number[];
+      signalAll(senders, 'SIGSTOP');
+      await sql(publisher, 'insert into prices values (1)');
+      await waitFor('a waiting apply worker', "select 1 from pg_stat_activity where wait_event = 'SyncRep'");
+      signalAll([postmasterPid!, ...senders], 'SIGKILL');
+      await cluster.waitForStatus('another primary', s => s.primary !== before.primary && s.verdict !== 'no-primary');
+      await sql(publisher, 'insert into prices values (2)');
+      await until('the second row', async () => ((await column('select n from prices')).includes(2) ? true : null));
+      expect(await column('select n from prices order by n')).toEqual([1, 2]);
+      await pool.query('drop subscription s');
     });
 
     it.runIf(synchronizesSlots)('a failover keeps an ordinary logical slot whose consumer is away', async () => {

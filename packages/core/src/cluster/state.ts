@@ -114,8 +114,8 @@ export interface ClusterState {
   /** PostgreSQL's system identifier in decimal, or null until the first member is initialized. */
   readonly systemId: string | null;
   /**
-   * Present from the creation of a cluster until it has its first primary. Nothing else writes this field, and no member
-   * runs initdb without it.
+   * Present from the creation of a cluster until it has its first primary. Nothing else writes this field, and no
+   * member runs initdb without it.
    */
   readonly creation?: PendingCreation | undefined;
   /** The most recently proposed term, or null if there has been none. */

@@ -40,7 +40,9 @@ export interface StatusDocument {
   readonly standby?: StandbyStatus | undefined;
   /** Present only if WAL and base backups are archived. */
   readonly archive?: ArchiveStatus | undefined;
-  /** The primary's valid logical slots, and whether a change of the primary would keep them. Absent if there are none. */
+  /**
+   * The primary's valid logical slots, and whether a change of the primary would keep them. Absent if there are none.
+   */
   readonly logicalSlots?: readonly LogicalSlotStatus[] | undefined;
   /** Conditions that need an operator's decision. */
   readonly alarms: readonly { readonly member: MemberId; readonly code: string; readonly message: string }[];

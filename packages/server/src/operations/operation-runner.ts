@@ -210,8 +210,8 @@ export class OperationRunner implements ClusterFacade {
   }
 
   /**
-   * Returns what a failover, or the plan's switchover if it has one, would lose or leave behind on the current primary. A dry run
-   * lists these warnings after the steps, and the command prints them before it begins, also with --yes.
+   * Returns what a failover, or the plan's switchover if it has one, would lose or leave behind on the current primary.
+   * A dry run lists these warnings after the steps, and the command prints them before it begins, also with --yes.
    */
   async #listWarnings(request: OperationRequest, { switchoverTo }: OperationPlan): Promise<readonly string[]> {
     const { logicalSlots = [] } = this.#context.status;

@@ -132,7 +132,8 @@ export type AgentAction =
   | { readonly kind: 'slots'; readonly ensure: readonly string[]; readonly drop: readonly string[] }
   /**
    * Shut the replica down, remove the logical slots in `remove`, and install those of `handover`. A later decision
-   * starts the server again. PostgreSQL loads slots only at startup, and does not let a replica drop a synchronized one.
+   * starts the server again. PostgreSQL loads slots only at startup, and does not let a replica drop a synchronized
+   * one.
    */
   | {
       readonly kind: 'replace-logical-slots';

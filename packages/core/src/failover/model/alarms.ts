@@ -192,8 +192,9 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
   },
   'subscription-unprotected': {
     sentence:
-      'A subscription confirms changes to its publisher before a replica has them, so a failover could lose them.',
-    remedy: 'Run ALTER SUBSCRIPTION name SET (synchronous_commit = on). The change is retried automatically.',
+      'A subscription may confirm changes to its publisher before a replica has them, so a failover could lose them.',
+    remedy:
+      'Solve the problem that the message names; the agent keeps trying. The subscription needs synchronous_commit = on, and the agent needs access to the files of the postmaster in /proc.',
   },
   'own-objects-lost': {
     sentence: 'Something that Understudy needs inside PostgreSQL was changed, and could not be restored.',

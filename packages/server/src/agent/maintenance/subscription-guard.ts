@@ -3,6 +3,9 @@
 // A subscription ignores the server's synchronous_commit and uses `off` by default. It then confirms changes that only
 // the primary has. After a failover the publisher does not send those changes again, and reports no error:
 // https://www.postgresql.org/docs/current/sql-createsubscription.html.
+//
+// The setting alone is not enough. If the postmaster dies, an apply worker stops waiting and confirms its transaction
+// anyway (findings/subscriber-confirms-as-it-dies.sh). The worker must therefore be killed before it notices.
 
 import { type PostgresServer, withConnection } from '../../postgres/index.ts';
 import { PeriodicTask } from './periodic-task.ts';
@@ -12,9 +15,9 @@ const INTERVAL_MS = 1000;
 const QUERY_TIMEOUT_MS = 5000;
 
 /** `remote_write` is not enough, because a replica that has not flushed the WAL can lose it. */
-const UNPROTECTED_SQL = `SELECT d.datname AS database, pg_catalog.quote_ident(s.subname) AS name
-  FROM pg_catalog.pg_subscription s JOIN pg_catalog.pg_database d ON d.oid = s.subdbid
-  WHERE pg_catalog.lower(s.subsynccommit) NOT IN ('on', 'true', 'yes', '1', 'remote_apply') ORDER BY 1, 2`;
+const SUBSCRIPTIONS_SQL = `SELECT d.datname AS database, pg_catalog.quote_ident(s.subname) AS name,
+    pg_catalog.lower(s.subsynccommit) IN ('on', 'true', 'yes', '1', 'remote_apply') AS waits
+  FROM pg_catalog.pg_subscription s JOIN pg_catalog.pg_database d ON d.oid = s.subdbid ORDER BY 1, 2`;
 /** The change need not wait for a standby, because the next primary repeats it. It fires no event triggers. */
 const SESSION_SQL = "SET synchronous_commit = local; SET lock_timeout = '1s'; SET session_replication_role = replica";
 
@@ -31,16 +34,16 @@ export class SubscriptionGuard {
   }
 
   /**
-   * Returns a sentence that names a subscription that could not be changed, or null if all are protected. Returns
+   * Returns a sentence that says why a subscription is unprotected, or null if all are protected. Returns
    * undefined if the run was not due. Throws connection errors.
    */
   async runIfDue(): Promise<string | null | undefined> {
     return await this.#task.runIfDue(async () => {
       const [rows = []] = await this.#server.withMaintenanceConnection(QUERY_TIMEOUT_MS, connection =>
-        connection.query(UNPROTECTED_SQL),
+        connection.query(SUBSCRIPTIONS_SQL),
       );
-      let problem: string | null = null;
-      for (const { database, name } of rows) {
+      let problem = rows.length === 0 ? null : this.#guardAgainstPostmasterDeath();
+      for (const { database, name } of rows.filter(row => row['waits'] !== 't')) {
         const label = `${name} in database ${database}`;
         await withConnection(
           { ...this.#server.endpoint, database: database! },
@@ -55,5 +58,14 @@ export class SubscriptionGuard {
       }
       return problem;
     });
+  }
+
+  #guardAgainstPostmasterDeath(): string | null {
+    try {
+      this.#server.killChildrenWithPostmaster();
+      return null;
+    } catch (error) {
+      return `The agent cannot stop apply workers in time if the postmaster is killed (${(error as Error).message})`;
+    }
   }
 }

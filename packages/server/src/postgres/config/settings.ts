@@ -288,8 +288,8 @@ export function renderUnderstudyConf(
     ['primary_conninfo', upstream ? primaryConninfo(upstream, passfile, settings.tlsDirectory) : ''],
     ['primary_slot_name', upstream?.slotName ?? ''],
   ];
-  // On a primary, these two settings apply to subscriptions instead, for which the values would be far too short. Only a
-  // replica has blocked names for more than a moment.
+  // On a primary, these two settings apply to subscriptions instead, for which the values would be far too short. Only
+  // a replica has blocked names for more than a moment.
   if (replication.synchronousNames.kind === 'blocked')
     lines.push(
       ['wal_receiver_timeout', MEMBER_STREAM_TIMEOUT],

@@ -56,7 +56,8 @@ async function listDirectory(path: string): Promise<readonly string[]> {
  * Decoding needs two kinds of files besides the slot's state:
  *
  * - The first serialized snapshot at or after restart_lsn. Without it, decoding waits for the transactions that were
- *   running at that point, and silently skips those that began in the meantime (SnapBuildFindSnapshot in snapbuild.c).
+ *   running at that point, and silently skips those that began in the meantime (SnapBuildFindSnapshot in snapbuild.c,
+ *   and findings/copied-slot-skips-a-transaction.sh).
  * - The mappings of catalogs that were rewritten, for example by VACUUM FULL (rewriteheap.c).
  */
 export async function readLogicalSlotFiles(dataDirectory: string): Promise<LogicalSlotFiles | null> {

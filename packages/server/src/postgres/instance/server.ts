@@ -29,6 +29,7 @@ import { readStoppedPrimaryTimeline } from '../formats/timeline-files.ts';
 import type { PostgresProvider } from '../install/provider.ts';
 import { DiskProbe, type DiskProbeResult } from '../os/disk.ts';
 import { PostgresError } from '../os/errors.ts';
+import { openPostmasterPipe, type PostmasterPipe } from '../os/postmaster-pipe.ts';
 import { monotonicMs, pollUntil, raceTimeout } from '../os/wait.ts';
 import { describeCollationMismatches } from './collations.ts';
 import { fenceServer } from './fence.ts';
@@ -95,6 +96,10 @@ export class PostgresServer {
   readonly #maintenanceConnections = new ConnectionCache();
   #objectReconciler: ManagedObjectReconciler;
   #postmaster: Postmaster | null = null;
+  /** Open after `killChildrenWithPostmaster`, until the postmaster exits. */
+  #postmasterPipe: PostmasterPipe | null = null;
+  /** Resolves when the children of the previous postmaster have been killed, if that was requested. */
+  #childrenKilled: Promise<unknown> = Promise.resolve();
   #logOffset = 0;
   /** Observes a replica through its files while the replica accepts no connections. */
   #unqueryableReplica: UnqueryableReplicaTracker;
@@ -195,6 +200,7 @@ export class PostgresServer {
       throw new PostgresError('already-running', `a postmaster (${this.pid}) already runs in ${paths.dataDirectory}`);
     if (!(await hasDataDirectory(paths, provider)))
       throw new PostgresError('not-running', `there is no data directory ${paths.dataDirectory}`);
+    await this.#childrenKilled;
     const startupArgs = await prepareServerStart(this.spec, startRole);
     this.#logOffset = await readLogSize(paths.logFile);
     const postmaster = await spawnPostmaster(
@@ -317,6 +323,14 @@ export class PostgresServer {
     const killed = await fenceServer(this.spec.paths.dataDirectory, FENCE_TIMEOUT_MS);
     await this.#postmaster?.exited;
     return killed;
+  }
+
+  /**
+   * If the running postmaster dies, its children are killed before they can react to that. Has no effect on other
+   * systems than Linux. Throws `not-running` and the errors of openPostmasterPipe.
+   */
+  killChildrenWithPostmaster(): void {
+    this.#postmasterPipe ??= openPostmasterPipe(this.#requirePostmaster().pid);
   }
 
   /** True if the postmaster responds to a new connection within `timeoutMs`. No login is attempted. */
@@ -631,6 +645,14 @@ export class PostgresServer {
     this.#unqueryableReplica = unqueryableReplica;
     this.#isLoginBlocked = false;
     void postmaster.exited.then(exit => {
+      const pipe = this.#postmasterPipe;
+      this.#postmasterPipe = null;
+      // A failure is left to the next start, which kills the children again.
+      if (pipe)
+        this.#childrenKilled = fenceServer(this.spec.paths.dataDirectory, FENCE_TIMEOUT_MS).then(
+          pipe.close,
+          pipe.close,
+        );
       unqueryableReplica.markMayReceiveWal();
       if (this.#postmaster === postmaster) this.#postmaster = null;
       this.#connections.closeIdle();

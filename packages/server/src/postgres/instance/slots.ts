@@ -87,8 +87,8 @@ export async function listSlots(connection: Connection, major: number): Promise<
 }
 
 /**
- * Clears the xmin of an inactive physical slot, and sets its catalog_xmin (null clears it). Throws `query-failed` if the
- * slot is active.
+ * Clears the xmin of an inactive physical slot, and sets its catalog_xmin (null clears it). Throws `query-failed` if
+ * the slot is active.
  *
  * PostgreSQL has no function for this, and a slot that was dropped and created again would no longer retain its WAL.
  * This function therefore streams from the slot and sends hot standby feedback, as a replica would:
@@ -105,7 +105,8 @@ export async function setSlotHorizon(connection: Connection, name: string, catal
   const started = once(wire, 'replicationStart');
   const finished = connection.query(`START_REPLICATION SLOT "${name}" PHYSICAL ${system?.[0]?.['xlogpos']}`);
   await Promise.race([started, finished]);
-  // Feedback cannot move a horizon backwards unless it is cleared first (PhysicalReplicationSlotNewXmin in walsender.c).
+  // Feedback cannot move a horizon backwards unless it is cleared first (PhysicalReplicationSlotNewXmin in
+  // walsender.c).
   wire.sendCopyFromChunk(encodeHotStandbyFeedback(0n));
   if (catalogXmin !== null)
     wire.sendCopyFromChunk(encodeHotStandbyFeedback(nextXid + BigInt.asIntN(32, BigInt(catalogXmin) - nextXid)));
@@ -140,8 +141,8 @@ export async function enableSlotFailover(connection: Connection, name: string): 
 }
 
 /**
- * Advances logical slots on a primary, so that their consumers do not receive changes twice. `timeoutMs` applies to each
- * connection. Throws connection errors.
+ * Advances logical slots on a primary, so that their consumers do not receive changes twice. `timeoutMs` applies to
+ * each connection. Throws connection errors.
  */
 export async function advanceLogicalSlots(
   endpoint: Endpoint,

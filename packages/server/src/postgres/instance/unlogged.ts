@@ -123,8 +123,8 @@ const PREPARED_TRANSACTIONS_SQL = 'SELECT gid AS name FROM pg_catalog.pg_prepare
 
 /**
  * Returns warnings, as sentences, about what a switchover from this primary would affect: unlogged tables, temporary
- * tables and other programs' physical slots, which are lost, and prepared transactions, which stay open on the new primary. Needs superuser access, and
- * throws connection errors.
+ * tables and other programs' physical slots, which are lost, and prepared transactions, which stay open on the new
+ * primary. Needs superuser access, and throws connection errors.
  */
 export async function listSwitchoverWarnings(endpoint: Endpoint): Promise<readonly string[]> {
   const queryValues = async (database: string | null, sql: string): Promise<readonly string[]> => {
