@@ -82,8 +82,8 @@ export class UnmanagedCluster {
     return server;
   }
 
-  start({ data, config, port }: UnmanagedServer): void {
-    const options = `-c config_file=${join(config, 'postgresql.conf')} -p ${port}`;
+  start({ data, config, port }: UnmanagedServer, extraOptions = ''): void {
+    const options = `-c config_file=${join(config, 'postgresql.conf')} -p ${port} ${extraOptions}`;
     this.#run('pg_ctl', 'start', '-w', '-D', data, '-o', options, '-l', `${data}.log`);
   }
 

@@ -35,3 +35,9 @@ export const passedResult = (message: string): AdoptionCheckResult => ({ level: 
 export function sortBySeverity(checks: readonly AdoptionCheckResult[]): readonly AdoptionCheckResult[] {
   return checks.toSorted((a, b) => SEVERITY_ORDER[a.level] - SEVERITY_ORDER[b.level]);
 }
+
+/** Formats at most ten names for a message, followed by the number of the others. */
+export function formatNameList(names: readonly string[]): string {
+  const shown = names.slice(0, 10).join(', ');
+  return names.length > 10 ? `${shown} and ${names.length - 10} more` : shown;
+}

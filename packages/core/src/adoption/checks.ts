@@ -8,6 +8,7 @@ import { type ClusterState, formatLsn, isWalAncestor } from '../cluster/index.ts
 import {
   type AdoptionCheckResult,
   blockingResult,
+  formatNameList,
   informationalResult,
   passedResult,
   sortBySeverity,
@@ -194,13 +195,6 @@ function checkBinariesAndDataDirectory({ server, options }: AdoptionInputs): rea
         `Use the programs of PostgreSQL ${server.major}: provider: system, binDir: /usr/lib/postgresql/${server.major}/bin.`,
       ),
     );
-  else if (options.binaries.incompatibilityReason !== null)
-    checks.push(
-      blockingResult(
-        `The programs in ${options.binaries.directory} lack a compression method that it uses: ${options.binaries.incompatibilityReason}.`,
-        'Set binDir to the programs that it runs with.',
-      ),
-    );
   else checks.push(passedResult(`PostgreSQL ${server.version}; the programs in ${options.binaries.directory} fit.`));
   if (server.owner.uid !== options.osAccount.uid)
     checks.push(
@@ -327,15 +321,8 @@ function checkReplicationSettings({ server, options }: AdoptionInputs): readonly
 }
 
 function checkRolesSlotsAndArchiving({ server }: AdoptionInputs): readonly AdoptionCheckResult[] {
-  const { settings, slots, md5Roles } = server;
+  const { settings, slots } = server;
   const checks: AdoptionCheckResult[] = [];
-  if (md5Roles.length > 0)
-    checks.push(
-      warningResult(
-        `Roles with MD5 passwords cannot log in through a router: ${formatNameList(md5Roles)}.`,
-        "Reset their passwords with password_encryption = 'scram-sha-256'; direct connections to the servers are not affected.",
-      ),
-    );
   const logicalSlots = slots.filter(slot => slot.kind === 'logical' && !slot.failover).map(slot => slot.name);
   if (logicalSlots.length > 0)
     checks.push(
@@ -390,9 +377,4 @@ function checkOverriddenSettings({ server, options }: AdoptionInputs): readonly 
   if (settings['logging_collector'] === 'on')
     checks.push(informationalResult('After its next restart, it logs to postgres.log in the directory of the member.'));
   return checks;
-}
-
-function formatNameList(names: readonly string[]): string {
-  const shown = names.slice(0, 10).join(', ');
-  return names.length > 10 ? `${shown} and ${names.length - 10} more` : shown;
 }

@@ -1,8 +1,12 @@
 // Adoption turns a running PostgreSQL server into a cluster member. This module contains the logic that needs no I/O:
-// the preflight checks and the initial cluster state.
+// the preflight checks, of which `up --from` shares the comparison with the installation, and the initial cluster
+// state.
 
-export type { AdoptionCheckResult } from './check-result.ts';
+export { type AdoptionCheckResult, formatNameList, sortBySeverity } from './check-result.ts';
 export * from './checks.ts';
+export * from './inherited-settings.ts';
 export * from './initial-state.ts';
 export * from './inspected-server.ts';
 export * from './local-checks.ts';
+export * from './server-comparison.ts';
+export type * from './server-contents.ts';

@@ -31,8 +31,6 @@ export interface InspectedServer {
    * condition. `ours` means that the role has the password that Understudy generated.
    */
   readonly superuserState: 'absent' | 'ours' | 'without-password' | 'another-password' | 'not-superuser';
-  /** Roles with MD5 passwords, which cannot log in through a router. */
-  readonly md5Roles: readonly string[];
   /** Errors in the server's configuration files as they are on disk now. */
   readonly configErrors: readonly string[];
   /** Why the server cannot be reached at the member's host and port, or null if it can. */
@@ -82,8 +80,6 @@ export interface PlannedServerSetup {
     readonly major: number;
     readonly version: string;
     readonly directory: string;
-    /** Why these binaries cannot read the server's data although their version matches, or null if they can. */
-    readonly incompatibilityReason: string | null;
   };
   /**
    * The member's directory. PostgreSQL reads the replication password from this directory, so `osAccount` must be able

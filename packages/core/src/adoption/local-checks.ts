@@ -1,7 +1,7 @@
 // Additional checks for adopting a server whose replicas will be created on the same machine, and the settings that
 // those replicas inherit.
 
-import { isManagedSetting, type PostgresSettings } from '../cluster/postgres-settings.ts';
+import type { PostgresSettings } from '../cluster/postgres-settings.ts';
 import {
   type AdoptionCheckResult,
   blockingResult,
@@ -10,6 +10,7 @@ import {
   warningResult,
 } from './check-result.ts';
 import { checkAdoption } from './checks.ts';
+import { isShareableSetting } from './inherited-settings.ts';
 import type { InspectedServer, PlannedServerSetup } from './inspected-server.ts';
 
 /** The parts of a server's configuration that matter when its data directory is copied on the same machine. */
@@ -70,7 +71,5 @@ export function checkSingleMachineAdoption(
  * server.
  */
 export function selectSettingsInheritedByReplicas(fileSettings: PostgresSettings): PostgresSettings {
-  const isInherited = (name: string): boolean =>
-    !isManagedSetting(name) && !/^(cluster_name|stats_temp_directory|recovery_target)/.test(name);
-  return Object.fromEntries(Object.entries(fileSettings).filter(([name]) => isInherited(name)));
+  return Object.fromEntries(Object.entries(fileSettings).filter(([name]) => isShareableSetting(name)));
 }

@@ -16,7 +16,7 @@ const OPTIONS: AdoptionInputs['options'] = {
   port: 5432,
   superuserRole: 'understudy',
   osAccount: { uid: 100, name: 'postgres' },
-  binaries: { major: 15, version: '15.18', directory: '/usr/lib/postgresql/15/bin', incompatibilityReason: null },
+  binaries: { major: 15, version: '15.18', directory: '/usr/lib/postgresql/15/bin' },
   directory: '/var/lib/understudy/n1',
   canEnterDirectory: true,
   hasTls: false,
@@ -53,7 +53,6 @@ function found(
     slots: [],
     patroniSessionCount: 0,
     superuserState: 'absent',
-    md5Roles: [],
     configErrors: [],
     unreachableReason: null,
     autoStartFile: null,
@@ -105,11 +104,6 @@ describe('checkAdoption', () => {
       'of another major version',
       { server: found({ major: 14, version: '14.9' }) },
       /^stop: It is PostgreSQL 14\.9, and/,
-    ],
-    [
-      'that the installed binaries cannot read',
-      { options: { ...OPTIONS, binaries: { ...OPTIONS.binaries, incompatibilityReason: 'invalid value' } } },
-      /lack a compression method/,
     ],
     ['owned by another account', { server: found({ owner: { uid: 7, name: 'pg' } }) }, /belongs to the account pg/],
     [
@@ -262,7 +256,6 @@ describe('checkAdoption', () => {
             timeline: 3,
             senders: [{ name: 'r1', address: '10.0.0.2', state: 'streaming' }],
           },
-          md5Roles: ['old'],
           isMountPoint: true,
           autoStartFile: '/etc/postgresql/15/main/start.conf',
           slots: [
@@ -288,7 +281,6 @@ describe('checkAdoption', () => {
     );
     for (const pattern of [
       /^warn: .*mount point/,
-      /^warn: Roles with MD5 passwords .*old/,
       /^warn: Logical slots .*cdc/,
       /^warn: synchronous_standby_names is r1/,
       /^warn: synchronous_commit was local/,

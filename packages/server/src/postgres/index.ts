@@ -8,10 +8,10 @@ export type { Credentials } from './client/credentials.ts';
 export { installTlsFiles, type TlsFilePaths } from './client/tls-files.ts';
 export { type AdoptionRecord, readAdoptionRecord } from './config/adoption-record.ts';
 export type { PendingRestartSettings } from './config/pending-restart.ts';
+export { readDefaultHotStandbyLimits } from './config/recovery-settings.ts';
 export {
   computeWalLimits,
   DEFAULT_SETTINGS,
-  HOT_STANDBY_DEFAULTS,
   type ServerSettings,
   type Upstream,
 } from './config/settings.ts';
@@ -23,6 +23,7 @@ export { cloneFromRepository } from './datadir/clone-from-repository.ts';
 export { saveDivergedWalFiles } from './datadir/diverged-wal.ts';
 export { initializeDataDirectory } from './datadir/initdb.ts';
 export { findDivergedWalRange } from './datadir/wal-fork.ts';
+export { saveWalLocation } from './datadir/wal-location.ts';
 export { memberPaths } from './formats/layout.ts';
 export { readOldestWalLsn } from './formats/oldest-wal.ts';
 export {

@@ -6,7 +6,9 @@ import {
   checkSingleMachineAdoption,
   createAdoptedState,
   type InspectedServer,
+  type ServerWideSettings,
   selectSettingsInheritedByReplicas,
+  sortBySeverity,
 } from '@understudy/core/adoption';
 import { type ClusterState, type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { prepareServerSpec } from '../agent/server-spec.ts';
@@ -22,8 +24,8 @@ import { lockDirectory } from '../cluster-dir/lock.ts';
 import { type ClusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
 import { createSecrets, readSecrets } from '../cluster-dir/secrets.ts';
 import { findServerBinDirectory, readInheritedConfig } from '../postgres/adoption/inherited-config.ts';
-import { buildAdoptionRecord } from '../postgres/adoption/take-over.ts';
-import { type Connection, withConnection } from '../postgres/client/connection.ts';
+import { buildAdoptionRecord, writeSettingsForClones } from '../postgres/adoption/take-over.ts';
+import { type Connection, type Endpoint, withConnection } from '../postgres/client/connection.ts';
 import { type AdoptionRecord, readAdoptionRecord, writeAdoptionRecord } from '../postgres/config/adoption-record.ts';
 import { readPostmasterPidFile } from '../postgres/formats/postmaster-pid.ts';
 import { inspectServerForAdoption } from '../postgres/instance/adoption-inspection.ts';
@@ -34,6 +36,7 @@ import {
   type AdoptionReport,
   type AdoptRequest,
   buildPlannedServerSetup,
+  compareAdoptedServer,
   resolveAdoptionEndpoint,
   resolveDataDirectoryToAdopt,
   toAdoptionError,
@@ -66,6 +69,7 @@ interface LocalAdoptionContext extends PostgresInstallation {
   /** The adoption record that an earlier, interrupted attempt left in the member's directory, or null. */
   readonly existingRecord: AdoptionRecord | null;
   readonly connection: Connection;
+  readonly endpoint: Endpoint;
 }
 
 /**
@@ -104,6 +108,7 @@ export async function adoptAsSingleMachineCluster(
           dataDirectory,
           existingRecord,
           connection,
+          endpoint,
         }),
     );
   } catch (error) {
@@ -138,13 +143,14 @@ async function checkAndAdopt(adoption: LocalAdoptionContext): Promise<AdoptionRe
     host,
     port,
   });
-  const record = adoption.existingRecord ?? (await buildAdoptionRecord(inspectedServer));
+  const comparison = await compareAdoptedServer(config, adoption);
+  const record = adoption.existingRecord ?? (await buildAdoptionRecord(inspectedServer, comparison.settings));
   const inheritedConfig = await readInheritedConfig(connection, record);
-  const findings = checkSingleMachineAdoption(
-    inspectedServer,
-    await buildPlannedServerSetup(config, { ...adoption, secrets }, inspectedServer),
-    inheritedConfig,
-  );
+  const options = await buildPlannedServerSetup(config, { ...adoption, secrets });
+  const findings = sortBySeverity([
+    ...checkSingleMachineAdoption(inspectedServer, options, inheritedConfig),
+    ...comparison.findings,
+  ]);
   const ports = await chooseClusterPorts(adoption.loadedSettings, null);
   const report = {
     member: ADOPTED_MEMBER_ID,
@@ -158,10 +164,11 @@ async function checkAndAdopt(adoption: LocalAdoptionContext): Promise<AdoptionRe
   const server = {
     member: ADOPTED_MEMBER_ID,
     dataDirectory,
-    settings: selectSettingsInheritedByReplicas(inheritedConfig.fileSettings),
+    settings: selectSettingsInheritedByReplicas({ ...inheritedConfig.fileSettings, ...record.commandLineSettings }),
   };
   await applyPlan(adoption, {
     record,
+    serverSettings: comparison.settings,
     server,
     ports,
     state: await buildInitialState(adoption, inspectedServer, ports),
@@ -171,6 +178,7 @@ async function checkAndAdopt(adoption: LocalAdoptionContext): Promise<AdoptionRe
 
 interface AdoptionPlan {
   readonly record: AdoptionRecord;
+  readonly serverSettings: ServerWideSettings;
   readonly server: AdoptedServer;
   readonly ports: PreparedCluster['ports'];
   readonly state: ClusterState;
@@ -178,7 +186,7 @@ interface AdoptionPlan {
 
 async function applyPlan(
   { config, paths, provider, account, connection, request }: LocalAdoptionContext,
-  { record, server, ports, state }: AdoptionPlan,
+  { record, serverSettings, server, ports, state }: AdoptionPlan,
 ): Promise<void> {
   for (const folder of [paths.root, paths.run, paths.log]) ensureTraversableDirectory(folder);
   const lock = lockDirectory(paths.lock);
@@ -199,6 +207,7 @@ async function applyPlan(
     const options = buildAgentOptions(config, { paths, secrets, provider, listenHost: config.settings.host });
     const spec = await prepareServerSpec(options, provider, account, record);
     await writeAdoptionRecord(account, options.directory, record);
+    await writeSettingsForClones(spec, record, serverSettings);
     await adoptPrimary({ spec, record, connection, onProgress: request.onProgress });
     await disableDebianAutostart(record);
     // The state file is written last, because `understudy up` can start the cluster as soon as that file exists.

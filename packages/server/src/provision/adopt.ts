@@ -6,10 +6,13 @@ import { userInfo } from 'node:os';
 import {
   type AdoptionCheckResult,
   checkAdoption,
+  compareReplicaSettings,
+  compareServerWithInstallation,
   createAdoptedState,
   type InspectedServer,
   type PlannedServerSetup,
-  type PrimaryProbeResult,
+  type ServerWideSettings,
+  sortBySeverity,
 } from '@understudy/core/adoption';
 import { type ClusterState, UnderstudyError } from '@understudy/core/cluster';
 import { prepareServerSpec } from '../agent/server-spec.ts';
@@ -19,11 +22,13 @@ import { lockDirectory } from '../cluster-dir/lock.ts';
 import { durabilityFromSettings } from '../cluster-dir/members.ts';
 import { type ClusterPaths, clusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
 import { type ClusterSecrets, readSecrets } from '../cluster-dir/secrets.ts';
+import { inspectServerAndInstallation } from '../postgres/adoption/compare-server.ts';
 import { probePrimary } from '../postgres/adoption/probe-primary.ts';
-import { buildAdoptionRecord } from '../postgres/adoption/take-over.ts';
+import { readServerWideSettings } from '../postgres/adoption/server-settings.ts';
+import { buildAdoptionRecord, writeSettingsForClones } from '../postgres/adoption/take-over.ts';
 import { type Connection, type Endpoint, withConnection } from '../postgres/client/connection.ts';
 import { type AdoptionRecord, writeAdoptionRecord } from '../postgres/config/adoption-record.ts';
-import { validateCompressionSupport } from '../postgres/config/validate.ts';
+import { REPLICATION_ROLE } from '../postgres/config/settings.ts';
 import { readPostmasterPidFile } from '../postgres/formats/postmaster-pid.ts';
 import { type OsAccount, PostgresError, type PostgresProvider, readAdoptionRecord } from '../postgres/index.ts';
 import { inspectServerForAdoption } from '../postgres/instance/adoption-inspection.ts';
@@ -94,6 +99,7 @@ export async function adoptAsClusterMember(config: ServiceSettings, request: Ado
             existingRecord,
             dataDirectory,
             connection,
+            endpoint,
           }).run(state),
         ),
     );
@@ -110,6 +116,7 @@ interface AdoptionInputs {
   readonly existingRecord: AdoptionRecord | null;
   readonly dataDirectory: string;
   readonly connection: Connection;
+  readonly endpoint: Endpoint;
 }
 
 class Adoption {
@@ -134,13 +141,17 @@ class Adoption {
       host: settings.host,
       port: settings.memberPort,
     });
-    const clusterPrimary = inspectedServer.replication.kind === 'replica' ? await this.#queryPrimary(state) : null;
-    const findings = checkAdoption({
-      server: inspectedServer,
-      options: await buildPlannedServerSetup(this.#config, this.#inputs, inspectedServer),
-      state,
-      clusterPrimary,
-    });
+    const comparison = await compareAdoptedServer(this.#config, this.#inputs);
+    const primary = inspectedServer.replication.kind === 'replica' ? this.#findPrimary(state) : null;
+    const clusterPrimary = primary && (await probePrimary(primary));
+    const primarySettings =
+      primary && clusterPrimary?.kind === 'reachable' ? await readServerWideSettings(primary) : {};
+    const options = await buildPlannedServerSetup(this.#config, this.#inputs);
+    const findings = sortBySeverity([
+      ...checkAdoption({ server: inspectedServer, options, state, clusterPrimary }),
+      ...comparison.findings,
+      ...compareReplicaSettings(comparison.settings, primarySettings),
+    ]);
     const report = {
       member: name,
       role: inspectedServer.replication.kind,
@@ -150,11 +161,17 @@ class Adoption {
     const isRefused = findings.some(({ level }) => level === 'stop');
     if (isRefused || this.#request.mode === 'dry-run')
       return { ...report, outcome: isRefused ? 'refused' : 'possible' };
-    await this.#apply(inspectedServer, existingRecord ?? (await buildAdoptionRecord(inspectedServer)), state);
+    const record = existingRecord ?? (await buildAdoptionRecord(inspectedServer, comparison.settings));
+    await this.#apply(inspectedServer, comparison.settings, record, state);
     return { ...report, outcome: 'adopted' };
   }
 
-  async #apply(inspectedServer: InspectedServer, record: AdoptionRecord, state: ClusterState | null): Promise<void> {
+  async #apply(
+    inspectedServer: InspectedServer,
+    serverSettings: ServerWideSettings,
+    record: AdoptionRecord,
+    state: ClusterState | null,
+  ): Promise<void> {
     const { paths, secrets, provider, account, connection } = this.#inputs;
     const config = this.#config;
     for (const folder of [paths.root, paths.run, paths.log, paths.members]) ensureTraversableDirectory(folder);
@@ -164,6 +181,7 @@ class Adoption {
       const options = buildAgentOptions(config, { paths, secrets, provider, listenHost: config.settings.host });
       const spec = await prepareServerSpec(options, provider, account, record);
       await writeAdoptionRecord(account, options.directory, record);
+      await writeSettingsForClones(spec, record, serverSettings);
       const context: AdoptionContext = {
         config,
         spec,
@@ -225,12 +243,32 @@ class Adoption {
     return new PromisedTermFile(memberDirectory(this.#inputs.paths, this.#config.name)).term;
   }
 
-  async #queryPrimary(state: ClusterState | null): Promise<PrimaryProbeResult | null> {
+  /** Returns the endpoint of the replication role on the cluster's primary, if that is another member. */
+  #findPrimary(state: ClusterState | null): Endpoint | null {
     const primary = state?.rule ? state.members[state.rule.primary] : undefined;
     if (!primary || primary.id === this.#config.name) return null;
     const { host, port } = primary;
-    return await probePrimary({ host, port, password: this.#inputs.secrets.replication, tls: this.#config.machineTls });
+    return {
+      host,
+      port,
+      user: REPLICATION_ROLE,
+      password: this.#inputs.secrets.replication,
+      tls: this.#config.machineTls,
+    };
   }
+}
+
+/** Compares the server's contents with the installation that Understudy would run it with. */
+export async function compareAdoptedServer(
+  { settings }: MemberServerConfig,
+  { provider, account, endpoint }: Pick<AdoptionInputs, 'provider' | 'account' | 'endpoint'>,
+): Promise<{ readonly findings: readonly AdoptionCheckResult[]; readonly settings: ServerWideSettings }> {
+  const options = { provider, account, operatorSettings: settings.postgres, usesFiles: true };
+  const inspection = await inspectServerAndInstallation(endpoint, options);
+  return {
+    findings: compareServerWithInstallation({ ...inspection, method: 'adoption' }),
+    settings: inspection.source.settings,
+  };
 }
 
 /** Describes how Understudy would run the server, for comparison with how it runs now. */
@@ -244,7 +282,6 @@ export async function buildPlannedServerSetup(
   }: Pick<AdoptionInputs, 'provider' | 'account' | 'paths'> & {
     readonly secrets: Pick<ClusterSecrets, 'superuserRole'>;
   },
-  inspectedServer: InspectedServer,
 ): Promise<PlannedServerSetup> {
   const directory = memberDirectory(paths, name);
   return {
@@ -257,7 +294,6 @@ export async function buildPlannedServerSetup(
       major: provider.version.major,
       version: provider.version.text,
       directory: provider.binDirectory,
-      incompatibilityReason: await validateCompressionSupport(provider, account, inspectedServer.settings),
     },
     directory,
     // The member's directory will be owned by PostgreSQL's account, so only the directories above it need checking.

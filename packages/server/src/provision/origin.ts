@@ -23,7 +23,8 @@ import { readBackupMetadata } from '../postgres/datadir/backup.ts';
 import { restoreBackup } from '../postgres/datadir/restore.ts';
 import { PostgresError } from '../postgres/os/errors.ts';
 import { sleep } from '../waiting.ts';
-import { type ImportSource, importExternalServer, inspectImportSource } from './import-server.ts';
+import { type ImportPlan, type ImportSource, inspectImportSource } from './import-checks.ts';
+import { importExternalServer } from './import-server.ts';
 
 /**
  * How long to wait for recent WAL to be archived. A running cluster archives its WAL within this time, even when it is
@@ -47,7 +48,13 @@ export type DataOrigin =
 /** An origin that has been validated, before anything is created. */
 export type ResolvedDataOrigin =
   | { readonly kind: 'backup'; readonly directory: string }
-  | { readonly kind: 'server'; readonly server: ImportSource; readonly followsSource: boolean }
+  /** `importPlan` is added once the binaries are known, which depend on the server's version. */
+  | {
+      readonly kind: 'server';
+      readonly server: ImportSource;
+      readonly followsSource: boolean;
+      readonly importPlan?: ImportPlan;
+    }
   | {
       readonly kind: 'archive';
       readonly archive: Archive;
@@ -152,7 +159,10 @@ export async function restoreFromOrigin(
     return null;
   }
   if (origin.kind === 'server') {
-    await importExternalServer(spec, origin.server, { ...context, followsSource: origin.followsSource });
+    await importExternalServer(spec, origin.server, origin.importPlan!, {
+      ...context,
+      followsSource: origin.followsSource,
+    });
     return null;
   }
   const { archive, target, plan } = origin;

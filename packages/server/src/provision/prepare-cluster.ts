@@ -40,7 +40,7 @@ import { writeFileDurably } from '../store/durable-file.ts';
 import { EmbeddedStore } from '../store/embedded.ts';
 import { assertArchiveNotOwnedByOtherCluster, resolveArchiveSpec } from './archive-config.ts';
 import { findOrInstallPostgres, type PostgresInstallation, withRecordedBinaries } from './binaries.ts';
-import { chooseImportMethod } from './import-server.ts';
+import { planImport } from './import-checks.ts';
 import {
   type DataOrigin,
   formatDataOrigin,
@@ -107,22 +107,25 @@ export async function prepareNewOrExistingCluster(
     content.kind === 'ours' ? withRecordedBinaries(loadedSettings, content.marker) : loadedSettings.settings;
   const effectiveSettings = { ...baseSettings, postgresMajor: baseSettings.postgresMajor ?? server?.major ?? null };
   const installation = await findOrInstallPostgres(effectiveSettings, options.progress);
+  const { version } = installation.provider;
+  await requireValidPostgresSettings(installation, loadedSettings.settings, loadedSettings.configPath);
+  requireMatchingMajorVersion(paths, version.major, version.text);
   const resolvedOrigin =
     inspectedOrigin?.kind === 'server'
       ? {
           ...inspectedOrigin,
-          server: await chooseImportMethod(inspectedOrigin.server, inspectedOrigin.followsSource, installation),
+          importPlan: await planImport(inspectedOrigin.server, installation, effectiveSettings.postgres, {
+            ...options,
+            followsSource: inspectedOrigin.followsSource,
+          }),
         }
       : inspectedOrigin;
-  const { version } = installation.provider;
-  await requireValidPostgresSettings(installation, loadedSettings.settings, loadedSettings.configPath);
-  requireMatchingMajorVersion(paths, version.major, version.text);
   if (isNew || server !== null) requireDiskSpace(paths.root, loadedSettings.settings.replicas + 1, server?.bytes ?? 0);
   if (resolvedOrigin?.kind === 'archive')
     requireDiskSpace(paths.root, 1, await estimateRestoreBytes(resolvedOrigin.archive, resolvedOrigin.plan));
   if (isNew) {
     if (loadedSettings.settings.standby.of !== null)
-      await requireUsableStandbySource(loadedSettings.settings, installation.provider, origin);
+      await requireUsableStandbySource(loadedSettings.settings, installation, origin);
     await assertArchiveNotOwnedByOtherCluster(resolveArchiveSpec(undefined, loadedSettings.settings));
     await chooseClusterPorts(loadedSettings, null);
   }

@@ -17,14 +17,15 @@ import { type ClusterSecrets, readSecrets } from '../cluster-dir/secrets.ts';
 import { withConnection } from '../postgres/client/connection.ts';
 import type { Credentials } from '../postgres/client/credentials.ts';
 import type { TlsFilePaths } from '../postgres/client/tls-files.ts';
-import { HOT_STANDBY_DEFAULTS, REPLICATION_ROLE } from '../postgres/config/settings.ts';
-import type { PostgresProvider } from '../postgres/install/provider.ts';
+import { readDefaultHotStandbyLimits } from '../postgres/config/recovery-settings.ts';
+import { REPLICATION_ROLE } from '../postgres/config/settings.ts';
 import {
   observeSourceServer,
   type SourceServerRequirements,
   toSourceServerFault,
 } from '../postgres/instance/standby-source.ts';
 import type { SettingSource } from '../settings/load.ts';
+import type { PostgresInstallation } from './binaries.ts';
 import type { DataOrigin } from './origin.ts';
 
 const CHECK_TIMEOUT_MS = 5000;
@@ -85,7 +86,7 @@ export function readStandbySourcePassword({ standby }: Settings): Pick<Credentia
  */
 export async function requireUsableStandbySource(
   settings: Settings,
-  provider: PostgresProvider,
+  installation: PostgresInstallation,
   origin: DataOrigin | null,
 ): Promise<void> {
   if (origin !== null)
@@ -96,17 +97,14 @@ export async function requireUsableStandbySource(
     });
   const { source, secrets } = readStandbySourceAndSecrets(settings);
   if (source === null || secrets === null) return;
-  const limits = Object.entries(HOT_STANDBY_DEFAULTS).map(
-    ([name, value]) => [name, Number(settings.postgres[name] ?? value)] as const,
-  );
   const password = readStandbySourcePassword(settings).source ?? secrets.replication;
   await checkSourceCluster(source, {
     password,
     tls: null,
     requirements: {
       systemId: null,
-      major: provider.version.major,
-      standbyLimits: Object.fromEntries(limits),
+      major: installation.provider.version.major,
+      standbyLimits: await readDefaultHotStandbyLimits(installation, settings.postgres),
       slotName: standbyClusterSlotName(settings.cluster),
     },
   });

@@ -19,6 +19,7 @@ import {
   removeReplacedTablespaces,
   rewindServer,
   saveDivergedWalFiles,
+  saveWalLocation,
 } from '../../postgres/index.ts';
 import { formatErrorWithDetail } from '../../postgres/os/errors.ts';
 import type { ActionContext } from './context.ts';
@@ -95,6 +96,12 @@ async function moveDataDirectoryAside(context: ActionContext): Promise<void> {
   const { server } = context;
   const { paths } = server.spec;
   if (server.pid !== null) await server.stop(STOP_TIMEOUT_MS);
+  const { missingLocation } = await saveWalLocation(paths);
+  if (missingLocation !== null)
+    context.emit(
+      'decision',
+      `pg_wal of ${context.member} was a link to ${missingLocation}, which no longer exists. The new copy has its WAL in its data directory.`,
+    );
   if (!(await exists(paths.dataDirectory))) return;
   await removeReplacedData(context);
   await moveTablespacesAside(paths, context.isOnlyMemberOnHost());

@@ -23,10 +23,10 @@ import {
   type Connection,
   ConnectionCache,
   dropSlot,
-  HOT_STANDBY_DEFAULTS,
   maintainSlotOnSourceServer,
   observeSourceServer,
   type PostgresServer,
+  readDefaultHotStandbyLimits,
   type SourceServerRequirements,
   sourceServerEndpoint,
   toSourceServerFault,
@@ -183,6 +183,7 @@ export class SourceClusterMonitor {
   ): Promise<void> {
     const atMs = this.#now();
     const members = Object.values(state.members);
+    const requirements = await this.#buildServerRequirements(state, report);
     const outcomes = await Promise.all(
       source.hosts.map(async (address): Promise<ObservationResult> => {
         if (members.some(({ host, port }) => host === address.host && port === address.port))
@@ -190,7 +191,7 @@ export class SourceClusterMonitor {
             kind: 'fault',
             fault: { ...address, code: 'in-this-cluster', why: 'it is a member of this cluster' },
           };
-        return await this.#observeServer(source, address, this.#buildServerRequirements(state, report));
+        return await this.#observeServer(source, address, requirements);
       }),
     );
     if (this.#source === null) return;
@@ -211,18 +212,13 @@ export class SourceClusterMonitor {
     if (isStandbyLeader && report.kind === 'replica') await this.#maintainSlots(source, report);
   }
 
-  #buildServerRequirements(state: ClusterState, report: ServerReport): SourceServerRequirements {
-    const { provider, settings } = this.#localServer.spec;
-    const localLimits = Object.fromEntries(
-      Object.entries(HOT_STANDBY_DEFAULTS).map(([name, value]) => [
-        name,
-        Number(settings.operatorSettings[name] ?? value),
-      ]),
-    );
+  async #buildServerRequirements(state: ClusterState, report: ServerReport): Promise<SourceServerRequirements> {
+    const { spec } = this.#localServer;
     return {
       systemId: state.systemId,
-      major: provider.version.major,
-      standbyLimits: report.kind === 'absent' ? localLimits : null,
+      major: spec.provider.version.major,
+      standbyLimits:
+        report.kind === 'absent' ? await readDefaultHotStandbyLimits(spec, spec.settings.operatorSettings) : null,
       slotName: this.#slotName,
     };
   }

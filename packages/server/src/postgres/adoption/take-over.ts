@@ -3,7 +3,12 @@
 
 import { readFile, realpath } from 'node:fs/promises';
 import { basename, dirname, join } from 'node:path';
-import type { InspectedServer } from '@understudy/core/adoption';
+import {
+  type InspectedServer,
+  type ServerWideSettings,
+  selectCommandLineSettings,
+  selectInheritedSettings,
+} from '@understudy/core/adoption';
 import { UnderstudyError } from '@understudy/core/cluster';
 import type { Connection } from '../client/connection.ts';
 import type { AdoptionRecord } from '../config/adoption-record.ts';
@@ -11,6 +16,7 @@ import { withManagedBlock } from '../config/managed-block.ts';
 import { withManagedHbaRules } from '../config/managed-hba.ts';
 import { rewriteFileAtomically } from '../config/rewrite-file.ts';
 import { type PreAdoptionSettings, quoteConfigFileValue, type ReplicationSettings } from '../config/settings.ts';
+import { writeInheritedSettingsFile } from '../config/settings-files.ts';
 import { type ServerSpec } from '../config/spec.ts';
 import type { AdoptedServerPaths } from '../formats/layout.ts';
 import { findConfigErrors } from '../instance/adoption-inspection.ts';
@@ -19,12 +25,10 @@ import { errnoOf } from '../os/errors.ts';
 import { exists } from '../os/files.ts';
 
 /** Builds the adoption record from the server's files. Call it before anything on the server is changed. */
-export async function buildAdoptionRecord({
-  settings,
-  dataDirectory,
-  replication,
-  autoStartFile,
-}: InspectedServer): Promise<AdoptionRecord> {
+export async function buildAdoptionRecord(
+  { settings, dataDirectory, replication, autoStartFile }: InspectedServer,
+  serverSettings: ServerWideSettings,
+): Promise<AdoptionRecord> {
   const configFile = await resolveParentSymlinks(settings['config_file'] ?? join(dataDirectory, 'postgresql.conf'));
   const hbaFile = await resolveParentSymlinks(settings['hba_file'] ?? join(dataDirectory, 'pg_hba.conf'));
   const [config, hba, auto] = await Promise.all([
@@ -44,6 +48,7 @@ export async function buildAdoptionRecord({
       .filter(directory => directory !== ''),
     maxWalSenders: Number(settings['max_wal_senders']),
     maxReplicationSlots: Number(settings['max_replication_slots']),
+    commandLineSettings: selectCommandLineSettings(serverSettings),
     startFile: autoStartFile,
     formerSlot: replication.kind === 'replica' ? settings['primary_slot_name'] || null : null,
     originals: { config, hba, auto },
@@ -59,8 +64,8 @@ async function resolveParentSymlinks(path: string): Promise<string> {
 
 /** Returns the settings that the server had before its adoption and that Understudy's configuration must preserve. */
 export function getPreAdoptionSettings(record: AdoptionRecord): PreAdoptionSettings {
-  const { listenAddresses, socketDirectories, maxWalSenders, maxReplicationSlots } = record;
-  return { listenAddresses, socketDirectories, maxWalSenders, maxReplicationSlots };
+  const { listenAddresses, socketDirectories, maxWalSenders, maxReplicationSlots, commandLineSettings } = record;
+  return { listenAddresses, socketDirectories, maxWalSenders, maxReplicationSlots, commandLineSettings };
 }
 
 /**
@@ -69,6 +74,21 @@ export function getPreAdoptionSettings(record: AdoptionRecord): PreAdoptionSetti
  */
 export function getAdoptedServerPaths({ dataDirectory, configFile, hbaFile }: AdoptionRecord): AdoptedServerPaths {
   return { dataDirectory, configFile: dirname(configFile) === dataDirectory ? null : configFile, hbaFile };
+}
+
+/**
+ * Writes the settings that a clone of the adopted server would otherwise lack: those of the server's command line, and
+ * those of a postgresql.conf outside the data directory. The adopted server itself does not read the file.
+ */
+export async function writeSettingsForClones(
+  { account, paths }: ServerSpec,
+  record: AdoptionRecord,
+  serverSettings: ServerWideSettings,
+): Promise<void> {
+  await writeInheritedSettingsFile(account, paths.dataDirectory, {
+    ...(paths.configFile !== null && selectInheritedSettings(serverSettings)),
+    ...record.commandLineSettings,
+  });
 }
 
 /**

@@ -26,6 +26,8 @@ export interface Endpoint {
   readonly fallbacks?: readonly (RoleCredentials & Partial<Pick<Endpoint, 'host' | 'peerAccount'>>)[];
   /** True if the role is a superuser, so that the session can also override superuser-only settings. */
   readonly isSuperuser?: boolean;
+  /** True to keep the defaults that other connections override (`SESSION_SETTINGS`), in order to read them. */
+  readonly keepsSessionDefaults?: boolean;
   /**
    * Restricts the connection to SQL or to replication commands, for which a server may have different HBA rules. If
    * absent, the connection accepts both.
@@ -225,7 +227,6 @@ class ReusableConnection implements Connection {
  */
 const SESSION_SETTINGS = [
   'search_path=pg_catalog',
-  'client_encoding=UTF8',
   'role=none',
   'default_transaction_isolation=read\\ committed',
   'default_transaction_read_only=off',
@@ -256,7 +257,11 @@ function createPgClient(endpoint: Endpoint, database: string, applicationName: s
         : memberTlsOptions(endpoint.tls)
       : false,
     application_name: applicationName,
-    options: [...SESSION_SETTINGS, ...(endpoint.isSuperuser ? SUPERUSER_SESSION_SETTINGS : [])]
+    options: [
+      'client_encoding=UTF8',
+      ...(endpoint.keepsSessionDefaults ? [] : SESSION_SETTINGS),
+      ...(endpoint.isSuperuser ? SUPERUSER_SESSION_SETTINGS : []),
+    ]
       .map(setting => `-c ${setting}`)
       .join(' '),
     replication: { sql: '', replication: 'true', both: 'database' }[endpoint.protocol ?? 'both'],
@@ -281,8 +286,8 @@ function memberTlsOptions({ ca, cert, key }: TlsFilePaths): TlsConnectionOptions
 }
 
 /**
- * Returns the TLS options for a libpq sslmode, as used for the source of a standby cluster. Unlike in libpq, `require`
- * does not verify the server's certificate even if `rootCert` is given.
+ * Returns the TLS options for a libpq sslmode, as used for the source of a standby cluster. As in libpq, `require`
+ * verifies the server's certificate only if `rootCert` is given.
  */
 function sourceClusterTlsOptions({ mode, rootCert, cert, key }: SourceTlsSettings): TlsConnectionOptions | false {
   if (mode === 'disable') return false;
@@ -290,7 +295,7 @@ function sourceClusterTlsOptions({ mode, rootCert, cert, key }: SourceTlsSetting
     ...(rootCert === null ? {} : { ca: readFileSync(rootCert, 'utf8') }),
     ...(cert === null || key === null ? {} : { cert: readFileSync(cert, 'utf8'), key: readFileSync(key, 'utf8') }),
     minVersion: 'TLSv1.2',
-    ...(mode === 'require' ? { rejectUnauthorized: false } : {}),
+    ...(mode === 'require' && rootCert === null ? { rejectUnauthorized: false } : {}),
     ...(mode === 'verify-full' ? {} : { checkServerIdentity: () => undefined }),
   };
 }

@@ -4,7 +4,7 @@
 import { existsSync } from 'node:fs';
 import { readFile, rm } from 'node:fs/promises';
 import { join } from 'node:path';
-import { UnderstudyError } from '@understudy/core/cluster';
+import { type PostgresSettings, UnderstudyError } from '@understudy/core/cluster';
 import * as z from 'zod';
 import type { OsAccount } from '../os/account.ts';
 import { errnoOf } from '../os/errors.ts';
@@ -24,6 +24,8 @@ export interface AdoptionRecord {
   readonly socketDirectories: readonly string[];
   readonly maxWalSenders: number;
   readonly maxReplicationSlots: number;
+  /** The settings from the command line and environment with which the server was started. */
+  readonly commandLineSettings?: PostgresSettings | undefined;
   /** Debian's start.conf, which is set to `disabled` while the server is adopted. Null if there is none. */
   readonly startFile: string | null;
   /** The slot that the replica streamed from before its adoption. */
@@ -42,6 +44,7 @@ const schema: z.ZodType<AdoptionRecord> = z.strictObject({
   socketDirectories: z.array(text),
   maxWalSenders: z.number().int(),
   maxReplicationSlots: z.number().int(),
+  commandLineSettings: z.record(text, text).optional(),
   startFile: text.nullable(),
   formerSlot: text.nullable(),
   originals: z.strictObject({ config: text, hba: text, auto: text }),

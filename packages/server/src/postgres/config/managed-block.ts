@@ -17,14 +17,19 @@ export function withManagedBlock(
   return `${rest}${rest === '' || rest.endsWith('\n') ? '' : '\n'}${block}`;
 }
 
-/** Returns `text` without the marked block. Pure. */
+/**
+ * Returns `text` without the marked block. Pure. A begin marker without an end marker is removed alone, because the
+ * lines after it may be the user's.
+ */
 export function withoutManagedBlock(text: string): string {
   const outsideLines: string[] = [];
-  let isInBlock = false;
+  let blockStart: number | null = null;
   for (const line of text.split('\n')) {
-    if (line.startsWith(BEGIN)) isInBlock = true;
-    else if (line.startsWith(END)) isInBlock = false;
-    else if (!isInBlock) outsideLines.push(line);
+    if (line.startsWith(BEGIN)) blockStart = outsideLines.length;
+    else if (line.startsWith(END)) {
+      outsideLines.length = blockStart ?? outsideLines.length;
+      blockStart = null;
+    } else outsideLines.push(line);
   }
   return outsideLines.join('\n');
 }

@@ -3,56 +3,74 @@
 
 import { readdir, readFile } from 'node:fs/promises';
 import { join } from 'node:path';
-import { HOT_STANDBY_SETTINGS } from '@understudy/core/cluster';
+import { HOT_STANDBY_SETTINGS, type PostgresSettings } from '@understudy/core/cluster';
 import type { Connection } from '../client/connection.ts';
 import { readControlFile } from '../formats/control-file.ts';
 import { dataDirectoryAndConfigArgs } from '../formats/layout.ts';
 import { toServerVersionNum } from '../install/provider.ts';
 import { runCommand } from '../os/command.ts';
-import { HOT_STANDBY_DEFAULTS } from './settings.ts';
+import { HOT_STANDBY_DEFAULTS, INHERITED_SETTINGS_FILE } from './settings.ts';
 import type { ServerSpec } from './spec.ts';
+import { readBuiltInDefault } from './validate.ts';
 
 const TIMEOUT_MS = 10_000;
 /** PostgreSQL versions before 14.5 neither have nor need allow_in_place_tablespaces. */
 const MIN_IN_PLACE_TABLESPACES_VERSION = 140_005;
 
 /**
- * Returns a command-line argument for each hot standby limit, such as max_connections, that is configured lower on this
- * replica than on the primary (CheckRequiredParameterValues in xlogrecovery.c). The argument sets the primary's value,
- * and overrides every configuration file. The configured values are read with `postgres -C`.
+ * Returns the command-line arguments that PostgreSQL needs in order to start on this data directory, at most one for
+ * each setting. They override every configuration file, so a limit is passed only if its configured value is too low.
+ *
+ * - A replica needs hot standby limits, such as max_connections, at least as high as its primary's
+ *   (CheckRequiredParameterValues in xlogrecovery.c).
+ * - Any server needs room for its prepared transactions. After a crash, some of them may be only in the WAL.
+ * - Recovery rejects in-place tablespaces without allow_in_place_tablespaces (CheckTablespaceDirectory in
+ *   xlogrecovery.c).
  */
-export async function computeHotStandbyLimitArgs(spec: ServerSpec): Promise<readonly string[]> {
-  const { requiredStandbySettings } = await readControlFile(spec.paths.dataDirectory);
-  if (requiredStandbySettings === null || (await areLimitsKnownToSuffice(spec, requiredStandbySettings))) return [];
-  const args = await Promise.all(
-    HOT_STANDBY_SETTINGS.map(async name => {
-      const needed = requiredStandbySettings[name] ?? 0;
-      const configured = await readConfiguredValue(spec, name);
-      return configured !== null && configured < needed ? ['-c', `${name}=${needed}`] : [];
+export async function computeStartupArgs(spec: ServerSpec, role: 'primary' | 'replica'): Promise<readonly string[]> {
+  const { dataDirectory } = spec.paths;
+  const { requiredStandbySettings, state } = await readControlFile(dataDirectory);
+  const minimums = {
+    ...(role === 'replica' && requiredStandbySettings),
+    max_prepared_transactions: Math.max(
+      (await readdir(join(dataDirectory, 'pg_twophase'))).length,
+      role === 'primary' && state === 'shut-down' ? 0 : (requiredStandbySettings?.['max_prepared_transactions'] ?? 0),
+    ),
+  };
+  const limitArgs = await Promise.all(
+    Object.entries(minimums).map(async ([name, minimum]) => {
+      const configured = minimum === 0 ? null : await readConfiguredLimit(spec, name);
+      return configured !== null && configured < minimum ? ['-c', `${name}=${minimum}`] : [];
     }),
   );
-  return args.flat();
+  const tablespaces = await readdir(join(dataDirectory, 'pg_tblspc'), { withFileTypes: true });
+  return [
+    ...limitArgs.flat(),
+    ...(tablespaces.some(entry => entry.isDirectory()) ? ['-c', 'allow_in_place_tablespaces=on'] : []),
+  ];
 }
 
 /**
- * Returns the command-line arguments that PostgreSQL needs in order to start on this data directory. A directory
- * restored or copied from another server may contain:
- *
- * - In-place tablespaces, which recovery rejects without allow_in_place_tablespaces (CheckTablespaceDirectory in
- *   xlogrecovery.c).
- * - More prepared transactions than max_prepared_transactions permits.
+ * Returns the hot standby limits that a server has if nothing but Understudy's defaults and the operator's settings
+ * configure it. Throws `binaries-unusable`.
  */
-export async function computeRequiredStartupArgs(spec: ServerSpec): Promise<readonly string[]> {
-  const { dataDirectory } = spec.paths;
-  const tablespaces = await readdir(join(dataDirectory, 'pg_tblspc'), { withFileTypes: true });
-  const preparedCount = (await readdir(join(dataDirectory, 'pg_twophase'))).length;
-  const configuredMax = preparedCount === 0 ? null : await readConfiguredValue(spec, 'max_prepared_transactions');
-  return [
-    ...(tablespaces.some(entry => entry.isDirectory()) ? ['-c', 'allow_in_place_tablespaces=on'] : []),
-    ...(configuredMax !== null && configuredMax < preparedCount
-      ? ['-c', `max_prepared_transactions=${preparedCount}`]
-      : []),
-  ];
+export async function readDefaultHotStandbyLimits(
+  installation: Pick<ServerSpec, 'provider' | 'account'>,
+  operatorSettings: PostgresSettings,
+): Promise<Readonly<Record<string, number>>> {
+  const limits = HOT_STANDBY_SETTINGS.map(
+    async name => [name, await readDefaultLimit(installation, operatorSettings, name)] as const,
+  );
+  return Object.fromEntries(await Promise.all(limits));
+}
+
+async function readDefaultLimit(
+  { provider, account }: Pick<ServerSpec, 'provider' | 'account'>,
+  operatorSettings: PostgresSettings,
+  name: string,
+): Promise<number> {
+  const settings: PostgresSettings = { ...HOT_STANDBY_DEFAULTS, ...operatorSettings };
+  return Number(settings[name] ?? (await readBuiltInDefault(provider, account, name)));
 }
 
 /**
@@ -82,27 +100,21 @@ export async function computeRecoverySettings(
 }
 
 /**
- * Returns true if the hot standby limits are known to be high enough without running `postgres -C`, which would start
- * five processes in the middle of a failover. The limits are known only if they all come from Understudy's defaults or
- * the operator's settings.
+ * Returns a limit's configured value, or null if the configuration has an error. Runs `postgres -C` only if a file that
+ * users edit may set the limit, because a server may be started in the middle of a failover.
  */
-async function areLimitsKnownToSuffice(
-  { paths, settings }: ServerSpec,
-  requiredSettings: Readonly<Record<string, number>>,
-): Promise<boolean> {
-  if (settings.adopted !== null) return false;
-  const files = ['user.conf', 'postgresql.auto.conf'].map(name =>
-    readFile(join(paths.dataDirectory, name), 'utf8').catch(() => ''),
+async function readConfiguredLimit(spec: ServerSpec, name: string): Promise<number | null> {
+  const { account, paths, provider, settings } = spec;
+  // understudy-defaults.conf overrides the earlier files.
+  const earlierFiles = name in HOT_STANDBY_DEFAULTS ? [] : ['postgresql.conf', INHERITED_SETTINGS_FILE];
+  const texts = await Promise.all(
+    [...earlierFiles, 'user.conf', 'postgresql.auto.conf'].map(file =>
+      readFile(join(paths.dataDirectory, file), 'utf8').catch(() => ''),
+    ),
   );
-  const texts = (await Promise.all(files)).join('\n');
-  return HOT_STANDBY_SETTINGS.every(
-    name =>
-      !new RegExp(`${name}|include`, 'i').test(texts) &&
-      (requiredSettings[name] ?? 0) <= Number(settings.operatorSettings[name] ?? HOT_STANDBY_DEFAULTS[name]),
-  );
-}
-
-async function readConfiguredValue({ account, paths, provider }: ServerSpec, name: string): Promise<number | null> {
+  const maySetLimit = new RegExp(`^\\s*(${name}|include(?!.*'(understudy|user\\.conf)))`, 'im');
+  if (settings.adopted === null && !texts.some(text => maySetLimit.test(text)))
+    return await readDefaultLimit(spec, settings.operatorSettings, name);
   const { exitCode, stdout } = await runCommand(
     account,
     provider.postgres,

@@ -1,21 +1,24 @@
 // Reads and writes the configuration files in a data directory. postgresql.conf includes three files, and later ones
 // override earlier ones:
 //
-// 1. understudy-defaults.conf
+// 1. understudy-defaults.conf, which begins by including understudy-inherited.conf
 // 2. user.conf
 // 3. understudy.conf, with the settings that failover depends on
 
 import { readFileSync } from 'node:fs';
 import { appendFile, copyFile, readFile } from 'node:fs/promises';
 import { join } from 'node:path';
+import type { PostgresSettings } from '@understudy/core/cluster';
 import { chownToAccount, type OsAccount } from '../os/account.ts';
 import { errnoOf, PostgresError } from '../os/errors.ts';
 import { exists, replaceFileWithoutFsync, syncDirectory, syncFile, writeFileAtomically } from '../os/files.ts';
 import {
+  INHERITED_SETTINGS_FILE,
   managedSettingNames,
   parseReplicationSettings,
   REPLICATION_ROLE,
   type ReplicationSettings,
+  renderConfFile,
   renderDefaultsConf,
   renderUnderstudyConf,
   type ServerSettings,
@@ -40,6 +43,17 @@ export async function installSettingsFiles(
   await appendFile(join(dataDirectory, 'postgresql.conf'), CONFIG_INCLUDE_LINES);
   await writeFileAtomically(account, join(dataDirectory, 'pg_hba.conf'), renderHba(replicationAuth));
   await writeFileAtomically(account, join(dataDirectory, 'user.conf'), USER_CONF);
+}
+
+/** Writes the settings that a cluster inherits from the server that it was copied or adopted from. */
+export async function writeInheritedSettingsFile(
+  account: OsAccount | null,
+  dataDirectory: string,
+  settings: PostgresSettings,
+): Promise<void> {
+  const comment = 'Settings of the server that this data came from. `postgres:` and user.conf override them.';
+  const text = renderConfFile(comment, Object.entries(settings));
+  await writeFileAtomically(account, join(dataDirectory, INHERITED_SETTINGS_FILE), text);
 }
 
 /** The configuration files in a data directory that users may have edited. */

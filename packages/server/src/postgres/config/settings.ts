@@ -2,7 +2,6 @@
 // understudy-defaults.conf. Nothing here touches the disk.
 
 import {
-  type HOT_STANDBY_SETTINGS,
   type PostgresSettings,
   parseAnyApplicationName,
   parseReplicaApplicationName,
@@ -94,6 +93,8 @@ export interface PreAdoptionSettings {
   readonly socketDirectories: readonly string[];
   readonly maxWalSenders: number;
   readonly maxReplicationSlots: number;
+  /** The settings from the command line and environment with which the server was started. */
+  readonly commandLineSettings?: PostgresSettings | undefined;
 }
 
 /**
@@ -146,7 +147,7 @@ export { REPLICATION_ROLE };
  * as escapes (guc-file.l).
  */
 export function quoteConfigFileValue(value: string): string {
-  return `'${value.replace(/\\/g, '\\\\').replace(/'/g, "''")}'`;
+  return `'${value.replace(/\\/g, '\\\\').replace(/'/g, "''").replace(/\n/g, '\\n')}'`;
 }
 
 /**
@@ -197,28 +198,30 @@ export function sourceTlsConnectionOptions({ mode, rootCert, cert, key }: Source
   return { sslmode: mode, ...Object.fromEntries(presentFiles) };
 }
 
-/** Understudy's defaults for the settings that must be at least as high on a standby as on its primary. */
-export const HOT_STANDBY_DEFAULTS: Readonly<Record<(typeof HOT_STANDBY_SETTINGS)[number], string>> = {
-  max_connections: '200',
-  max_worker_processes: '8',
-  max_wal_senders: '32',
-  max_prepared_transactions: '0',
-  max_locks_per_transaction: '64',
-};
+/** The hot standby limits that Understudy sets. The others have the built-in defaults of the PostgreSQL version. */
+export const HOT_STANDBY_DEFAULTS = { max_connections: '200', max_wal_senders: '32' } as const;
+
+/**
+ * The file with the settings of the server that the cluster was copied or adopted from. It is in the data directory, so
+ * every clone and backup has it.
+ */
+export const INHERITED_SETTINGS_FILE = 'understudy-inherited.conf';
 
 /**
  * Renders understudy-defaults.conf, which user.conf may override: Understudy's defaults, followed by the operator's
- * cluster-wide settings. For an adopted server, the file contains only the operator's settings.
+ * cluster-wide settings. For an adopted server, the file contains only the settings of that server's former
+ * command line and the operator's settings.
  */
 export function renderDefaultsConf(settings: ServerSettings): string {
   if (settings.adopted !== null)
     return renderConfFile(
       '`postgres:` of the configuration of Understudy; written anew by it.',
-      Object.entries(settings.operatorSettings),
+      Object.entries({ ...settings.adopted.commandLineSettings, ...settings.operatorSettings }),
     );
   return renderConfFile(
     'Defaults of Understudy, then `postgres:` of its configuration; written anew by it. To change one here alone, set it in user.conf.',
     [
+      ['include_if_exists', INHERITED_SETTINGS_FILE],
       ['max_connections', HOT_STANDBY_DEFAULTS.max_connections],
       ['shared_buffers', '128MB'],
       // Queries must not delay replay for long, because promotions and reads that need recent data wait for replay.
@@ -378,6 +381,6 @@ export function parseReplicationSettings(config: string): ReplicationSettings | 
   }
 }
 
-function renderConfFile(comment: string, lines: readonly (readonly [string, string])[]): string {
+export function renderConfFile(comment: string, lines: readonly (readonly [string, string])[]): string {
   return `# ${comment}\n${lines.map(([name, value]) => `${name} = ${quoteConfigFileValue(value)}\n`).join('')}`;
 }

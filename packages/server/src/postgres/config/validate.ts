@@ -1,9 +1,11 @@
-// Uses the `postgres` binary to validate settings without starting a server.
+// Uses the `postgres` binary to validate settings and to read their defaults, without starting a server.
 
+import { COMPRESSION_SETTINGS } from '@understudy/core/adoption';
 import type { PostgresSettings } from '@understudy/core/cluster';
 import type { PostgresProvider } from '../install/provider.ts';
 import type { OsAccount } from '../os/account.ts';
-import { runCommand } from '../os/command.ts';
+import { type CommandResult, runCommand } from '../os/command.ts';
+import { PostgresError } from '../os/errors.ts';
 
 const TIMEOUT_MS = 10_000;
 
@@ -16,26 +18,43 @@ export async function validateSettings(
   account: OsAccount | null,
   settings: PostgresSettings,
 ): Promise<string | null> {
-  const entries = Object.entries(settings);
-  if (entries.length === 0) return null;
-  const settingArgs = entries.flatMap(([name, value]) => ['-c', `${name}=${value}`]);
-  const fileArgs = ['-D', provider.binDirectory, '-c', 'config_file=/dev/null'];
-  const { exitCode, stderr } = await runCommand(
-    account,
-    provider.postgres,
-    ['-C', 'port', ...fileArgs, ...settingArgs],
-    { timeoutMs: TIMEOUT_MS },
-  );
+  if (Object.keys(settings).length === 0) return null;
+  const { exitCode, stderr } = await showSetting(provider, account, settings, 'port');
   if (exitCode === 0) return null;
   const messages = [...stderr.matchAll(/(?:FATAL|HINT): {2}(.*)/g)].map(match => match[1]!);
   return messages.length > 0 ? messages.join(' ').replace(/\.$/, '') : stderr.trim();
 }
 
-/**
- * The settings that choose how data and WAL are compressed. A PostgreSQL build without the matching compression library
- * cannot read such data or WAL, even if its version is the same.
- */
-export const COMPRESSION_SETTINGS = ['default_toast_compression', 'wal_compression'] as const;
+/** Runs `postgres -C name` with `settings` in place of a configuration file. */
+function showSetting(
+  provider: PostgresProvider,
+  account: OsAccount | null,
+  settings: PostgresSettings,
+  name: string,
+): Promise<CommandResult> {
+  const settingArgs = Object.entries(settings).flatMap(([name, value]) => ['-c', `${name}=${value}`]);
+  const fileArgs = ['-D', provider.binDirectory, '-c', 'config_file=/dev/null'];
+  return runCommand(account, provider.postgres, ['-C', name, ...fileArgs, ...settingArgs], { timeoutMs: TIMEOUT_MS });
+}
+
+/** Built-in defaults by program, version and name. They differ between versions, and never change within one. */
+const builtInDefaults = new Map<string, string>();
+
+/** Returns the built-in default of a setting. Only the first call runs `postgres`. Throws `binaries-unusable`. */
+export async function readBuiltInDefault(
+  provider: PostgresProvider,
+  account: OsAccount | null,
+  name: string,
+): Promise<string> {
+  const key = JSON.stringify([provider.postgres, provider.version.text, name]);
+  if (!builtInDefaults.has(key)) {
+    const { exitCode, stdout, stderr } = await showSetting(provider, account, {}, name);
+    if (exitCode !== 0)
+      throw new PostgresError('binaries-unusable', `${provider.postgres} -C ${name} failed`, { detail: stderr });
+    builtInDefaults.set(key, stdout.trim());
+  }
+  return builtInDefaults.get(key)!;
+}
 
 /**
  * Returns PostgreSQL's error message if these binaries lack a compression method that the settings use, or else null.

@@ -2,13 +2,14 @@
 // archives are unpacked as they arrive, and verified against the manifest.
 
 import { isAbsolute, join } from 'node:path';
+import { COMPRESSION_SETTINGS } from '@understudy/core/adoption';
 import type { SourceConnectionSpec, SourceServerAddress } from '@understudy/core/cluster';
 import { type Extract, extract } from 'tar-stream';
 import { type Connection, type Endpoint, withConnection } from '../client/connection.ts';
 import { memberTlsFiles, REPLICATION_ROLE } from '../config/settings.ts';
 import { adaptCopiedSettingsFiles, createMissingSettingsFiles } from '../config/settings-files.ts';
 import type { ServerSpec } from '../config/spec.ts';
-import { COMPRESSION_SETTINGS, validateCompressionSupport } from '../config/validate.ts';
+import { validateCompressionSupport } from '../config/validate.ts';
 import {
   type FileDigest,
   findManifestMismatches,

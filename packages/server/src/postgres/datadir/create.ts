@@ -11,6 +11,7 @@ import { killLeftoverServer } from '../instance/fence.ts';
 import type { OsAccount } from '../os/account.ts';
 import { PostgresError } from '../os/errors.ts';
 import { exists, makePrivateDirectory, syncDirectory, syncTree } from '../os/files.ts';
+import { moveWalToSavedLocation, removeSavedWalLocation } from './wal-location.ts';
 
 interface MemberAccountAndPaths {
   readonly account: OsAccount | null;
@@ -37,8 +38,10 @@ export async function createDataDirectoryAtomically<T>(
     const result = await populate(staging);
     await syncTree(staging);
     signal?.throwIfAborted();
+    await moveWalToSavedLocation(account, paths, staging);
     await rename(staging, paths.dataDirectory);
     await syncDirectory(dirname(paths.dataDirectory));
+    await removeSavedWalLocation(paths);
     return result;
   } catch (error) {
     await rm(staging, { recursive: true, force: true });

@@ -9,6 +9,7 @@ import { endOfLastRecord, type Lsn, parseLsn } from '@understudy/core/cluster';
 import type { Connection, Endpoint } from '../client/connection.ts';
 import { ConnectionCache } from '../client/connection-cache.ts';
 import { passfilePath, removePassfiles, writePassfile } from '../config/passfile.ts';
+import { computeRecoverySettings } from '../config/recovery-settings.ts';
 import { ISOLATED_REPLICATION_SETTINGS, type Upstream } from '../config/settings.ts';
 import { writeManagedSettingsFiles } from '../config/settings-files.ts';
 import type { ServerSpec } from '../config/spec.ts';
@@ -38,11 +39,13 @@ export interface ImportStreamingOptions {
   readonly onLag: (lagBytes: number | null) => void;
   /** Polled frequently for the operator's current instruction. */
   readonly getCommand: () => ImportCutoverCommand;
+  /** Called once for each requested cutover, before the position that the copy must reach is read. Never rejects. */
+  readonly beforeCutover: () => Promise<void>;
   /**
    * Called when a requested cutover is refused because it could lose data. The copy then resumes streaming. `reason`
    * continues a sentence that begins with the source's name, for example "does not answer, …".
    */
-  readonly onCutoverRefused: (reason: string) => void;
+  readonly onCutoverRefused: (reason: string) => Promise<void>;
   readonly signal?: AbortSignal;
 }
 
@@ -109,7 +112,10 @@ export async function streamImportUntilCutover(
         account,
         { ...paths, dataDirectory: directory, configFile: null },
         [],
-        NON_LISTENING_POSTMASTER_ARGS,
+        [
+          ...NON_LISTENING_POSTMASTER_ARGS,
+          ...(await computeRecoverySettings(spec, directory)).flatMap(setting => ['-c', setting]),
+        ],
       );
       try {
         const lastSourceLsn = result?.lastSourceLsn ?? 0n;
@@ -176,7 +182,7 @@ async function canCutOver(
     isShutdownCheckpointLastRecord(checkpointLsn, walEnd.lsn)
   )
     return true;
-  onCutoverRefused(
+  await onCutoverRefused(
     'does not answer, and its last writes may not have arrived: start it again, or use --accept-data-loss if it is lost for good',
   );
   return false;
@@ -206,6 +212,7 @@ async function pollUntilCutover(
   void postmaster.exited.then(() => (exited = true));
   /** The source's position when the cutover was requested. The copy must reach it. */
   let cutoverLsn: Lsn | null = null;
+  let isCutoverPrepared = false;
   let { lastSourceLsn } = previousRun;
   let unresponsiveSinceMs: number | null = null;
   let streamingFailedSinceMs: number | null = null;
@@ -243,6 +250,11 @@ async function pollUntilCutover(
     }
     streamingFailedSinceMs = null;
     onStreaming();
+    if (isCutoverRequested && !isCutoverPrepared) {
+      await options.beforeCutover();
+      isCutoverPrepared = true;
+      return null;
+    }
     if (isCutoverRequested) cutoverLsn ??= status.sourceLsn;
     // If the source has no client sessions left, the last client may have written just before it disconnected. In that
     // case wait for the source's current position, not only for the position at the time of the request.
@@ -276,14 +288,15 @@ interface StreamStatus {
 }
 
 async function readStreamStatus(connection: Connection, applicationName: string): Promise<StreamStatus> {
+  // A standby reports no received position until it has streamed, and after a restart one below the replayed position.
   const [rows] = await connection.query(
-    `SELECT CASE WHEN pg_catalog.pg_is_in_recovery() THEN pg_catalog.pg_last_wal_receive_lsn() ELSE pg_catalog.pg_current_wal_insert_lsn() END AS lsn,
+    `SELECT CASE WHEN pg_catalog.pg_is_in_recovery() THEN greatest(pg_catalog.pg_last_wal_receive_lsn(), pg_catalog.pg_last_wal_replay_lsn()) ELSE pg_catalog.pg_current_wal_insert_lsn() END AS lsn,
         (SELECT pg_catalog.max(flush_lsn) FROM pg_catalog.pg_stat_replication WHERE application_name = '${applicationName}') AS held,
         (SELECT pg_catalog.count(*) FROM pg_catalog.pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_catalog.pg_backend_pid()) AS sessions`,
   );
   const row = rows?.[0];
   return {
-    sourceLsn: endOfLastRecord(parseLsn(row?.['lsn'] ?? '0/0')),
+    sourceLsn: endOfLastRecord(parseLsn(row?.['lsn'] ?? '')),
     flushedLsn: row?.['held'] ? parseLsn(row['held']) : null,
     clientSessions: Number(row?.['sessions']),
   };

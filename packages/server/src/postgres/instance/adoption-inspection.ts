@@ -7,7 +7,6 @@ import { dirname, join } from 'node:path';
 import type { InspectedServer } from '@understudy/core/adoption';
 import type { Connection, QueryRow } from '../client/connection.ts';
 import type { Credentials } from '../client/credentials.ts';
-import { COMPRESSION_SETTINGS } from '../config/validate.ts';
 import { passwordMatchesVerifier } from './managed-roles.ts';
 import { observeServer } from './observe.ts';
 
@@ -35,7 +34,6 @@ const INSPECTED_SETTINGS = [
   'logging_collector',
   'ssl',
   'server_version',
-  ...COMPRESSION_SETTINGS,
 ];
 
 const quoteList = (names: readonly string[]): string => names.map(name => `'${name}'`).join(', ');
@@ -43,23 +41,24 @@ const quoteList = (names: readonly string[]): string => names.map(name => `'${na
 const SETTINGS_SQL = `SELECT name, setting FROM pg_catalog.pg_settings WHERE name IN (${quoteList(INSPECTED_SETTINGS)})`;
 const PATRONI_SESSIONS_SQL =
   "SELECT count(*) AS sessions FROM pg_catalog.pg_stat_activity WHERE application_name ILIKE 'patroni%'";
-const MD5_ROLES_SQL =
-  "SELECT rolname AS name FROM pg_catalog.pg_authid WHERE rolcanlogin AND rolpassword LIKE 'md5%' ORDER BY 1 LIMIT 100";
 const WAL_SENDERS_SQL = `SELECT application_name, client_addr, state FROM pg_catalog.pg_stat_replication WHERE state IN ('streaming', 'catchup') ORDER BY 1, 2 LIMIT 100`;
 /**
  * Lists configuration errors, except for two kinds:
  *
- * 1. Any error in a setting that needs a restart. pg_file_settings reports "could not be applied" for such a setting
- *    even if its new value is valid.
+ * 1. A valid value of a setting that needs a restart. pg_file_settings reports "could not be applied" for it, as for
+ *    an invalid value. Only the valid value sets pending_restart (set_config_with_handle in guc.c). If such a
+ *    setting was removed from the files, the error has no file.
  * 2. An HBA rule that can never match, such as a TLS rule while TLS is off. PostgreSQL still loads the file.
  */
 const CONFIG_ERRORS_SQL = `SELECT f.sourcefile || ' line ' || f.sourceline || ': ' || coalesce(f.name || ': ', '') || f.error AS fault
     FROM pg_catalog.pg_file_settings f LEFT JOIN pg_catalog.pg_settings s ON s.name = pg_catalog.lower(f.name)
-    WHERE f.error IS NOT NULL AND s.context IS DISTINCT FROM 'postmaster'
+    WHERE f.error IS NOT NULL AND f.sourcefile IS NOT NULL AND s.pending_restart IS NOT TRUE
   UNION ALL SELECT pg_catalog.current_setting('hba_file') || ' line ' || line_number || ': ' || error FROM pg_catalog.pg_hba_file_rules WHERE error IS NOT NULL AND type IS NULL LIMIT 20`;
 
 /** Returns the errors in a running server's configuration files and pg_hba.conf, as they are on disk now. */
 export async function findConfigErrors(connection: Connection): Promise<readonly string[]> {
+  // Reading pg_file_settings is what sets pending_restart in this session.
+  await connection.query('SELECT pg_catalog.count(*) FROM pg_catalog.pg_file_settings');
   return (await queryRows(connection, CONFIG_ERRORS_SQL)).map(row => row['fault'] ?? '');
 }
 
@@ -112,7 +111,6 @@ export async function inspectServerForAdoption(
     slots: observation.slots.map(({ name, kind, active, failover }) => ({ name, kind, active, failover })),
     patroniSessionCount: Number((await queryRows(connection, PATRONI_SESSIONS_SQL))[0]?.['sessions']),
     superuserState: await querySuperuserState(connection, credentials),
-    md5Roles: (await queryRows(connection, MD5_ROLES_SQL)).map(row => row['name'] ?? ''),
     configErrors: await findConfigErrors(connection),
     unreachableReason: await findConnectError(host, port),
     autoStartFile: await findDebianAutostartFile(settings['config_file'] ?? '', dataDirectory),

@@ -3,7 +3,7 @@
 import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { reconcileHbaRules, restorePostgresqlConfIncludes } from '../config/managed-hba.ts';
-import { computeHotStandbyLimitArgs, computeRequiredStartupArgs } from '../config/recovery-settings.ts';
+import { computeStartupArgs } from '../config/recovery-settings.ts';
 import type { Upstream } from '../config/settings.ts';
 import { type ServerSpec } from '../config/spec.ts';
 import type { SynchronousStandbyNames } from '../config/synchronous-names.ts';
@@ -50,10 +50,7 @@ export async function prepareServerStart(spec: ServerSpec, startRole: ServerStar
   if (startRole.role === 'replica' && !(await exists(standbySignal))) await recordFormerPrimarySlots(paths);
   if (startRole.role === 'replica') await writeFileAtomically(account, standbySignal, '');
   else await rm(standbySignal, { force: true });
-  return [
-    ...(startRole.role === 'replica' ? await computeHotStandbyLimitArgs(spec) : []),
-    ...(await computeRequiredStartupArgs(spec)),
-  ];
+  return await computeStartupArgs(spec, startRole.role);
 }
 
 /**

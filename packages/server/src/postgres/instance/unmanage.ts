@@ -13,7 +13,7 @@ import { renderAutoConfForUnmanagedServer } from '../config/auto-conf.ts';
 import { withManagedBlock, withoutManagedBlock } from '../config/managed-block.ts';
 import { removePassfiles } from '../config/passfile.ts';
 import { rewriteFileAtomically } from '../config/rewrite-file.ts';
-import { REPLICATION_ROLE, type Upstream } from '../config/settings.ts';
+import { INHERITED_SETTINGS_FILE, REPLICATION_ROLE, type Upstream } from '../config/settings.ts';
 import { loadReplicationSettings, managedHbaLines, renderHba } from '../config/settings-files.ts';
 import type { ServerSpec } from '../config/spec.ts';
 import { PostgresError } from '../os/errors.ts';
@@ -99,7 +99,7 @@ export async function removeManagedFiles({ paths }: ServerSpec): Promise<void> {
   removePassfiles(passfileDirectory);
   await rm(join(memberDirectory, 'promise.json'), { force: true });
   await removeAdoptionRecord(memberDirectory);
-  for (const name of ['understudy.conf', DEFAULTS_FILE, 'understudy.probe'])
+  for (const name of ['understudy.conf', DEFAULTS_FILE, INHERITED_SETTINGS_FILE, 'understudy.probe'])
     await rm(join(dataDirectory, name), { force: true });
 }
 
@@ -111,7 +111,9 @@ async function computeUnmanagedSettings(
 ): Promise<ReadonlyMap<string, string>> {
   const [restartOnlyRows] = await connection.query(RESTART_ONLY_SETTINGS_SQL);
   const [syncNamesRows] = await connection.query(USER_SYNC_NAMES_SQL);
-  const unmanagedSettings = new Map<string, string>(record === null ? [] : Object.entries(settings.operatorSettings));
+  const unmanagedSettings = new Map<string, string>(
+    record === null ? [] : Object.entries({ ...record.commandLineSettings, ...settings.operatorSettings }),
+  );
   for (const row of restartOnlyRows ?? []) unmanagedSettings.set(row['name'] ?? '', row['value'] ?? '');
   if (syncNamesRows?.[0]?.['setting']) unmanagedSettings.set('synchronous_standby_names', '');
   if (upstream !== null) {
@@ -158,8 +160,11 @@ async function removeManagedConfig(
     );
     return;
   }
-  const defaults = join(paths.dataDirectory, DEFAULTS_FILE);
-  const defaultsText = (await exists(defaults)) ? (await readFile(defaults, 'utf8')).replace(/^#.*\n/, '') : '';
+  const readSettings = async (name: string): Promise<string> => {
+    const path = join(paths.dataDirectory, name);
+    return (await exists(path)) ? (await readFile(path, 'utf8')).replace(/^(#|include_if_exists ).*\n/gm, '') : '';
+  };
+  const defaultsText = `${await readSettings(INHERITED_SETTINGS_FILE)}${await readSettings(DEFAULTS_FILE)}`;
   await editFile(join(paths.dataDirectory, 'postgresql.conf'), text => removeManagedIncludes(text, defaultsText));
   // Certificate authentication depends on the cluster's certificates, which an unmanaged server's clients no longer
   // have. Fall back to passwords.

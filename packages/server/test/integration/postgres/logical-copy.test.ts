@@ -72,6 +72,7 @@ describe.runIf(has('postgresql-15', 'micromamba'))('a logical copy into a newer 
     const { signal } = new AbortController();
     return await runLogicalImport(spec, source, {
       pgDumpDirectory,
+      inheritedSettings: {},
       followOptions,
       onCopySize: () => undefined,
       onNote: note => notes.push(note),
@@ -88,14 +89,20 @@ describe.runIf(has('postgresql-15', 'micromamba'))('a logical copy into a newer 
       notes: [] as string[],
       ended: Promise.resolve<unknown>(null),
     };
-    const onCutoverRefused = (why: string): void => {
+    const onCutoverRefused = async (why: string): Promise<void> => {
       state.command = 'follow';
       state.notes.push(why);
     };
     await new Promise<void>((onBegin, fail) => {
       state.ended = copy(
         member,
-        { onBegin, onCutoverRefused, onLag: () => undefined, getCommand: () => state.command },
+        {
+          onBegin,
+          onCutoverRefused,
+          beforeCutover: async () => undefined,
+          onLag: () => undefined,
+          getCommand: () => state.command,
+        },
         state.notes,
       );
       state.ended.catch(fail);

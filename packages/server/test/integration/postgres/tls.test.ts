@@ -21,7 +21,13 @@ import {
   createCertificateAuthority,
   issueMachineCertificate,
 } from '../../../src/certificates/authority.ts';
-import { cloneServer, installTlsFiles, PostgresServer, type TlsFilePaths } from '../../../src/postgres/index.ts';
+import {
+  cloneServer,
+  installTlsFiles,
+  PostgresServer,
+  type TlsFilePaths,
+  withConnection,
+} from '../../../src/postgres/index.ts';
 import { ProxyServer } from '../../../src/proxy/proxy-server.ts';
 
 /** Sends a cancel request on a separate connection, as libpq does. */
@@ -100,6 +106,20 @@ describe('streaming with certificates', () => {
         'SELECT ssl, client_serial IS NOT NULL AS shown FROM pg_stat_ssl JOIN pg_stat_replication USING (pid)',
       ),
     ).toEqual([{ ssl: true, shown: true }]);
+  });
+
+  test('sslmode=require verifies the certificate if a root certificate is given, as in libpq', async () => {
+    const connectWith = (rootCert: string | null): Promise<unknown> => {
+      const tls = { mode: 'require', rootCert, cert: null, key: null } as const;
+      const endpoint = { host: '127.0.0.1', port: primary.spec.settings.port, password: CREDENTIALS.superuser, tls };
+      return withConnection({ ...endpoint, protocol: 'sql' }, { timeoutMs: 20_000 }, connection =>
+        connection.query('SELECT'),
+      );
+    };
+    const other = await certificateFiles('other', await createCertificateAuthority('other', Date.now()));
+    await connectWith(null);
+    await connectWith(join(sandbox.directory, 'n1.ca'));
+    await expect(connectWith(other.ca)).rejects.toThrow(/certificate/);
   });
 
   test.each([

@@ -1,5 +1,6 @@
 import { expect, test } from 'vitest';
 import { parseSystemdService } from '../../../src/agent/actions/release-check.ts';
+import { parsePostmasterOptions } from '../../../src/postgres/adoption/server-settings.ts';
 import { renderAutoConfForUnmanagedServer } from '../../../src/postgres/config/auto-conf.ts';
 import { withManagedBlock, withoutManagedBlock } from '../../../src/postgres/config/managed-block.ts';
 import {
@@ -88,4 +89,21 @@ test("finds the systemd unit in a process's cgroup file", () => {
     parseSystemdService('0::/user.slice/user-1000.slice/user@1000.service/app.slice/vte-spawn-1.scope\n'),
   ).toBeNull();
   expect(parseSystemdService('')).toBeNull();
+});
+
+test('the lines after a begin marker are kept if the end marker is missing', () => {
+  const damaged = '# >>> Understudy: why\nhost ours\nhost theirs\n';
+  expect(withoutManagedBlock(damaged)).toBe('host ours\nhost theirs\n');
+  expect(withoutManagedBlock(`${damaged}${withManagedBlock('', 'end', 'why', ['new'])}`)).toBe(
+    'host ours\nhost theirs\n',
+  );
+});
+
+test('settings are read from postmaster.opts in all three spellings', () => {
+  const text = '/bin/postgres "-D" "/a=b" "-c" "TimeZone=UTC" "--search-path="$user", app" "-capp.x=1"\n';
+  expect(Object.fromEntries(parsePostmasterOptions(text))).toEqual({
+    timezone: 'UTC',
+    search_path: '"$user", app',
+    'app.x': '1',
+  });
 });

@@ -1,8 +1,8 @@
 // Catalog queries and query helpers for a logical import.
 
 import pg from 'pg';
+import { SYSTEM_DATABASES } from '../../adoption/server-contents.ts';
 import { type Endpoint, type QueryRow, withConnection } from '../../client/connection.ts';
-import { AGENT_DATABASE } from '../../client/credentials.ts';
 
 const QUERY_TIMEOUT_MS = 60_000;
 
@@ -32,18 +32,7 @@ export async function queryColumn(endpoint: Endpoint, sql: string): Promise<read
   return (await runStatements(endpoint, [sql])).map(row => Object.values(row)[0] ?? '');
 }
 
-/** Databases that belong to PostgreSQL, Understudy or a hosting provider, and are not imported. */
-const SYSTEM_DATABASES = [
-  'template0',
-  'template1',
-  AGENT_DATABASE,
-  'rdsadmin',
-  'cloudsqladmin',
-  'azure_maintenance',
-  'azure_sys',
-];
-
-export const USER_DATABASES_SQL: string = `SELECT datname FROM pg_database WHERE datname <> ALL ('{${SYSTEM_DATABASES.join()}}') ORDER BY oid`;
+export const USER_DATABASES_SQL: string = `SELECT datname FROM pg_database WHERE datname <> ALL ('{template1,${SYSTEM_DATABASES.join()}}') ORDER BY oid`;
 
 /**
  * The FROM and WHERE clauses that select user tables. These are the tables with an OID of at least FirstNormalObjectId,

@@ -2,6 +2,7 @@
 
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
+import { existsSync } from 'node:fs';
 import { delimiter, join } from 'node:path';
 import { Readable } from 'node:stream';
 import type { Endpoint } from '../../client/connection.ts';
@@ -9,9 +10,9 @@ import { type Conninfo, formatConninfo } from '../../client/conninfo.ts';
 import { DEFAULT_SUPERUSER } from '../../client/credentials.ts';
 import { sourceTlsConnectionOptions } from '../../config/settings.ts';
 import { ensureCondaBinaries, findCondaInstaller } from '../../install/conda.ts';
-import { detectPostgresVersion, type PostgresProvider } from '../../install/provider.ts';
+import type { PostgresProvider } from '../../install/provider.ts';
 import type { OsAccount } from '../../os/account.ts';
-import { postgresEnvironment } from '../../os/command.ts';
+import { postgresEnvironment, runCommand } from '../../os/command.ts';
 import { PostgresError } from '../../os/errors.ts';
 
 const STDERR_TAIL_CHARS = 4000;
@@ -28,8 +29,12 @@ export async function findPgDumpDirectory(
   const majors = Array.from({ length: version.major - sourceMajor + 1 }, (_, i) => version.major - i);
   const packageDirectories = majors.flatMap(major => [`/usr/lib/postgresql/${major}/bin`, `/usr/pgsql-${major}/bin`]);
   for (const directory of [binDirectory, ...packageDirectories, ...(process.env['PATH'] ?? '').split(delimiter)]) {
-    const found = await detectPostgresVersion(join(directory, 'pg_dump'), null).catch(() => null);
-    if (found !== null && majors.includes(found.major)) return directory;
+    const output = await runCommand(null, join(directory, 'pg_dump'), ['--version'], { timeoutMs: 10_000 }).catch(
+      () => null,
+    );
+    const major = Number(/^pg_dump \(PostgreSQL\) (\d+)/.exec(output?.stdout ?? '')?.[1]);
+    if (majors.includes(major) && ['pg_dumpall', 'psql'].every(name => existsSync(join(directory, name))))
+      return directory;
   }
   if (findCondaInstaller() !== null) return await ensureCondaBinaries(sourceMajor, account);
   throw new PostgresError(

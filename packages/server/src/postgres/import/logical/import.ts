@@ -4,26 +4,34 @@
 
 import { createHash } from 'node:crypto';
 import { hostname } from 'node:os';
-import { formatBytes } from '@understudy/core/cluster';
+import { join } from 'node:path';
+import { formatBytes, type PostgresSettings } from '@understudy/core/cluster';
+import { supportsLz4 } from '../../adoption/installation-support.ts';
 import type { Endpoint } from '../../client/connection.ts';
 import { AGENT_DATABASE } from '../../client/credentials.ts';
 import { passfilePath, removePassfiles, writePassfile } from '../../config/passfile.ts';
+import { CONFIG_INCLUDE_LINES, writeInheritedSettingsFile } from '../../config/settings-files.ts';
 import type { ServerSpec } from '../../config/spec.ts';
-import { type ImportStreamingOptions, shutDownPostmaster } from '../../datadir/import-streaming.ts';
+import type { ImportStreamingOptions } from '../../datadir/import-streaming.ts';
 import { initializeDataDirectory } from '../../datadir/initdb.ts';
 import { removeMemberDirectory } from '../../instance/fence.ts';
-import { readLogTail } from '../../instance/log-file.ts';
-import { spawnPostmaster } from '../../instance/postmaster.ts';
 import { PostgresError } from '../../os/errors.ts';
-import { syncTree } from '../../os/files.ts';
+import { syncTree, writeFileAtomically } from '../../os/files.ts';
 import { pollUntil } from '../../os/wait.ts';
+import { withLocalServer } from '../local-server.ts';
+import type { ImportResult } from '../result.ts';
+import {
+  listSubscriptions,
+  readSubscriptionProgress,
+  restoreSubscriptionProgress,
+  type SubscriptionProgress,
+} from '../source-subscriptions.ts';
 import { queryColumn, runStatements, USER_DATABASES_SQL } from './catalog.ts';
 import { DumpProgramRunner } from './dump-programs.ts';
 import { areDumpsEquivalent, canReadRolePasswords, dumpRoles } from './roles.ts';
 import { createChangedDuringImportError, DatabaseSubscription } from './subscription.ts';
 import { countClientSessions, replicateUntilCutover, waitForInitialSync } from './sync-monitor.ts';
 
-const START_TIMEOUT_MS = 120_000;
 const PROGRESS_INTERVAL_MS = 2000;
 const MAX_LISTED_TABLES = 10;
 
@@ -35,6 +43,8 @@ interface LogicalImportOptions {
    * copied as of the start of its dump.
    */
   readonly followOptions: ImportStreamingOptions | null;
+  /** The source's settings that the copy keeps. */
+  readonly inheritedSettings: PostgresSettings;
   /** Reports the current size of the copy. */
   readonly onCopySize: (bytes: number) => void;
   /** Reports something that the operator must know, as a sentence without the final period. */
@@ -64,13 +74,18 @@ export async function assertCanConnectToAllDatabases(source: Endpoint): Promise<
  * of withConnection.
  */
 export async function assertReadyForLogicalReplication(source: Endpoint): Promise<void> {
+  // An inactive slot of a killed import counts as free, because the next attempt drops it.
   const [row] = await runStatements(source, [
     `SELECT current_setting('wal_level') AS level, pg_is_in_recovery() AS replica,
-    least(current_setting('max_replication_slots')::int, current_setting('max_wal_senders')::int) AS room`,
+    least(current_setting('max_replication_slots')::int - (SELECT count(*) FROM pg_replication_slots WHERE active OR slot_name !~ '^understudy_copy_'),
+      current_setting('max_wal_senders')::int - (SELECT count(*) FROM pg_stat_replication)) AS room`,
   ]);
   const neededSlots = (await queryColumn(source, USER_DATABASES_SQL)).length + 1;
   if (Number(row?.['room']) < neededSlots)
-    throw new PostgresError('clone-failed', `it needs ${neededSlots} free max_replication_slots and max_wal_senders`);
+    throw new PostgresError(
+      'clone-failed',
+      `it needs ${neededSlots} free max_replication_slots and max_wal_senders, and has ${row?.['room']}`,
+    );
   if (row?.['replica'] === 't') throw new PostgresError('clone-failed', 'it is a replica: name its primary');
   if (row?.['level'] !== 'logical')
     throw new PostgresError('clone-failed', 'to be followed it needs wal_level = logical, and a restart for that');
@@ -80,56 +95,33 @@ export async function assertReadyForLogicalReplication(source: Endpoint): Promis
  * Creates a member's data directory by dump and restore and, if `followOptions` is set, by logical replication until
  * the cutover. On error, the member's directory is removed.
  *
- * @returns The number of client sessions still open on the source at the cutover, or null if `followOptions` is null.
  * @throws PostgresError, or the signal's reason if aborted.
  */
 export async function runLogicalImport(
   spec: ServerSpec,
   source: Endpoint,
   options: LogicalImportOptions,
-): Promise<number | null> {
-  const { account, credentials, paths, provider, settings } = spec;
+): Promise<ImportResult> {
+  const { account, paths, provider } = spec;
   const { signal } = options;
   const databases = await queryColumn(source, USER_DATABASES_SQL);
-  const target = {
-    host: '127.0.0.1',
-    port: settings.port,
-    user: credentials.superuserRole,
-    password: credentials.superuser,
-    database: AGENT_DATABASE,
-  };
-  const postmasterExit = new AbortController();
-  const workSignal = AbortSignal.any([signal, postmasterExit.signal]);
-  const context = {
-    ...options,
-    spec,
-    source,
-    target,
-    databases,
-    signal: workSignal,
-    programs: new DumpProgramRunner(options.pgDumpDirectory, workSignal),
-  };
+  const settings = bulkLoadSettings(
+    databases.length + (await listSubscriptions(source)).length,
+    provider.version.major,
+  );
   try {
     await initializeDataDirectory({ ...spec, signal });
-    const postmaster = await spawnPostmaster(
-      provider,
-      account,
-      paths,
-      [],
-      bulkLoadArgs(databases.length, provider.version.major),
-    );
-    void postmaster.exited.then(() => postmasterExit.abort());
-    const rethrowWithLog = async (error: unknown): Promise<never> => {
-      if (!postmasterExit.signal.aborted) throw error;
-      throw new PostgresError('clone-failed', 'the PostgreSQL of the copy has ended', {
-        detail: await readLogTail(paths.logFile, 0),
-      });
-    };
-    const sessions = await importDatabases(context)
-      .catch(rethrowWithLog)
-      .finally(() => shutDownPostmaster(postmaster));
+    // initdb chooses a time zone and more for this machine, but the source may have the built-in defaults.
+    await writeFileAtomically(account, join(paths.dataDirectory, 'postgresql.conf'), CONFIG_INCLUDE_LINES);
+    await writeInheritedSettingsFile(account, paths.dataDirectory, options.inheritedSettings);
+    const result = await withLocalServer(spec, settings, signal, (endpoint, workSignal) => {
+      // The import replaces the database `postgres`, so it must not be connected to it.
+      const target = { ...endpoint, database: AGENT_DATABASE };
+      const programs = new DumpProgramRunner(options.pgDumpDirectory, workSignal);
+      return importDatabases({ ...options, spec, source, target, databases, programs, signal: workSignal });
+    });
     await syncTree(paths.dataDirectory);
-    return sessions;
+    return result;
   } catch (error) {
     await removeMemberDirectory(paths.memberDirectory);
     throw signal.aborted ? signal.reason : error;
@@ -137,68 +129,76 @@ export async function runLogicalImport(
 }
 
 /**
- * Returns the postmaster arguments for the import. The limits allow one worker and one replication origin per database,
- * plus spare ones for the initial table sync. fsync is off, because the data directory is synced after the import.
+ * Returns the server's settings during the import. The limits allow one worker and one replication origin for each
+ * subscription, plus spare ones for the initial table sync.
  */
-function bulkLoadArgs(databaseCount: number, major: number): readonly string[] {
+function bulkLoadSettings(subscriptionCount: number, major: number): readonly string[] {
   const limitSettings = [
     'max_logical_replication_workers',
     major >= 18 ? 'max_active_replication_origins' : 'max_replication_slots',
   ];
   return [
-    'listen_addresses=127.0.0.1',
-    'synchronous_standby_names=',
-    'fsync=off',
-    'archive_mode=off',
-    // The source still runs its pg_cron jobs, so they must not run on the copy as well.
-    'cron.launch_active_jobs=off',
     'wal_receiver_timeout=10min',
     'wal_retrieve_retry_interval=1s',
-    `max_worker_processes=${databaseCount + 16}`,
-    ...limitSettings.map(name => `${name}=${databaseCount + 8}`),
-  ].flatMap(setting => ['-c', setting]);
+    `max_worker_processes=${subscriptionCount + 16}`,
+    ...limitSettings.map(name => `${name}=${subscriptionCount + 8}`),
+  ];
 }
 
-async function importDatabases(context: ImportContext): Promise<number | null> {
-  const { spec, source, target, databases, programs, followOptions, onNote, signal } = context;
-  if (
-    (await pollUntil(() => runStatements(target, []).catch(() => null), {
-      intervalMs: 100,
-      timeoutMs: START_TIMEOUT_MS,
-      signal,
-    })) === null
-  )
-    throw new PostgresError('start-failed', 'PostgreSQL did not start for the copy', {
-      detail: await readLogTail(spec.paths.logFile, 0),
-    });
+async function importDatabases(context: ImportContext): Promise<ImportResult> {
+  const { source, target, databases, programs, followOptions, onNote } = context;
   const rolesScript = await dumpRoles(programs, source);
   await programs.runScript(target, rolesScript);
   if (!(await canReadRolePasswords(source)))
     onNote(
       'Roles are copied without their passwords, which the server does not show: set them with ALTER ROLE name PASSWORD',
     );
+  const progress = new Map<string, SubscriptionProgress>();
+  const recordProgress = async (database: string): Promise<void> => {
+    progress.set(database, await readSubscriptionProgress({ ...source, database }));
+  };
+  const detachedSubscriptions: string[] = [];
+  const restoreProgress = async (database: string): Promise<void> => {
+    const before = progress.get(database) ?? [];
+    detachedSubscriptions.push(
+      ...(await restoreSubscriptionProgress({ ...source, database }, { ...target, database }, before)),
+    );
+  };
   if (followOptions === null) {
     for (const database of databases)
-      await populateAndAnalyzeDatabase(context, database, () => dumpAndRestoreDatabase(context, database, []));
-    return null;
+      await populateAndAnalyzeDatabase(context, database, async () => {
+        await recordProgress(database);
+        await dumpAndRestoreDatabase(context, database, []);
+        await restoreProgress(database);
+      });
+    return { remainingSessions: null, uncopiedRelations: [], detachedSubscriptions };
   }
-  const sessions = await replicateDatabases(context, followOptions);
+  const remainingSessions = await replicateDatabases(context, {
+    ...followOptions,
+    beforeCutover: async () => {
+      await followOptions.beforeCutover();
+      // If the source does not answer, the cutover is refused afterwards.
+      for (const database of databases) await recordProgress(database).catch(() => progress.delete(database));
+    },
+  });
   if ((await queryColumn(source, USER_DATABASES_SQL)).join() !== databases.join())
     throw createChangedDuringImportError('the list of databases');
   if (!areDumpsEquivalent(await dumpRoles(programs, source), rolesScript))
     throw createChangedDuringImportError('a role');
-  return sessions;
+  for (const database of databases) await restoreProgress(database);
+  return { remainingSessions, uncopiedRelations: [], detachedSubscriptions };
 }
 
-function dumpAndRestoreDatabase(
-  { source, target, programs }: ImportContext,
+async function dumpAndRestoreDatabase(
+  { spec, source, target, programs }: ImportContext,
   database: string,
   dumpArgs: readonly string[],
 ): Promise<void> {
   // `postgres` is the only database that already exists on the target.
-  return programs.dumpAndRestore({ ...source, database }, target, [
+  await programs.dumpAndRestore({ ...source, database }, target, [
     '--create',
     ...(database === 'postgres' ? ['--clean'] : []),
+    ...((await supportsLz4(spec)) ? [] : ['--no-toast-compression']),
     ...dumpArgs,
   ]);
 }

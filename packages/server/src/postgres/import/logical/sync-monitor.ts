@@ -72,7 +72,7 @@ export async function replicateUntilCutover(
   logFile: string,
   options: ImportStreamingOptions,
 ): Promise<number> {
-  const { onLag, onCutoverRefused, signal, getCommand } = options;
+  const { onLag, beforeCutover, onCutoverRefused, signal, getCommand } = options;
   const slots = subscriptions.flatMap(({ slotName }) => slotName ?? []);
   const stallDetector = new StallDetector(logFile);
   let cutover: { readonly lsn: Lsn; readonly sessions: number } | null = null;
@@ -91,12 +91,15 @@ export async function replicateUntilCutover(
       return refuseCutover(
         'has prepared transactions, which a logical copy cannot take over: commit them or roll them back',
       );
-    cutover ??= { lsn: await emitWalMarker(source), sessions };
+    if (cutover === null) {
+      await beforeCutover();
+      cutover = { lsn: await emitWalMarker(source), sessions };
+    }
     return confirmedLsn >= cutover.lsn ? Math.max(sessions, cutover.sessions) : null;
   };
-  const refuseCutover = (reason: string): null => {
+  const refuseCutover = async (reason: string): Promise<null> => {
     cutover = null;
-    onCutoverRefused(reason);
+    await onCutoverRefused(reason);
     return null;
   };
   const poll = async (): Promise<number | null> => {

@@ -1,0 +1,89 @@
+// Reads the server-wide settings of a server that is to be copied or adopted, wherever they were made.
+
+import type { ServerSetting, ServerWideSettings } from '@understudy/core/adoption';
+import { type Connection, type Endpoint, withConnection } from '../client/connection.ts';
+
+const TIMEOUT_MS = 30_000;
+
+/** Maps pg_settings.source (GucSource_Names in guc_tables.c). The remaining sources apply to the session only. */
+const SOURCES: Readonly<Record<string, ServerSetting['source']>> = {
+  default: 'default',
+  override: 'default',
+  'configuration file': 'file',
+  global: 'file',
+  'environment variable': 'command-line',
+  'command line': 'command-line',
+};
+
+/** Settings that describe the session or the process, although PostgreSQL may report another source for them. */
+const IGNORED_SETTINGS = new Set(['application_name', 'client_encoding', 'max_stack_depth']);
+
+interface ConfiguredValues {
+  readonly commandLine: ReadonlyMap<string, string>;
+  readonly files: ReadonlyMap<string, { readonly value: string; readonly isAlterSystem: boolean }>;
+}
+
+/**
+ * Returns the values that a session gets if its role and database have no settings of their own. pg_settings omits
+ * custom settings that no loaded library defines, and shows only the session's value of the others. A superuser reads
+ * the rest from the server's files. Throws connection errors.
+ */
+export async function readServerWideSettings(endpoint: Endpoint): Promise<ServerWideSettings> {
+  const options = { timeoutMs: TIMEOUT_MS };
+  const [rows = []] = await withConnection({ ...endpoint, keepsSessionDefaults: true }, options, connection =>
+    connection.query('SELECT name, setting, boot_val, source FROM pg_catalog.pg_settings'),
+  );
+  const configured = await withConnection(endpoint, options, readConfiguredValues);
+  const settings = new Map<string, ServerSetting>();
+  for (const [name, { value }] of configured?.files ?? [])
+    if (name.includes('.')) settings.set(name, { value, source: 'file' });
+  for (const [name, value] of configured?.commandLine ?? [])
+    if (name.includes('.')) settings.set(name, { value, source: 'command-line' });
+  for (const row of rows) {
+    const name = row['name']!.toLowerCase();
+    const source = SOURCES[row['source']!];
+    if (IGNORED_SETTINGS.has(name)) continue;
+    if (source !== undefined || configured === null)
+      settings.set(name, { value: row['setting'] ?? '', source: source ?? 'hidden' });
+    else
+      settings.set(name, findConfiguredValue(configured, name) ?? { value: row['boot_val'] ?? '', source: 'default' });
+  }
+  for (const [name, { value, source }] of settings) {
+    const inFile = source === 'command-line' ? configured?.files.get(name) : undefined;
+    // Patroni, for example, passes settings both ways.
+    if (inFile && [value, configured?.commandLine.get(name)].includes(inFile.value))
+      settings.set(name, { value, source: 'file' });
+    else if (inFile?.isAlterSystem) settings.set(name, { value, source, overridesAlterSystem: true });
+  }
+  return Object.fromEntries(settings);
+}
+
+function findConfiguredValue({ commandLine, files }: ConfiguredValues, name: string): ServerSetting | null {
+  if (commandLine.has(name)) return { value: commandLine.get(name)!, source: 'command-line' };
+  return files.has(name) ? { value: files.get(name)!.value, source: 'file' } : null;
+}
+
+/** Returns null if the role is not a superuser. */
+async function readConfiguredValues(connection: Connection): Promise<ConfiguredValues | null> {
+  const [role] = await connection.query("SELECT current_setting('is_superuser') AS super");
+  if (role?.[0]?.['super'] !== 'on') return null;
+  const [options, files = []] = await connection.query(
+    `SELECT pg_read_file('postmaster.opts', 0, 1000000, true) AS text;
+    SELECT lower(name) AS name, setting, sourcefile FROM pg_file_settings WHERE name IS NOT NULL ORDER BY seqno`,
+  );
+  return {
+    commandLine: parsePostmasterOptions(options?.[0]?.['text'] ?? ''),
+    files: new Map(
+      files.map(({ name, setting, sourcefile }) => [
+        name!,
+        { value: setting ?? '', isAlterSystem: sourcefile!.endsWith('postgresql.auto.conf') },
+      ]),
+    ),
+  };
+}
+
+/** Parses the settings in postmaster.opts, where each argument is in double quotes (CreateOptsFile in postmaster.c). */
+export function parsePostmasterOptions(text: string): ReadonlyMap<string, string> {
+  const settings = [...text.matchAll(/ "(?:-c" "|-c|--)([\w.-]+)=(.*?)"(?= "|$)/gm)];
+  return new Map(settings.map(([, name, value]) => [name!.toLowerCase().replaceAll('-', '_'), value!]));
+}

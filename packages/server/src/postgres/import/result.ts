@@ -1,0 +1,11 @@
+// The outcome of a physical or logical import of an external server (the "source").
+
+import type { UncopiedRelation } from './unlogged-data.ts';
+
+export interface ImportResult {
+  /** The number of client sessions still open on the source at the cutover. Null if the source was not followed. */
+  readonly remainingSessions: number | null;
+  readonly uncopiedRelations: readonly UncopiedRelation[];
+  /** The subscriptions that cannot continue in the copy, formatted by `formatSubscriptionName`. */
+  readonly detachedSubscriptions: readonly string[];
+}

@@ -1,0 +1,161 @@
+// Checks a running external server (the "source") before `up --from postgres://…` copies it, and chooses between a
+// physical and a logical copy.
+
+import {
+  type AdoptionCheckResult,
+  compareServerWithInstallation,
+  type ServerComparisonInputs,
+} from '@understudy/core/adoption';
+import { formatSourceAddress, type PostgresSettings, UnderstudyError } from '@understudy/core/cluster';
+import type { ProgressListener } from '../cluster-dir/progress.ts';
+import { inspectServerAndInstallation, type ServerInspection } from '../postgres/adoption/compare-server.ts';
+import { probeInstallation } from '../postgres/adoption/installation-support.ts';
+import { inspectServerContents } from '../postgres/adoption/server-contents.ts';
+import type { Endpoint } from '../postgres/client/connection.ts';
+import type { ServerSpec } from '../postgres/config/spec.ts';
+import { findPgDumpDirectory } from '../postgres/import/logical/dump-programs.ts';
+import { assertCanConnectToAllDatabases, assertReadyForLogicalReplication } from '../postgres/import/logical/import.ts';
+import {
+  assertCanTakeBaseBackup,
+  type ExternalServerInfo,
+  inspectExternalServer,
+} from '../postgres/import/physical.ts';
+import { PostgresError } from '../postgres/os/errors.ts';
+
+/** How often progress is reported during a long step, so that the waiting command sees activity. */
+export const PROGRESS_INTERVAL_MS = 10_000;
+
+/** The server that a new cluster is copied from. */
+export interface ImportSource extends ExternalServerInfo {
+  readonly endpoint: Endpoint;
+  /** The address for messages, such as `127.0.0.1:5432`. */
+  readonly displayAddress: string;
+}
+
+export interface ImportPlan {
+  readonly inspection: ServerInspection;
+  /** What will differ in the copy. None of these has level `stop`. */
+  readonly findings: readonly AdoptionCheckResult[];
+  /** Null for a physical copy. `reason` explains why a physical copy is not possible. */
+  readonly logicalCopy: { readonly reason: string; readonly pgDumpDirectory: string } | null;
+}
+
+/** Reads what is needed to choose the binaries. Throws `server-uncopyable`. */
+export async function inspectImportSource(endpoint: Endpoint): Promise<ImportSource> {
+  const displayAddress = formatSourceAddress(endpoint);
+  return {
+    ...(await withImportErrors(displayAddress, () => inspectExternalServer(endpoint))),
+    endpoint,
+    displayAddress,
+  };
+}
+
+interface ImportPlanOptions {
+  readonly followsSource: boolean;
+  readonly progress: ProgressListener;
+  readonly signal?: AbortSignal;
+}
+
+/**
+ * Chooses a physical copy if the role may take one and this installation reads the source's files correctly, and a
+ * logical copy otherwise. Changes nothing. Throws `server-uncopyable` if neither would give the same database.
+ */
+export async function planImport(
+  server: ImportSource,
+  { provider, account }: Pick<ServerSpec, 'provider' | 'account'>,
+  operatorSettings: PostgresSettings,
+  { followsSource, progress, signal }: ImportPlanOptions,
+): Promise<ImportPlan> {
+  const { endpoint, major, displayAddress } = server;
+  const refusal = (why: string, cause?: unknown): UnderstudyError =>
+    new UnderstudyError('server-uncopyable', { server: displayAddress, why }, { cause });
+  if (followsSource && server.hasWildcardSynchronousStandby)
+    throw refusal(
+      'its synchronous_standby_names has a *, so the copy would acknowledge commits in place of a real standby. Name the standbys there first',
+    );
+  const versionMismatchText = `it is PostgreSQL ${major}, and the programs here are PostgreSQL ${provider.version.major}`;
+  if (major > provider.version.major)
+    throw refusal(`${versionMismatchText}. Leave out --postgres, or name the programs with --bin-dir`);
+  const baseBackupError =
+    major < provider.version.major
+      ? versionMismatchText
+      : await assertCanTakeBaseBackup(endpoint, followsSource).then(
+          () => null,
+          (error: Error) => error.message,
+        );
+  const report = (state: 'begin' | 'progress' | 'done' | 'failed'): void =>
+    progress({ kind: 'step', step: 'restore', state, message: `checking ${displayAddress}` });
+  report('begin');
+  const progressTimer = setInterval(() => report('progress'), PROGRESS_INTERVAL_MS);
+  const options = { provider, account, operatorSettings, usesFiles: baseBackupError === null, signal };
+  const inspection = await withImportErrors(displayAddress, () => inspectServerAndInstallation(endpoint, options))
+    .finally(() => clearInterval(progressTimer))
+    .catch((error: unknown) => {
+      report('failed');
+      throw error;
+    });
+  report('done');
+  const compare = (method: ServerComparisonInputs['method']): readonly AdoptionCheckResult[] =>
+    compareServerWithInstallation({ ...inspection, method });
+  const [physical, logical] = [compare('physical-copy'), compare('logical-copy')];
+  const physicalCopyError = baseBackupError ?? describeObstacles(physical);
+  if (physicalCopyError === null) return { inspection, findings: physical, logicalCopy: null };
+  const obstacles = describeObstacles(logical);
+  if (obstacles !== null) throw refusal(baseBackupError === null ? physicalCopyError : obstacles);
+  try {
+    await assertCanConnectToAllDatabases(endpoint);
+    if (followsSource) await assertReadyForLogicalReplication(endpoint);
+    const pgDumpDirectory = await findPgDumpDirectory(major, provider, account);
+    return { inspection, findings: logical, logicalCopy: { reason: physicalCopyError, pgDumpDirectory } };
+  } catch (error) {
+    throw refusal(
+      `its files cannot be used (${physicalCopyError}), and a logical copy is not possible either (${(error as Error).message})`,
+      error,
+    );
+  }
+}
+
+/**
+ * Repeats the comparison on a physical copy, if the role could not see everything on the source. `copy` is a
+ * superuser's endpoint. Returns the additional findings. Throws `clone-unverified` if the copy is unusable here.
+ */
+export async function checkPhysicalCopy(
+  spec: ServerSpec,
+  copy: Endpoint,
+  { inspection, findings }: ImportPlan,
+): Promise<readonly AdoptionCheckResult[]> {
+  const { source: seen, operatorSettings } = inspection;
+  const isUnseen = (name: string): boolean =>
+    seen.databases.some(database => database.name === name && database.connectionError !== null);
+  if (seen.isSuperuser && !seen.databases.some(({ name }) => isUnseen(name))) return [];
+  const { databases, md5Roles } = await inspectServerContents(copy, { searchesForLz4: false });
+  const source = { ...seen, md5Roles, databases: databases.filter(({ name }) => isUnseen(name)) };
+  const installation =
+    source.databases.length === 0 ? inspection.installation : await probeInstallation(spec, source, operatorSettings);
+  const results = compareServerWithInstallation({ source, installation, operatorSettings, method: 'physical-copy' });
+  const obstacles = describeObstacles(results);
+  if (obstacles !== null) throw new PostgresError('clone-unverified', obstacles);
+  return results.filter(({ message }) => !findings.some(earlier => earlier.message === message));
+}
+
+/** Formats a finding as sentences without the final period. */
+export function formatFinding({ level, message, action }: AdoptionCheckResult): string {
+  const text = action === null ? message : `${message} ${action}`;
+  return `${level === 'warn' ? 'Warning: ' : ''}${text.replace(/\.$/, '')}`;
+}
+
+function describeObstacles(findings: readonly AdoptionCheckResult[]): string | null {
+  const obstacles = findings.filter(({ level }) => level === 'stop');
+  return obstacles.length === 0 ? null : obstacles.map(formatFinding).join('. ');
+}
+
+/** Converts a PostgresError of `work` into `server-uncopyable`. */
+export async function withImportErrors<T>(server: string, work: () => Promise<T>): Promise<T> {
+  try {
+    return await work();
+  } catch (error) {
+    if (!(error instanceof PostgresError)) throw error;
+    const detail = error.detail ? ` (${error.detail.trim().split('\n').slice(-3).join('; ')})` : '';
+    throw new UnderstudyError('server-uncopyable', { server, why: `${error.message}${detail}` }, { cause: error });
+  }
+}
