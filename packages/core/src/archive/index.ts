@@ -2,7 +2,6 @@
 // retention. The server package performs the I/O.
 
 export { chooseBaseForIncrementalBackup, isBackupDue, isBackupUsable } from './backup-schedule.ts';
-export { type RelationDrop, RelationDropScanner } from './dropped-tables.ts';
 export { findContiguousWalRanges, planPartialSegmentUpload } from './partial-segments.ts';
 export { type ArchivedPosition, computeGaplessStartLsn, findArchiveResumePoint } from './position.ts';
 export type * from './recovery-plan.ts';
@@ -19,10 +18,7 @@ export { type ExpiredArchiveObjects, findExpiredObjects } from './retention.ts';
 export type { ArchiveStatus } from './status.ts';
 export {
   parseWalObjectName,
-  timelineHistoryFileName,
   type WalArchiveObject,
   walArchivePrefix,
   walObjectName,
-  walSegmentName,
-  walSegmentStart,
 } from './wal-names.ts';

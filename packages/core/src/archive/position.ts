@@ -6,7 +6,7 @@
 // overwritten. Uploading an object a second time is harmless.
 
 import { findLastCommonLsn, type Lsn, type WalPosition } from '../cluster/index.ts';
-import { walSegmentStart } from './wal-names.ts';
+import { walSegmentStart } from '../wal/index.ts';
 
 /** The position up to which the archive is complete. */
 export interface ArchivedPosition extends WalPosition {

@@ -13,10 +13,11 @@
 // the caller distinguish the true end of the archive from missing WAL.
 
 import type { Lsn, TimelineHistory } from '../cluster/index.ts';
+import { timelineHistoryFileName, walSegmentName, walSegmentStart } from '../wal/index.ts';
 import { findContiguousWalRanges } from './partial-segments.ts';
 import type { ArchivedPosition } from './position.ts';
 import type { RecoveryTarget } from './recovery-target.ts';
-import { timelineHistoryFileName, type WalArchiveObject, walSegmentName, walSegmentStart } from './wal-names.ts';
+import { type WalArchiveObject } from './wal-names.ts';
 
 /** A base backup in the archive. */
 export interface ArchivedBackup {

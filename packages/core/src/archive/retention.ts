@@ -1,7 +1,8 @@
 // The archive's retention policy: which base backups and WAL objects can be deleted.
 
+import { walSegmentName, walSegmentStart } from '../wal/index.ts';
 import type { ArchivedBackup } from './recovery-plan.ts';
-import { type WalArchiveObject, walSegmentName, walSegmentStart } from './wal-names.ts';
+import { type WalArchiveObject } from './wal-names.ts';
 
 export interface ExpiredArchiveObjects {
   readonly backups: readonly ArchivedBackup[];

@@ -12,8 +12,8 @@ import {
   planRecovery,
   type WalArchiveObject,
   walObjectName,
-  walSegmentName,
 } from '@understudy/core/archive';
+import { walSegmentName } from '@understudy/core/wal';
 import { describe, expect, it } from 'vitest';
 
 const MB = 1024 * 1024;

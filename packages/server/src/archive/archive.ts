@@ -16,13 +16,12 @@ import {
   type RecoveryPlanResult,
   type RecoverySegment,
   type RecoveryTarget,
-  timelineHistoryFileName,
   type WalArchiveObject,
   walArchivePrefix,
   walObjectName,
-  walSegmentStart,
 } from '@understudy/core/archive';
 import { type ClusterState, formatLsn, type Lsn, parseLsn, type TimelineHistory } from '@understudy/core/cluster';
+import { timelineHistoryFileName, walSegmentStart } from '@understudy/core/wal';
 import { parseTimelineHistory } from '../postgres/formats/timeline-files.ts';
 import { compressArchiveObject, decompressArchiveObject } from './compression.ts';
 import { ArchiveError, type ArchiveStorage } from './storage/storage.ts';

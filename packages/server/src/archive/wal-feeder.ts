@@ -6,7 +6,7 @@ import { randomBytes } from 'node:crypto';
 import { mkdir, readdir, rename, rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { RecoverySegment } from '@understudy/core/archive';
-import { clearTablespaceLocations } from '../postgres/formats/tablespace-records.ts';
+import { clearTablespaceLocations } from '@understudy/core/wal';
 import { chownToAccount, type OsAccount } from '../postgres/os/account.ts';
 import { exists, makePrivateDirectory } from '../postgres/os/files.ts';
 import type { Archive } from './archive.ts';
@@ -165,7 +165,7 @@ export class RecoveryWalFeeder {
     return segment === undefined ? null : await this.#archive.readSegment(segment);
   }
 
-  async #writeSpoolFile(name: string, content: string | Buffer): Promise<void> {
+  async #writeSpoolFile(name: string, content: string | Uint8Array): Promise<void> {
     const path = join(this.#spoolDirectory, name);
     await writeFile(path, content, { mode: 0o600 });
     await chownToAccount(this.#account, path);

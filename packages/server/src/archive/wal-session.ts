@@ -12,9 +12,9 @@ import {
   computeGaplessStartLsn,
   findArchiveResumePoint,
   findContiguousWalRanges,
-  walSegmentStart,
 } from '@understudy/core/archive';
 import { type Lsn, parseLsn, type WalPosition } from '@understudy/core/cluster';
+import { walSegmentStart } from '@understudy/core/wal';
 import pg from 'pg';
 import { type Connection, type Endpoint, withConnection } from '../postgres/client/connection.ts';
 import { ConnectionCache } from '../postgres/client/connection-cache.ts';

@@ -5,9 +5,9 @@
 // removed files is therefore a candidate. The data from just before each candidate is restored in turn, newest first,
 // and the restored catalog shows whether the files belonged to the table.
 
-import type { RelationDrop } from '@understudy/core/archive';
 import { UnderstudyError } from '@understudy/core/cluster';
-import { findTableDropsNewestFirst } from '../archive/dropped-tables.ts';
+import type { TransactionRecord } from '@understudy/core/wal';
+import { findTableDropsNewestFirst } from '../archive/wal-scan.ts';
 import { withConnection } from '../postgres/client/connection.ts';
 import { superuserLoginWithFallbacks } from '../postgres/client/credentials.ts';
 import type { ServerSpec } from '../postgres/config/spec.ts';
@@ -47,7 +47,7 @@ export function parseDropTable(text: string): DroppedTableName | null {
 export interface StagedRestoreBeforeDrop {
   readonly plan: RestorePlan;
   readonly staged: StagedRestore;
-  readonly relationDrop: RelationDrop;
+  readonly relationDrop: TransactionRecord;
 }
 
 /**
@@ -88,7 +88,7 @@ interface FoundTable {
  */
 async function findDroppedTable(
   { account, provider, paths }: ServerSpec,
-  { files }: RelationDrop,
+  { removedFiles: files }: TransactionRecord,
   { schema, name }: DroppedTableName,
 ): Promise<FoundTable | null> {
   const query = async (database: string | null, statement: string): Promise<readonly string[]> =>

@@ -185,7 +185,7 @@ async function prepareRestoreBeforeDrop(
   return {
     plan,
     staged,
-    description: `Transaction ${relationDrop.xid} dropped ${table.name} at ${droppedAt}. The data of the moment before it is ready.`,
+    description: `${relationDrop.xid === null ? 'A prepared transaction' : `Transaction ${relationDrop.xid}`} dropped ${table.name} at ${droppedAt}. The data of the moment before it is ready.`,
   };
 }
 

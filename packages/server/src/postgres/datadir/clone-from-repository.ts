@@ -5,6 +5,7 @@ import { randomBytes } from 'node:crypto';
 import { readdir, rename, rm } from 'node:fs/promises';
 import { basename, dirname, join } from 'node:path';
 import { type Lsn, parseLsn, type SourceServerAddress } from '@understudy/core/cluster';
+import { isWalSegmentName } from '@understudy/core/wal';
 import { type Connection, withConnection } from '../client/connection.ts';
 import { superuserLoginWithFallbacks } from '../client/credentials.ts';
 import { passfilePath, removePassfiles, writePassfile } from '../config/passfile.ts';
@@ -47,7 +48,6 @@ const QUERY_TIMEOUT_MS = 30_000;
 const POLL_MS = 500;
 /** If replay makes no progress for this long, WAL is considered missing. */
 const STALL_TIMEOUT_MS = 60_000;
-const SEGMENT_NAME = /^[0-9A-F]{24}$/;
 
 /**
  * Creates this member's data directory from an external tool's backup. The backup needs WAL from the repository, but
@@ -241,11 +241,7 @@ async function waitForCatchUp(
     const lsn = parseLsn(senderRow?.['replay_lsn'] ?? '0/0');
     if (senderRow) targetLsn ??= (await withSourceConnection(identifySystem)).lsn;
     if (targetLsn !== null && lsn >= targetLsn) return true;
-    const file =
-      (await readdir(join(staging, 'pg_wal')))
-        .filter(name => SEGMENT_NAME.test(name))
-        .sort()
-        .at(-1) ?? '';
+    const file = (await readdir(join(staging, 'pg_wal'))).filter(isWalSegmentName).sort().at(-1) ?? '';
     if (file > lastProgress.file) Object.assign(lastProgress, { file, atMs: monotonicMs() });
     if (lsn > lastProgress.lsn) Object.assign(lastProgress, { lsn, atMs: monotonicMs() });
   }

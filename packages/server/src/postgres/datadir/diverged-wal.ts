@@ -3,12 +3,12 @@
 
 import { copyFile, mkdir, open, readdir, rename, rm, stat, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
-import { walSegmentName } from '@understudy/core/archive';
 import { formatLsn, type Lsn } from '@understudy/core/cluster';
+import { isTimelineHistoryFileName, parseWalSegmentName, walSegmentStart } from '@understudy/core/wal';
 import type { ServerSpec } from '../config/spec.ts';
 import { readControlFile } from '../formats/control-file.ts';
 import { readDataFilesTimeline } from '../formats/timeline-files.ts';
-import { readWalSegmentBytes, WAL_SEGMENT_NAME } from '../formats/wal-segments.ts';
+import { readWalSegmentBytes } from '../formats/wal-segments.ts';
 import { PostgresError } from '../os/errors.ts';
 import { syncDirectory, syncTree } from '../os/files.ts';
 
@@ -89,14 +89,12 @@ export function selectDivergedWalAndHistoryFiles(
   fromLsn: Lsn,
   segmentBytes: number,
 ): readonly string[] {
-  const firstSegmentNumber = fromLsn / BigInt(segmentBytes);
-  const segmentsPerXlogId = 0x1_0000_0000n / BigInt(segmentBytes);
+  const firstSegmentLsn = walSegmentStart(fromLsn, segmentBytes);
   return names
     .filter(name => {
-      const match = WAL_SEGMENT_NAME.exec(name);
-      if (!match) return /^[0-9A-F]{8}\.history$/.test(name);
-      const segmentNumber = BigInt(`0x${match[2]}`) * segmentsPerXlogId + BigInt(`0x${match[3]}`);
-      return Number.parseInt(match[1] ?? '', 16) <= timeline && segmentNumber >= firstSegmentNumber;
+      const segment = parseWalSegmentName(name, segmentBytes);
+      if (!segment) return isTimelineHistoryFileName(name);
+      return segment.timeline <= timeline && segment.startLsn >= firstSegmentLsn;
     })
     .sort();
 }
@@ -107,10 +105,11 @@ export function selectDivergedWalAndHistoryFiles(
  * name.
  */
 async function isPreallocated(walDirectory: string, name: string, segmentBytes: number): Promise<boolean> {
-  if (!WAL_SEGMENT_NAME.test(name)) return false;
+  const segment = parseWalSegmentName(name, segmentBytes);
+  if (!segment) return false;
   const file = await open(join(walDirectory, name));
   const { buffer } = await file.read(Buffer.alloc(16), 0, 16, 0).finally(() => file.close());
-  return walSegmentName(0, buffer.readBigUInt64LE(8), segmentBytes).slice(8) !== name.slice(8, 24);
+  return buffer.readBigUInt64LE(8) !== segment.startLsn;
 }
 
 async function removeOldestCopies(divergedDirectory: string): Promise<void> {

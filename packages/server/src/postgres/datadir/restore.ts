@@ -4,12 +4,12 @@
 import { createReadStream } from 'node:fs';
 import { readdir, readFile, rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
+import { clearTablespaceLocations, isWalSegmentName } from '@understudy/core/wal';
 import { type Credentials, deriveAgentLogin, ROUTER_ROLE } from '../client/credentials.ts';
 import { computeRecoverySettings } from '../config/recovery-settings.ts';
 import { REPLICATION_ROLE } from '../config/settings.ts';
 import type { ServerSpec } from '../config/spec.ts';
 import { type FileDigest, findManifestMismatches, parseManifest } from '../formats/backup-manifest.ts';
-import { clearTablespaceLocations } from '../formats/tablespace-records.ts';
 import { quotePasswordLiteral, runSingleUser } from '../instance/single-user.ts';
 import { PostgresError } from '../os/errors.ts';
 import { makePrivateDirectory } from '../os/files.ts';
@@ -118,7 +118,7 @@ async function unpackBackup({ account }: ServerSpec, backupDirectory: string, st
  */
 export async function rewriteWalForInPlaceTablespaces(directory: string): Promise<void> {
   const walDirectory = join(directory, 'pg_wal');
-  const names = (await readdir(walDirectory)).filter(name => /^[0-9A-F]{24}$/.test(name)).sort();
+  const names = (await readdir(walDirectory)).filter(isWalSegmentName).sort();
   let previous: Buffer | null = null;
   for (const [i, name] of names.entries()) {
     const next = names[i + 1];
@@ -130,7 +130,7 @@ export async function rewriteWalForInPlaceTablespaces(directory: string): Promis
       async () => previousSegment,
       async () => (next === undefined ? null : await readFile(join(walDirectory, next))),
     );
-    if (!patchedSegment.equals(original)) await writeFile(join(walDirectory, name), patchedSegment);
+    if (!original.equals(patchedSegment)) await writeFile(join(walDirectory, name), patchedSegment);
     previous = original;
   }
 }

@@ -3,8 +3,8 @@
 import { readFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { Lsn } from '@understudy/core/cluster';
+import { crc32c } from '@understudy/core/wal';
 import { errnoOf, PostgresError } from '../os/errors.ts';
-import { crc32c } from './crc32c.ts';
 
 /** The values of DBState in pg_control.h, in order. */
 const DB_STATES = [

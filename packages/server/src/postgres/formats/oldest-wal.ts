@@ -2,7 +2,7 @@
 
 import { readdir } from 'node:fs/promises';
 import { join } from 'node:path';
-import { walSegmentName, walSegmentStart } from '@understudy/core/archive';
+import { walSegmentName, walSegmentStart } from '@understudy/core/wal';
 import type { Lsn } from '@understudy/core/cluster';
 import { readWalSegmentBytes } from './wal-segments.ts';
 

@@ -3,15 +3,11 @@
 import { readdir, readFile, rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { parseLsn, type TimelineEnd, type TimelineHistory } from '@understudy/core/cluster';
+import { isTimelineHistoryFileName, timelineHistoryFileName } from '@understudy/core/wal';
 import type { OsAccount } from '../os/account.ts';
 import { errnoOf, PostgresError } from '../os/errors.ts';
 import { writeFileAtomically } from '../os/files.ts';
 import type { ControlFile } from './control-file.ts';
-
-/** Formats a timeline number as the eight hexadecimal digits used in file names. */
-function timelineName(timeline: number): string {
-  return timeline.toString(16).toUpperCase().padStart(8, '0');
-}
 
 /**
  * Parses a NNNNNNNN.history file (timeline.c), which has one line per ancestor, oldest first: `number TAB switch LSN
@@ -34,7 +30,7 @@ export function parseTimelineHistory(text: string): TimelineHistory {
  */
 export async function readTimelineHistory(dataDirectory: string, timeline: number): Promise<TimelineHistory> {
   if (timeline === 1) return [];
-  const path = join(dataDirectory, 'pg_wal', `${timelineName(timeline)}.history`);
+  const path = join(dataDirectory, 'pg_wal', timelineHistoryFileName(timeline));
   try {
     return parseTimelineHistory(await readFile(path, 'utf8'));
   } catch (error) {
@@ -67,7 +63,7 @@ interface HistoryFileSummary {
 export async function summarizeHistoryFiles(dataDirectory: string, afterTimeline = 0): Promise<HistoryFileSummary> {
   const directory = join(dataDirectory, 'pg_wal');
   const names = (await readdir(directory)).filter(
-    name => HISTORY_FILE.test(name) && Number.parseInt(name, 16) > afterTimeline,
+    name => isTimelineHistoryFileName(name) && Number.parseInt(name, 16) > afterTimeline,
   );
   const files = await Promise.all(
     names.map(async name => ({ timeline: Number.parseInt(name, 16), text: await readIfExists(join(directory, name)) })),
@@ -78,8 +74,6 @@ export async function summarizeHistoryFiles(dataDirectory: string, afterTimeline
     .map(({ timeline }) => timeline);
   return { newestTimeline: Math.max(1, ...realTimelines), placeholderTimelines };
 }
-
-const HISTORY_FILE = /^[0-9A-F]{8}\.history$/;
 
 async function readIfExists(path: string): Promise<string | null> {
   return await readFile(path, 'utf8').catch((error: unknown) => {
@@ -135,7 +129,7 @@ export async function reservePromotionTimeline(
   for (let timeline = highestKnown + 1; timeline < targetTimeline; timeline += 1) {
     await writeFileAtomically(
       account,
-      join(dataDirectory, 'pg_wal', `${timelineName(timeline)}.history`),
+      join(dataDirectory, 'pg_wal', timelineHistoryFileName(timeline)),
       PLACEHOLDER_TEXT,
     );
   }
@@ -149,6 +143,6 @@ export async function reservePromotionTimeline(
 export async function removeUnusedTimelinePlaceholders(dataDirectory: string): Promise<void> {
   const { newestTimeline, placeholderTimelines } = await summarizeHistoryFiles(dataDirectory);
   for (const timeline of placeholderTimelines.filter(number => number > newestTimeline)) {
-    await rm(join(dataDirectory, 'pg_wal', `${timelineName(timeline)}.history`), { force: true });
+    await rm(join(dataDirectory, 'pg_wal', timelineHistoryFileName(timeline)), { force: true });
   }
 }

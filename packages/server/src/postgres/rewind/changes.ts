@@ -1,29 +1,26 @@
 // Decodes the WAL records that a rewind has to undo, and collects the blocks, relations and databases that they
 // changed. It rejects records whose effects a block-level rewind cannot undo safely.
 
-import type { WalRecord } from '../formats/wal-reader.ts';
+import {
+  decodeRecordBody,
+  type RecordBody,
+  type RelationKey,
+  RMGR,
+  readRelationKey,
+  transactionRecordKind,
+  type WalRecord,
+} from '@understudy/core/wal';
 import { PostgresError } from '../os/errors.ts';
 
-/** Resource manager IDs (rmgrlist.h). IDs from 128 on belong to extensions, which may store their data anywhere. */
-const RMGR = { xlog: 0, transaction: 1, storage: 2, database: 4, tablespace: 5, firstCustom: 128 };
-/** Record types, from pg_control.h, xact.h, storage_xlog.h and dbcommands_xlog.h. */
+/** Record types, from pg_control.h, storage_xlog.h and dbcommands_xlog.h. */
 const XLOG = { shutdownCheckpoint: 0x00, onlineCheckpoint: 0x10, parameterChange: 0x60, fullPageWritesChange: 0x80 };
-const TRANSACTION = { mask: 0x70, commit: 0x00, commitPrepared: 0x30, abortPrepared: 0x40 };
 const STORAGE = { create: 0x10, truncate: 0x20 };
 const DATABASE_FILE_COPY = 0x00;
 /** This flag means that the record changes files in a way that its block references do not show. */
 const XLR_SPECIAL_REL_UPDATE = 0x01;
 
-/** The IDs that begin the headers in a record's body, and the flags in block and image headers (xlogrecord.h). */
-const BLOCK_ID = { lastBlock: 32, topLevel: 252, origin: 253, longData: 254, shortData: 255 };
-const BLOCK = { forkMask: 0x0f, hasImage: 0x10, sameRelation: 0x80 };
-const IMAGE = { hasHole: 0x01, compressedIn14: 0x02, compressed: 0x1c };
-
 /** The maximum number of changed blocks (32 GB of data). Tracking more would take too much memory. */
 const MAX_BLOCKS = 4_000_000;
-
-/** Identifies a relation's files, as `tablespace/database/file number`. */
-export type RelationKey = string;
 
 /** The changes that WAL records made to the main forks of relations. */
 export interface RelationChanges {
@@ -56,11 +53,9 @@ export function isCheckpointRecord({ resourceManager, info }: WalRecord): boolea
  * affected. Replay rewrites the rows written after the checkpoint, but not the older rows. For a reproduction, see
  * findings/rewind-keeps-a-lost-commit.sh.
  */
-export function assertNotCommitOfPreCheckpointXid(
-  { resourceManager, info, xid }: WalRecord,
-  checkpointXid: number,
-): void {
-  if (resourceManager !== RMGR.transaction || (info & TRANSACTION.mask) !== TRANSACTION.commit) return;
+export function assertNotCommitOfPreCheckpointXid(record: WalRecord, checkpointXid: number): void {
+  if (transactionRecordKind(record) !== 'commit') return;
+  const { xid } = record;
   // Transaction IDs wrap around; see TransactionIdPrecedes in transam.c.
   if (((xid - checkpointXid) | 0) < 0)
     throw rewindImpossibleError(`transaction ${xid} committed on one side only, and is older than the last checkpoint`);
@@ -94,7 +89,7 @@ export class RelationChangeCollector implements RelationChanges {
 
   /** Adds the changes of one record. Throws `rewind-impossible` if they cannot be undone. */
   add(record: WalRecord): void {
-    const { blocks, data } = decodeRecordBody(record, this.#major);
+    const { blocks, data } = decodeKnownRecord(record, this.#major);
     for (const { relation, block } of blocks) this.#addBlock(relation, block);
     const recordType = record.info & 0xf0;
     switch (record.resourceManager) {
@@ -103,16 +98,16 @@ export class RelationChangeCollector implements RelationChanges {
           throw rewindImpossibleError('settings of its WAL were changed');
         return;
       case RMGR.transaction:
-        if ([TRANSACTION.commitPrepared, TRANSACTION.abortPrepared].includes(recordType & TRANSACTION.mask))
+        if (transactionRecordKind(record)?.endsWith('-prepared'))
           throw rewindImpossibleError('a prepared transaction was ended');
         return assertNotCommitOfPreCheckpointXid(record, this.#checkpointXid);
       case RMGR.storage:
         if (recordType === STORAGE.create) return this.#invalidateBlocksFrom(readRelationKey(data, 0), 0);
         if (recordType === STORAGE.truncate)
-          return this.#invalidateBlocksFrom(readRelationKey(data, 4), data.readUInt32LE(0));
+          return this.#invalidateBlocksFrom(readRelationKey(data, 4), data.getUint32(0, true));
         throw unknownRecordError(record);
       case RMGR.database:
-        this.databases.add(data.readUInt32LE(0));
+        this.databases.add(data.getUint32(0, true));
         return;
       case RMGR.tablespace:
         return assertReplayableAfterRewind(record);
@@ -140,51 +135,9 @@ function unknownRecordError({ resourceManager, info }: WalRecord): PostgresError
   );
 }
 
-interface RecordBody {
-  /** The referenced blocks of main forks. */
-  readonly blocks: readonly { readonly relation: RelationKey; readonly block: number }[];
-  /** The record's main data. Only valid if the record references no block. */
-  readonly data: Buffer;
-}
-
-/**
- * Decodes a record's block references and main data, like DecodeXLogRecord in xlogreader.c. The body starts with a list
- * of headers, each of which declares a payload length. The list ends when the headers and their payloads add up to the
- * record's length. Throws `rewind-impossible`.
- */
-export function decodeRecordBody(record: WalRecord, major: number): RecordBody {
-  const { body, bodyBytes } = record;
-  const compressed = major === 14 ? IMAGE.compressedIn14 : IMAGE.compressed;
-  const blocks: RecordBody['blocks'][number][] = [];
-  let relation = '';
-  let offset = 0;
-  for (let payloadBytes = 0; offset + payloadBytes < bodyBytes; ) {
-    const id = body[offset++]!;
-    if (id === BLOCK_ID.shortData || id === BLOCK_ID.longData)
-      return { blocks, data: body.subarray(offset + (id === BLOCK_ID.shortData ? 1 : 4)) };
-    if (id === BLOCK_ID.origin || id === BLOCK_ID.topLevel) {
-      offset += id === BLOCK_ID.origin ? 2 : 4;
-      continue;
-    }
-    if (id > BLOCK_ID.lastBlock) throw unknownRecordError(record);
-    const flags = body[offset]!;
-    payloadBytes += body.readUInt16LE(offset + 1);
-    offset += 3;
-    if (flags & BLOCK.hasImage) {
-      const imageFlags = body[offset + 4]!;
-      payloadBytes += body.readUInt16LE(offset);
-      offset += imageFlags & IMAGE.hasHole && imageFlags & compressed ? 7 : 5;
-    }
-    if (!(flags & BLOCK.sameRelation)) {
-      relation = readRelationKey(body, offset);
-      offset += 12;
-    }
-    if ((flags & BLOCK.forkMask) === 0) blocks.push({ relation, block: body.readUInt32LE(offset) });
-    offset += 4;
-  }
-  return { blocks, data: body.subarray(0, 0) };
-}
-
-function readRelationKey(bytes: Buffer, offset: number): RelationKey {
-  return `${bytes.readUInt32LE(offset)}/${bytes.readUInt32LE(offset + 4)}/${bytes.readUInt32LE(offset + 8)}`;
+/** Decodes a record's block references and main data. Throws `rewind-impossible` if its layout is unknown. */
+export function decodeKnownRecord(record: WalRecord, major: number): RecordBody {
+  const body = decodeRecordBody(record, major);
+  if (body === null) throw unknownRecordError(record);
+  return body;
 }

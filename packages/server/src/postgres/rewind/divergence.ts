@@ -4,14 +4,15 @@
 
 import { join } from 'node:path';
 import { findLastCommonLsn, formatLsn, type Lsn } from '@understudy/core/cluster';
+import type { WalRecord } from '@understudy/core/wal';
 import { type ControlFile, readControlFile } from '../formats/control-file.ts';
 import { readDataFilesTimeline, readTimelineHistory } from '../formats/timeline-files.ts';
-import { readWalRecords, WalPageReader, type WalRecord } from '../formats/wal-reader.ts';
+import { WalDirectory } from '../formats/wal-reader.ts';
 import { exists } from '../os/files.ts';
 import {
   assertNotCommitOfPreCheckpointXid,
   assertReplayableAfterRewind,
-  decodeRecordBody,
+  decodeKnownRecord,
   isCheckpointRecord,
   RelationChangeCollector,
   type RelationChanges,
@@ -55,20 +56,20 @@ export async function analyzeDivergence(directory: string, major: number, source
   if (timeline === source.timeline) throw rewindImpossibleError('it is on the timeline of the source');
   const forkLsn = findLastCommonLsn({ timeline, history, lsn: MAX_LSN }, { ...source, lsn: MAX_LSN });
 
-  const pages = new WalPageReader(
+  const wal = new WalDirectory(
     join(directory, 'pg_wal'),
     [...history, { timeline, endLsn: null }],
     control.systemId,
     source.walSegmentBytes,
   );
-  const checkpoint = await findCheckpointBefore(pages, control, forkLsn);
-  const { data } = decodeRecordBody(checkpoint, major);
-  if (data[FULL_PAGE_WRITES_OFFSET] !== 1) throw rewindImpossibleError('it ran without full_page_writes');
+  const checkpoint = await findCheckpointBefore(wal, control, forkLsn);
+  const { data } = decodeKnownRecord(checkpoint, major);
+  if (data.getUint8(FULL_PAGE_WRITES_OFFSET) !== 1) throw rewindImpossibleError('it ran without full_page_writes');
 
-  const [redoLsn, checkpointXid] = [data.readBigUInt64LE(0), data.readUInt32LE(recovery.nextXidOffset)];
+  const [redoLsn, checkpointXid] = [data.getBigUint64(0, true), data.getUint32(recovery.nextXidOffset, true)];
   const changes = new RelationChangeCollector(major, checkpointXid);
   let endLsn = redoLsn;
-  for await (const record of readWalRecords(pages, redoLsn)) {
+  for await (const record of wal.readRecords(redoLsn)) {
     if (record.lsn < forkLsn) assertReplayableAfterRewind(record);
     else changes.add(record);
     endLsn = record.nextLsn;
@@ -78,7 +79,7 @@ export async function analyzeDivergence(directory: string, major: number, source
   return {
     forkLsn,
     checkpointLsn: checkpoint.lsn,
-    checkpointTimeline: data.readUInt32LE(8),
+    checkpointTimeline: data.getUint32(8, true),
     checkpointXid,
     redoLsn,
     changes,
@@ -96,9 +97,9 @@ export async function verifySourceWal(
   { forkLsn, checkpointXid }: Divergence,
 ): Promise<Lsn> {
   const { history, timeline, systemId, walSegmentBytes } = source;
-  const pages = new WalPageReader(walDirectory, [...history, { timeline, endLsn: null }], systemId, walSegmentBytes);
+  const wal = new WalDirectory(walDirectory, [...history, { timeline, endLsn: null }], systemId, walSegmentBytes);
   let endLsn = forkLsn;
-  for await (const record of readWalRecords(pages, forkLsn)) {
+  for await (const record of wal.readRecords(forkLsn)) {
     assertReplayableAfterRewind(record);
     assertNotCommitOfPreCheckpointXid(record, checkpointXid);
     endLsn = record.nextLsn;
@@ -113,12 +114,12 @@ export async function verifySourceWal(
  * cover.
  */
 async function findCheckpointBefore(
-  pages: WalPageReader,
+  wal: WalDirectory,
   { checkpointLsn }: ControlFile,
   forkLsn: Lsn,
 ): Promise<WalRecord> {
   for (let lsn = checkpointLsn < forkLsn ? checkpointLsn : forkLsn; ; ) {
-    const record = (await readWalRecords(pages, lsn).next()).value ?? null;
+    const record = (await wal.readRecords(lsn).next()).value ?? null;
     if (record === null || record.previousLsn >= lsn)
       throw rewindImpossibleError(`its WAL at ${formatLsn(lsn)} is gone`);
     if (record.lsn < forkLsn && isCheckpointRecord(record)) return record;

@@ -1,9 +1,9 @@
 // Computes which files and blocks a rewind must remove, truncate and fetch to make the target (the diverged server)
 // match the source (the primary). All functions here are pure.
 
-import { walSegmentName, walSegmentStart } from '@understudy/core/archive';
 import type { Lsn, TimelineHistory } from '@understudy/core/cluster';
-import type { RelationChanges, RelationKey } from './changes.ts';
+import { type RelationKey, walSegmentName, walSegmentStart } from '@understudy/core/wal';
+import type { RelationChanges } from './changes.ts';
 
 /** The contents of a data directory by relative path: a file's size in bytes, or null for a directory. */
 export type FileListing = ReadonlyMap<string, number | null>;
@@ -175,7 +175,7 @@ interface WalLayout {
  * Returns the name of the WAL file from which recovery reads `lsn`. For the segment in which a timeline ends, this is
  * the next timeline's file, because a new timeline starts with a copy of that segment.
  */
-export function walFileNameForLsn({ timeline, history, walSegmentBytes }: WalLayout, lsn: Lsn): string {
+function walFileNameForLsn({ timeline, history, walSegmentBytes }: WalLayout, lsn: Lsn): string {
   const ancestor = history.find(({ endLsn }) => lsn < walSegmentStart(endLsn, walSegmentBytes));
   return walSegmentName(ancestor?.timeline ?? timeline, lsn, walSegmentBytes);
 }

@@ -8,9 +8,9 @@
 // changes.
 
 import { constants, copyFile, mkdir, open, readdir, readFile, rename, rm } from 'node:fs/promises';
-import { dirname, join } from 'node:path';
-import { walSegmentName } from '@understudy/core/archive';
+import { basename, dirname, join } from 'node:path';
 import { formatLsn, type Lsn, type SourceServerAddress } from '@understudy/core/cluster';
+import { parseWalSegmentName, walSegmentName, walSegmentStart } from '@understudy/core/wal';
 import { openConnection } from '../client/connection.ts';
 import { superuserLoginWithFallbacks } from '../client/credentials.ts';
 import { memberTlsFiles } from '../config/settings.ts';
@@ -27,14 +27,7 @@ import { PostgresError } from '../os/errors.ts';
 import { syncDirectory, syncTree, writeFileAtomically } from '../os/files.ts';
 import { rewindImpossibleError } from './changes.ts';
 import { analyzeDivergence, type Divergence, verifySourceWal } from './divergence.ts';
-import {
-  planRewind,
-  REWIND_DATA_FOLDERS,
-  REWIND_EMPTIED_FOLDERS,
-  type RewindPlan,
-  walFileNameForLsn,
-  walFileRanges,
-} from './plan.ts';
+import { planRewind, REWIND_DATA_FOLDERS, REWIND_EMPTIED_FOLDERS, type RewindPlan, walFileRanges } from './plan.ts';
 import {
   inspectRewindSource,
   listSourceFiles,
@@ -220,10 +213,12 @@ async function applyChanges(
   const transientFiles = [...(await listRewindTargetFiles(directory, REWIND_EMPTIED_FOLDERS)).keys()].filter(
     path => !REWIND_EMPTIED_FOLDERS.includes(path),
   );
-  const forkSegment = walFileNameForLsn(source, divergence.forkLsn).slice(8);
-  const divergedWalFiles = [...(await listRewindTargetFiles(directory, ['pg_wal'])).keys()].filter(
-    path => path.includes('.history') || (/\/[0-9A-F]{8}([0-9A-F]{16})/.exec(path)?.[1] ?? '') >= forkSegment,
-  );
+  const forkSegmentLsn = walSegmentStart(divergence.forkLsn, source.walSegmentBytes);
+  const divergedWalFiles = [...(await listRewindTargetFiles(directory, ['pg_wal'])).keys()].filter(path => {
+    // The part before the first dot also matches a segment's status file and a backup history file.
+    const segment = parseWalSegmentName(basename(path).split('.')[0]!, source.walSegmentBytes);
+    return path.includes('.history') || (segment !== null && segment.startLsn >= forkSegmentLsn);
+  });
   const bytes = await applyRewindPlan(
     target,
     { ...filePlan, remove: [...filePlan.remove, ...transientFiles, ...divergedWalFiles] },

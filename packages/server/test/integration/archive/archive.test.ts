@@ -7,11 +7,10 @@ import {
   planRecovery,
   type RecoveryPlanResult,
   type RecoveryTarget,
-  type RelationDrop,
-  walSegmentName,
 } from '@understudy/core/archive';
 import { parseLsn } from '@understudy/core/cluster';
 import { ARCHIVE_SLOT } from '@understudy/core/failover';
+import { type TransactionRecord, walSegmentName } from '@understudy/core/wal';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import {
@@ -28,12 +27,12 @@ import { Archive } from '../../../src/archive/archive.ts';
 import { Archiver } from '../../../src/archive/archiver.ts';
 import { takeBackupToArchive } from '../../../src/archive/base-backup.ts';
 import { compressArchiveObject, decompressArchiveObject } from '../../../src/archive/compression.ts';
-import { findTableDropsNewestFirst } from '../../../src/archive/dropped-tables.ts';
 import type { ClusterServerAddress, MessageFromArchiver } from '../../../src/archive/messages.ts';
 import { type RecoveryStopPoint, restoreToPointInTime } from '../../../src/archive/point-in-time-recovery.ts';
 import { openArchiveStorage } from '../../../src/archive/storage/open.ts';
 import { ArchiveError, type ArchiveStorage } from '../../../src/archive/storage/storage.ts';
 import { type VerifyRestoreOptions, verifyRestore } from '../../../src/archive/verify-restore.ts';
+import { findTableDropsNewestFirst } from '../../../src/archive/wal-scan.ts';
 import { takeBackupToDirectory, verifyBackup } from '../../../src/postgres/datadir/backup.ts';
 import { restoreBackup } from '../../../src/postgres/datadir/restore.ts';
 import { cloneServer } from '../../../src/postgres/index.ts';
@@ -276,9 +275,11 @@ describe('a cluster archive in an S3 bucket', () => {
     const archive = (await Archive.openIfExists(storage))!;
     const listing = await archive.readListing();
     const { value: removal } = await findTableDropsNewestFirst(archive, listing).next();
-    expect(removal).toMatchObject({ files: expect.arrayContaining([expect.objectContaining(file!)]) as unknown });
-    expect((removal as RelationDrop).files).toHaveLength(1001);
-    expect((removal as RelationDrop).atMs).toBeGreaterThanOrEqual(beforeDrop);
+    expect(removal).toMatchObject({
+      removedFiles: expect.arrayContaining([expect.objectContaining(file!)]) as unknown,
+    });
+    expect((removal as TransactionRecord).removedFiles).toHaveLength(1001);
+    expect((removal as TransactionRecord).atMs).toBeGreaterThanOrEqual(beforeDrop);
     const [first, last] = [targetTimes[0]!, beforeDrop];
     const randomTimes = Array.from({ length: RANDOM_TARGETS }, (_, i) =>
       Math.round(first + (last - first) * ((i * 0.618) % 1)),

@@ -1,8 +1,8 @@
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { crc32c } from '@understudy/core/wal';
 import { afterEach, beforeEach, expect, test } from 'vitest';
-import { crc32c } from '../../../src/postgres/formats/crc32c.ts';
 import { readWalEndFromFiles } from '../../../src/postgres/formats/wal-reader.ts';
 
 const SEGMENT_BYTES = 1_048_576;

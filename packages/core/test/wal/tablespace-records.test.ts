@@ -1,6 +1,5 @@
 import { describe, expect, test } from 'vitest';
-import { crc32c } from '../../../src/postgres/formats/crc32c.ts';
-import { clearTablespaceLocations } from '../../../src/postgres/formats/tablespace-records.ts';
+import { clearTablespaceLocations, crc32c } from '../../src/wal/index.ts';
 
 const PAGE_BYTES = 8192;
 const SEGMENT_BYTES = 4 * PAGE_BYTES;
@@ -15,8 +14,15 @@ function record(manager: number, data: Buffer, info = 0): Buffer {
   header[16] = info;
   header[17] = manager;
   const body = Buffer.concat([length, data]);
-  header.writeUInt32LE(crc32c(header.subarray(0, 20), crc32c(body)), 20);
   return Buffer.concat([header, body]);
+}
+
+/** Returns a copy of the record with its link to the previous record and its checksum. */
+function link(unlinked: Buffer, previousLsn: bigint): Buffer {
+  const bytes = Buffer.from(unlinked);
+  bytes.writeBigUInt64LE(previousLsn, 8);
+  bytes.writeUInt32LE(crc32c(bytes.subarray(0, 20), crc32c(bytes.subarray(24))), 20);
+  return bytes;
 }
 
 function u32(value: number): Buffer {
@@ -44,10 +50,14 @@ function layOut(records: readonly Buffer[], segments: number): readonly Buffer[]
     if (isFirst) wal.writeUInt32LE(PAGE_BYTES, at + 36);
     at += isFirst ? 40 : 24;
   };
-  for (const each of records) {
+  let previousLsn = 0n;
+  for (const unlinked of records) {
     at = Math.ceil(at / 8) * 8;
+    if (at % PAGE_BYTES === 0) enter(0);
+    const each = link(unlinked, previousLsn);
+    previousLsn = START + BigInt(at);
     for (let done = 0; done < each.length && at < wal.length; ) {
-      if (at % PAGE_BYTES === 0) enter(done === 0 ? 0 : each.length - done);
+      if (at % PAGE_BYTES === 0) enter(each.length - done);
       const part = each.subarray(done, done + PAGE_BYTES - (at % PAGE_BYTES));
       part.copy(wal, at);
       done += part.length;
@@ -58,7 +68,7 @@ function layOut(records: readonly Buffer[], segments: number): readonly Buffer[]
 }
 
 /** Patches each segment separately, as happens during recovery. */
-async function patchEach(segments: readonly Buffer[]): Promise<readonly Buffer[]> {
+async function patchEach(segments: readonly Buffer[]): Promise<readonly Uint8Array[]> {
   const whole = segments.map(each => Buffer.from(each));
   const fetchSegment = async (i: number): Promise<Buffer | null> => (whole[i] ? Buffer.from(whole[i]) : null);
   return await Promise.all(
@@ -73,9 +83,9 @@ async function patchEach(segments: readonly Buffer[]): Promise<readonly Buffer[]
 }
 
 /** Returns the first differing byte of each pair of segments that differ. */
-function findDifferences(some: readonly Buffer[], others: readonly Buffer[]): readonly string[] {
+function findDifferences(some: readonly Uint8Array[], others: readonly Buffer[]): readonly string[] {
   return some.flatMap((each, i) =>
-    each.equals(others[i]!) ? [] : [`segment ${i}, byte ${each.findIndex((byte, at) => byte !== others[i]![at])}`],
+    others[i]!.equals(each) ? [] : [`segment ${i}, byte ${each.findIndex((byte, at) => byte !== others[i]![at])}`],
   );
 }
 
@@ -105,11 +115,13 @@ describe('CREATE TABLESPACE in the WAL of a copy', () => {
     );
     expect(findDifferences(await patchEach(original!), patched!)).toEqual([]);
     // The server crashed in the middle of a record, so another record starts on the next page.
-    const [torn] = layOut([otherRecord(PAGE_BYTES), createTablespace('/mnt/fast')], 1);
-    torn!.writeUInt16LE(0, PAGE_BYTES + 2);
-    createTablespace('/mnt/slow').copy(torn!, PAGE_BYTES + 24);
-    const expected = Buffer.from(torn!);
-    Buffer.concat([createInPlace('/mnt/slow'), createInPlace('/mnt/fast')]).copy(expected, PAGE_BYTES + 24);
-    expect(findDifferences(await patchEach([torn!]), [expected])).toEqual([]);
+    const [torn, expected] = [createTablespace, createInPlace].map(make => {
+      const [segment] = layOut([otherRecord(PAGE_BYTES)], 1);
+      segment!.writeUInt16LE(8, PAGE_BYTES + 2);
+      const first = link(make('/mnt/slow'), 0n);
+      Buffer.concat([first, link(make('/mnt/fast'), START + BigInt(PAGE_BYTES + 24))]).copy(segment!, PAGE_BYTES + 24);
+      return segment!;
+    });
+    expect(findDifferences(await patchEach([torn!]), [expected!])).toEqual([]);
   });
 });

@@ -1,0 +1,16 @@
+// PostgreSQL's write-ahead log as bytes: file names, pages and records. The server package supplies the bytes.
+
+export { crc32c } from './crc32c.ts';
+export {
+  isTimelineHistoryFileName,
+  isWalSegmentName,
+  parseWalSegmentName,
+  timelineHistoryFileName,
+  toHex8,
+  walSegmentName,
+  walSegmentStart,
+} from './file-names.ts';
+export { RMGR, type WalRecord, WalRecordReader } from './reader.ts';
+export { decodeRecordBody, type RecordBody, type RelationKey, readRelationKey } from './record-body.ts';
+export { clearTablespaceLocations } from './tablespace-records.ts';
+export { decodeTransactionRecord, type TransactionRecord, transactionRecordKind } from './transaction-records.ts';
