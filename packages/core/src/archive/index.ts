@@ -2,8 +2,14 @@
 // retention. The server package performs the I/O.
 
 export { chooseBaseForIncrementalBackup, isBackupDue, isBackupUsable } from './backup-schedule.ts';
+export { type ArchivedHistory, findHistoryConflict, findLastCommonWalRange, findWriterConflict } from './continuity.ts';
 export { findContiguousWalRanges, planPartialSegmentUpload } from './partial-segments.ts';
-export { type ArchivedPosition, computeGaplessStartLsn, findArchiveResumePoint } from './position.ts';
+export {
+  type ArchivedPosition,
+  type ArchiveWriter,
+  computeGaplessStartLsn,
+  findArchiveResumePoint,
+} from './position.ts';
 export type * from './recovery-plan.ts';
 export { planRecovery } from './recovery-plan.ts';
 export {
@@ -16,6 +22,7 @@ export {
 } from './recovery-target.ts';
 export { type ExpiredArchiveObjects, findExpiredObjects } from './retention.ts';
 export type { ArchiveStatus } from './status.ts';
+export { StopRecordFinder } from './stop-record.ts';
 export {
   parseWalObjectName,
   type WalArchiveObject,

@@ -14,6 +14,18 @@ export interface ArchivedPosition extends WalPosition {
   readonly atMs: number;
   /** The archived WAL is contiguous from this LSN up to `lsn`. */
   readonly sinceLsn: Lsn;
+  /** Absent if the cluster runs on several machines. */
+  readonly writer?: ArchiveWriter;
+}
+
+/** The directory of a single-machine cluster, as the writer of an archive. See continuity.ts. */
+export interface ArchiveWriter {
+  /** The directory's path, for messages. */
+  readonly directory: string;
+  /** Differs between a directory and its copies, as far as the operating system can tell them apart. */
+  readonly fingerprint: string;
+  /** The number of the directory's latest write of the archive's position. */
+  readonly sequence: number;
 }
 
 /**

@@ -9,7 +9,7 @@
 // 3. Collect segments along the timeline history, from the end of the backup until the WAL runs out. An incomplete
 //    segment is assembled from the archive objects that hold its parts.
 //
-// The plan includes the segments beyond the target, because PostgreSQL stops at the target by itself. `endsAtGap` lets
+// The plan includes the segments beyond the target, because only their records tell where to stop. `endsAtGap` lets
 // the caller distinguish the true end of the archive from missing WAL.
 
 import type { Lsn, TimelineHistory } from '../cluster/index.ts';

@@ -7,6 +7,8 @@ export interface ArchiveStatus {
   readonly state: 'starting' | 'archiving' | 'failing';
   /** Why archiving fails, or null if it works. */
   readonly why: string | null;
+  /** Present while the failure is an alarm, which makes the cluster degraded. A brief failure is not an alarm. */
+  readonly alarm?: 'archive-failing' | 'archive-refused' | undefined;
   /** The earliest time that can be restored. */
   readonly oldestAtMs: number | null;
   /** The latest time that can be restored. */

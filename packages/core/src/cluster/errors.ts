@@ -326,6 +326,17 @@ export const ERROR_CATALOG = {
     action: 'Choose another location for this cluster with --backups-to. Nothing was touched.',
     exit: 'refused',
   },
+  'archive-refused': {
+    message: '{why}.',
+    action:
+      'Nothing was changed. To get the data that is in the archive, create a new cluster from it: `understudy up --data NEW --from {path}`.',
+    exit: 'refused',
+  },
+  'restore-unverified': {
+    message: 'The restored database {database} cannot be opened: {why}.',
+    action: 'No data was replaced. Remove the cause if it is on this machine, or choose an earlier moment.',
+    exit: 'error',
+  },
   'set-back-overtaken': {
     message: 'The primary of the cluster in {path} has changed too often since the earlier data was restored.',
     action: 'Run the command again. Nothing was changed; `understudy up` starts the cluster as it was.',

@@ -12,6 +12,7 @@ const EVENT_LOG_LEVELS: Readonly<Partial<Record<EventKind, LogLevel>>> = {
   'protection-lost': 'error',
   'archive-gap': 'error',
   'archive-failing': 'error',
+  'archive-refused': 'error',
   'backup-unproven': 'error',
   'backup-failed': 'warn',
   'server-exited': 'warn',

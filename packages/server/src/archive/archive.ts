@@ -7,8 +7,10 @@
 
 import {
   type ArchivedBackup,
+  type ArchivedHistory,
   type ArchivedPosition,
   type ArchiveListing,
+  type ArchiveWriter,
   findContiguousWalRanges,
   type InPlaceRestoreRecord,
   parseWalObjectName,
@@ -33,8 +35,8 @@ import { ArchiveError, type ArchiveStorage } from './storage/storage.ts';
 export interface ArchivedClusterIdentity {
   readonly schema: 1;
   /**
-   * The cluster's ID. It distinguishes a cluster from its copies, which have the same system identifier but write
-   * different WAL on the same timelines.
+   * The cluster's ID. It distinguishes a cluster from those that were created from its data, which have the same system
+   * identifier but write different WAL on the same timelines.
    */
   readonly id: string;
   readonly cluster: string;
@@ -123,7 +125,8 @@ export class Archive {
       await storage.create(OWNER_FILE, toJson(owner));
     }
     const found = await Archive.openIfExists(storage);
-    if (found?.owner.id === owner.id && found.owner.segmentBytes === owner.segmentBytes) return found;
+    if (found && (['id', 'systemId', 'segmentBytes'] as const).every(key => found.owner[key] === owner[key]))
+      return found;
     throw new ArchiveError(
       'archive-foreign',
       `${storage.displayName} is the archive of another cluster (${found?.owner.cluster ?? 'unknown'}): choose another location for this one`,
@@ -302,28 +305,25 @@ export class Archive {
 
   async readListing(): Promise<ArchiveListing> {
     // Read the position first, so that the listings below include all WAL up to that position.
+    const history = await this.readTimelinesAndPosition();
+    const [backups, wal] = await Promise.all([this.listBackups(), this.listWal(null)]);
+    return { ...history, backups: backups.map(toArchivedBackup), wal };
+  }
+
+  async readTimelinesAndPosition(): Promise<ArchivedHistory> {
     const position = await this.readPosition();
     const read = async <T>(prefix: string, parse: (name: string, content: Buffer) => T): Promise<readonly T[]> =>
       await Promise.all(
         (await this.storage.list(prefix)).map(async name => parse(name, await this.#readRequired(name))),
       );
-    const [backups, wal, histories, inPlaceRestores] = await Promise.all([
-      this.listBackups(),
-      this.listWal(null),
+    const [histories, inPlaceRestores] = await Promise.all([
       read(
         'history/',
         (name, content) => [Number.parseInt(name.slice('history/'.length), 16), parseHistory(name, content)] as const,
       ),
       read('set-back/', readJson<InPlaceRestoreRecord>),
     ]);
-    return {
-      segmentBytes: this.owner.segmentBytes,
-      backups: backups.map(toArchivedBackup),
-      wal,
-      histories: new Map(histories),
-      inPlaceRestores,
-      position,
-    };
+    return { segmentBytes: this.owner.segmentBytes, histories: new Map(histories), inPlaceRestores, position };
   }
 
   async #createNew(name: string, content: Buffer): Promise<void> {
@@ -374,22 +374,25 @@ interface PositionJson {
   readonly atMs: number;
   /** The archive has no gap from this LSN on. This key is stored in `position.json`. */
   readonly sinceLsn: string;
+  readonly writer?: ArchiveWriter;
 }
 
-const positionToJson = ({ timeline, lsn, history, atMs, sinceLsn }: ArchivedPosition): PositionJson => ({
+const positionToJson = ({ timeline, lsn, history, atMs, sinceLsn, writer }: ArchivedPosition): PositionJson => ({
   timeline,
   lsn: formatLsn(lsn),
   history: history.map(end => ({ timeline: end.timeline, endLsn: formatLsn(end.endLsn) })),
   atMs,
   sinceLsn: formatLsn(sinceLsn),
+  ...(writer && { writer }),
 });
 
-const positionFromJson = ({ timeline, lsn, history, atMs, sinceLsn }: PositionJson): ArchivedPosition => ({
+const positionFromJson = ({ timeline, lsn, history, atMs, sinceLsn, writer }: PositionJson): ArchivedPosition => ({
   timeline,
   lsn: parseLsn(lsn) satisfies Lsn,
   history: history.map(end => ({ timeline: end.timeline, endLsn: parseLsn(end.endLsn) })),
   atMs,
   sinceLsn: parseLsn(sinceLsn),
+  ...(writer && { writer }),
 });
 
 function toJson(value: object): Buffer {

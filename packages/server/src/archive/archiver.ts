@@ -2,6 +2,7 @@
 // backups. On every machine, it advances the archive slot of each local server. An archive slot is a replication slot
 // that makes the server keep its WAL until that WAL is archived.
 
+import { isDeepStrictEqual } from 'node:util';
 import type { ArchivedPosition, ArchiveStatus } from '@understudy/core/archive';
 import { type EventKind, formatLsn, type Lsn, lagBytes, type MemberId } from '@understudy/core/cluster';
 import { ARCHIVE_SLOT } from '@understudy/core/failover';
@@ -11,6 +12,7 @@ import { REPLICATION_ROLE } from '../postgres/config/settings.ts';
 import { advanceSlot } from '../postgres/instance/slots.ts';
 import { Archive } from './archive.ts';
 import { BackupScheduler } from './backup-scheduler.ts';
+import { assertArchiveIsServersPast, assertIsArchiveWriter, countArchiveWrite } from './continuity.ts';
 import type { ArchiverOptions, ArchiverTopology, ClusterServerAddress, MessageFromArchiver } from './messages.ts';
 import { ArchiveError, type ArchiveStorage } from './storage/storage.ts';
 import { verifyRestore } from './verify-restore.ts';
@@ -32,6 +34,8 @@ const MAX_BACKOFF_MS = 10_000;
 const STORAGE_ALARM_AFTER_MS = 20_000;
 const SERVER_ALARM_AFTER_MS = 300_000;
 const SERVER_TIMEOUT_MS = 5000;
+/** The time limit for comparing the last archived segment with the server's, which includes downloading it. */
+const COMPARISON_TIMEOUT_MS = 300_000;
 
 /**
  * Maintains one cluster's archive: streams WAL from the current primary, takes base backups, and applies the retention
@@ -50,10 +54,14 @@ export class Archiver {
   /** Whether the archive may be created if it does not exist. */
   #mayCreate: boolean;
   #position: ArchivedPosition | null = null;
+  /** The position that this archiver last read or wrote while it was archiving. */
+  #expectedPosition: ArchivedPosition | null = null;
   #positionSavedAtMs = Number.NEGATIVE_INFINITY;
   #lastSavedClusterState: ArchiverTopology['state'];
   #lagBytes: number | null = null;
-  #failure: { readonly why: string; readonly sinceMs: number; readonly isReported: boolean } | null = null;
+  #failure: { readonly why: string; readonly sinceMs: number; readonly alarm: ArchiveStatus['alarm'] } | null = null;
+  /** Whether WAL has been lost since archiving last worked. */
+  #hasLostWal = false;
 
   constructor(
     options: ArchiverOptions,
@@ -102,6 +110,7 @@ export class Archiver {
       const startMs = performance.now();
       try {
         if (this.#localPrimary) await this.#archiveFromPrimary(this.#localPrimary, signal);
+        else await this.#checkWriter();
       } catch (error) {
         if (!signal.aborted) this.#recordFailure(error as Error);
       }
@@ -132,7 +141,7 @@ export class Archiver {
       { timeoutMs: SERVER_TIMEOUT_MS, signal },
       queryIdentityAndWalPosition,
     );
-    const { archiveId: id, clusterName } = this.#options;
+    const { archiveId: id, clusterName, sequenceFile } = this.#options;
     const owner = {
       schema: 1,
       id,
@@ -142,13 +151,20 @@ export class Archiver {
     } as const;
     const archive = await Archive.openOrCreate(this.#storage, owner, this.#mayCreate);
     this.#mayCreate = false;
-    if (serverWal.historyText !== null) await archive.putHistory(serverWal.timeline, serverWal.historyText);
     // Read the position again, because another machine may have continued the archive meanwhile.
-    const archivedPosition = await archive.readPosition();
+    const history = await archive.readTimelinesAndPosition();
+    const archivedPosition = history.position;
+    if (sequenceFile !== null) await assertIsArchiveWriter(archive, archivedPosition, sequenceFile);
+    await withConnection(endpoint, { timeoutMs: COMPARISON_TIMEOUT_MS, signal }, connection =>
+      assertArchiveIsServersPast(archive, history, serverWal, connection),
+    );
+    this.#expectedPosition = archivedPosition;
+    if (serverWal.historyText !== null) await archive.putHistory(serverWal.timeline, serverWal.historyText);
+    const beforeFlush = (): Promise<void> => this.#assertPositionUnchanged(archive);
     const onPosition = (position: ArchivedPosition, serverLsn: Lsn): Promise<void> =>
       this.#recordProgress(archive, position, serverLsn);
     try {
-      await archiveWal({ archive, endpoint, serverWal, archivedPosition, signal, onPosition });
+      await archiveWal({ archive, endpoint, serverWal, archivedPosition, signal, beforeFlush, onPosition });
     } catch (error) {
       if (error instanceof ArchiveError && error.code === 'archive-gap')
         await this.#restartAfterGap(archive, serverWal);
@@ -156,6 +172,31 @@ export class Archiver {
         await this.#backupScheduler.freeSpace(archive).catch(() => undefined);
       throw error;
     }
+  }
+
+  /** Checks the archive's writer while there is no primary, so that `understudy up` can already show a refusal. */
+  async #checkWriter(): Promise<void> {
+    const { sequenceFile } = this.#options;
+    if (sequenceFile === null) return;
+    const archive = await Archive.openIfExists(this.#storage);
+    if (archive) await assertIsArchiveWriter(archive, await archive.readPosition(), sequenceFile);
+  }
+
+  /**
+   * Throws if another archiver has written the position: that of a former primary, or that of a clone of this running
+   * machine. The next attempt then checks again whose past the archive is.
+   */
+  async #assertPositionUnchanged(archive: Archive): Promise<void> {
+    if (!isDeepStrictEqual(await archive.readPosition(), this.#expectedPosition))
+      throw new ArchiveError('archive-contended', 'the position in the archive was changed by someone else');
+  }
+
+  async #savePosition(archive: Archive, position: ArchivedPosition): Promise<void> {
+    const { sequenceFile } = this.#options;
+    const signed = sequenceFile === null ? position : { ...position, writer: await countArchiveWrite(sequenceFile) };
+    await archive.writePosition(signed);
+    this.#position = signed;
+    this.#expectedPosition = signed;
   }
 
   /**
@@ -171,8 +212,8 @@ export class Archiver {
       null,
       `WAL was removed before it was archived. You cannot go back to moments between ${this.#formatNewestPosition()} and the next base backup.`,
     );
-    this.#position = { timeline, lsn, history, atMs: this.#position?.atMs ?? 0, sinceLsn: lsn };
-    await archive.writePosition(this.#position);
+    this.#hasLostWal = true;
+    await this.#savePosition(archive, { timeline, lsn, history, atMs: this.#position?.atMs ?? 0, sinceLsn: lsn });
   }
 
   /**
@@ -185,8 +226,7 @@ export class Archiver {
     const now = performance.now();
     this.#lagBytes = lagBytes(serverLsn, position.lsn);
     if (hasAdvanced || now - this.#positionSavedAtMs >= IDLE_POSITION_INTERVAL_MS) {
-      await archive.writePosition(position);
-      this.#position = position;
+      await this.#savePosition(archive, position);
       this.#positionSavedAtMs = now;
     }
     const { state } = this.#topology;
@@ -219,7 +259,8 @@ export class Archiver {
       const archive = await Archive.openIfExists(this.#storage);
       this.#position = (await archive?.readPosition()) ?? null;
       if (archive) await this.#backupScheduler.refresh(archive);
-      this.#recordSuccess();
+      // Without a primary, nothing shows that the cause of a failure is gone.
+      if (this.#topology.primary !== null) this.#recordSuccess();
       this.#sendStatus();
     } catch (error) {
       this.#recordFailure(error as Error);
@@ -248,30 +289,35 @@ export class Archiver {
 
   #recordFailure(error: Error): void {
     const { message } = error;
-    const alarmAfterMs = error instanceof ArchiveError ? STORAGE_ALARM_AFTER_MS : SERVER_ALARM_AFTER_MS;
     const now = performance.now();
-    const { sinceMs, isReported } = this.#failure ?? { sinceMs: now, isReported: false };
-    const shouldRaiseAlarm = !isReported && now - sinceMs >= alarmAfterMs;
-    this.#failure = { why: message, sinceMs, isReported: isReported || shouldRaiseAlarm };
-    if (shouldRaiseAlarm) {
+    const { sinceMs, alarm: previousAlarm } = this.#failure ?? { sinceMs: now, alarm: undefined };
+    const isRefused = error instanceof ArchiveError && ['archive-diverged', 'archive-foreign'].includes(error.code);
+    // A refusal stays in force through other failures, such as a restart of the server.
+    if (previousAlarm === 'archive-refused' && !isRefused) return;
+    const alarmAfterMs = error instanceof ArchiveError ? STORAGE_ALARM_AFTER_MS : SERVER_ALARM_AFTER_MS;
+    const alarm = isRefused ? 'archive-refused' : now - sinceMs >= alarmAfterMs ? 'archive-failing' : previousAlarm;
+    this.#failure = { why: message, sinceMs, alarm };
+    if (alarm && alarm !== previousAlarm) {
       const walRetentionNote = 'The servers keep their WAL until it is archived, up to max_slot_wal_keep_size';
       this.#emit(
-        'archive-failing',
+        alarm,
         null,
-        `WAL cannot be archived to ${this.#storage.displayName}: ${message}. ${walRetentionNote}.`,
+        isRefused
+          ? `${message}. No WAL is archived.`
+          : `WAL cannot be archived to ${this.#storage.displayName}: ${message}. ${walRetentionNote}.`,
       );
     }
     this.#sendStatus();
   }
 
   #recordSuccess(): void {
-    if (this.#failure?.isReported)
-      this.#emit(
-        'archive-recovered',
-        null,
-        `WAL is archived to ${this.#storage.displayName} again. Nothing is missing.`,
-      );
+    if (this.#failure?.alarm) {
+      // An archiver on another machine reports its own gaps, so this one cannot say that there are none.
+      const outcome = this.#hasLostWal ? ' Some WAL is missing.' : this.#localPrimary ? ' Nothing is missing.' : '';
+      this.#emit('archive-recovered', null, `WAL is archived to ${this.#storage.displayName} again.${outcome}`);
+    }
     this.#failure = null;
+    this.#hasLostWal = false;
   }
 
   #formatNewestPosition(): string {
@@ -297,6 +343,7 @@ export class Archiver {
       to: this.#storage.displayName,
       state: this.#failure ? 'failing' : this.#position ? 'archiving' : 'starting',
       why: this.#failure?.why ?? null,
+      ...(this.#failure?.alarm && { alarm: this.#failure.alarm }),
       oldestAtMs: backups[0]?.endedAtMs ?? null,
       newestAtMs: this.#position?.atMs ?? null,
       newestLsn: this.#position ? formatLsn(this.#position.lsn) : null,

@@ -24,6 +24,8 @@ export interface ArchiverOptions {
   readonly archiveId: string;
   /** True if nothing has been archived to this location yet, so the archive may be created. */
   readonly isNewArchive: boolean;
+  /** The file in the cluster's directory that counts its writes to the archive. Null on several machines. */
+  readonly sequenceFile: string | null;
   readonly clusterName: string;
   readonly credentials: Credentials;
   /** This machine's certificate, for connections to remote servers. */

@@ -2,16 +2,17 @@
 //
 // The base backup is unpacked into a temporary directory. PostgreSQL then replays the WAL in single-user mode, so that
 // no client can connect, while a `RecoveryWalFeeder` fetches segments from the archive. At the target the server is
-// promoted onto a new timeline, and the directory is renamed into place.
+// promoted onto a new timeline. The directory is renamed into place once every database has been opened.
 
 import { rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
-import { formatRecoveryTargetTime, type RecoveryPlan, type RecoveryTarget } from '@understudy/core/archive';
+import type { RecoveryPlan, RecoveryTarget } from '@understudy/core/archive';
 import { formatLsn, type Lsn } from '@understudy/core/cluster';
+import type { TransactionRecord } from '@understudy/core/wal';
 import { computeRecoverySettings } from '../postgres/config/recovery-settings.ts';
 import type { ServerSpec } from '../postgres/config/spec.ts';
-import { createDataDirectoryAtomically, writeIsolatedServerSettings } from '../postgres/datadir/create.ts';
-import { restoreAsNewClusterStatements } from '../postgres/datadir/restore.ts';
+import { createDataDirectoryAtomically } from '../postgres/datadir/create.ts';
+import { postRestoreStatements, restoreAsNewClusterStatements } from '../postgres/datadir/restore.ts';
 import {
   readTimelineHistory,
   reservePromotionTimeline,
@@ -23,9 +24,11 @@ import { PostgresError } from '../postgres/os/errors.ts';
 import { makePrivateDirectory, writeFileAtomically } from '../postgres/os/files.ts';
 import type { Archive } from './archive.ts';
 import { formatWalGapError } from './recovery-plan.ts';
+import { configureRestoredData, openEveryDatabase, type RestorePurpose } from './restored-data.ts';
 import { ArchiveError } from './storage/storage.ts';
 import { unpackBackup } from './unpack-backup.ts';
 import { RecoveryWalFeeder } from './wal-feeder.ts';
+import { findStopRecord } from './wal-scan.ts';
 
 export interface PointInTimeRestoreOptions {
   readonly plan: RecoveryPlan;
@@ -33,15 +36,12 @@ export interface PointInTimeRestoreOptions {
   /** The lowest timeline ID that the restored server may be promoted onto, or null if there is no minimum. */
   readonly minTimeline: number | null;
   readonly onProgress: (bytesDone: number, bytesTotal: number) => void;
-  /**
-   * SQL to run before any client can connect. The default is `restoreAsNewClusterStatements`, which prepares the
-   * restored data for use as a new cluster.
-   */
-  readonly statements?: readonly string[];
+  /** The default is a new cluster. */
+  readonly purpose?: RestorePurpose;
   readonly signal?: AbortSignal;
 }
 
-/** Where a recovery ended, as PostgreSQL reported it. */
+/** Where a recovery ended. */
 export interface RecoveryStopPoint {
   /** The LSN at which the new timeline begins. */
   readonly lsn: Lsn;
@@ -51,19 +51,18 @@ export interface RecoveryStopPoint {
    * backup.
    */
   readonly lastCommit: string | null;
-  /**
-   * The first transaction that was not replayed: `transaction` is its ID, and `committed` is the time of its commit or
-   * abort. Null if PostgreSQL's log names no such transaction.
-   */
-  readonly stoppedBefore: { readonly transaction: string; readonly committed: string } | null;
+  /** The first transaction after a target time. Null if there is none, or if the target is not a time. */
+  readonly stoppedBefore: TransactionRecord | null;
+  /** The databases that cannot be opened, because DROP DATABASE had already begun on them. */
+  readonly invalidDatabases: readonly string[];
 }
 
 /**
  * Builds a member's data directory as of the recovery target: unpacks a base backup, checks the files against the
- * backup's manifest, and replays the WAL written since the backup. By default, Understudy's roles in the restored data
- * get the passwords in `spec.credentials`.
+ * backup's manifest, replays the WAL written since the backup, and connects to every database. Understudy's roles in
+ * the restored data get the passwords in `spec.credentials`.
  *
- * @throws `data-directory-foreign`, `clone-unverified`, `initdb-failed`, `ArchiveError`
+ * @throws `data-directory-foreign`, `clone-unverified`, `initdb-failed`, `restore-unverified`, `ArchiveError`
  */
 export async function restoreToPointInTime(
   spec: ServerSpec,
@@ -71,7 +70,15 @@ export async function restoreToPointInTime(
   options: PointInTimeRestoreOptions,
 ): Promise<RecoveryStopPoint> {
   const { account, credentials, paths, provider } = spec;
-  const { plan, recoveryTarget, statements = restoreAsNewClusterStatements(credentials), onProgress, signal } = options;
+  const { plan, recoveryTarget, purpose = { kind: 'new-cluster' }, onProgress, signal } = options;
+  const statements = (purpose.kind === 'in-place' ? postRestoreStatements : restoreAsNewClusterStatements)(credentials);
+  const { stopLsn, firstLaterTransaction: stoppedBefore } =
+    recoveryTarget.kind === 'time'
+      ? await findStopRecord(archive, plan, recoveryTarget, () => {
+          signal?.throwIfAborted();
+          onProgress(0, plan.segments.length * archive.owner.segmentBytes);
+        })
+      : { stopLsn: recoveryTarget.kind === 'lsn' ? recoveryTarget.lsn : null, firstLaterTransaction: null };
   const populateDirectory = async (tempPath: string): Promise<RecoveryStopPoint> => {
     await makePrivateDirectory(account, tempPath);
     await unpackBackup(archive, plan.backup, { tempPath, account, onProgress, signal });
@@ -84,7 +91,7 @@ export async function restoreToPointInTime(
       await reservePromotionTimeline(account, tempPath, plan.timeline, options.minTimeline);
     // A backup that was taken from a replica contains standby.signal, which would keep the server in standby mode.
     await rm(join(tempPath, 'standby.signal'), { force: true });
-    await writeIsolatedServerSettings(spec, tempPath);
+    await configureRestoredData(spec, tempPath, purpose);
     await writeFileAtomically(account, join(tempPath, 'recovery.signal'), '');
     const feeder = new RecoveryWalFeeder(archive, plan.segments, paths.memberDirectory, account);
     const requiredSettings = await computeRecoverySettings(spec, tempPath);
@@ -116,28 +123,22 @@ export async function restoreToPointInTime(
       return output;
     };
     const log = await feeder.feedDuring(async () => {
-      if (recoveryTarget.kind === 'newest') return await recoverToEndOfWal();
+      if (stopLsn === null) return await recoverToEndOfWal();
       try {
-        return await recover(recoveryTargetSettings(recoveryTarget));
+        return await recover([`recovery_target_lsn=${formatLsn(stopLsn)}`, 'recovery_target_inclusive=off']);
       } catch (error) {
-        if (!endedBeforeTarget(error)) throw error;
+        // The record that `findStopRecord` returned exists. An LSN from the user may be at the very end of the WAL.
+        if (recoveryTarget.kind !== 'lsn' || !endedBeforeTarget(error)) throw error;
         if (plan.endsAtGap) throw new ArchiveError('archive-gap', formatWalGapError(plan), { cause: error });
-        // Nothing was committed between the target and the end of the archived WAL, so replaying everything gives the
-        // requested state.
         return await recoverToEndOfWal();
       }
     });
+    const invalidDatabases = await openEveryDatabase(spec, tempPath, purpose, signal);
     const { newestTimeline } = await summarizeHistoryFiles(tempPath);
     const lsn = (await readTimelineHistory(tempPath, newestTimeline)).at(-1)?.endLsn ?? 0n;
-    return { lsn, timeline: newestTimeline, ...parseRecoveryLog(log) };
+    return { lsn, timeline: newestTimeline, lastCommit: parseLastCommitTime(log), stoppedBefore, invalidDatabases };
   };
   return await createDataDirectoryAtomically(spec, populateDirectory, signal);
-}
-
-function recoveryTargetSettings(recoveryTarget: Exclude<RecoveryTarget, { kind: 'newest' }>): readonly string[] {
-  return recoveryTarget.kind === 'time'
-    ? [`recovery_target_time=${formatRecoveryTargetTime(recoveryTarget)}`]
-    : [`recovery_target_lsn=${formatLsn(recoveryTarget.lsn)}`, 'recovery_target_inclusive=off'];
 }
 
 function endedBeforeTarget(error: unknown): boolean {
@@ -147,15 +148,7 @@ function endedBeforeTarget(error: unknown): boolean {
   );
 }
 
-/**
- * Extracts where the recovery stopped from PostgreSQL's log (the messages of xlogrecovery.c). The server must have been
- * started with English messages.
- */
-export function parseRecoveryLog(log: string): Pick<RecoveryStopPoint, 'lastCommit' | 'stoppedBefore'> {
-  const stopMatch = /recovery stopping before (?:commit|abort) of transaction (\d+), time ([^\n]+)/.exec(log);
-  const lastCommitMatch = /last completed transaction was at log time ([^\n]+)/.exec(log);
-  return {
-    lastCommit: lastCommitMatch?.[1]?.trim() ?? null,
-    stoppedBefore: stopMatch ? { transaction: stopMatch[1]!, committed: stopMatch[2]!.trim() } : null,
-  };
+/** Extracts the time of the last replayed commit from PostgreSQL's English log (a message of xlogrecovery.c). */
+function parseLastCommitTime(log: string): string | null {
+  return /last completed transaction was at log time ([^\n]+)/.exec(log)?.[1]?.trim() ?? null;
 }

@@ -2,7 +2,7 @@
 
 import { rm, statfs } from 'node:fs/promises';
 import { join } from 'node:path';
-import { formatBytes } from '@understudy/core/cluster';
+import { formatBytes, type PostgresSettings } from '@understudy/core/cluster';
 import type { Credentials } from '../postgres/client/credentials.ts';
 import { DEFAULT_SETTINGS } from '../postgres/config/settings.ts';
 import { memberPaths } from '../postgres/formats/layout.ts';
@@ -22,12 +22,16 @@ import { estimateRestoreBytes, formatWalGapError } from './recovery-plan.ts';
 export interface VerifyRestoreOptions {
   /** A local directory that is created for each test restore and removed afterwards. */
   readonly directory: string;
-  readonly provider: { readonly kind: 'embedded' } | { readonly kind: 'system'; readonly binDirectory: string };
+  readonly provider:
+    | { readonly kind: 'embedded'; readonly major?: number }
+    | { readonly kind: 'system'; readonly binDirectory: string };
   /**
    * Directory into which the embedded PostgreSQL binaries are copied, so that the operating system account that runs
    * PostgreSQL can access them.
    */
   readonly binaryCopyDirectory: string;
+  /** The cluster's settings. Replay needs the libraries of extensions that write their own WAL records. */
+  readonly postgresSettings?: PostgresSettings;
 }
 
 /**
@@ -66,7 +70,7 @@ export async function verifyRestore(
     const provider = await resolveProvider(options, account);
     await makePrivateDirectory(account, memberDirectory);
     await chownToAccount(account, memberDirectory);
-    const settings = { ...DEFAULT_SETTINGS, port: 1 };
+    const settings = { ...DEFAULT_SETTINGS, port: 1, operatorSettings: options.postgresSettings ?? {} };
     const spec = { provider, account, paths: memberPaths(memberDirectory), settings, credentials };
     await restoreToPointInTime(spec, archive, {
       plan,
@@ -84,6 +88,6 @@ async function resolveProvider(
   account: Awaited<ReturnType<typeof choosePostgresOsAccount>>,
 ): Promise<PostgresProvider> {
   return provider.kind === 'embedded'
-    ? await prepareEmbeddedInstallation({ account, copyDirectory: binaryCopyDirectory })
+    ? await prepareEmbeddedInstallation({ account, copyDirectory: binaryCopyDirectory, major: provider.major })
     : await inspectSystemInstallation(provider.binDirectory, account);
 }

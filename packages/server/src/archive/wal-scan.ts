@@ -1,9 +1,16 @@
 // Reads the records of archived WAL, to find where a recovery must stop and which transactions dropped tables.
 
-import { type ArchiveListing, planRecovery, type RecoveryPlan } from '@understudy/core/archive';
+import {
+  type ArchiveListing,
+  planRecovery,
+  type RecoveryPlan,
+  type RecoveryTarget,
+  StopRecordFinder,
+} from '@understudy/core/archive';
 import { formatLsn } from '@understudy/core/cluster';
 import { decodeTransactionRecord, type TransactionRecord, type WalRecord, WalRecordReader } from '@understudy/core/wal';
 import type { Archive } from './archive.ts';
+import { formatWalGapError } from './recovery-plan.ts';
 import { ArchiveError } from './storage/storage.ts';
 
 /** Number of segments that are fetched concurrently. */
@@ -14,7 +21,7 @@ const FETCH_BATCH_SIZE = 4;
  * before it asks for the next segment. Throws `archive-damaged` on reaching an invalid record before the end of the
  * plan's WAL, and other `ArchiveError`s.
  */
-export async function* readArchivedRecords(
+async function* readArchivedRecords(
   archive: Archive,
   { backup, segments }: Pick<RecoveryPlan, 'backup' | 'segments'>,
 ): AsyncGenerator<Iterable<WalRecord>> {
@@ -28,6 +35,30 @@ export async function* readArchivedRecords(
         throw new ArchiveError('archive-damaged', `${name} has an invalid record at ${formatLsn(reader.lsn)}`);
     }
   }
+}
+
+/**
+ * Finds where a recovery to a point in time must stop. Throws `archive-gap` if WAL from before the target may be
+ * missing, and other `ArchiveError`s.
+ *
+ * @param onSegment Called after each segment. If it throws, the search ends with that error.
+ */
+export async function findStopRecord(
+  archive: Archive,
+  plan: RecoveryPlan,
+  target: Extract<RecoveryTarget, { kind: 'time' }>,
+  onSegment: () => void,
+): Promise<Pick<StopRecordFinder, 'stopLsn' | 'firstLaterTransaction'>> {
+  const finder = new StopRecordFinder(target);
+  for await (const records of readArchivedRecords(archive, plan)) {
+    for (const record of records) {
+      finder.add(record);
+      if (finder.firstLaterTransaction !== null) return finder;
+    }
+    onSegment();
+  }
+  if (plan.endsAtGap) throw new ArchiveError('archive-gap', formatWalGapError(plan));
+  return finder;
 }
 
 /**

@@ -32,6 +32,7 @@ const MAX_PENDING_SAMPLES = 1000;
 export interface ServerIdentityAndWalPosition extends WalPosition {
   readonly systemId: string;
   readonly segmentBytes: number;
+  readonly isInRecovery: boolean;
   /** Content of the timeline history file, or null on timeline 1, which has none. */
   readonly historyText: string | null;
 }
@@ -41,14 +42,17 @@ export interface ServerIdentityAndWalPosition extends WalPosition {
  */
 export async function queryIdentityAndWalPosition(connection: Connection): Promise<ServerIdentityAndWalPosition> {
   const [system] = await connection.query('IDENTIFY_SYSTEM');
-  const [size] = await connection.query("SELECT setting FROM pg_catalog.pg_settings WHERE name = 'wal_segment_size'");
+  const [details] = await connection.query(
+    "SELECT setting, pg_catalog.pg_is_in_recovery()::text AS standby FROM pg_catalog.pg_settings WHERE name = 'wal_segment_size'",
+  );
   const { timeline: timelineText, systemid, xlogpos } = system?.[0] ?? {};
   const timeline = Number(timelineText);
   const [file] = timeline > 1 ? await connection.query(`TIMELINE_HISTORY ${timeline}`) : [];
   const historyText = file?.[0]?.['content'] ?? null;
   return {
     systemId: systemid ?? '',
-    segmentBytes: Number(size?.[0]?.['setting']),
+    segmentBytes: Number(details?.[0]?.['setting']),
+    isInRecovery: details?.[0]?.['standby'] === 'true',
     timeline,
     lsn: parseLsn(xlogpos ?? ''),
     history: historyText === null ? [] : parseTimelineHistory(historyText),
@@ -63,6 +67,8 @@ export interface ArchiveWalOptions {
   /** The position up to which the archive is complete, or null for a new archive. */
   readonly archivedPosition: ArchivedPosition | null;
   readonly signal: AbortSignal;
+  /** Called before each flush. If the callback throws, archiving stops with that error. */
+  readonly beforeFlush: () => Promise<void>;
   /**
    * Called after each flush with the archive's position and the server's LSN, once the archive has reached the LSN of
    * at least one sample. If the callback throws, archiving stops with that error.
@@ -100,10 +106,11 @@ async function archiveTimeline(
   writer: WalArchiveWriter,
   gaplessStartLsn: Lsn,
 ): Promise<{ timeline: number; lsn: Lsn }> {
-  const { serverWal, onPosition } = options;
+  const { serverWal, beforeFlush, onPosition } = options;
   const history = serverWal.history.filter(({ timeline }) => timeline < writer.timeline);
   const samples = new ClockAndLsnSamples();
   const flushAndReport = async (): Promise<void> => {
+    await beforeFlush();
     writer.flush();
     await writer.waitForUploads();
     const atMs = samples.latestArchivedTimeMs(writer.archivedLsn);

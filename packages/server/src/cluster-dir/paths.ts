@@ -19,6 +19,8 @@ export interface ClusterPaths {
   /** Exists if the cluster was built around a server that the user already ran (`understudy adopt`). */
   readonly adoptedServerFile: string;
   readonly events: string;
+  /** Counts the cluster's writes to its archive, so that a copy or an older snapshot is recognized. */
+  readonly archiveSequence: string;
   /** The directory for the runtime file, the locks and the markers of unfinished operations. */
   readonly run: string;
   /** The file with the running supervisor's address and API token, which CLI commands read. Has mode 0600. */
@@ -59,6 +61,7 @@ export function clusterPaths(root: string): ClusterPaths {
     secrets: join(root, 'secrets.json'),
     adoptedServerFile: join(root, 'adopted-server.json'),
     events: join(root, 'events.jsonl'),
+    archiveSequence: join(root, 'archive-sequence'),
     run: join(root, 'run'),
     runtimeFile: join(root, 'run', 'supervisor.json'),
     lock: join(root, 'run', 'supervisor.lock'),

@@ -370,6 +370,7 @@ export class MemberService {
       ...this.#deps,
       secrets: this.#deps.secrets.current,
       tls: machineTls,
+      sequenceFile: null,
     });
     if (archiver === null) return null;
     return new ArchiverProcess({

@@ -2,6 +2,7 @@
 // and keeps the agents, the proxy and the archiver running as child processes.
 
 import { rm } from 'node:fs/promises';
+import type { ArchiveStatus } from '@understudy/core/archive';
 import {
   type ClusterState,
   type MemberId,
@@ -182,6 +183,10 @@ export class Supervisor {
   }
 
   status(): StatusDocument {
+    return this.#buildStatus(this.#archiver?.status ?? null);
+  }
+
+  #buildStatus(archive: ArchiveStatus | null): StatusDocument {
     return this.#view.status({
       agentPids: new Map([...this.#members].flatMap(([id, { pid }]) => (pid === null ? [] : [[id, pid] as const]))),
       router: this.#proxy?.status() ?? { clients: 0, reads: {}, writes: 0, held: 0, pid: null },
@@ -191,7 +196,7 @@ export class Supervisor {
         http: `http://${formatHostPort(this.#options.settings.httpHost, this.#cluster.ports.http)}`,
       },
       dataDirectory: this.#cluster.paths.root,
-      archive: this.#archiver?.status ?? null,
+      archive,
       storeContact: null,
     });
   }
@@ -214,7 +219,8 @@ export class Supervisor {
     for (;;) {
       const status = this.status();
       const nowMs = monotonicMs();
-      if (status.verdict === 'healthy' || isStandbyClusterHealthyIgnoringSource(status)) {
+      // The database is usable without its archive. The summary tells the user about an alarm of the archive.
+      if (this.#buildStatus(null).verdict === 'healthy' || isStandbyClusterHealthyIgnoringSource(status)) {
         this.#progress.emit({ kind: 'step', step: 'ready', state: 'done', message: status.summary });
         return status;
       }
@@ -422,7 +428,11 @@ export class Supervisor {
 
   #startArchiver(): void {
     const { store, paths } = this.#cluster;
-    const archiver = buildArchiverOptions(store.current.state, this.#options.settings, { ...this.#cluster, tls: null });
+    const archiver = buildArchiverOptions(store.current.state, this.#options.settings, {
+      ...this.#cluster,
+      tls: null,
+      sequenceFile: paths.archiveSequence,
+    });
     if (archiver === null) return;
     this.#archiver = new ArchiverProcess({
       archiver,

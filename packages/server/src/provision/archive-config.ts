@@ -69,8 +69,8 @@ export async function assertArchiveNotOwnedByOtherCluster(archive: ArchiveSpec |
  */
 export function buildArchiverOptions(
   { archive, name }: ClusterState,
-  { backups }: Settings,
-  { secrets, provider, paths, tls }: ArchiverResources,
+  { backups, postgres }: Settings,
+  { secrets, provider, paths, tls, sequenceFile }: ArchiverResources,
 ): ArchiverOptions | null {
   if (!archive?.to) return null;
   const { token: _, ...credentials } = secrets;
@@ -78,6 +78,7 @@ export function buildArchiverOptions(
     location: archive.to,
     archiveId: archive.id,
     isNewArchive: archive.begun !== true,
+    sequenceFile,
     clusterName: name,
     credentials,
     tls,
@@ -87,7 +88,10 @@ export function buildArchiverOptions(
     verifyOptions: {
       directory: paths.restoreVerification,
       provider:
-        provider.kind === 'embedded' ? { kind: 'embedded' } : { kind: 'system', binDirectory: provider.binDirectory },
+        provider.kind === 'embedded'
+          ? { kind: 'embedded', major: provider.version.major }
+          : { kind: 'system', binDirectory: provider.binDirectory },
+      postgresSettings: postgres,
       binaryCopyDirectory: COPIED_BINARIES_DIRECTORY,
     },
   };
@@ -98,6 +102,7 @@ interface ArchiverResources {
   readonly provider: PostgresProvider;
   readonly paths: ClusterPaths;
   readonly tls: TlsFilePaths | null;
+  readonly sequenceFile: ArchiverOptions['sequenceFile'];
 }
 
 /**

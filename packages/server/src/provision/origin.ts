@@ -9,9 +9,11 @@ import {
   type RecoveryTarget,
 } from '@understudy/core/archive';
 import { formatLsn, UnderstudyError } from '@understudy/core/cluster';
+import type { TransactionRecord } from '@understudy/core/wal';
 import { Archive } from '../archive/archive.ts';
 import { type RecoveryStopPoint, restoreToPointInTime } from '../archive/point-in-time-recovery.ts';
 import { formatWalGapError } from '../archive/recovery-plan.ts';
+import { type RestorePurpose, TURNED_OFF_NOTES } from '../archive/restored-data.ts';
 import { openArchiveStorage } from '../archive/storage/open.ts';
 import { ArchiveError } from '../archive/storage/storage.ts';
 import type { ImportCutoverPaths } from '../cluster-dir/import-cutover-file.ts';
@@ -42,7 +44,12 @@ export type DataOrigin =
    */
   | { readonly kind: 'server'; readonly endpoint: Endpoint; readonly followsSource: boolean }
   /** A recovery target in an archive. `from` is the archive's location: a directory or `s3://bucket/prefix`. */
-  | { readonly kind: 'archive'; readonly from: string; readonly target: RecoveryTarget };
+  | {
+      readonly kind: 'archive';
+      readonly from: string;
+      readonly target: RecoveryTarget;
+      readonly purpose?: RestorePurpose;
+    };
 
 /** An origin that has been validated, before anything is created. */
 export type ResolvedDataOrigin =
@@ -53,6 +60,9 @@ export type ResolvedDataOrigin =
       readonly archive: Archive;
       readonly target: RecoveryTarget;
       readonly plan: RecoveryPlan;
+      readonly purpose: RestorePurpose;
+      /** The major version of PostgreSQL that wrote the base backup. */
+      readonly major: number | null;
     };
 
 /**
@@ -67,7 +77,7 @@ export async function resolveDataOrigin(origin: DataOrigin): Promise<ResolvedDat
     });
     return origin;
   }
-  const { from, target } = origin;
+  const { from, target, purpose = { kind: 'new-cluster' } } = origin;
   return await translateArchiveErrors(from, async () => {
     const archive = await Archive.openIfExists(await openArchiveStorage(from));
     if (archive === null)
@@ -84,7 +94,15 @@ export async function resolveDataOrigin(origin: DataOrigin): Promise<ResolvedDat
         moment: describeRecoveryTarget(target),
         why: formatWalGapError(plan),
       });
-    return { kind: 'archive', archive, target, plan };
+    const backup = (await archive.listBackups()).find(({ id }) => id === plan.backup.id);
+    return {
+      kind: 'archive',
+      archive,
+      target,
+      plan,
+      purpose,
+      major: backup ? Number.parseInt(backup.serverVersion, 10) : null,
+    };
   });
 }
 
@@ -127,11 +145,6 @@ export interface RestoreContext {
   /** The lowest timeline ID that the server may be promoted to after a restore from an archive. Null means no limit. */
   readonly minTimeline: number | null;
   readonly paths: ImportCutoverPaths;
-  /**
-   * The SQL to run on data restored from an archive. The default statements turn the restored data into a separate
-   * cluster.
-   */
-  readonly postRestoreSql?: readonly string[];
   readonly signal?: AbortSignal;
 }
 
@@ -144,7 +157,7 @@ export async function restoreFromOrigin(
   origin: ResolvedDataOrigin,
   context: RestoreContext,
 ): Promise<RecoveryStopPoint | null> {
-  const { progress, minTimeline, postRestoreSql, signal } = context;
+  const { progress, minTimeline, signal } = context;
   if (origin.kind === 'backup') {
     await restoreBackup(spec, origin.directory).catch((error: unknown) => {
       throw toBackupError(error, origin.directory);
@@ -155,7 +168,7 @@ export async function restoreFromOrigin(
     await importExternalServer(spec, origin.server, { ...context, followsSource: origin.followsSource });
     return null;
   }
-  const { archive, target, plan } = origin;
+  const { archive, target, plan, purpose } = origin;
   const message = `restoring ${describeRecoveryTarget(target)}`;
   progress({ kind: 'step', step: 'restore', state: 'begin', message });
   const onProgress = (bytesDone: number, bytesTotal: number): void =>
@@ -166,7 +179,7 @@ export async function restoreFromOrigin(
       recoveryTarget: target,
       minTimeline,
       onProgress,
-      ...(postRestoreSql && { statements: postRestoreSql }),
+      purpose,
       ...(signal && { signal }),
     };
     const recovered = await translateArchiveErrors(archive.storage.displayName, () =>
@@ -176,7 +189,7 @@ export async function restoreFromOrigin(
       kind: 'step',
       step: 'restore',
       state: 'done',
-      message: `data restored: ${describeRecoveredData(recovered)}`,
+      message: `data restored: ${describeRecoveredData(recovered)}; ${TURNED_OFF_NOTES[purpose.kind]}`,
     });
     return recovered;
   } catch (error) {
@@ -185,12 +198,15 @@ export async function restoreFromOrigin(
   }
 }
 
-async function translateArchiveErrors<T>(path: string, work: () => Promise<T>): Promise<T> {
+/** Converts the errors of `work` on the archive at `path` into UnderstudyErrors. */
+export async function translateArchiveErrors<T>(path: string, work: () => Promise<T>): Promise<T> {
   try {
     return await work();
   } catch (error) {
     if (error instanceof ArchiveError && error.code === 'archive-gap')
       throw new UnderstudyError('moment-unreachable', { moment: 'this moment', why: error.message }, { cause: error });
+    if (error instanceof ArchiveError && error.code === 'archive-diverged')
+      throw new UnderstudyError('archive-refused', { path, why: error.message }, { cause: error });
     if (error instanceof ArchiveError)
       throw new UnderstudyError('archive-unusable', { path, why: error.message }, { cause: error });
     throw error instanceof PostgresError ? toBackupError(error, path) : error;
@@ -229,11 +245,21 @@ function describePlanError(error: RecoveryPlanError): string {
  * Describes the last transaction that recovery replayed and, if known, the first that it left out. The result is a
  * sentence without the final period.
  */
-export function describeRecoveredData({ lastCommit, stoppedBefore }: RecoveryStopPoint): string {
-  const lastCommitText =
+export function describeRecoveredData({ lastCommit, stoppedBefore, invalidDatabases }: RecoveryStopPoint): string {
+  return [
     lastCommit === null
       ? 'nothing was committed after the base backup'
-      : `the last transaction in it was committed at ${lastCommit}`;
-  if (stoppedBefore === null) return lastCommitText;
-  return `${lastCommitText}; transaction ${stoppedBefore.transaction}, of ${stoppedBefore.committed}, is the first one that is not included`;
+      : `the last transaction in it was committed at ${lastCommit}`,
+    ...(stoppedBefore ? [`${describeTransaction(stoppedBefore)}, is the first one that is not included`] : []),
+    ...invalidDatabases.map(describeInvalidDatabase),
+  ].join('; ');
+}
+
+export function describeTransaction({ xid, atMs, microseconds }: TransactionRecord): string {
+  const time = formatRecoveryTargetTime({ kind: 'time', atMs, microseconds });
+  return `${xid === null ? 'a prepared transaction' : `transaction ${xid}`}, of ${time}`;
+}
+
+export function describeInvalidDatabase(name: string): string {
+  return `DATABASE ${name} CANNOT BE OPENED, because DROP DATABASE had already begun on it: choose an earlier moment if you need it`;
 }

@@ -105,7 +105,8 @@ export async function prepareNewOrExistingCluster(
   const server = inspectedOrigin?.kind === 'server' ? inspectedOrigin.server : null;
   const baseSettings =
     content.kind === 'ours' ? withRecordedBinaries(loadedSettings, content.marker) : loadedSettings.settings;
-  const effectiveSettings = { ...baseSettings, postgresMajor: baseSettings.postgresMajor ?? server?.major ?? null };
+  const originMajor = inspectedOrigin?.kind === 'archive' ? inspectedOrigin.major : server?.major;
+  const effectiveSettings = { ...baseSettings, postgresMajor: baseSettings.postgresMajor ?? originMajor ?? null };
   const installation = await findOrInstallPostgres(effectiveSettings, options.progress);
   const resolvedOrigin =
     inspectedOrigin?.kind === 'server'

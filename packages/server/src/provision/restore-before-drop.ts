@@ -7,16 +7,16 @@
 
 import { UnderstudyError } from '@understudy/core/cluster';
 import type { TransactionRecord } from '@understudy/core/wal';
+import { queryRestoredData } from '../archive/restored-data.ts';
 import { findTableDropsNewestFirst } from '../archive/wal-scan.ts';
 import { withConnection } from '../postgres/client/connection.ts';
 import { superuserLoginWithFallbacks } from '../postgres/client/credentials.ts';
 import type { ServerSpec } from '../postgres/config/spec.ts';
-import { runSingleUser } from '../postgres/instance/single-user.ts';
 import {
+  planRestore,
   primaryOrFirstMember,
   type RestorePlan,
   removeStagedRestore,
-  replanRestore,
   type StagedRestore,
   type StageRestoreOptions,
   stageRestore,
@@ -63,10 +63,13 @@ export async function stageRestoreBeforeDrop(
   const rejectedDropTimes: string[] = [];
   for await (const relationDrop of findTableDropsNewestFirst(archive, await archive.readListing())) {
     if (rejectedDropTimes.length === MAX_CANDIDATES) break;
-    const plan = await replanRestore(basePlan, { kind: 'lsn', lsn: relationDrop.lsn });
+    const plan = await planRestore(basePlan.paths, { kind: 'lsn', lsn: relationDrop.lsn });
     const staged = await stageRestore(plan, options);
     const found = await findDroppedTable(staged.spec, relationDrop, table);
-    if (found !== null && !(await tableStillExists(plan, staged.spec, found))) return { plan, staged, relationDrop };
+    if (found !== null && !(await tableStillExists(plan, staged.spec, found))) {
+      if (relationDrop.kind === 'commit-prepared') await rollBackPreparedDrop(staged.spec, found);
+      return { plan, staged, relationDrop };
+    }
     await removeStagedRestore(plan.paths);
     rejectedDropTimes.push(new Date(relationDrop.atMs).toISOString());
   }
@@ -87,20 +90,12 @@ interface FoundTable {
  * of a partition count as files of the partitioned table.
  */
 async function findDroppedTable(
-  { account, provider, paths }: ServerSpec,
+  spec: ServerSpec,
   { removedFiles: files }: TransactionRecord,
   { schema, name }: DroppedTableName,
 ): Promise<FoundTable | null> {
-  const query = async (database: string | null, statement: string): Promise<readonly string[]> =>
-    (
-      await runSingleUser({
-        account,
-        provider,
-        directory: paths.dataDirectory,
-        statements: [statement],
-        ...(database === null ? {} : { databases: [database] }),
-      })
-    ).values;
+  const query = (database: string | null, statement: string): Promise<readonly string[]> =>
+    queryRestoredData(spec, spec.paths.dataDirectory, { database, statements: [statement] });
   const [database] = await query(null, `SELECT datname FROM pg_database WHERE oid = ${files[0]?.database ?? 0}`);
   if (database === undefined) return null;
   const tables = await query(
@@ -112,6 +107,23 @@ async function findDroppedTable(
   );
   const found = tables.find(row => (schema === null ? row.endsWith(`.${name}`) : row.endsWith(` ${schema}.${name}`)));
   return found === undefined ? null : { database, oid: Number.parseInt(found, 10) };
+}
+
+/**
+ * Rolls back the prepared transaction that was about to drop the table. Just before its COMMIT PREPARED, that
+ * transaction still has an exclusive lock on the table, so nobody could read the table in the restored data.
+ */
+async function rollBackPreparedDrop(spec: ServerSpec, { database, oid }: FoundTable): Promise<void> {
+  const query = (statements: readonly string[]): Promise<readonly string[]> =>
+    queryRestoredData(spec, spec.paths.dataDirectory, { database, statements });
+  // The identifier is passed in hexadecimal, because it may contain any character.
+  const hexIds = await query([
+    `SELECT encode(convert_to(gid, 'SQL_ASCII'), 'hex') AS id
+       FROM pg_prepared_xacts p JOIN pg_locks own ON own.transactionid = p.transaction
+       JOIN pg_locks held USING (virtualtransaction)
+      WHERE p.database = current_database() AND held.relation = ${oid} AND held.mode = 'AccessExclusiveLock'`,
+  ]);
+  await query(hexIds.map(id => `ROLLBACK PREPARED E'${id.replaceAll(/../g, '\\x$&')}'`));
 }
 
 /**

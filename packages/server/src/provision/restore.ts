@@ -10,8 +10,11 @@ import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { RecoveryTarget } from '@understudy/core/archive';
 import { type ClusterState, type Lsn, lagBytes, type Settings, UnderstudyError } from '@understudy/core/cluster';
+import { Archive } from '../archive/archive.ts';
+import { assertIsArchiveWriter, claimArchive } from '../archive/continuity.ts';
 import type { RecoveryStopPoint } from '../archive/point-in-time-recovery.ts';
 import { estimateRestoreBytes } from '../archive/recovery-plan.ts';
+import { openArchiveStorage } from '../archive/storage/open.ts';
 import {
   ensureTraversableDirectory,
   inspectClusterDirectory,
@@ -27,14 +30,13 @@ import { beginDataSwap, commitDataSwap, rollBackDataSwap } from '../cluster-dir/
 import { DEFAULT_SETTINGS } from '../postgres/config/settings.ts';
 import { copySettingsFiles } from '../postgres/config/settings-files.ts';
 import type { ServerSpec } from '../postgres/config/spec.ts';
-import { postRestoreStatements } from '../postgres/datadir/restore.ts';
 import { readControlFile } from '../postgres/formats/control-file.ts';
 import { memberPaths } from '../postgres/formats/layout.ts';
 import { removeMemberDirectory } from '../postgres/instance/fence.ts';
 import { chownToAccount } from '../postgres/os/account.ts';
 import { EmbeddedStore } from '../store/embedded.ts';
 import { binarySettingsFromMarker, findOrInstallPostgres } from './binaries.ts';
-import { type ResolvedDataOrigin, resolveDataOrigin, restoreFromOrigin } from './origin.ts';
+import { type ResolvedDataOrigin, resolveDataOrigin, restoreFromOrigin, translateArchiveErrors } from './origin.ts';
 
 /**
  * The restored data's timeline ID is this much higher than the newest existing one. The IDs in between stay free,
@@ -59,16 +61,44 @@ export interface StagedRestore {
 }
 
 /**
- * Plans the recovery to the target without changing anything. Throws `no-cluster`, `no-archive`, `archive-unusable` or
- * `moment-unreachable`.
+ * Plans the recovery to the target without changing anything. Throws `no-cluster`, `no-archive`, `archive-unusable`,
+ * `archive-refused` or `moment-unreachable`.
  */
 export async function planRestore(paths: ClusterPaths, target: RecoveryTarget): Promise<RestorePlan> {
+  const { state, from } = await useClusterArchive(paths, async archive =>
+    assertIsArchiveWriter(archive, await archive.readPosition(), paths.archiveSequence),
+  );
+  const purpose = { kind: 'in-place', originalDirectory: primaryDataDirectory(paths, state) } as const;
+  const origin = await resolveDataOrigin({ kind: 'archive', from, target, purpose });
+  return { paths, state, origin: origin as RestorePlan['origin'] };
+}
+
+/**
+ * Lets a cluster whose directory was moved continue its archive. Throws `no-cluster`, `no-archive`, `archive-unusable`
+ * or `archive-refused`.
+ */
+export async function claimClusterArchive(paths: ClusterPaths): Promise<void> {
+  await useClusterArchive(paths, archive => claimArchive(archive, paths.archiveSequence));
+}
+
+/** Calls `use` with the cluster's archive, if that exists yet. Returns the cluster's state and the archive's location. */
+async function useClusterArchive(
+  paths: ClusterPaths,
+  use: (archive: Archive) => Promise<void>,
+): Promise<{ state: ClusterState; from: string }> {
   if (!existsSync(paths.marker) || !existsSync(paths.state))
     throw new UnderstudyError('no-cluster', { path: paths.root });
   const { state } = EmbeddedStore.open(paths.state).current;
-  if (!state.archive?.to) throw new UnderstudyError('no-archive', { path: paths.root });
-  const origin = await resolveDataOrigin({ kind: 'archive', from: state.archive.to, target });
-  return { paths, state, origin: origin as RestorePlan['origin'] };
+  const from = state.archive?.to;
+  if (!from) throw new UnderstudyError('no-archive', { path: paths.root });
+  await translateArchiveErrors(from, async () => {
+    const archive = await Archive.openIfExists(await openArchiveStorage(from));
+    if (archive === null) return;
+    if (archive.owner.id !== state.archive?.id)
+      throw new UnderstudyError('archive-foreign', { path: from, owner: archive.owner.cluster });
+    await use(archive);
+  });
+  return { state, from };
 }
 
 /**
@@ -79,19 +109,6 @@ export async function planRestore(paths: ClusterPaths, target: RecoveryTarget): 
 export async function planRestoreToLatest(paths: ClusterPaths): Promise<RestorePlan> {
   const now = { kind: 'time', atMs: Date.now(), microseconds: 0 } as const;
   return await planRestore(paths, now).catch(() => planRestore(paths, { kind: 'newest' }));
-}
-
-/** Plans the recovery to another target in the same archive. Throws like `planRestore`. */
-export async function replanRestore(
-  { paths, state, origin }: RestorePlan,
-  target: RecoveryTarget,
-): Promise<RestorePlan> {
-  const newOrigin = await resolveDataOrigin({
-    kind: 'archive',
-    from: state.archive?.to ?? origin.archive.storage.displayName,
-    target,
-  });
-  return { paths, state, origin: newOrigin as RestorePlan['origin'] };
 }
 
 export interface StageRestoreOptions {
@@ -130,12 +147,10 @@ export async function stageRestore(
   };
   const minTimeline = Math.max(state.rule?.timeline ?? 1, origin.plan.newestTimeline) + TIMELINE_GAP;
   try {
-    const postRestoreSql = postRestoreStatements(credentials);
     const recovered = (await restoreFromOrigin(spec, origin, {
       minTimeline,
       progress,
       paths,
-      postRestoreSql,
       signal,
     }))!;
     const archiveEndLsn: Lsn = (await origin.archive.readPosition())?.lsn ?? recovered.lsn;
@@ -207,10 +222,8 @@ export async function swapInRestoredData(plan: RestorePlan, { recovered, spec }:
     const preRestoreDirectory = join(paths.preRestore, new Date(atMs).toISOString().replaceAll(/[-:]|[.]\d+/g, ''));
     return await wrapErrorsAsRestoreFailure(paths, async () => {
       await origin.archive.recordRestore({ timeline: recovered.timeline, atMs });
-      // Use the primary's current configuration files instead of those in the base backup. The restore must not change
-      // who may connect, and the base backup may have been taken from a replica.
-      const { dataDirectory } = memberPaths(memberDirectory(paths, primaryOrFirstMember(state).id));
-      await copySettingsFiles(spec.account, dataDirectory, spec.paths.dataDirectory);
+      // The configuration may have changed since the data was staged, and the restore must not change who may connect.
+      await copySettingsFiles(spec.account, primaryDataDirectory(paths, state), spec.paths.dataDirectory);
       const { systemId: recoveredSystemId } = await readControlFile(spec.paths.dataDirectory);
       beginDataSwap(
         paths,
@@ -245,6 +258,11 @@ async function wrapErrorsAsRestoreFailure<T>({ root }: ClusterPaths, work: () =>
 
 const stagingDirectory = ({ paths, state }: RestorePlan): string =>
   join(paths.restoreStaging, primaryOrFirstMember(state).id);
+
+/** Returns the data directory whose configuration a restore or a fork takes over. */
+export function primaryDataDirectory(paths: ClusterPaths, state: ClusterState): string {
+  return memberPaths(memberDirectory(paths, primaryOrFirstMember(state).id)).dataDirectory;
+}
 
 /** Returns the member that receives the restored data: the primary, or the first member if there is none. */
 export function primaryOrFirstMember({ rule, members }: ClusterState): ClusterState['members'][string] {

@@ -47,8 +47,8 @@ export function buildStatusDocument(inputs: StatusInputs): StatusDocument {
   return {
     schema: 1,
     cluster: state.name,
-    verdict: inputs.isRouterDown && verdict === 'healthy' ? 'degraded' : verdict,
-    summary: `${formatSummary(inputs, verdict, members)}${inputs.isRouterDown ? ROUTER_DOWN_TEXT : ''}`,
+    verdict: (inputs.isRouterDown || inputs.archive?.alarm) && verdict === 'healthy' ? 'degraded' : verdict,
+    summary: `${formatSummary(inputs, verdict, members)}${inputs.isRouterDown ? ROUTER_DOWN_TEXT : ''}${formatArchiveAlarm(inputs)}`,
     term: state.rule?.term ?? 0,
     primary: primaryId,
     paused: state.paused !== null,
@@ -64,7 +64,11 @@ export function buildStatusDocument(inputs: StatusInputs): StatusDocument {
     ...(state.standby ? { standby: buildStandbyStatus(inputs, state.standby) } : {}),
     ...(inputs.archive ? { archive: inputs.archive } : {}),
     ...buildLogicalSlotStatus(inputs),
-    alarms: [...storeAlarms(inputs), ...members.flatMap(({ id }) => memberAlarms(inputs, id))],
+    alarms: [
+      ...storeAlarms(inputs),
+      ...archiveAlarms(inputs),
+      ...members.flatMap(({ id }) => memberAlarms(inputs, id)),
+    ],
     supervisorPid: inputs.supervisorPid,
     dataDirectory: inputs.dataDirectory,
   };
@@ -100,6 +104,15 @@ function storeAlarms(inputs: StatusInputs): StatusDocument['alarms'] {
   return inputs.storeContact && hasLostStoreContact(inputs)
     ? [{ member: inputs.storeContact.member, code, message: describeAlarm(code) }]
     : [];
+}
+
+function archiveAlarms({ archive, state }: StatusInputs): StatusDocument['alarms'] {
+  const member = state.rule?.primary;
+  return archive?.alarm && member ? [{ member, code: archive.alarm, message: describeAlarm(archive.alarm) }] : [];
+}
+
+function formatArchiveAlarm({ archive }: StatusInputs): string {
+  return archive?.alarm ? ` WAL IS NOT ARCHIVED: ${archive.why}.` : '';
 }
 
 function computeClusterHealth(inputs: StatusInputs, members: readonly MemberStatus[]): StatusDocument['verdict'] {

@@ -34,6 +34,8 @@ export type AlarmCode =
   | 'source-silent'
   | 'standby-leader-missing'
   | 'store-unheard'
+  | 'archive-failing'
+  | 'archive-refused'
   | ServerProblemAlarmCode;
 
 /** Alarms for problems that an agent finds on its own server. None of them triggers a failover. */
@@ -157,6 +159,16 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
       'This member cannot reach etcd, so it cannot take part in a failover. The primary keeps working while its replicas acknowledge commits.',
     remedy:
       'Make sure that most etcd nodes are running and can be reached from this machine. The connection is retried automatically.',
+  },
+  'archive-failing': {
+    sentence: 'WAL cannot be archived, so you cannot go back to recent moments.',
+    remedy: 'Repair the storage of the archive. The servers keep their WAL for it, up to max_slot_wal_keep_size.',
+  },
+  'archive-refused': {
+    sentence:
+      'The archive is not the past of this cluster, so nothing is written to it. This happens to a copy of a cluster, and to data that was put back from a snapshot.',
+    remedy:
+      'Give this cluster an archive of its own, with a new location in --backups-to or `backups.to`, or `none` for no archive. The data in the old archive stays available to `understudy up --from`.',
   },
   'login-refused': {
     sentence:

@@ -1,13 +1,15 @@
 // Archive storage in a local or network file system.
 
 import { randomBytes } from 'node:crypto';
-import { link, mkdir, open, readdir, readFile, rename, rm } from 'node:fs/promises';
+import { link, mkdir, open, readdir, readFile, rename, rm, stat } from 'node:fs/promises';
 import { dirname, join, relative, sep } from 'node:path';
 import { errnoOf } from '../../postgres/os/errors.ts';
 import { exists, syncDirectory } from '../../postgres/os/files.ts';
 import { ArchiveError, type ArchiveStorage } from './storage.ts';
 
 const TEMP_SUFFIX = '.unfinished';
+/** A lock file is held for one rename. If it is older than this, its writer has crashed. */
+const STALE_LOCK_MS = 60_000;
 
 /** Stores an archive in a directory, typically on another disk or on a share that other machines also use. */
 export class DirectoryStorage implements ArchiveStorage {
@@ -37,20 +39,17 @@ export class DirectoryStorage implements ArchiveStorage {
 
   /**
    * Writes a temporary file and hard-links it to the final name. `link` fails if the name exists, so only one of
-   * several concurrent writers succeeds. On file systems without hard links, the name is reserved with an exclusive
-   * `open` instead.
+   * several concurrent writers succeeds. On file systems without hard links, a lock file excludes other writers
+   * instead.
    */
   async create(name: string, content: Buffer): Promise<boolean> {
     return await this.#withArchiveErrors(name, async () => {
       const path = join(this.#root, name);
       const tempPath = await this.#writeTempFile(path, content);
       try {
-        await link(tempPath, path).catch((error: unknown) => renameIfHardLinksUnsupported(error, tempPath, path));
-        await syncDirectory(dirname(path));
-        return true;
-      } catch (error) {
-        if (errnoOf(error) === 'EEXIST') return false;
-        throw error;
+        const isCreated = await linkOrRename(tempPath, path);
+        if (isCreated) await syncDirectory(dirname(path));
+        return isCreated;
       } finally {
         await rm(tempPath, { force: true });
       }
@@ -111,12 +110,33 @@ function nullIfMissing(error: unknown): null {
   throw error;
 }
 
+/** Gives the temporary file the name `path`. Returns false if that name exists. */
+async function linkOrRename(tempPath: string, path: string): Promise<boolean> {
+  try {
+    await link(tempPath, path);
+    return true;
+  } catch (error) {
+    if (errnoOf(error) === 'EEXIST') return false;
+    // exFAT and some network shares have no hard links.
+    if (!['EPERM', 'ENOTSUP', 'EOPNOTSUPP', 'ENOSYS'].includes(errnoOf(error) ?? '')) throw error;
+    return await renameUnlessExists(tempPath, path);
+  }
+}
+
 /**
- * Handles a failed `link`. If the file system has no hard links (exFAT and some network shares), reserves `path` with
- * an exclusive `open` and renames the temporary file to `path`. Rethrows any other error.
+ * Renames under a lock file, and throws EEXIST while another writer holds the lock. Reserving `path` itself would leave
+ * an empty object after a crash, which could never be written again.
  */
-async function renameIfHardLinksUnsupported(error: unknown, tempPath: string, path: string): Promise<void> {
-  if (!['EPERM', 'ENOTSUP', 'EOPNOTSUPP', 'ENOSYS'].includes(errnoOf(error) ?? '')) throw error;
-  await (await open(path, 'wx', 0o600)).close();
-  await rename(tempPath, path);
+async function renameUnlessExists(tempPath: string, path: string): Promise<boolean> {
+  const lockPath = `${path}.lock${TEMP_SUFFIX}`;
+  const lock = await stat(lockPath).catch(nullIfMissing);
+  if (lock !== null && Date.now() - lock.mtimeMs > STALE_LOCK_MS) await rm(lockPath, { force: true });
+  await (await open(lockPath, 'wx', 0o600)).close();
+  try {
+    if (await exists(path)) return false;
+    await rename(tempPath, path);
+    return true;
+  } finally {
+    await rm(lockPath, { force: true });
+  }
 }

@@ -35,6 +35,10 @@ export type ArchiveErrorCode =
   | 'archive-missing'
   /** The archive belongs to another cluster. */
   | 'archive-foreign'
+  /** The archive has this cluster's ID, but is not this server's past. */
+  | 'archive-diverged'
+  /** Another archiver has written to the archive meanwhile. */
+  | 'archive-contended'
   /** The servers have removed WAL that was not archived yet. */
   | 'archive-gap';
 

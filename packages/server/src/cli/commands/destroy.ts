@@ -90,7 +90,7 @@ export function removeClusterFiles(paths: ClusterPaths): readonly string[] {
     adoptedServerFile,
     marker,
   } = paths;
-  const files = [state, secrets, events, adoptedServerFile].flatMap(path => [
+  const files = [state, secrets, events, adoptedServerFile, paths.archiveSequence].flatMap(path => [
     path,
     `${path}.previous`,
     `${path}.1`,

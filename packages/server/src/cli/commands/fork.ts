@@ -5,8 +5,10 @@ import { existsSync, readdirSync } from 'node:fs';
 import { resolve } from 'node:path';
 import { formatRecoveryTarget } from '@understudy/core/archive';
 import { type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import { inspectClusterDirectory } from '../../cluster-dir/directory.ts';
+import type { ClusterPaths } from '../../cluster-dir/paths.ts';
 import { choosePort } from '../../cluster-dir/ports.ts';
-import { planRestore, planRestoreToLatest } from '../../provision/restore.ts';
+import { planRestore, planRestoreToLatest, primaryDataDirectory } from '../../provision/restore.ts';
 import { findLocalCluster, inspectLocalCluster } from '../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 import { withCommandHintsForCluster } from '../context/hint-terminal.ts';
@@ -47,7 +49,15 @@ export async function run(context: CommandContext, options: ForkOptions): Promis
     '--http-port',
     await nextPort(),
   ];
-  const restoreArgs = ['--from', state.archive!.to!, '--at', formatRecoveryTarget(target)];
+  const restoreArgs = [
+    '--from',
+    state.archive!.to!,
+    '--at',
+    formatRecoveryTarget(target),
+    '--fork-of',
+    primaryDataDirectory(paths, state),
+    ...buildBinaryArgs(paths),
+  ];
   const json = options.json ?? false;
   const args = ['up', '--data', directory, '--replicas', '1', '--backups-to', 'none', ...addressArgs, ...restoreArgs];
   const forkContext = withCommandHintsForCluster(context, directory);
@@ -61,6 +71,14 @@ export async function run(context: CommandContext, options: ForkOptions): Promis
     if (supervisorPid === null && existsSync(directory)) removeClusterFiles(forkPaths);
     return reportFailure(error, forkContext.terminal, json);
   }
+}
+
+/** Returns the options of `up` that select the cluster's own PostgreSQL binaries. */
+function buildBinaryArgs(paths: ClusterPaths): readonly string[] {
+  const content = inspectClusterDirectory(paths);
+  if (content.kind === 'new') throw new UnderstudyError('no-cluster', { path: paths.root });
+  const { provider, major, binDir } = content.marker;
+  return ['--provider', provider, '--postgres', String(major), ...(binDir === undefined ? [] : ['--bin-dir', binDir])];
 }
 
 function findUnusedForkPath(root: string): string {

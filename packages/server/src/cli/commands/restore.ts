@@ -5,7 +5,12 @@ import { type ExitCode, formatBytes, UnderstudyError } from '@understudy/core/cl
 import { requireNoManagedAdoptedServer } from '../../cluster-dir/adopted-server.ts';
 import type { ClusterPaths } from '../../cluster-dir/paths.ts';
 import type { ProgressEvent } from '../../cluster-dir/progress.ts';
-import { describeRecoveredData, describeRecoveryTarget } from '../../provision/origin.ts';
+import {
+  describeInvalidDatabase,
+  describeRecoveredData,
+  describeRecoveryTarget,
+  describeTransaction,
+} from '../../provision/origin.ts';
 import {
   acquireRestoreLock,
   checkCanSwapInRestoredData,
@@ -123,6 +128,7 @@ async function confirmRestore(
   { description, plan, staged }: PreparedRestore,
 ): Promise<void> {
   if (!json) context.terminal.err(`${description}\n`);
+  for (const name of staged.recovered.invalidDatabases) context.terminal.err(`${describeInvalidDatabase(name)}.\n`);
   if (!yes && !json && !(await context.confirm!(formatConfirmation(plan, staged))))
     throw new UnderstudyError('not-confirmed', { what: '`understudy restore`' });
 }
@@ -201,10 +207,7 @@ function describeRestoreSteps({ origin, paths }: RestorePlan): readonly string[]
 
 function formatConfirmation({ origin, paths }: RestorePlan, { recovered, discardedWalBytes }: StagedRestore): string {
   const { stoppedBefore } = recovered;
-  const firstUndoneNote =
-    stoppedBefore === null
-      ? ''
-      : `, starting with transaction ${stoppedBefore.transaction} of ${stoppedBefore.committed}`;
+  const firstUndoneNote = stoppedBefore === null ? '' : `, starting with ${describeTransaction(stoppedBefore)}`;
   return [
     `The cluster in ${paths.root} will go back to ${describeRecoveryTarget(origin.target)}.`,
     `Everything committed after that will be undone${firstUndoneNote}: ${formatBytes(discardedWalBytes)} of changes so far.`,

@@ -37,6 +37,8 @@ export async function run(context: CommandContext, options: UpOptions): Promise<
     // was already restored during the first run, so ignore the restore options.
     origin = null;
   }
+  if (options.claimArchive && !options.background)
+    await (await import('../../provision/restore.ts')).claimClusterArchive(clusterPaths(path));
   const existing = inspectLocalCluster(path);
   if (existing.supervisorPid !== null && !options.background) {
     if (origin !== null) throw new UnderstudyError('restore-into-existing', { path });
@@ -99,7 +101,10 @@ function movePasswordToEnvironment(args: readonly string[], { from }: UpOptions)
  * Returns where a new cluster gets its initial data: a backup, an archive or a running server. Returns null if the
  * cluster starts empty. Throws `bad-option`.
  */
-function parseDataOrigin({ cwd, env }: CommandContext, { fromBackup, from, at, follow }: UpOptions): DataOrigin | null {
+function parseDataOrigin(
+  { cwd, env }: CommandContext,
+  { fromBackup, from, at, follow, forkOf }: UpOptions,
+): DataOrigin | null {
   const badOptionError = (option: string, why: string): UnderstudyError =>
     new UnderstudyError('bad-option', { option, why, command: 'up' });
   if (follow && !isServerUrl(from ?? ''))
@@ -117,5 +122,6 @@ function parseDataOrigin({ cwd, env }: CommandContext, { fromBackup, from, at, f
     kind: 'archive',
     from: resolveArchiveUrlOrPath(from, cwd),
     target: parseRecoveryTargetOption(at ?? 'latest', '--at', 'up'),
+    ...(forkOf && { purpose: { kind: 'fork', originalDirectory: forkOf } }),
   };
 }

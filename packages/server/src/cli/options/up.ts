@@ -33,6 +33,9 @@ export interface UpOptions extends CommonCliOptions {
   readonly at?: string;
   /** After importing the server named by `from`, keep replicating its changes until `understudy switch` is run. */
   readonly follow?: boolean;
+  /** Set by `understudy fork`: the PostgreSQL data directory whose configuration the new cluster takes over. */
+  readonly forkOf?: string;
+  readonly claimArchive?: boolean;
   readonly detach?: boolean;
   /** True if this process was started by `up --detach` and reports its progress over IPC. */
   readonly background?: boolean;

@@ -46,6 +46,8 @@ export function addLifecycleCommands(program: Command, define: DefineCommand): v
     )
     .option('--follow', 'with --from postgres://…: keep following that server until `understudy switch`')
     .option('--at <time>', "the moment in the archive: '2026-12-17 15:04:05', 10m-ago, an LSN (default: the newest)")
+    .option('--claim-archive', 'after the data directory was moved: continue its archive from the new place')
+    .addOption(new Option('--fork-of <dir>').hideHelp())
     .option('--detach', 'return when the cluster is healthy, and leave it running')
     .addOption(new Option('--background').hideHelp());
   hideRemoteClusterOptions(up);
@@ -110,7 +112,7 @@ again. The current data is kept, and the command says where.`,
     .option('--into <dir>', 'directory of the copy (default: next to the cluster)')
     .addHelpText(
       'after',
-      `${timeHelp}\n\nThe copy has its own ports and passwords. Nothing that you do there affects the cluster.`,
+      `${timeHelp}\n\nThe copy has the cluster's PostgreSQL version and settings, and its own ports and passwords. Its background\nworkers, scheduled jobs, subscriptions and archiving are off, so that it does not affect the cluster.`,
     );
   for (const command of [restore, fork]) hideRemoteClusterOptions(command);
 }

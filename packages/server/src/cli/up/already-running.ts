@@ -52,12 +52,13 @@ export async function handleAlreadyRunningCluster(
   return options.detach ? exitCodeForHealth(info.status.verdict) : EXIT_CODES.ok;
 }
 
-/** Waits until the cluster is healthy or stops making progress. The caller prints the status in either case. */
+/** Waits until the cluster is healthy, has an archive alarm or stops making progress. The caller prints the status. */
 async function waitUntilHealthyOrStalled(client: ApiClient): Promise<void> {
   const stallTimeout = new StallTimeout(performance.now());
   for (;;) {
     const status = await client.status();
-    if (status.verdict === 'healthy' || stallTimeout.hasStalled(status, performance.now())) return;
+    const isArchiveAlarm = status.verdict === 'degraded' && status.archive?.alarm !== undefined;
+    if (status.verdict === 'healthy' || isArchiveAlarm || stallTimeout.hasStalled(status, performance.now())) return;
     await sleep(POLL_INTERVAL_MS);
   }
 }

@@ -65,7 +65,7 @@ export async function runSingleUser(options: SingleUserOptions): Promise<SingleU
     const { exitCode, stdout, stderr } = await runCommand(
       account,
       provider.postgres,
-      ['--single', '-j', ...settings.flatMap(setting => ['-c', setting]), '-D', directory, database],
+      ['--single', '-j', ...settings.flatMap(setting => ['-c', setting]), '-D', directory, '--', database],
       { input, timeoutMs: TIMEOUT_MS, ...(signal ? { signal } : {}) },
     );
     // Keep the log of every attempt. Recovery runs before the database is opened, so the recovery messages may come

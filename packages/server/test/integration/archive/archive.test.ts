@@ -183,6 +183,7 @@ describe('a cluster archive in an S3 bucket', () => {
       location: storage.displayName,
       archiveId: 'a',
       isNewArchive: true,
+      sequenceFile: null,
       clusterName: 'main',
       credentials: CREDENTIALS,
       tls: null,
