@@ -6,7 +6,7 @@ import { defineConfig } from 'vitest/config';
 /** Files that take long or download other software. Every guarantee must keep a test outside this list. */
 const SLOW = [
   'packages/core/test/sim/{many-seeds,mutations}.test.ts',
-  'packages/server/test/integration/archive/archive.test.ts',
+  'packages/server/test/integration/archive/{archive,continuity,stop-record}.test.ts',
   'packages/server/test/integration/node/supervisor.test.ts',
   'packages/server/test/integration/postgres/logical-copy.test.ts',
   'test/browser/tour.test.ts',
@@ -15,6 +15,7 @@ const SLOW = [
   'test/e2e/adoption/{adopt,adopt-patroni,copy-server}.test.ts',
   'test/e2e/cluster/{lost-store,member-services,minor-upgrade,postgres-providers,published-packages,restart,topologies}.test.ts',
   'test/e2e/disaster-recovery/{backup,standby,standby-machines}.test.ts',
+  'test/e2e/disaster-recovery/copies.test.ts',
   'test/e2e/docs/blog-example.test.ts',
   'test/e2e/failover/{durability,logical-replication}.test.ts',
   'test/long/*.test.ts',

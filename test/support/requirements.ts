@@ -23,6 +23,7 @@ const BASIC_PROGRAMS =
 const CONDITIONS: Readonly<Record<string, () => boolean>> = {
   root: () => process.getuid?.() === 0,
   'postgresql-15': () => existsSync(join(DEBIAN_BIN, 'postgres')),
+  pg_cron: () => existsSync(join(DEBIAN_BIN, '../lib/pg_cron.so')),
   pgjdbc: () => existsSync(JDBC_JAR),
   pgx: () => existsSync(join(DEBIAN_GOPATH, 'src/github.com/jackc/pgx')),
 };

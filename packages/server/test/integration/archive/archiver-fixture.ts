@@ -1,0 +1,76 @@
+// Runs an archiver in the test's process for one server, and restores from its archive.
+
+import { join } from 'node:path';
+import type { ArchiveStatus, RecoveryTarget } from '@understudy/core/archive';
+import type { UnsavedEvent } from '@understudy/core/cluster';
+import {
+  CREDENTIALS,
+  eventually,
+  type Sandbox,
+  type TestMember,
+} from '../../../../../test/support/postgres-fixture.ts';
+import { Archive } from '../../../src/archive/archive.ts';
+import { Archiver } from '../../../src/archive/archiver.ts';
+import { type RecoveryStopPoint, restoreToPointInTime } from '../../../src/archive/point-in-time-recovery.ts';
+import type { ArchiveStorage } from '../../../src/archive/storage/storage.ts';
+
+const DAY_MS = 86_400_000;
+
+/** The archiver of a cluster on several machines, which has only the WAL to tell whose past an archive is. */
+export class TestArchiver {
+  readonly events: UnsavedEvent[] = [];
+  status: ArchiveStatus | null = null;
+  readonly #archiver: Archiver;
+
+  constructor(sandbox: Sandbox, storage: ArchiveStorage, { id, spec }: TestMember) {
+    const options = {
+      location: storage.displayName,
+      archiveId: 'a',
+      isNewArchive: true,
+      sequenceFile: null,
+      clusterName: 'main',
+      credentials: CREDENTIALS,
+      tls: null,
+      backupIntervalMs: DAY_MS,
+      retentionMs: DAY_MS,
+      verifyIntervalMs: Number.POSITIVE_INFINITY,
+      verifyOptions: {
+        directory: join(sandbox.directory, 'proof'),
+        provider: { kind: 'embedded' },
+        binaryCopyDirectory: '/var/lib/understudy/bin',
+      },
+    } as const;
+    const primary = { id, host: '127.0.0.1', port: spec.settings.port, isLocal: true };
+    this.#archiver = new Archiver(options, storage, { primary, replicas: [] }, message => {
+      if (message.kind === 'event') this.events.push(message.event);
+      else this.status = message.status;
+    });
+    void this.#archiver.run();
+  }
+
+  /** Waits until the archive has a base backup and everything that was committed before this call. */
+  async catchUp(): Promise<void> {
+    const nowMs = Date.now();
+    await eventually(async () => this.status?.backups && (this.status.newestAtMs ?? 0) > nowMs, 'all WAL is archived');
+  }
+
+  stop(): Promise<void> {
+    return this.#archiver.stop();
+  }
+}
+
+/** Restores the archive into `copy`, and starts it. */
+export async function restoreAndStart(
+  storage: ArchiveStorage,
+  recoveryTarget: RecoveryTarget,
+  copy: TestMember,
+): Promise<RecoveryStopPoint> {
+  const archive = (await Archive.openIfExists(storage))!;
+  const result = await archive.planRecovery(recoveryTarget);
+  if (!result.ok) throw new Error(result.error.kind);
+  const options = { plan: result.plan, recoveryTarget, minTimeline: null, onProgress: () => undefined };
+  const stopPoint = await restoreToPointInTime(copy.spec, archive, options);
+  await copy.server.start({ role: 'primary', synchronousNames: { kind: 'none' } });
+  await copy.server.waitUntilReady(20_000);
+  return stopPoint;
+}
