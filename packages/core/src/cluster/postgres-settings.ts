@@ -109,7 +109,7 @@ function toSettingText(value: unknown): unknown {
 
 /**
  * Settings that must be at least as high on a replica as on its primary. Otherwise the replica refuses to start, or
- * pauses replay if it is running (CheckRequiredParameterValues in xlogrecovery.c).
+ * pauses replay if it is running (CheckRequiredParameterValues in xlogrecovery.c). The order is that of pg_control.
  */
 export const HOT_STANDBY_SETTINGS = [
   'max_connections',

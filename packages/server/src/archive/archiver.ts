@@ -25,6 +25,8 @@ const SLOTS_INTERVAL_MS = 10_000;
  * archive is known to be complete.
  */
 const IDLE_POSITION_INTERVAL_MS = 5000;
+/** The position is read at each `SLOTS_INTERVAL_MS`. After this many reads without a change, archiving has stopped. */
+const MAX_STALE_READS = 3;
 const MIN_BACKOFF_MS = 250;
 const MAX_BACKOFF_MS = 10_000;
 /**
@@ -57,6 +59,8 @@ export class Archiver {
   /** The position that this archiver last read or wrote while it was archiving. */
   #expectedPosition: ArchivedPosition | null = null;
   #positionSavedAtMs = Number.NEGATIVE_INFINITY;
+  /** How many times in a row the position was found unchanged while the primary was on another machine. */
+  #staleReads = 0;
   #lastSavedClusterState: ArchiverTopology['state'];
   #lagBytes: number | null = null;
   #failure: { readonly why: string; readonly sinceMs: number; readonly alarm: ArchiveStatus['alarm'] } | null = null;
@@ -257,8 +261,13 @@ export class Archiver {
   async #refreshFromArchive(): Promise<void> {
     try {
       const archive = await Archive.openIfExists(this.#storage);
-      this.#position = (await archive?.readPosition()) ?? null;
+      const position = (await archive?.readPosition()) ?? null;
+      const hasChanged = !isDeepStrictEqual(position, this.#position);
+      this.#staleReads = hasChanged || this.#topology.primary === null ? 0 : this.#staleReads + 1;
+      this.#position = position;
       if (archive) await this.#backupScheduler.refresh(archive);
+      if (this.#staleReads >= MAX_STALE_READS)
+        throw new ArchiveError('archive-unreachable', "the primary's machine archives nothing; its status says why");
       // Without a primary, nothing shows that the cause of a failure is gone.
       if (this.#topology.primary !== null) this.#recordSuccess();
       this.#sendStatus();

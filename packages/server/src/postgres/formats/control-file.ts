@@ -2,7 +2,7 @@
 
 import { readFile } from 'node:fs/promises';
 import { join } from 'node:path';
-import type { Lsn } from '@understudy/core/cluster';
+import { HOT_STANDBY_SETTINGS, type Lsn } from '@understudy/core/cluster';
 import { crc32c } from '@understudy/core/wal';
 import { errnoOf, PostgresError } from '../os/errors.ts';
 
@@ -73,13 +73,6 @@ const PG_CONTROL_MAX_SAFE_SIZE = 512;
 const findLayout = (bytes: Buffer): ControlLayout | null =>
   bytes.length < PG_CONTROL_MAX_SAFE_SIZE ? null : (LAYOUTS[bytes.readUInt32LE(8)] ?? null);
 
-const STANDBY_SETTING_NAMES = [
-  'max_connections',
-  'max_worker_processes',
-  'max_wal_senders',
-  'max_prepared_transactions',
-  'max_locks_per_transaction',
-] as const;
 /**
  * The upper bound of max_connections and similar settings (MAX_BACKENDS in postmaster.h). A higher value, or zero
  * connections, means that the wrong bytes were read.
@@ -89,7 +82,7 @@ const MAX_BACKENDS = 262_143;
 function parseRequiredStandbySettings(bytes: Buffer): ControlFile['requiredStandbySettings'] {
   const layout = findLayout(bytes);
   if (layout === null) return null;
-  const values = STANDBY_SETTING_NAMES.map(
+  const values = HOT_STANDBY_SETTINGS.map(
     (name, i) =>
       [
         name,

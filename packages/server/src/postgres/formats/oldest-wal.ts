@@ -2,8 +2,8 @@
 
 import { readdir } from 'node:fs/promises';
 import { join } from 'node:path';
-import { walSegmentName, walSegmentStart } from '@understudy/core/wal';
 import type { Lsn } from '@understudy/core/cluster';
+import { walSegmentName, walSegmentStart } from '@understudy/core/wal';
 import { readWalSegmentBytes } from './wal-segments.ts';
 
 /** The first digits of a segment's file name are its timeline. */

@@ -22,7 +22,7 @@ export class TestArchiver {
   status: ArchiveStatus | null = null;
   readonly #archiver: Archiver;
 
-  constructor(sandbox: Sandbox, storage: ArchiveStorage, { id, spec }: TestMember) {
+  constructor(sandbox: Sandbox, storage: ArchiveStorage, { id, spec }: TestMember, isLocal = true) {
     const options = {
       location: storage.displayName,
       archiveId: 'a',
@@ -40,7 +40,7 @@ export class TestArchiver {
         binaryCopyDirectory: '/var/lib/understudy/bin',
       },
     } as const;
-    const primary = { id, host: '127.0.0.1', port: spec.settings.port, isLocal: true };
+    const primary = { id, host: '127.0.0.1', port: spec.settings.port, isLocal };
     this.#archiver = new Archiver(options, storage, { primary, replicas: [] }, message => {
       if (message.kind === 'event') this.events.push(message.event);
       else this.status = message.status;

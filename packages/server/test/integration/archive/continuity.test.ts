@@ -66,6 +66,12 @@ describe('a bucket, and a server that was copied before the end of the archive',
     await expectRefusal(/differs from this server's/);
   });
 
+  test("raises an alarm on the other machines while the primary's machine archives nothing", async () => {
+    const archiver = new TestArchiver(sandbox, storage, copy, false);
+    await eventually(async () => archiver.status?.alarm, 'an alarm', 180_000).finally(() => archiver.stop());
+    expect(archiver.status).toMatchObject({ alarm: 'archive-failing' });
+  }, 240_000);
+
   test('is continued by the original', async () => {
     const archiver = new TestArchiver(sandbox, storage, original);
     await archiver.catchUp().finally(() => archiver.stop());

@@ -10,6 +10,7 @@ import {
   startPrimary,
   type TestMember,
 } from '../../../../../test/support/postgres-fixture.ts';
+import { compressArchiveObject, decompressArchiveObject } from '../../../src/archive/compression.ts';
 import { DirectoryStorage } from '../../../src/archive/storage/directory.ts';
 import { makePrivateDirectory } from '../../../src/postgres/os/files.ts';
 import { restoreAndStart, TestArchiver } from './archiver-fixture.ts';
@@ -100,6 +101,22 @@ describe.each(availableProviders())('a restore to a point in time, with the %s P
     await sql(primary, 'CREATE DATABASE half_dropped');
     await sql(primary, "UPDATE pg_database SET datconnlimit = -2 WHERE datname = 'half_dropped'");
     expect((await restore(await now())).stopPoint.invalidDatabases).toEqual(['half_dropped']);
+  });
+
+  test('fails if a record before the target is damaged, instead of stopping there', async () => {
+    await sql(primary, "SELECT pg_logical_emit_message(true, 'test', 'a needle in the WAL'); SELECT pg_switch_wal()");
+    const target = await now();
+    await archiver.catchUp();
+    const damaged = new DirectoryStorage(storage.displayName);
+    damaged.read = async name => {
+      const stored = await storage.read(name);
+      if (stored === null || !name.startsWith('wal/')) return stored;
+      const wal = (await decompressArchiveObject(name, stored)).toString('latin1');
+      return (await compressArchiveObject(Buffer.from(wal.replace('needle', 'noodle'), 'latin1'))).content;
+    };
+    await expect(restoreAndStart(damaged, target, await sandbox.member('damaged'))).rejects.toMatchObject({
+      code: 'archive-damaged',
+    });
   });
 
   test('fails if a database cannot be opened', async () => {
