@@ -81,7 +81,7 @@ export async function claimClusterArchive(paths: ClusterPaths): Promise<void> {
   await useClusterArchive(paths, archive => claimArchive(archive, paths.archiveSequence));
 }
 
-/** Calls `use` with the cluster's archive, if that exists yet. Returns the cluster's state and the archive's location. */
+/** Calls `use` with the cluster's archive, if it exists. Returns the cluster's state and the archive's location. */
 async function useClusterArchive(
   paths: ClusterPaths,
   use: (archive: Archive) => Promise<void>,
