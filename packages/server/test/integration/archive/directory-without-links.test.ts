@@ -3,8 +3,9 @@ import { rename } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { expect, it, onTestFinished, vi } from 'vitest';
-import { DirectoryStorage } from '../../src/archive/storage/directory.ts';
+import { DirectoryStorage } from '../../../src/archive/storage/directory.ts';
 
+// This file is not a unit test, because those share their modules and so cannot replace one.
 vi.mock('node:fs/promises', async importOriginal => {
   const original = await importOriginal<typeof import('node:fs/promises')>();
   const link = (): Promise<void> => Promise.reject(Object.assign(new Error('no hard links'), { code: 'EPERM' }));
