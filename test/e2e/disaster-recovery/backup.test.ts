@@ -1,10 +1,11 @@
 import { spawn } from 'node:child_process';
-import { cpSync, existsSync, mkdirSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
+import { cpSync, existsSync, mkdirSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { lockDirectory } from '../../../packages/server/src/cluster-dir/lock.ts';
 import { clusterPaths } from '../../../packages/server/src/cluster-dir/paths.ts';
+import { startS3TestServer } from '../../../packages/server/test/support/s3-server.ts';
 import { primaryOf, TestCluster, UNDERSTUDY_BIN } from '../../support/cluster.ts';
 import { expectSuccess, run, waitForExit } from '../../support/program.ts';
 import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
@@ -42,19 +43,40 @@ describe('backups', () => {
       '-c',
       'insert into kept select generate_series(1, 1000)',
     );
+    const folder = join(cluster.parent, 'single');
+    const created = await command('backup', 'create', '--into', folder, '--json');
+    expect(created).toMatchObject({ code: 0 });
+    ({ archive: directory } = JSON.parse(created.stdout) as { archive: string });
+    for (const place of [folder, directory]) {
+      expect(JSON.parse((await command('backup', 'list', place, '--json')).stdout)).toMatchObject({
+        backups: [{ archive: directory, cluster: 'main' }],
+      });
+      expect(await command('backup', 'verify', place)).toMatchObject({ code: 0 });
+    }
+    for (const flags of [[], ['--dry-run']])
+      expect(await command('backup', 'create', '--into', directory, ...flags)).toMatchObject({
+        code: 1,
+        stderr: expect.stringContaining('already holds an archive') as string,
+      });
+  });
+
+  it("go to the cluster's archive by default, which list and verify also read while the cluster is stopped", async () => {
     const created = await command('backup', 'create', '--json');
     expect(created).toMatchObject({ code: 0 });
-    ({ directory } = JSON.parse(created.stdout) as { directory: string });
-    expect(JSON.parse((await command('backup', 'list', '--json')).stdout)).toMatchObject({
-      backups: [{ directory, cluster: 'main' }],
-    });
-    expect(await command('backup', 'verify', directory)).toMatchObject({ code: 0 });
+    const backup = JSON.parse(created.stdout) as { archive: string };
+    expect(backup.archive).toBe(join(cluster.parent, 'archive'));
+    expect(await command('backup', 'verify')).toMatchObject({ code: 0 });
+    expectSuccess(await command('down'));
+    expect(JSON.parse((await command('backup', 'list', '--json')).stdout).backups).toContainEqual(backup);
+    expect(await command('backup', 'verify')).toMatchObject({ code: 0 });
+    expectSuccess(await cluster.up('--config', join(cluster.parent, 'shop.yaml')));
   });
 
   it('with one corrupted byte fail verification', async () => {
     const corrupted = join(cluster.parent, 'damaged');
     cpSync(directory, corrupted, { recursive: true });
-    const file = join(corrupted, 'base.tar');
+    const names = readdirSync(corrupted, { recursive: true, encoding: 'utf8' });
+    const file = join(corrupted, names.find(name => name.includes('base.tar.000000'))!);
     const bytes = readFileSync(file);
     bytes[bytes.length >> 1]! ^= 0xff;
     writeFileSync(file, bytes);
@@ -65,12 +87,12 @@ describe('backups', () => {
   });
 
   it('can seed a new cluster, which gets its own passwords', async () => {
-    const restored = await TestCluster.start('--replicas', '1', '--from-backup', directory);
+    const restored = await TestCluster.start('--replicas', '1', '--from', directory);
     try {
       const { stdout } = await restored.command('psql', '--', '-Atc', 'select count(*) from kept');
       expect(stdout.trim()).toBe('1000');
       expect(new URL(restored.url).password).not.toBe(new URL(cluster.url).password);
-      expect(await restored.up('--from-backup', directory)).toMatchObject({ code: 6 });
+      expect(await restored.up('--from', directory)).toMatchObject({ code: 6 });
     } finally {
       await restored.destroy();
     }
@@ -190,6 +212,24 @@ describe('an archive', () => {
       ).toBe('-1');
     } finally {
       expectSuccess(await copy('destroy', '--yes'));
+    }
+  });
+
+  it('passes verification after restores, and so does a single backup of a later timeline in a bucket', async () => {
+    expectSuccess(await command('backup', 'verify'));
+    const s3 = await startS3TestServer(join(cluster.parent, 's3'));
+    try {
+      const place = s3.address('single');
+      const created = await command('backup', 'create', '--into', place, '--json');
+      expectSuccess(created);
+      const backup = JSON.parse(created.stdout) as { id: string; timeline: number };
+      expect(backup.timeline).toBeGreaterThan(1);
+      expect(JSON.parse((await command('backup', 'list', place, '--json')).stdout)).toMatchObject({
+        backups: [{ id: backup.id }],
+      });
+      expectSuccess(await command('backup', 'verify', place));
+    } finally {
+      await s3.close();
     }
   });
 

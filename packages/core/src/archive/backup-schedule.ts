@@ -1,4 +1,4 @@
-// Decides when the archive needs a new base backup, and whether that backup is full or incremental.
+// Names base backups, and decides when the archive needs a new one and whether that one is full or incremental.
 
 import type { ArchivedPosition } from './position.ts';
 import type { ArchivedBackup } from './recovery-plan.ts';
@@ -59,4 +59,23 @@ export function chooseBaseForIncrementalBackup(
   return backups.some(({ basedOn, bytes }) => basedOn === fullBackup.id && bytes > fullBackup.bytes / 2)
     ? null
     : fullBackup.id;
+}
+
+const MANUAL_SUFFIX = '-manual';
+/** An unfinished backup of `understudy backup create` counts as abandoned after this time. */
+const MAX_MANUAL_BACKUP_MS = 86_400_000;
+
+/** Returns the ID of a backup that the archiver begins at `atMs`. IDs sort by time. */
+export function formatBackupId(atMs: number): string {
+  return new Date(atMs).toISOString().replaceAll(/[-:]/g, '');
+}
+
+/** Returns the ID of a backup that `understudy backup create` begins at `atMs`, in its own process. */
+export function formatManualBackupId(atMs: number): string {
+  return `${formatBackupId(atMs)}${MANUAL_SUFFIX}`;
+}
+
+/** Returns true if the archiver must not remove this unfinished backup, because a command may still be writing it. */
+export function mayBeRunningElsewhere(id: string, nowMs: number): boolean {
+  return id.endsWith(MANUAL_SUFFIX) && id > formatBackupId(nowMs - MAX_MANUAL_BACKUP_MS);
 }

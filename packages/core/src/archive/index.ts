@@ -1,8 +1,16 @@
 // The pure logic of the WAL archive: object names, where to resume archiving, backup scheduling, recovery planning and
 // retention. The server package performs the I/O.
 
-export { chooseBaseForIncrementalBackup, isBackupDue, isBackupUsable } from './backup-schedule.ts';
+export {
+  chooseBaseForIncrementalBackup,
+  formatBackupId,
+  formatManualBackupId,
+  isBackupDue,
+  isBackupUsable,
+  mayBeRunningElsewhere,
+} from './backup-schedule.ts';
 export { type ArchivedHistory, findHistoryConflict, findLastCommonWalRange, findWriterConflict } from './continuity.ts';
+export { findArchiveGaps } from './gaps.ts';
 export { findContiguousWalRanges, planPartialSegmentUpload } from './partial-segments.ts';
 export {
   type ArchivedPosition,

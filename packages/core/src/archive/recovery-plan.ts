@@ -152,12 +152,17 @@ function chooseTargetTimeline(listing: ArchiveListing, target: RecoveryTarget): 
   return Math.max(...listTimelines(listing).filter(timeline => timeline < firstExcludedTimeline));
 }
 
-function listTimelines({ wal, histories }: ArchiveListing): readonly number[] {
+/** Returns the timelines of which the archive has WAL or a history file. */
+export function listTimelines({ wal, histories }: ArchiveListing): readonly number[] {
   return [...new Set([...wal.map(({ timeline }) => timeline), ...histories.keys()])];
 }
 
 /** Returns true if the history of `timeline` includes the end of the backup. */
-function isBackupOnTimelineHistory({ histories }: ArchiveListing, backup: ArchivedBackup, timeline: number): boolean {
+export function isBackupOnTimelineHistory(
+  { histories }: ArchiveListing,
+  backup: ArchivedBackup,
+  timeline: number,
+): boolean {
   if (backup.timeline === timeline) return true;
   return (histories.get(timeline) ?? []).some(end => end.timeline === backup.timeline && end.endLsn >= backup.endLsn);
 }
@@ -165,7 +170,8 @@ function isBackupOnTimelineHistory({ histories }: ArchiveListing, backup: Archiv
 /**
  * Collects the segments from the end of the backup onward. A segment can exist on several timelines, because PostgreSQL
  * starts a new timeline with a copy of the old timeline's last segment. In that case the copy on the newest timeline is
- * used, as in PostgreSQL (XLogFileReadAnyTLI in xlogrecovery.c).
+ * used, as in PostgreSQL (XLogFileReadAnyTLI in xlogrecovery.c). If that copy is missing although its timeline has been
+ * archived, an older timeline's segment is no substitute, because it holds changes that were abandoned.
  */
 function collectSegments(
   listing: ArchiveListing,
@@ -179,15 +185,17 @@ function collectSegments(
     const name = walSegmentName(object.timeline, object.startLsn, segmentBytes);
     bySegment.set(name, [...(bySegment.get(name) ?? []), object]);
   }
+  const archivedTimelines = new Set(wal.map(object => object.timeline));
   const segments: RecoverySegment[] = [];
   for (let startLsn = walSegmentStart(backup.endLsn, segmentBytes); ; startLsn += BigInt(segmentBytes)) {
-    const candidateTimelines = timelinePath
-      .filter((_, i) => i === 0 || timelinePath[i - 1]!.endLsn! < startLsn + BigInt(segmentBytes))
-      .toReversed();
-    const segment = candidateTimelines
-      .map(candidate => walSegmentName(candidate.timeline, startLsn, segmentBytes))
-      .map(name => ({ name, startLsn, parts: findContiguousWalRanges(bySegment.get(name) ?? [], startLsn) }))
-      .find(({ parts }) => parts.length > 0);
+    const source = timelinePath.findLast(
+      (entry, i) =>
+        i === 0 ||
+        (timelinePath[i - 1]!.endLsn! < startLsn + BigInt(segmentBytes) && archivedTimelines.has(entry.timeline)),
+    )!;
+    const name = walSegmentName(source.timeline, startLsn, segmentBytes);
+    const parts = findContiguousWalRanges(bySegment.get(name) ?? [], startLsn);
+    const segment = parts.length > 0 ? { name, startLsn, parts } : null;
     if (segment) segments.push(segment);
     if (!segment || segment.parts.at(-1)!.endLsn < startLsn + BigInt(segmentBytes)) {
       const walEndLsn = segment?.parts.at(-1)?.endLsn ?? startLsn;

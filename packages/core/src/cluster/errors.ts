@@ -296,7 +296,7 @@ export const ERROR_CATALOG = {
     exit: 'error',
   },
   'backup-exists': {
-    message: '{path} already exists.',
+    message: '{path} already holds an archive or other data.',
     action: 'Choose another directory with --into.',
     exit: 'error',
   },

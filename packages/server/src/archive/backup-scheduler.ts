@@ -6,6 +6,7 @@ import {
   findExpiredObjects,
   isBackupDue,
   isBackupUsable,
+  mayBeRunningElsewhere,
 } from '@understudy/core/archive';
 import { type EventKind, formatBytes, type MemberId } from '@understudy/core/cluster';
 import type { Endpoint } from '../postgres/client/connection.ts';
@@ -210,7 +211,8 @@ export class BackupScheduler {
     );
     for (const { id } of expired.backups) await archive.removeBackup(id);
     for (const { name } of expired.wal) await archive.storage.remove(name);
-    for (const id of await archive.listUnfinishedBackups()) await archive.removeBackup(id);
+    for (const id of await archive.listUnfinishedBackups())
+      if (!mayBeRunningElsewhere(id, Date.now())) await archive.removeBackup(id);
     if (expired.backups.length > 0) this.#backups = await archive.listBackups();
   }
 }

@@ -1,12 +1,13 @@
 // Streams a base backup from a server into the archive, in compressed chunks.
 
+import { formatBackupId } from '@understudy/core/archive';
 import { formatLsn, type Lsn, parseLsn } from '@understudy/core/cluster';
 import { type Connection, type Endpoint, withConnection } from '../postgres/client/connection.ts';
 import { TarArchiveHasher } from '../postgres/datadir/archive-digests.ts';
-import { assertManifestMatches } from '../postgres/datadir/backup.ts';
 import { type BackupSink, streamBaseBackup } from '../postgres/datadir/base-backup.ts';
 import { BLOCK_BYTES, BLOCKS_PER_SEGMENT } from '../postgres/datadir/incremental-files.ts';
 import {
+  assertManifestMatches,
   type FileDigest,
   findManifestMismatches,
   MANIFEST_LIMIT_BYTES,
@@ -29,6 +30,7 @@ const MAX_PENDING_CHUNKS = 4;
  *
  * @param fullBackupId ID of an earlier full backup. If the server has `summarize_wal` on, it sends only the changes
  *   since that backup.
+ * @param id The ID of the new backup.
  * @throws `clone-unverified`, `ArchiveError`, and the errors of `withConnection`.
  */
 export async function takeBackupToArchive(
@@ -36,6 +38,7 @@ export async function takeBackupToArchive(
   server: { readonly id: string; readonly endpoint: Endpoint },
   signal: AbortSignal,
   fullBackupId: string | null = null,
+  id: string = formatBackupId(Date.now()),
 ): Promise<BackupRecord> {
   return await withConnection(
     server.endpoint,
@@ -46,7 +49,6 @@ export async function takeBackupToArchive(
       );
       const basedOn = fullBackupId !== null && (await supportsIncrementalBackup(connection)) ? fullBackupId : null;
       const baseManifest = basedOn === null ? undefined : await archive.readManifest(basedOn);
-      const id = new Date().toISOString().replaceAll(/[-:]/g, '');
       const sink = new ChunkUploadSink(archive, id);
       try {
         await streamBaseBackup(connection, Math.floor(Number(version?.[0]?.['number']) / 10_000), sink, baseManifest);

@@ -4,7 +4,10 @@ import { promisify } from 'node:util';
 import * as zlib from 'node:zlib';
 import { ArchiveError } from './storage/storage.ts';
 
-type Codec = (content: Buffer, options: { readonly chunkSize: number; readonly level?: number }) => Promise<Buffer>;
+type Codec = (
+  content: Buffer,
+  options: { readonly chunkSize: number; readonly level?: number; readonly params?: object },
+) => Promise<Buffer>;
 
 /** Node.js supports Zstandard from version 22.15. */
 type OptionalZstdFunctions = Partial<
@@ -20,6 +23,9 @@ const gzip = promisify(zlib.gzip) as Codec;
 const gunzip = promisify(zlib.gunzip) as Codec;
 const zstd = zstdCompress ? (promisify(zstdCompress) as Codec) : null;
 const unzstd = zstdDecompress ? (promisify(zstdDecompress) as Codec) : null;
+
+/** Sets ZSTD_c_checksumFlag (zstd.h). Unlike gzip, Zstandard by default does not notice damaged content. */
+const ZSTD_PARAMS = { 201: 1 };
 
 /** The fastest level. WAL is mostly zeros and repetitions, so higher levels gain little. */
 const GZIP_LEVEL = 1;
@@ -42,7 +48,7 @@ export async function compressArchiveObject(
   content: Buffer,
 ): Promise<{ readonly extension: '.zst' | '.gz'; readonly content: Buffer }> {
   return zstd
-    ? { extension: '.zst', content: await zstd(content, { chunkSize: MIN_OUTPUT_BUFFER_BYTES }) }
+    ? { extension: '.zst', content: await zstd(content, { chunkSize: MIN_OUTPUT_BUFFER_BYTES, params: ZSTD_PARAMS }) }
     : { extension: '.gz', content: await gzip(content, { level: GZIP_LEVEL, chunkSize: MIN_OUTPUT_BUFFER_BYTES }) };
 }
 

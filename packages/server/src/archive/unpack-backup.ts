@@ -1,14 +1,21 @@
-// Unpacks a base backup from the archive into a directory, as the first step of a restore.
+// Unpacks a base backup from the archive into a directory, as the first step of a restore, or only checks it.
 
 import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { Readable } from 'node:stream';
+import { pipeline } from 'node:stream/promises';
 import type { ArchivedBackup } from '@understudy/core/archive';
-import { assertManifestMatches } from '../postgres/datadir/backup.ts';
+import { extract } from 'tar-stream';
+import { hashTarEntries, tablespacePath } from '../postgres/datadir/archive-digests.ts';
 import { combineBackups } from '../postgres/datadir/incremental-files.ts';
 import { rewriteWalForInPlaceTablespaces } from '../postgres/datadir/restore.ts';
 import { unpackArchiveStream, unpackInPlaceTablespace } from '../postgres/datadir/unpack.ts';
-import { type FileDigest, findManifestMismatches, parseManifest } from '../postgres/formats/backup-manifest.ts';
+import {
+  assertManifestMatches,
+  type FileDigest,
+  findManifestMismatches,
+  parseManifest,
+} from '../postgres/formats/backup-manifest.ts';
 import type { OsAccount } from '../postgres/os/account.ts';
 import { markBufferFreeable } from '../postgres/os/buffer-release.ts';
 import { PostgresError } from '../postgres/os/errors.ts';
@@ -74,27 +81,50 @@ async function unpackSingleBackup(
   account: OsAccount | null,
   onBytes: (bytes: number) => void,
 ): Promise<Iterable<string>> {
-  const { tablespaces = [] } = record;
+  const inPlaceTablespaces = new Map(record.tablespaces?.map(({ oid }) => [oid, null]));
+  return await readAndCheckBackup(archive, record, onBytes, (tar, oid) =>
+    oid === null
+      ? unpackArchiveStream(tar, tempPath, account, inPlaceTablespaces)
+      : unpackInPlaceTablespace(tar, tempPath, oid, account),
+  );
+}
+
+/**
+ * Checks every file of one full or incremental backup against its manifest, without writing anything.
+ *
+ * @throws `clone-unverified`, `ArchiveError`, and the errors of a malformed tar archive or manifest.
+ */
+export async function checkBackupFiles(archive: Archive, record: BackupRecord): Promise<void> {
+  await readAndCheckBackup(
+    archive,
+    record,
+    () => undefined,
+    async (tar, oid) => {
+      const entries = extract();
+      const prefix = oid === null ? '' : `${tablespacePath(oid)}/`;
+      return (await Promise.all([hashTarEntries(entries, prefix), pipeline(tar, entries)]))[0];
+    },
+  );
+}
+
+/**
+ * Passes each tar archive of the backup to `consume`, with the OID of its tablespace or null for the data directory.
+ * Checks the digests that `consume` returns against the manifest, and returns the files' paths.
+ */
+async function readAndCheckBackup(
+  archive: Archive,
+  record: BackupRecord,
+  onBytes: (bytes: number) => void,
+  consume: (tar: Readable, oid: string | null) => Promise<ReadonlyMap<string, FileDigest>>,
+): Promise<Iterable<string>> {
   const content = new ByteStreamReader(fetchChunks(archive, record, onBytes));
   const digests = new Map<string, FileDigest>();
-  const addDigests = (found: ReadonlyMap<string, FileDigest>): void =>
-    found.forEach((digest, name) => digests.set(name, digest));
   let startBytes = 0;
-  for (const { oid, endBytes } of tablespaces) {
-    addDigests(
-      await unpackInPlaceTablespace(Readable.from(content.take(endBytes - startBytes)), tempPath, oid, account),
-    );
+  for (const { oid, endBytes } of [...(record.tablespaces ?? []), { oid: null, endBytes: Number.POSITIVE_INFINITY }]) {
+    for (const [name, digest] of await consume(Readable.from(content.take(endBytes - startBytes)), oid))
+      digests.set(name, digest);
     startBytes = endBytes;
   }
-  const inPlaceTablespaces = new Map(tablespaces.map(({ oid }) => [oid, null]));
-  addDigests(
-    await unpackArchiveStream(
-      Readable.from(content.take(Number.POSITIVE_INFINITY)),
-      tempPath,
-      account,
-      inPlaceTablespaces,
-    ),
-  );
   assertManifestMatches(findManifestMismatches(parseManifest(await archive.readManifest(record.id)), digests));
   return digests.keys();
 }

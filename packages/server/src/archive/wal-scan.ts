@@ -21,7 +21,7 @@ const FETCH_BATCH_SIZE = 4;
  * before it asks for the next segment. Throws `archive-damaged` on reaching an invalid record before the end of the
  * plan's WAL, and other `ArchiveError`s.
  */
-async function* readArchivedRecords(
+export async function* readArchivedRecords(
   archive: Archive,
   { backup, segments }: Pick<RecoveryPlan, 'backup' | 'segments'>,
 ): AsyncGenerator<Iterable<WalRecord>> {

@@ -38,10 +38,14 @@ export function mirrorStateToDisk(paths: ClusterPaths, store: EtcdStore, log: Lo
  * too. Throws `state-corrupt` if the file that holds `promisedTerm` is unreadable.
  */
 export function readPersistedMemberState(paths: ClusterPaths, id: MemberId): PersistedMemberState {
-  const promisedTerm = new PromisedTermFile(memberDirectory(paths, id)).term;
+  return { savedState: readStateCopy(paths), promisedTerm: new PromisedTermFile(memberDirectory(paths, id)).term };
+}
+
+/** Returns this machine's copy of the cluster state, or null if it is missing or unreadable. */
+export function readStateCopy(paths: ClusterPaths): ClusterState | null {
   try {
-    return { savedState: parseClusterState(JSON.parse(readFileSync(stateCopyPath(paths), 'utf8'))), promisedTerm };
+    return parseClusterState(JSON.parse(readFileSync(stateCopyPath(paths), 'utf8')));
   } catch {
-    return { savedState: null, promisedTerm };
+    return null;
   }
 }

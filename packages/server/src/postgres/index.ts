@@ -17,7 +17,6 @@ export {
 } from './config/settings.ts';
 export type { ServerSpec } from './config/spec.ts';
 export type { SynchronousStandbyNames } from './config/synchronous-names.ts';
-export { type BackupMetadata, readBackupMetadata, takeBackupToDirectory, verifyBackup } from './datadir/backup.ts';
 export { cloneServer } from './datadir/clone.ts';
 export { cloneFromRepository } from './datadir/clone-from-repository.ts';
 export { saveDivergedWalFiles } from './datadir/diverged-wal.ts';

@@ -1,4 +1,4 @@
-// The origin of a new cluster's data: a backup, a running server or an archive. Validates the origin first, and then
+// The origin of a new cluster's data: a running server or an archive. Validates the origin first, and then
 // creates the first member's data directory from it.
 
 import {
@@ -21,8 +21,6 @@ import type { ProgressListener } from '../cluster-dir/progress.ts';
 import { toBackupError } from '../cluster-dir/user-errors.ts';
 import type { Endpoint } from '../postgres/client/connection.ts';
 import type { ServerSpec } from '../postgres/config/spec.ts';
-import { readBackupMetadata } from '../postgres/datadir/backup.ts';
-import { restoreBackup } from '../postgres/datadir/restore.ts';
 import { PostgresError } from '../postgres/os/errors.ts';
 import { sleep } from '../waiting.ts';
 import { type ImportSource, importExternalServer, inspectImportSource } from './import-server.ts';
@@ -36,8 +34,6 @@ const POLL_INTERVAL_MS = 500;
 
 /** Where a new cluster's initial data comes from. */
 export type DataOrigin =
-  /** A directory written by `backup create`. */
-  | { readonly kind: 'backup'; readonly directory: string }
   /**
    * A running external server. Its data is copied once. With `followsSource`, the data is instead replicated until
    * `understudy switch` is run.
@@ -53,7 +49,6 @@ export type DataOrigin =
 
 /** An origin that has been validated, before anything is created. */
 export type ResolvedDataOrigin =
-  | { readonly kind: 'backup'; readonly directory: string }
   | { readonly kind: 'server'; readonly server: ImportSource; readonly followsSource: boolean }
   | {
       readonly kind: 'archive';
@@ -66,17 +61,11 @@ export type ResolvedDataOrigin =
     };
 
 /**
- * Validates the origin and, for an archive, plans the recovery. Throws `bad-backup`, `server-uncopyable`,
- * `archive-unusable` or `moment-unreachable`.
+ * Validates the origin and, for an archive, plans the recovery. Throws `server-uncopyable`, `archive-unusable` or
+ * `moment-unreachable`.
  */
 export async function resolveDataOrigin(origin: DataOrigin): Promise<ResolvedDataOrigin> {
   if (origin.kind === 'server') return { ...origin, server: await inspectImportSource(origin.endpoint) };
-  if (origin.kind === 'backup') {
-    await readBackupMetadata(origin.directory).catch((error: unknown) => {
-      throw toBackupError(error, origin.directory);
-    });
-    return origin;
-  }
   const { from, target, purpose = { kind: 'new-cluster' } } = origin;
   return await translateArchiveErrors(from, async () => {
     const archive = await Archive.openIfExists(await openArchiveStorage(from));
@@ -129,8 +118,6 @@ async function planRecoveryWaitingForWal(archive: Archive, target: RecoveryTarge
 /** Returns the origin's location for messages, without secrets. */
 export function formatDataOrigin(origin: ResolvedDataOrigin): string {
   switch (origin.kind) {
-    case 'backup':
-      return origin.directory;
     case 'server':
       return origin.server.displayAddress;
     case 'archive':
@@ -158,12 +145,6 @@ export async function restoreFromOrigin(
   context: RestoreContext,
 ): Promise<RecoveryStopPoint | null> {
   const { progress, minTimeline, signal } = context;
-  if (origin.kind === 'backup') {
-    await restoreBackup(spec, origin.directory).catch((error: unknown) => {
-      throw toBackupError(error, origin.directory);
-    });
-    return null;
-  }
   if (origin.kind === 'server') {
     await importExternalServer(spec, origin.server, { ...context, followsSource: origin.followsSource });
     return null;

@@ -81,7 +81,7 @@ export interface PrepareClusterOptions {
 /**
  * Resumes an existing cluster or creates the files of a new one. For a new cluster, all checks run before the first
  * write, so invalid input changes nothing. An existing cluster's state is read only after the lock is taken, because
- * until then another supervisor could change the state. If `options.origin` names a backup, server or archive, the
+ * until then another supervisor could change the state. If `options.origin` names a server or an archive, the
  * first member's data is created from that origin. Throws UnderstudyError.
  */
 export async function prepareNewOrExistingCluster(
@@ -116,6 +116,10 @@ export async function prepareNewOrExistingCluster(
         }
       : inspectedOrigin;
   const { version } = installation.provider;
+  if (inspectedOrigin?.kind === 'archive' && originMajor && originMajor !== version.major)
+    throw new UnderstudyError('backup-version', {
+      why: `it is of PostgreSQL ${originMajor}, and the programs are ${version.text}`,
+    });
   await requireValidPostgresSettings(installation, loadedSettings.settings, loadedSettings.configPath);
   requireMatchingMajorVersion(paths, version.major, version.text);
   if (isNew || server !== null) requireDiskSpace(paths.root, loadedSettings.settings.replicas + 1, server?.bytes ?? 0);

@@ -80,7 +80,7 @@ export function readStandbySourcePassword({ standby }: Settings): Pick<Credentia
 
 /**
  * Checks, before anything is created, that the source responds and that this machine's binaries can replicate from it.
- * Throws `source-unusable` if the check fails, and `bad-option` if --from or --from-backup is given too. Also throws
+ * Throws `source-unusable` if the check fails, and `bad-option` if --from is given too. Also throws
  * the errors of `readStandbySourceAndSecrets`.
  */
 export async function requireUsableStandbySource(
@@ -90,7 +90,7 @@ export async function requireUsableStandbySource(
 ): Promise<void> {
   if (origin !== null)
     throw new UnderstudyError('bad-option', {
-      option: origin.kind === 'backup' ? '--from-backup' : '--from',
+      option: '--from',
       why: 'cannot be used with --standby-of, which copies the source',
       command: 'up',
     });

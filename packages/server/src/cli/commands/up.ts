@@ -1,6 +1,5 @@
 // `understudy up`: creates or starts a single-machine cluster.
 
-import { resolve } from 'node:path';
 import { formatRecoveryTarget } from '@understudy/core/archive';
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { removeUrlPassword } from '../../api/redact.ts';
@@ -98,22 +97,18 @@ function movePasswordToEnvironment(args: readonly string[], { from }: UpOptions)
 }
 
 /**
- * Returns where a new cluster gets its initial data: a backup, an archive or a running server. Returns null if the
- * cluster starts empty. Throws `bad-option`.
+ * Returns where a new cluster gets its initial data: an archive or a running server. Returns null if the cluster
+ * starts empty. Throws `bad-option`.
  */
-function parseDataOrigin(
-  { cwd, env }: CommandContext,
-  { fromBackup, from, at, follow, forkOf }: UpOptions,
-): DataOrigin | null {
+function parseDataOrigin({ cwd, env }: CommandContext, { from, at, follow, forkOf }: UpOptions): DataOrigin | null {
   const badOptionError = (option: string, why: string): UnderstudyError =>
     new UnderstudyError('bad-option', { option, why, command: 'up' });
   if (follow && !isServerUrl(from ?? ''))
     throw badOptionError('--follow', 'needs --from with the URL of a running server');
   if (from === undefined) {
     if (at !== undefined) throw badOptionError('--at', 'needs --from, which names the archive');
-    return fromBackup === undefined ? null : { kind: 'backup', directory: resolve(cwd, fromBackup) };
+    return null;
   }
-  if (fromBackup !== undefined) throw badOptionError('--from-backup', 'cannot be used with --from');
   if (isServerUrl(from)) {
     if (at !== undefined) throw badOptionError('--at', 'needs an archive: a server can only be copied as it is now');
     return { kind: 'server', endpoint: parseServerUrl(from, env['PGPASSWORD'], cwd), followsSource: follow ?? false };

@@ -23,8 +23,6 @@ export interface UpOptions extends CommonCliOptions {
   readonly standbySecrets?: string;
   readonly standbyPasswordFile?: string;
   readonly config?: string;
-  /** The directory of a backup to create the cluster from. */
-  readonly fromBackup?: string;
   /**
    * Where to copy the initial data from: the URL of a running server, or the location of an archive. For an archive,
    * `at` is the recovery target.

@@ -1,29 +1,33 @@
 // Defines the `backup` subcommands and their flags.
 
 import type { Command } from 'commander';
-import { type DefineCommand, DRY_RUN_OPTION, hideClusterSelectionOptions } from './define.ts';
+import { type DefineCommand, DRY_RUN_OPTION, hideRemoteClusterOptions } from './define.ts';
 
 export function addBackupCommands(program: Command, define: DefineCommand): void {
   const backup = program
     .command('backup')
-    .description('Create, list and verify backups. `up --from-backup` creates a cluster from one.');
-  const intoOption = ['--into <dir>', 'directory that holds the backups (default: ./understudy-backups)'] as const;
+    .description('Create, list and verify backups. `up --from` creates a cluster from one.');
+  const defaultPlace = "(default: the cluster's archive, or ./understudy-backups if it has none)";
+  const placeArgument = [
+    '[place]',
+    `an archive, or a directory or bucket with single backups ${defaultPlace}`,
+  ] as const;
   define(
     backup,
     'create',
     'Copy the running primary, with the WAL that the copy needs, and check every file.',
     () => import('../commands/backup/create.ts'),
   )
-    .option(...intoOption)
+    .option('--into <place>', `make a single backup in this directory or s3://bucket/prefix ${defaultPlace}`)
     .option(...DRY_RUN_OPTION);
-  define(backup, 'list', 'Show the backups, oldest first.', () => import('../commands/backup/list.ts')).option(
-    ...intoOption,
+  define(backup, 'list', 'Show the base backups, oldest first.', () => import('../commands/backup/list.ts')).argument(
+    ...placeArgument,
   );
   define(
     backup,
     'verify',
-    'Check every file of a backup against its manifest.',
+    'Check that no base backup or WAL file is missing or damaged.',
     () => import('../commands/backup/verify.ts'),
-  ).argument('<backup>', 'directory of the backup');
-  for (const command of backup.commands) if (command.name() !== 'create') hideClusterSelectionOptions(command);
+  ).argument(...placeArgument);
+  for (const command of backup.commands) if (command.name() !== 'create') hideRemoteClusterOptions(command);
 }

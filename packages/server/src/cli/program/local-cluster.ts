@@ -39,10 +39,9 @@ export function addLifecycleCommands(program: Command, define: DefineCommand): v
       '--backups-to <place>',
       'keep an archive there, to go back to any moment: a directory, preferably on another disk, or s3://bucket/prefix',
     )
-    .option('--from-backup <dir>', 'create the cluster from this backup (see `understudy backup`)')
     .option(
       '--from <place>',
-      'create the cluster as a copy of a running server (postgres://user@host:port/database), or from an archive (the --backups-to of another cluster)',
+      'create the cluster as a copy of a running server (postgres://user@host:port/database), or from an archive (the --backups-to of another cluster, or a single backup)',
     )
     .option('--follow', 'with --from postgres://…: keep following that server until `understudy switch`')
     .option('--at <time>', "the moment in the archive: '2026-12-17 15:04:05', 10m-ago, an LSN (default: the newest)")

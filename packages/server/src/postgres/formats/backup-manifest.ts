@@ -1,6 +1,7 @@
 // Parses PostgreSQL's backup manifest, and verifies received files against it.
 
 import { createHash } from 'node:crypto';
+import { PostgresError } from '../os/errors.ts';
 
 /** Size and SHA-256 (hexadecimal) of one file. */
 export interface FileDigest {
@@ -73,4 +74,12 @@ export function findManifestMismatches(
     if (mismatches.length === 10) return mismatches;
   }
   return mismatches;
+}
+
+/** Throws `clone-unverified`, listing the mismatches, unless there are none. */
+export function assertManifestMatches(mismatches: readonly string[]): void {
+  if (mismatches.length === 0) return;
+  throw new PostgresError('clone-unverified', 'the backup does not match its manifest', {
+    detail: mismatches.join('\n'),
+  });
 }

@@ -26,15 +26,15 @@ import {
 import { Archive } from '../../../src/archive/archive.ts';
 import { Archiver } from '../../../src/archive/archiver.ts';
 import { takeBackupToArchive } from '../../../src/archive/base-backup.ts';
+import { checkArchive } from '../../../src/archive/check-archive.ts';
 import { compressArchiveObject, decompressArchiveObject } from '../../../src/archive/compression.ts';
+import { createSingleBackup } from '../../../src/archive/manual-backup.ts';
 import type { ClusterServerAddress, MessageFromArchiver } from '../../../src/archive/messages.ts';
 import { type RecoveryStopPoint, restoreToPointInTime } from '../../../src/archive/point-in-time-recovery.ts';
 import { openArchiveStorage } from '../../../src/archive/storage/open.ts';
 import { ArchiveError, type ArchiveStorage } from '../../../src/archive/storage/storage.ts';
 import { type VerifyRestoreOptions, verifyRestore } from '../../../src/archive/verify-restore.ts';
 import { findTableDropsNewestFirst } from '../../../src/archive/wal-scan.ts';
-import { takeBackupToDirectory, verifyBackup } from '../../../src/postgres/datadir/backup.ts';
-import { restoreBackup } from '../../../src/postgres/datadir/restore.ts';
 import { cloneServer } from '../../../src/postgres/index.ts';
 import { makePrivateDirectory } from '../../../src/postgres/os/files.ts';
 import { type S3TestServer, startS3TestServer } from '../../support/s3-server.ts';
@@ -374,13 +374,52 @@ describe('a cluster archive in an S3 bucket', () => {
     // Settings that a DBA might make before maintenance must not prevent a copy.
     await sql(n1, 'ALTER SYSTEM SET default_transaction_read_only = on');
     await sql(n1, 'ALTER SYSTEM SET log_min_messages = panic');
-    const directory = join(sandbox.directory, 'backup');
-    await takeBackupToDirectory(endpoint, 'shop', directory);
-    await verifyBackup(directory);
+    const singleStorage = await openArchiveStorage(join(sandbox.directory, 'backup'));
+    await createSingleBackup(singleStorage, 'shop', { id: 'n1', endpoint });
+    const single = (await Archive.openIfExists(singleStorage))!;
+    expect(await checkArchive(single)).toMatchObject({ backups: 1, problems: [] });
     const copy = await sandbox.member('from-backup');
-    await restoreBackup(copy.spec, directory);
+    const { plan } = (await single.planRecovery({ kind: 'newest' })) as Extract<RecoveryPlanResult, { ok: true }>;
+    await restoreToPointInTime(copy.spec, single, {
+      plan,
+      recoveryTarget: { kind: 'newest' },
+      minTimeline: null,
+      onProgress: () => undefined,
+    });
     await check(copy);
     await sql(n1, 'ALTER SYSTEM RESET ALL');
+  });
+
+  test('finds a missing or damaged object in a single backup, without a restore', async () => {
+    const single = await openArchiveStorage(join(sandbox.directory, 'backup'));
+    const archive = (await Archive.openIfExists(single))!;
+    expect((await checkArchive(archive)).problems).toEqual([]);
+    const { plan } = (await archive.planRecovery({ kind: 'newest' })) as Extract<RecoveryPlanResult, { ok: true }>;
+    const piece = (await archive.listBackups()).at(-1)!.pieces[0]!;
+    const segment = plan.segments[0]!;
+    const isWal = (name: string): boolean => name.includes(`/${segment.name}.`);
+    const isPiece = (name: string): boolean => name === piece;
+    const flipByte = (content: Buffer): Buffer =>
+      Buffer.from(content).fill(content[content.length >> 1]! ^ 0xff, content.length >> 1, (content.length >> 1) + 1);
+    const shorten = async (): Promise<Buffer> => (await compressArchiveObject(Buffer.alloc(10))).content;
+    const cases = [
+      [isPiece, null, /base backup .* is missing/],
+      [isPiece, flipByte, /base backup .* is damaged/],
+      [isPiece, shorten, /base backup .* is damaged/],
+      [(name: string) => name.includes('backup_manifest'), null, /has no manifest/],
+      [isWal, null, /WAL .*is missing/],
+      [isWal, flipByte, /cannot be unpacked/],
+      [isWal, shorten, /invalid record/],
+    ] as const;
+    for (const [isAffected, damage, expected] of cases) {
+      const damaged = new FaultyStorage(single);
+      damaged.list = async prefix => (await single.list(prefix)).filter(name => damage !== null || !isAffected(name));
+      damaged.read = async name => {
+        const content = await single.read(name);
+        return content !== null && isAffected(name) ? ((await damage?.(content)) ?? null) : content;
+      };
+      expect((await checkArchive((await Archive.openIfExists(damaged))!)).problems.join()).toMatch(expected);
+    }
   });
 
   test('verifies that the latest state can be restored, and cleans up afterwards', async () => {

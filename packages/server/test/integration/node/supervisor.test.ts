@@ -1,4 +1,4 @@
-import { chmodSync, existsSync, mkdtempSync, readFileSync, renameSync, rmSync, statSync, writeFileSync } from 'node:fs';
+import { chmodSync, existsSync, mkdtempSync, readFileSync, renameSync, rmSync, statSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
@@ -7,6 +7,8 @@ import { afterAll, beforeAll, beforeEach, describe, expect, onTestFinished, test
 import { freePort } from '../../../../../test/support/free-port.ts';
 import { signalAll } from '../../../../../test/support/freeze.ts';
 import { eventually } from '../../../../../test/support/postgres-fixture.ts';
+import { Archive } from '../../../src/archive/archive.ts';
+import { openArchiveStorage } from '../../../src/archive/storage/open.ts';
 import { findLockHolderPid, lockDirectory } from '../../../src/cluster-dir/lock.ts';
 import { type ClusterPaths, clusterPaths, memberDirectory } from '../../../src/cluster-dir/paths.ts';
 import { startSupervisor } from '../../../src/node/start-supervisor.ts';
@@ -195,14 +197,27 @@ describe('a cluster directory', () => {
   });
 
   test('with an unfinished import does not become an empty cluster', async () => {
-    // A backup that has its metadata file but no data.
+    // An archive whose base backup has a record but no data.
     const directory = mkdtempSync(join(root, 'backup-'));
-    writeFileSync(join(directory, 'backup.json'), JSON.stringify({ schema: 1, serverVersion: '18.0' }));
+    const owner = { schema: 1, id: 'a', cluster: 'main', systemId: '1', segmentBytes: 1 << 20 } as const;
+    const archive = await Archive.openOrCreate(await openArchiveStorage(directory), owner, true);
+    const record = {
+      id: 'b',
+      serverVersion: '18.0',
+      timeline: 1,
+      startLsn: '0/28',
+      endLsn: '0/40',
+      endedAtMs: 1,
+      pieces: ['base/b/lost.gz'],
+    };
+    await archive.storage.create('base/b/backup.json', Buffer.from(JSON.stringify(record)));
+    await archive.putWal({ timeline: 1, startLsn: 0n, endLsn: 64n }, Buffer.alloc(64));
+    await archive.writePosition({ timeline: 1, lsn: 64n, history: [], atMs: 1, sinceLsn: 0n });
     const restoring = prepareNewOrExistingCluster(settings(), paths.root, {
-      origin: { kind: 'backup', directory },
+      origin: { kind: 'archive', from: directory, target: { kind: 'newest' } },
       progress: () => undefined,
     });
-    await expect(restoring).rejects.toThrow(/ENOENT/);
+    await expect(restoring).rejects.toThrow(/lost\.gz is missing/);
     await expect(prepareNewOrExistingCluster(settings(), paths.root)).rejects.toMatchObject({
       code: 'copy-unfinished',
       details: { server: directory },

@@ -1,51 +1,94 @@
-// `understudy backup create`: takes a verified base backup of a running cluster.
+// `understudy backup create`: takes a verified backup of a running cluster, into its archive or as a single backup.
 
-import { join, resolve } from 'node:path';
+import { stat } from 'node:fs/promises';
 import { EXIT_CODES, type ExitCode, formatBytes, UnderstudyError } from '@understudy/core/cluster';
-import { toBackupError } from '../../../cluster-dir/user-errors.ts';
-import { takeBackupToDirectory } from '../../../postgres/index.ts';
+import { Archive } from '../../../archive/archive.ts';
+import { addBackupToArchive, createSingleBackup } from '../../../archive/manual-backup.ts';
+import { openArchiveStorage } from '../../../archive/storage/open.ts';
+import { formatErrorWithDetail } from '../../../postgres/os/errors.ts';
+import { translateArchiveErrors } from '../../../provision/origin.ts';
+import { poll } from '../../../waiting.ts';
+import type { ApiClient } from '../../client/api-client.ts';
 import { printPlan } from '../../client/run-operation.ts';
 import { connectToApi, resolvePostgresTlsOptions } from '../../client/target.ts';
-import type { CommandContext } from '../../context/command-context.ts';
-import { type BackupCommandOptions, DEFAULT_BACKUP_DIRECTORY } from './options.ts';
+import type { CommandContext, CommonCliOptions } from '../../context/command-context.ts';
+import { toListedBackup } from './list.ts';
+import { displayAddress, joinAddress, requireArchive, resolveBackupLocation } from './locations.ts';
 
-export interface BackupCreateOptions extends BackupCommandOptions {
+/** How long a cluster that has just started may take to begin archiving. */
+const ARCHIVER_START_TIMEOUT_MS = 15_000;
+const POLL_MS = 200;
+
+export interface BackupCreateOptions extends CommonCliOptions {
+  readonly into?: string;
   readonly dryRun?: boolean;
 }
 
-/** Backs up the primary, because only the primary is certain to have every acknowledged commit. */
+/**
+ * Backs up the primary, because only the primary is certain to have every acknowledged commit. Throws `backup-exists`,
+ * `archive-unusable` or `backup-failed`.
+ */
 export async function run(context: CommandContext, options: BackupCreateOptions): Promise<ExitCode> {
   const client = await connectToApi(context, options, 'backup');
-  const status = await client.status();
+  const { cluster, primary } = await client.status();
   const url = new URL(await client.connectionUrl('agent'));
-  const name = `${status.cluster}-${new Date().toISOString().replaceAll(/[-:]|[.]\d+/g, '')}`;
-  const directory = join(resolve(context.cwd, options.into ?? DEFAULT_BACKUP_DIRECTORY), name);
+  const { address, isClusterArchive } = await resolveBackupLocation(context, options, options.into);
+  const name = `${cluster}-${new Date().toISOString().replaceAll(/[-:]|[.]\d+/g, '')}`;
+  const destination = isClusterArchive ? address : joinAddress(address, name);
+  const path = displayAddress(destination);
+  const archive = await translateArchiveErrors(displayAddress(address), async () => {
+    if (isClusterArchive) return await openClusterArchive(client, address);
+    for (const each of [address, destination])
+      if (await Archive.openIfExists(await openArchiveStorage(each)))
+        throw new UnderstudyError('backup-exists', { path: displayAddress(each) });
+    return null;
+  });
+  const id = primary ?? 'the primary';
   if (options.dryRun) {
-    const { host } = url;
     const steps = [
-      `All data of ${status.primary ?? 'the primary'} (${host}) is copied through the replication protocol, with the WAL that the copy needs. The server keeps working.`,
-      `The copy goes to ${directory}.unfinished. Every file is checked against PostgreSQL's backup manifest.`,
-      `If everything is right, the directory is renamed to ${directory}. Nothing is overwritten.`,
+      `All data of ${id} (${url.host}) is copied through the replication protocol. The server keeps working.`,
+      `The copy goes to ${archive ? "the cluster's archive" : 'a new archive'}, ${path}. Every file is checked against PostgreSQL's backup manifest.`,
+      'The command ends when the WAL that the copy needs is there too.',
     ];
-    return printPlan(context, options, { allowed: true, member: status.primary, steps, refusal: null });
+    return printPlan(context, options, { allowed: true, member: primary, steps, refusal: null });
   }
-  if (!options.json) context.terminal.err(`Copying ${status.primary ?? 'the primary'}…\n`);
-  const tls = await resolvePostgresTlsOptions(context, options, 'backup');
+  if (!options.json) context.terminal.err(`Copying ${id}…\n`);
   const endpoint = {
     host: url.hostname.replaceAll(/[[\]]/g, ''),
     port: Number(url.port),
     user: url.username,
     password: url.password,
-    tls,
+    tls: await resolvePostgresTlsOptions(context, options, 'backup'),
   };
-  const metadata = await takeBackupToDirectory(endpoint, status.cluster, directory).catch(
-    (error: NodeJS.ErrnoException) => {
-      if (error.code === 'EACCES' || error.code === 'ENOSPC')
-        throw new UnderstudyError('backup-failed', { why: error.message }, { cause: error });
-      throw toBackupError(error, directory);
-    },
-  );
-  const text = `${directory}\n${formatBytes(metadata.bytes)} in ${metadata.files} files of PostgreSQL ${metadata.serverVersion}, every file checked.\n`;
-  context.terminal.out(options.json ? `${JSON.stringify({ directory, ...metadata })}\n` : text);
+  const record = await (archive
+    ? addBackupToArchive(archive, { id, endpoint })
+    : createSingleBackup(await openArchiveStorage(destination), cluster, { id, endpoint })
+  ).catch((error: Error) => {
+    throw new UnderstudyError('backup-failed', { why: formatErrorWithDetail(error) }, { cause: error });
+  });
+  const text = `${path}\n${formatBytes(record.bytes)} in ${record.files} files of PostgreSQL ${record.serverVersion}, every file checked.\n`;
+  context.terminal.out(options.json ? `${JSON.stringify(toListedBackup(path, cluster, record))}\n` : text);
   return EXIT_CODES.ok;
+}
+
+/**
+ * Opens the cluster's archive for a backup. The archiver must be working: it supplies the backup's WAL, and it has
+ * verified that the archive belongs to this cluster. Throws `backup-failed` or `archive-unusable`.
+ */
+async function openClusterArchive(client: ApiClient, address: string): Promise<Archive> {
+  const refusal = (why: string): UnderstudyError =>
+    new UnderstudyError('backup-failed', { why: `${why}. With --into, the backup goes to another place` });
+  const readArchiverStatus = async () => {
+    const { archive } = await client.status();
+    return archive === undefined || archive.state === 'starting' ? null : archive;
+  };
+  const archiver = await poll(readArchiverStatus, ARCHIVER_START_TIMEOUT_MS, POLL_MS);
+  if (archiver?.state !== 'archiving')
+    throw refusal(`the cluster is not archiving: ${archiver?.why ?? 'its archiver has not started on this machine'}`);
+  const archive = await requireArchive(address);
+  // An archive's files are private to their owner, so the archiver could not read those of another user.
+  const owner = address.startsWith('s3://') ? undefined : (await stat(`${address}/archive.json`)).uid;
+  if (owner !== undefined && owner !== 0 && process.getuid?.() === 0)
+    throw refusal(`${address} belongs to the user with ID ${owner}; run the command as that user`);
+  return archive;
 }

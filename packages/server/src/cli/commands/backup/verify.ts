@@ -1,25 +1,40 @@
-// `understudy backup verify`: checks every file of a backup against its manifest.
+// `understudy backup verify`: checks all base backups and WAL of an archive, or of the single backups in a folder.
 
-import { resolve } from 'node:path';
-import { EXIT_CODES, type ExitCode } from '@understudy/core/cluster';
-import { toBackupError } from '../../../cluster-dir/user-errors.ts';
-import { verifyBackup } from '../../../postgres/index.ts';
-import type { CommandContext, CommonCliOptions } from '../../context/command-context.ts';
+import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import { checkArchive } from '../../../archive/check-archive.ts';
+import { translateArchiveErrors } from '../../../provision/origin.ts';
+import type { CommandContext } from '../../context/command-context.ts';
+import type { BackupListOptions } from './list.ts';
+import { displayAddress, openArchives, resolveBackupLocation } from './locations.ts';
 
-export interface BackupVerifyOptions extends CommonCliOptions {
-  /** The path of the backup's directory. */
-  readonly backup: string;
-}
+const MAX_LISTED_PROBLEMS = 10;
 
-export async function run(context: CommandContext, options: BackupVerifyOptions): Promise<ExitCode> {
-  const directory = resolve(context.cwd, options.backup);
-  const metadata = await verifyBackup(directory).catch((error: unknown) => {
-    throw toBackupError(error, directory);
-  });
-  context.terminal.out(
-    options.json
-      ? `${JSON.stringify({ directory, ...metadata })}\n`
-      : `${directory} is complete: ${metadata.files} files match the manifest.\n`,
-  );
+/** Throws `bad-backup` if something is missing or damaged, or if there is no backup. Also throws `archive-unusable`. */
+export async function run(context: CommandContext, options: BackupListOptions): Promise<ExitCode> {
+  const location = await resolveBackupLocation(context, options, options.place);
+  const path = displayAddress(location.address);
+  const archives = await openArchives(location);
+  if (archives.length === 0) throw new UnderstudyError('bad-backup', { path, why: 'there is no archive in it' });
+  const verified: object[] = [];
+  const problems: string[] = [];
+  for (const archive of archives) {
+    const { displayName } = archive.storage;
+    const { problems: found, ...counts } = await translateArchiveErrors(displayName, () => checkArchive(archive));
+    for (const problem of found) problems.push(archives.length > 1 ? `in ${displayName}, ${problem}` : problem);
+    if (found.length > 0) continue;
+    verified.push({ archive: displayName, ...counts });
+    if (!options.json)
+      context.terminal.out(
+        `${displayName} is complete. Base backups: ${counts.backups}, with ${counts.files} files that match their manifests. WAL files: ${counts.walObjects}, without a gap.\n`,
+      );
+  }
+  if (problems.length > 0) {
+    const omitted = problems.length > MAX_LISTED_PROBLEMS ? [`and ${problems.length - MAX_LISTED_PROBLEMS} more`] : [];
+    throw new UnderstudyError('bad-backup', {
+      path,
+      why: [...problems.slice(0, MAX_LISTED_PROBLEMS), ...omitted].join('; '),
+    });
+  }
+  if (options.json) context.terminal.out(`${JSON.stringify({ archives: verified })}\n`);
   return EXIT_CODES.ok;
 }

@@ -1,0 +1,82 @@
+// Finds the archives that the `backup` subcommands work on.
+
+import { existsSync } from 'node:fs';
+import { UnderstudyError } from '@understudy/core/cluster';
+import { Archive } from '../../../archive/archive.ts';
+import { openArchiveStorage } from '../../../archive/storage/open.ts';
+import { readStateCopy } from '../../../cluster-dir/state-copy.ts';
+import { translateArchiveErrors } from '../../../provision/origin.ts';
+import { EmbeddedStore } from '../../../store/embedded.ts';
+import { findLocalCluster } from '../../client/target.ts';
+import type { CommandContext, CommonCliOptions } from '../../context/command-context.ts';
+import { resolveArchiveUrlOrPath } from '../../options/recovery-target.ts';
+
+const DEFAULT_BACKUP_DIRECTORY = './understudy-backups';
+
+export interface BackupLocation {
+  /** An absolute directory or an `s3://` URL. It is an archive, or holds single backups one level below. */
+  readonly address: string;
+  /** True if this is where the local cluster archives to. */
+  readonly isClusterArchive: boolean;
+}
+
+/**
+ * Returns the location that the user has named. The default is the archive of the local cluster, whether that runs or
+ * not. For a cluster that has no archive or is addressed by its URL, the default is `./understudy-backups`.
+ */
+export async function resolveBackupLocation(
+  context: CommandContext,
+  options: CommonCliOptions,
+  named: string | undefined,
+): Promise<BackupLocation> {
+  const clusterArchive = await findClusterArchive(context, options);
+  const address = resolveArchiveUrlOrPath(named ?? clusterArchive ?? DEFAULT_BACKUP_DIRECTORY, context.cwd);
+  return { address, isClusterArchive: address === clusterArchive };
+}
+
+async function findClusterArchive(context: CommandContext, options: CommonCliOptions): Promise<string | null> {
+  if (options.url !== undefined || (options.data === undefined && context.env['UNDERSTUDY_URL'])) return null;
+  const { paths } = await findLocalCluster(context, options, 'backup');
+  if (options.data !== undefined && !existsSync(paths.root))
+    throw new UnderstudyError('no-cluster', { path: paths.root });
+  const state = existsSync(paths.state) ? EmbeddedStore.open(paths.state).current.state : readStateCopy(paths);
+  return state?.archive?.to ?? null;
+}
+
+/** Returns the address of the folder `name` at `address`, with the same options if that is a bucket. */
+export function joinAddress(address: string, name: string): string {
+  const queryStart = address.startsWith('s3://') && address.includes('?') ? address.indexOf('?') : address.length;
+  return `${address.slice(0, queryStart).replace(/\/$/, '')}/${name}${address.slice(queryStart)}`;
+}
+
+/** Returns the address for messages, without a bucket's options. */
+export function displayAddress(address: string): string {
+  return address.startsWith('s3://') ? address.split('?')[0]! : address;
+}
+
+/**
+ * Opens the archive at the location, or else the archives directly below it. Throws `archive-unusable` if the storage
+ * cannot be read, or if the cluster's own archive is not there.
+ */
+export async function openArchives({ address, isClusterArchive }: BackupLocation): Promise<readonly Archive[]> {
+  return await translateArchiveErrors(displayAddress(address), async () => {
+    const storage = await openArchiveStorage(address);
+    const archive = await Archive.openIfExists(storage);
+    if (archive !== null) return [archive];
+    const names = isClusterArchive ? [] : await storage.list('');
+    const folders = new Set(
+      names.flatMap(name => /^([^/]+)\/(?:archive\.json$|position\.json$)/.exec(name)?.[1] ?? []),
+    );
+    const archives: Archive[] = [];
+    for (const each of isClusterArchive ? [address] : [...folders].sort().map(folder => joinAddress(address, folder)))
+      archives.push(await requireArchive(each));
+    return archives;
+  });
+}
+
+/** Throws `archive-unusable` if there is no archive at the address, and `ArchiveError`. */
+export async function requireArchive(address: string): Promise<Archive> {
+  const archive = await Archive.openIfExists(await openArchiveStorage(address));
+  if (archive !== null) return archive;
+  throw new UnderstudyError('archive-unusable', { path: displayAddress(address), why: 'archive.json is missing' });
+}
