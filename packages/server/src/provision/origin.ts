@@ -23,7 +23,8 @@ import type { Endpoint } from '../postgres/client/connection.ts';
 import type { ServerSpec } from '../postgres/config/spec.ts';
 import { PostgresError } from '../postgres/os/errors.ts';
 import { sleep } from '../waiting.ts';
-import { type ImportSource, importExternalServer, inspectImportSource } from './import-server.ts';
+import { type ImportPlan, type ImportSource, inspectImportSource } from './import-checks.ts';
+import { importExternalServer } from './import-server.ts';
 
 /**
  * How long to wait for recent WAL to be archived. A running cluster archives its WAL within this time, even when it is
@@ -49,7 +50,13 @@ export type DataOrigin =
 
 /** An origin that has been validated, before anything is created. */
 export type ResolvedDataOrigin =
-  | { readonly kind: 'server'; readonly server: ImportSource; readonly followsSource: boolean }
+  /** `importPlan` is added once the binaries are known, which depend on the server's version. */
+  | {
+      readonly kind: 'server';
+      readonly server: ImportSource;
+      readonly followsSource: boolean;
+      readonly importPlan?: ImportPlan;
+    }
   | {
       readonly kind: 'archive';
       readonly archive: Archive;
@@ -146,7 +153,10 @@ export async function restoreFromOrigin(
 ): Promise<RecoveryStopPoint | null> {
   const { progress, minTimeline, signal } = context;
   if (origin.kind === 'server') {
-    await importExternalServer(spec, origin.server, { ...context, followsSource: origin.followsSource });
+    await importExternalServer(spec, origin.server, origin.importPlan!, {
+      ...context,
+      followsSource: origin.followsSource,
+    });
     return null;
   }
   const { archive, target, plan, purpose } = origin;
