@@ -70,7 +70,7 @@ export default defineConfig({
       }),
       project('sim', ['packages/core/test/sim/**/*.test.ts'], { timeoutMs: 600_000 }),
       project('integration', ['packages/*/test/integration/**/*.test.ts'], { timeoutMs: 120_000 }),
-      project('e2e', ['test/{e2e,browser,clients,twin}/**/*.test.ts'], { exclude: SERIAL, timeoutMs: 240_000 }),
+      project('e2e', ['test/{e2e,aged,browser,clients,twin}/**/*.test.ts'], { exclude: SERIAL, timeoutMs: 240_000 }),
       project('e2e-serial', SERIAL, { timeoutMs: 240_000, isSerial: true }),
       project('long', ['test/long/*.test.ts'], { timeoutMs: 600_000, isSerial: true }),
     ],

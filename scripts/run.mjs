@@ -22,6 +22,7 @@ const PROGRAMS = {
     scaling: ['bench/scaling/main.ts', 'reads and writes with 1, 2 and 4 replicas'],
   },
   check: {
+    aged: ['test/aged/main.ts', 'one cluster through many operations, compared with a model after each'],
     chaos: ['test/chaos/main.ts', 'a cluster under random faults'],
     consistency: ['test/consistency/main.ts', 'stale reads at each consistency level'],
     machines: ['test/machines/main.ts', 'network and machine faults, in network namespaces'],

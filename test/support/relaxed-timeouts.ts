@@ -4,7 +4,7 @@ import { afterAll, beforeAll, vi } from 'vitest';
 import type { FailoverConfig } from '../../packages/core/src/cluster/failover-config.ts';
 import { toEnvironmentVariableName } from '../../packages/server/src/settings/environment.ts';
 
-const RELAXED_TIMEOUTS: Partial<FailoverConfig> = {
+export const RELAXED_TIMEOUTS: Partial<FailoverConfig> = {
   leaseMs: 4000,
   hangTimeoutMs: 10_000,
   streamVetoMs: 4000,

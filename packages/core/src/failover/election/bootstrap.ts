@@ -48,7 +48,9 @@ export function bootstrapCluster(view: AgentView, nowMs: number): readonly Agent
       atMs: view.wallMs,
       noticedMs: 0,
     } as const;
-    return [createStateChangeDecision({ ...state, proposal }, `The cluster is new: ${view.self} will initialize it.`)];
+    return [
+      createStateChangeDecision({ ...state, proposal }, `The cluster is new: ${view.self} will be its first primary.`),
+    ];
   }
   const { server } = report;
   if (server.kind === 'absent')
