@@ -162,22 +162,10 @@ export function checkStatus(world: World): Promise<Difference> {
   });
 }
 
-/** What `status` promises for a logical slot. */
-export interface SlotPromise {
-  readonly name: string;
-  readonly survivesSwitchover: boolean;
-  readonly survivesFailover: boolean;
-}
-
-/** Returns no promise for a version of Understudy whose status does not list logical slots. */
-export function readSlotPromises(status: StatusDocument): readonly SlotPromise[] {
-  return (status as { logicalSlots?: readonly SlotPromise[] }).logicalSlots ?? [];
-}
-
 /** `status` lists both logical slots. From PostgreSQL 17 on, it must come to promise that they survive. */
 export function checkSlotPromises(world: World): Promise<Difference> {
   return eventually(async () => {
-    const slots = readSlotPromises(await world.cluster.status());
+    const slots = (await world.cluster.status()).logicalSlots ?? [];
     const unsafe = slots.filter(slot => world.major >= 17 && !(slot.survivesSwitchover && slot.survivesFailover));
     return (
       compareValues('logical slots in status', slots.map(({ name }) => name).sort(), LOGICAL_SLOTS) ??

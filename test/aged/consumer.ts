@@ -1,11 +1,11 @@
-// A change data capture consumer: reads a logical slot with pgoutput, and connects to the primary again whenever its
+// A change data capture consumer: reads a logical slot with pgoutput, and connects to the router again whenever its
 // connection ends.
 
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
 import pg from 'pg';
-import { LOGIN } from './sql.ts';
+import { formatConninfo, LOGIN } from './sql.ts';
 
 export const CONSUMER_SLOT = 'consumer';
 export const PUBLICATION = 'ledger';
@@ -20,13 +20,13 @@ export class Consumer {
   received = new Set<number>();
   lastError = '';
   readonly #kind: ConsumerKind;
-  readonly #findPrimaryPort: () => Promise<number>;
+  readonly #port: number;
   #abort = new AbortController();
   #loop: Promise<void> | null = null;
 
-  constructor(kind: ConsumerKind, findPrimaryPort: () => Promise<number>) {
+  constructor(kind: ConsumerKind, port: number) {
     this.#kind = kind;
-    this.#findPrimaryPort = findPrimaryPort;
+    this.#port = port;
   }
 
   /** `initialRows` are the rows that were committed before the slot was created. */
@@ -44,8 +44,7 @@ export class Consumer {
   async #run(signal: AbortSignal): Promise<void> {
     while (!signal.aborted) {
       try {
-        const port = await this.#findPrimaryPort();
-        await (this.#kind === 'pg' ? this.#streamWithDriver(port, signal) : this.#streamWithProgram(port, signal));
+        await (this.#kind === 'pg' ? this.#streamWithDriver(signal) : this.#streamWithProgram(signal));
       } catch (error) {
         this.lastError = (error as Error).message;
       }
@@ -58,10 +57,12 @@ export class Consumer {
     for (const [, id] of text.matchAll(/<row (-?\d+)>/g)) this.received.add(Number(id));
   }
 
-  async #streamWithProgram(port: number, signal: AbortSignal): Promise<void> {
-    const server = `host=${LOGIN.host} port=${port} user=${LOGIN.user} password=${LOGIN.password} dbname=postgres`;
+  async #streamWithProgram(signal: AbortSignal): Promise<void> {
     const args = `--start --no-loop -S ${CONSUMER_SLOT} -f - -s 1 -F 1 -o proto_version=1 -o publication_names=${PUBLICATION}`;
-    const child = spawn('pg_recvlogical', ['-d', server, ...args.split(' ')], { signal, killSignal: 'SIGKILL' });
+    const child = spawn('pg_recvlogical', ['-d', formatConninfo(this.#port), ...args.split(' ')], {
+      signal,
+      killSignal: 'SIGKILL',
+    });
     let incompleteLine = '';
     child.stdout.setEncoding('latin1').on('data', (chunk: string) => {
       const text = incompleteLine + chunk;
@@ -73,8 +74,8 @@ export class Consumer {
   }
 
   /** The messages are described under "Streaming Replication Protocol" in PostgreSQL's manual. */
-  async #streamWithDriver(port: number, signal: AbortSignal): Promise<void> {
-    const client = new pg.Client({ ...LOGIN, port, replication: 'database' } as pg.ClientConfig);
+  async #streamWithDriver(signal: AbortSignal): Promise<void> {
+    const client = new pg.Client({ ...LOGIN, port: this.#port, replication: 'database' } as pg.ClientConfig);
     const connection = client.connection as pg.Connection & { sendCopyFromChunk(chunk: Buffer): void };
     const close = (): void => void connection.stream.destroy();
     client.on('error', () => undefined);

@@ -6,7 +6,7 @@ import type { StatusDocument } from '../../packages/server/src/api/types.ts';
 import { primaryOf } from '../support/cluster.ts';
 import { expectSuccess, run } from '../support/program.ts';
 import { until } from '../support/wait.ts';
-import { checkAndDeleteCopy, compareRestoredData, type Difference, readSlotPromises } from './checks.ts';
+import { checkAndDeleteCopy, compareRestoredData, type Difference } from './checks.ts';
 import { selectColumn } from './sql.ts';
 import type { Operation, Step } from './steps.ts';
 import { LOGICAL_SLOTS, type Snapshot, type World } from './world.ts';
@@ -36,7 +36,7 @@ export async function performStep(world: World, step: Step): Promise<Difference>
     return difference ?? (after.primary === before.primary ? null : `the primary changed to ${after.primary}`);
   await world.ledger.stop();
   for (const name of LOGICAL_SLOTS)
-    if (!readSlotPromises(before).some(slot => slot.name === name && slot[promise])) await world.resynchronize(name);
+    if (!before.logicalSlots?.some(slot => slot.name === name && slot[promise])) await world.resynchronize(name);
   return difference;
 }
 

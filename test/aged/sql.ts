@@ -7,6 +7,10 @@ export const LOGIN = { host: '127.0.0.1', user: 'tester', password: 'tester', da
 
 const QUERY_TIMEOUT_MS = 60_000;
 
+export function formatConninfo(port: number): string {
+  return `host=${LOGIN.host} port=${port} user=${LOGIN.user} password=${LOGIN.password} dbname=${LOGIN.database}`;
+}
+
 /** Returns a pool that connects again after a server was stopped or killed. */
 export function openPool(port: number): pg.Pool {
   const timeouts = { connectionTimeoutMillis: QUERY_TIMEOUT_MS, query_timeout: QUERY_TIMEOUT_MS };

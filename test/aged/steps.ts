@@ -31,7 +31,7 @@ export interface Step {
 }
 
 export const INITIAL_REPLICAS = 2;
-export const MAX_REPLICAS = 3;
+const MAX_REPLICAS = 3;
 
 /** Returns the steps of a seed. A shorter sequence is a prefix of a longer one. One replica always remains. */
 export function generateSteps(seed: number, count: number): Step[] {

@@ -17,8 +17,8 @@ import { RELAXED_TIMEOUTS } from '../support/relaxed-timeouts.ts';
 import { until } from '../support/wait.ts';
 import { CONSUMER_SLOT, Consumer, type ConsumerKind, PUBLICATION } from './consumer.ts';
 import type { OutsideServer } from './outside-server.ts';
-import { execute, LOGIN, openPool, selectColumn } from './sql.ts';
-import { INITIAL_REPLICAS, MAX_REPLICAS } from './steps.ts';
+import { execute, formatConninfo, LOGIN, openPool, selectColumn } from './sql.ts';
+import { INITIAL_REPLICAS } from './steps.ts';
 import { Writer } from './writer.ts';
 
 export const SUBSCRIBER_SLOT = 'subscriber';
@@ -69,7 +69,7 @@ export class World {
     this.router = this.pool(cluster.port);
     this.ledger = new Writer(this.router, 'ledger');
     this.inbound = new Writer(outside.pool, 'inbound');
-    this.consumer = new Consumer(options.consumer, async () => primaryOf(await cluster.status()).port);
+    this.consumer = new Consumer(options.consumer, cluster.port);
   }
 
   get major(): number {
@@ -122,7 +122,7 @@ export class World {
     const primary = this.primaryPool(await this.cluster.status());
     await dropSubscription(primary, 'inbound');
     await dropSlot(this.outside.pool, 'inbound');
-    const publisher = `host=${LOGIN.host} port=${this.outside.port} user=${LOGIN.user} dbname=postgres`;
+    const publisher = formatConninfo(this.outside.port);
     await execute(
       primary,
       'truncate inbound',
@@ -142,9 +142,7 @@ export class World {
     }
     await dropSubscription(this.outside.pool, slot);
     await dropSlot(primary, slot);
-    const ports = Array.from({ length: MAX_REPLICAS + 1 }, (_, i) => this.cluster.memberPort + i);
-    const servers = `host=${ports.map(() => LOGIN.host)} port=${ports} target_session_attrs=primary`;
-    const publisher = `${servers} user=${LOGIN.user} password=${LOGIN.password} dbname=postgres`;
+    const publisher = formatConninfo(this.cluster.port);
     const failover = this.options.usesFailoverSlot && this.major >= 17 ? 'with (failover)' : '';
     await execute(
       this.outside.pool,
