@@ -45,7 +45,10 @@ const [firstSeed, stepCount, parallel] = [parseCount('seed'), parseCount('steps'
 const seeds = Array.from({ length: parseCount('seeds') }, (_, i) => firstSeed + i);
 const provider = parseName('provider', values.provider, ['embedded', 'system', 'conda']);
 const postgresMajor = values.postgres === undefined ? null : parseCount('postgres');
+const interrupt = new AbortController();
+for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => interrupt.abort());
 const options = {
+  signal: interrupt.signal,
   bin: values.against ? join(resolve(values.against), 'packages/server/bin/understudy.mjs') : UNDERSTUDY_BIN,
   skip: values.skip?.split(',').map(name => parseName('skip', name, CHECKS)) ?? [],
   consumer: findPrograms('pg_recvlogical').length > 0 ? 'pg_recvlogical' : 'pg',
@@ -75,7 +78,7 @@ const pending = seeds.values();
 const failed: number[] = [];
 await Promise.all(
   Array.from({ length: parallel }, async () => {
-    for (const seed of pending) if (!(await runSeed(seed))) failed.push(seed);
+    for (const seed of pending) if (interrupt.signal.aborted || !(await runSeed(seed))) failed.push(seed);
   }),
 );
 print(

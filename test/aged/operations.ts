@@ -17,6 +17,7 @@ const NEEDED_PROMISE: Partial<Record<Operation, 'survivesSwitchover' | 'survives
   'restart-all': 'survivesSwitchover',
   'kill-primary': 'survivesFailover',
   'kill-primary-ahead': 'survivesFailover',
+  'freeze-primary-ahead': 'survivesFailover',
 };
 
 /** How many rows the publisher writes while the replicas receive no WAL. */
@@ -59,8 +60,19 @@ async function performOperation(
     }
     case 'kill-primary':
       return await killAndAwaitSuccessor(world, primary, 'postmasterPid');
-    case 'kill-primary-ahead':
-      return await killPrimaryAhead(world, before);
+    case 'kill-primary-ahead': {
+      const walsenders = await suspendReplication(world, before);
+      const replaced = killAndAwaitSuccessor(world, primary, 'postmasterPid');
+      for (const pid of walsenders) sendSignal(pid, 'SIGKILL');
+      return await replaced;
+    }
+    case 'freeze-primary-ahead': {
+      const children = await selectColumn<number>(world.primaryPool(before), 'select pid from pg_stat_activity');
+      await suspendReplication(world, before);
+      for (const pid of [primary.postmasterPid!, ...children]) sendSignal(pid, 'SIGSTOP');
+      await cluster.waitForStatus('another primary', now => now.primary !== null && now.primary !== primary.id);
+      return null;
+    }
     case 'kill-replica':
       return await killAndAwaitSuccessor(world, replica, 'postmasterPid');
     case 'kill-agent':
@@ -128,16 +140,14 @@ async function killAndAwaitSuccessor(
   return null;
 }
 
-/** Suspends the replicas' walsenders, lets the writers go on for a moment, and kills the primary. */
-async function killPrimaryAhead(world: World, status: StatusDocument): Promise<null> {
+/** Suspends the replicas' walsenders, and lets the writers go on for a moment. Returns the walsenders' PIDs. */
+async function suspendReplication(world: World, status: StatusDocument): Promise<number[]> {
   const sql = `select pid from pg_stat_replication where sync_state = 'quorum'`;
   const walsenders = await selectColumn<number>(world.primaryPool(status), sql);
   for (const pid of walsenders) sendSignal(pid, 'SIGSTOP');
   const { lastId } = world.inbound;
   await until('more rows on the publisher', () => world.inbound.lastId > lastId + ROWS_AHEAD || null);
-  const replaced = killAndAwaitSuccessor(world, primaryOf(status), 'postmasterPid');
-  for (const pid of walsenders) sendSignal(pid, 'SIGKILL');
-  return await replaced;
+  return walsenders;
 }
 
 /** Starts the cluster, and suspends the agent of `member` until the other members have acted or raised an alarm. */

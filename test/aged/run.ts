@@ -50,6 +50,8 @@ export interface RunOptions extends WorldOptions {
   readonly restoreEvery: number;
   /** Checks that are not run, so that a known fault does not hide the next one. */
   readonly skip?: readonly CheckName[];
+  /** Ends the run as a failure before the next step. */
+  readonly signal?: AbortSignal;
   readonly log?: (line: string) => void;
 }
 
@@ -74,6 +76,7 @@ export async function runAgedCluster(options: RunOptions): Promise<RunFailure | 
     await comparison.compare(step);
     for (const next of options.steps) {
       if (differences.length > 0) break;
+      options.signal?.throwIfAborted();
       step++;
       const startMs = performance.now();
       const difference = await performStep(world, next);

@@ -5,9 +5,11 @@ import { SeededRandom } from '../../packages/core/test/sim/random.ts';
 /** The operations, each with its relative frequency. */
 const WEIGHTS = {
   switchover: 4,
-  'kill-primary': 2,
-  /** The replicas stop receiving WAL shortly before, so the primary takes commits with it that nobody else has. */
+  'kill-primary': 1,
+  /** The replicas stop receiving WAL shortly before, so the primary has commits that nobody else has. */
   'kill-primary-ahead': 2,
+  /** The same, but all its processes are suspended instead of killed. */
+  'freeze-primary-ahead': 2,
   'kill-replica': 1,
   'kill-agent': 1,
   'kill-supervisor': 1,

@@ -55,6 +55,12 @@ export const idleInTransactionTimeoutError = (): RouterFailure =>
   fatal('25P03', 'terminating connection due to idle-in-transaction timeout');
 export const shutdownError = (): RouterFailure =>
   fatal('57P01', 'terminating connection because the router is shutting down');
+/** For a client whose request is still running, and may yet commit. */
+export const shutdownDuringRequestError = (): RouterFailure =>
+  fatal(
+    '08007',
+    'terminating connection because the router is shutting down: the outcome of the transaction is unknown',
+  );
 export const authUnavailableError = (reason: string): RouterFailure =>
   fatal('57P03', `the password cannot be checked at the moment: ${reason}`);
 export const noPrimaryError = (reason: string): RouterFailure =>

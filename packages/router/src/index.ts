@@ -16,6 +16,7 @@ export {
   protocolViolationError,
   RouterFailure,
   roleConnectionLimitError,
+  shutdownDuringRequestError,
   shutdownError,
   tlsRequiredError,
   tooManyClientsError,

@@ -15,6 +15,7 @@ import {
   RouterCounters,
   SharedCommitCounter,
   StatementSampler,
+  shutdownDuringRequestError,
   shutdownError,
 } from '@understudy/router';
 import { backend } from '@understudy/wire';
@@ -149,7 +150,8 @@ export class ProxyServer {
     if (components === null) return;
     this.#components = null;
     const closed = new Promise<void>(resolve => components.server.close(() => resolve()));
-    this.#clients.endAll(shutdownError());
+    this.#clients.endIdle(shutdownError());
+    this.#clients.endAll(shutdownDuringRequestError());
     for (const socket of this.#sockets) socket.destroySoon();
     components.verifiers.end();
     components.router.stop();

@@ -51,6 +51,18 @@ describe('limits of the proxy', () => {
     expect(await sql(fixture.primary, "select to_regclass('drained') is not null as there")).toEqual([{ there: true }]);
   });
 
+  test('a proxy that stops during a write does not claim that it was rolled back', async () => {
+    const stopping = new ProxyServer(testProxyOptions({}), fixture.topology);
+    const { port } = await stopping.start();
+    const writing = await WireClient.login(port, 'postgres', CREDENTIALS.superuser);
+    writing.send(frontend.encodeQuery('create table interrupted as select pg_sleep(60)::text'));
+    const sleeping = "from pg_stat_activity where wait_event = 'PgSleep' and query like 'create table interrupted%'";
+    await eventually(async () => (await sql(fixture.primary, `select pid ${sleeping}`)).length > 0, 'the write runs');
+    const [code] = await Promise.all([fatalErrorCode(writing), stopping.stop()]);
+    expect(code).toBe('08007');
+    await sql(fixture.primary, `select pg_terminate_backend(pid) ${sleeping}`);
+  });
+
   test('an idle client is disconnected', async () => {
     expect(await fatalErrorCode(await login(await startExtraProxy(fixture, { idleTimeoutMs: 300 })))).toBe('57P05');
   });
