@@ -65,6 +65,8 @@ function listPosix(): string[] {
 
 /** A running server maps its control segment, which lists the handles of its other segments, mapped or not. */
 function listOrphanedPosix(): string[] {
+  // The segments are listed first. Otherwise those of a server that starts during the scan would seem unmapped.
+  const segments = listPosix();
   const mapped = new Set(listPids().flatMap(pid => readProc(pid, 'maps').match(/\/dev\/shm\/PostgreSQL\.\d+/g) ?? []));
   const controls = [...mapped]
     .map(path =>
@@ -74,7 +76,7 @@ function listOrphanedPosix(): string[] {
       ),
     )
     .filter(bytes => bytes.length >= 4 && bytes.readUInt32LE(0) === CONTROL_MAGIC);
-  return listPosix().filter(path => {
+  return segments.filter(path => {
     const handle = Buffer.alloc(4);
     handle.writeUInt32LE(Number(path.split('.')[1]));
     return !mapped.has(path) && !controls.some(control => control.includes(handle));
