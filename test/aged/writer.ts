@@ -5,7 +5,7 @@ import type pg from 'pg';
 
 const INTERVAL_MS = 50;
 /** The errors with which the router says that a transaction was rolled back (G9). */
-const ROLLED_BACK = ['57P01', '40001'];
+const ROLLED_BACK = new Set(['57P01', '40001']);
 
 export class Writer {
   /** The rows that the table must have. */
@@ -48,7 +48,7 @@ export class Writer {
         await this.#pool.query(`insert into ${this.#table} values ($1, $2)`, [id, `<row ${id}>`]);
         this.acknowledged.add(id);
       } catch (error) {
-        if (!ROLLED_BACK.includes((error as pg.DatabaseError).code ?? '')) this.inDoubt.add(id);
+        if (!ROLLED_BACK.has((error as pg.DatabaseError).code ?? '')) this.inDoubt.add(id);
       }
       await sleep(INTERVAL_MS);
     }
