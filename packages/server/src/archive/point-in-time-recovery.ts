@@ -14,6 +14,7 @@ import type { ServerSpec } from '../postgres/config/spec.ts';
 import { createDataDirectoryAtomically } from '../postgres/datadir/create.ts';
 import { postRestoreStatements, restoreAsNewClusterStatements } from '../postgres/datadir/restore.ts';
 import {
+  correctPromotedHistory,
   readTimelineHistory,
   reservePromotionTimeline,
   summarizeHistoryFiles,
@@ -133,6 +134,7 @@ export async function restoreToPointInTime(
         return await recoverToEndOfWal();
       }
     });
+    await correctPromotedHistory(account, tempPath);
     const invalidDatabases = await openEveryDatabase(spec, tempPath, purpose, signal);
     const { newestTimeline } = await summarizeHistoryFiles(tempPath);
     const lsn = (await readTimelineHistory(tempPath, newestTimeline)).at(-1)?.endLsn ?? 0n;

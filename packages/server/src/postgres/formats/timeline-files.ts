@@ -2,7 +2,7 @@
 
 import { readdir, readFile, rm } from 'node:fs/promises';
 import { join } from 'node:path';
-import { parseLsn, type TimelineEnd, type TimelineHistory } from '@understudy/core/cluster';
+import { formatLsn, parseLsn, type TimelineEnd, type TimelineHistory } from '@understudy/core/cluster';
 import { isTimelineHistoryFileName, timelineHistoryFileName } from '@understudy/core/wal';
 import type { OsAccount } from '../os/account.ts';
 import { errnoOf, PostgresError } from '../os/errors.ts';
@@ -40,6 +40,27 @@ export async function readTimelineHistory(dataDirectory: string, timeline: numbe
       { cause: error },
     );
   }
+}
+
+/**
+ * Removes from a history the timelines that recovery never reached. If a point-in-time recovery stops on an ancestor of
+ * its target timeline, PostgreSQL still records the target timeline as the parent of the new one (StartupXLOG in
+ * xlog.c). The history then lists later timelines, and ends before they begin.
+ */
+export function withoutUnreachedTimelines(history: TimelineHistory): TimelineHistory {
+  const endLsn = history.at(-1)?.endLsn ?? 0n;
+  const index = history.findIndex(end => end.endLsn > endLsn);
+  return index === -1 ? history : [...history.slice(0, index), { timeline: history[index]!.timeline, endLsn }];
+}
+
+/** Applies `withoutUnreachedTimelines` to the newest history file of a server that was promoted and has stopped. */
+export async function correctPromotedHistory(account: OsAccount | null, dataDirectory: string): Promise<void> {
+  const { newestTimeline } = await summarizeHistoryFiles(dataDirectory);
+  const history = await readTimelineHistory(dataDirectory, newestTimeline);
+  const corrected = withoutUnreachedTimelines(history);
+  if (corrected === history) return;
+  const text = corrected.map(({ timeline, endLsn }) => `${timeline}\t${formatLsn(endLsn)}\trestored\n`).join('');
+  await writeFileAtomically(account, join(dataDirectory, 'pg_wal', timelineHistoryFileName(newestTimeline)), text);
 }
 
 /**
