@@ -174,7 +174,7 @@ export function checkSlotPromises(world: World): Promise<Difference> {
   });
 }
 
-/** Restored data has the rows of the snapshot, no logical slot, and no subscription that runs. */
+/** Restored data has the rows of the snapshot, no logical slot, and no subscription that runs or has a slot. */
 export async function compareRestoredData(who: string, pool: pg.Pool, snapshot: Snapshot): Promise<Difference> {
   const select = <T>(sql: string): Promise<T[]> => selectColumn<T>(pool, sql);
   const slots = await select(`select slot_name from pg_replication_slots where slot_type = 'logical'`);
@@ -182,9 +182,11 @@ export async function compareRestoredData(who: string, pool: pg.Pool, snapshot: 
     compareRows(`ledger of ${who}`, await select('select id from ledger'), snapshot.ledger) ??
     compareRows(`inbound of ${who}`, await select('select id from inbound'), snapshot.inbound) ??
     compareValues(`logical slots of ${who}`, slots, []) ??
-    compareValues(`subscriptions of ${who} are enabled`, await select('select subenabled from pg_subscription'), [
-      false,
-    ])
+    compareValues(
+      `subscriptions of ${who} are enabled or have a slot`,
+      await select('select subenabled or subslotname is not null from pg_subscription'),
+      [false],
+    )
   );
 }
 

@@ -165,6 +165,7 @@ export class FakeCluster implements ClusterFacade {
         pid: 4100,
       },
       alarms: this.alarms,
+      ready: true,
       supervisorPid: 4000,
       dataDirectory: '/var/lib/example',
     };

@@ -18,6 +18,7 @@ export function makeStatus(overrides: Partial<StatusDocument> = {}): StatusDocum
     members: [makeMember('n1', { role: 'primary', inCohort: false }), makeMember('n2'), makeMember('n3')],
     router: { clients: 4, reads: { n2: 100, n3: 100 }, writes: 10, held: 0, pid: 7 },
     alarms: [],
+    ready: true,
     supervisorPid: 1,
     dataDirectory: '/data',
     ...overrides,

@@ -82,6 +82,7 @@ export const statusResponseSchema: z.ZodType<types.StatusDocument> = z.strictObj
   schema: z.literal(1),
   cluster: z.string(),
   verdict: z.enum(['healthy', 'degraded', 'no-primary']),
+  ready: z.boolean(),
   summary: z.string(),
   term: count,
   primary: memberIdSchema.nullable(),

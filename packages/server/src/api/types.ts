@@ -18,6 +18,8 @@ export interface StatusDocument {
   readonly cluster: string;
   /** The cluster's overall health. */
   readonly verdict: 'healthy' | 'degraded' | 'no-primary';
+  /** True if the router and all members are working. The verdict is `healthy` if there is also no alarm. */
+  readonly ready: boolean;
   /** A one-sentence, human-readable summary. */
   readonly summary: string;
   /** The election term, which increases with each change of primary. */

@@ -42,6 +42,12 @@ export interface PointInTimeRestoreOptions {
   readonly signal?: AbortSignal;
 }
 
+/**
+ * A subscription's slot on the publisher belongs to the original, and is ahead of the restored data. With the slot,
+ * ENABLE would silently skip the changes in between, and DROP SUBSCRIPTION would drop the original's slot.
+ */
+const DETACH_SUBSCRIPTIONS = 'UPDATE pg_catalog.pg_subscription SET subslotname = NULL';
+
 /** Where a recovery ended. */
 export interface RecoveryStopPoint {
   /** The LSN at which the new timeline begins. */
@@ -72,7 +78,10 @@ export async function restoreToPointInTime(
 ): Promise<RecoveryStopPoint> {
   const { account, credentials, paths, provider } = spec;
   const { plan, recoveryTarget, purpose = { kind: 'new-cluster' }, onProgress, signal } = options;
-  const statements = (purpose.kind === 'in-place' ? postRestoreStatements : restoreAsNewClusterStatements)(credentials);
+  const statements = [
+    ...(purpose.kind === 'in-place' ? postRestoreStatements : restoreAsNewClusterStatements)(credentials),
+    DETACH_SUBSCRIPTIONS,
+  ];
   const { stopLsn, firstLaterTransaction: stoppedBefore } =
     recoveryTarget.kind === 'time'
       ? await findStopRecord(archive, plan, recoveryTarget, () => {

@@ -39,7 +39,8 @@ const OVERRIDES: Readonly<Record<RestorePurpose['kind'], Readonly<Record<string,
 
 /** Tells the user what is turned off in the restored data. */
 export const TURNED_OFF_NOTES: Readonly<Record<RestorePurpose['kind'], string>> = {
-  'in-place': 'subscriptions are off in the restored data',
+  'in-place':
+    'subscriptions are off in the restored data, and detached from their slots, which remain on the publishers',
   'new-cluster':
     'subscriptions, pg_cron jobs and archive_command (archive_mode) are off in this copy, so that it does not affect the original',
   fork: 'schedulers such as pg_cron, all other background workers (max_worker_processes), subscriptions and archiving are off in this fork',

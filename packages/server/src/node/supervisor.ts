@@ -2,7 +2,6 @@
 // and keeps the agents, the proxy and the archiver running as child processes.
 
 import { rm } from 'node:fs/promises';
-import type { ArchiveStatus } from '@understudy/core/archive';
 import {
   type ClusterState,
   type MemberId,
@@ -183,10 +182,6 @@ export class Supervisor {
   }
 
   status(): StatusDocument {
-    return this.#buildStatus(this.#archiver?.status ?? null);
-  }
-
-  #buildStatus(archive: ArchiveStatus | null): StatusDocument {
     return this.#view.status({
       agentPids: new Map([...this.#members].flatMap(([id, { pid }]) => (pid === null ? [] : [[id, pid] as const]))),
       router: this.#proxy?.status() ?? { clients: 0, reads: {}, writes: 0, held: 0, pid: null },
@@ -196,7 +191,7 @@ export class Supervisor {
         http: `http://${formatHostPort(this.#options.settings.httpHost, this.#cluster.ports.http)}`,
       },
       dataDirectory: this.#cluster.paths.root,
-      archive,
+      archive: this.#archiver?.status ?? null,
       storeContact: null,
     });
   }
@@ -219,8 +214,8 @@ export class Supervisor {
     for (;;) {
       const status = this.status();
       const nowMs = monotonicMs();
-      // The database is usable without its archive. The summary tells the user about an alarm of the archive.
-      if (this.#buildStatus(null).verdict === 'healthy' || isStandbyClusterHealthyIgnoringSource(status)) {
+      // Waiting does not clear an alarm. The summary tells the user about it.
+      if (status.ready || isStandbyClusterHealthyIgnoringSource(status)) {
         this.#progress.emit({ kind: 'step', step: 'ready', state: 'done', message: status.summary });
         return status;
       }

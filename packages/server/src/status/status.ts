@@ -44,11 +44,18 @@ export function buildStatusDocument(inputs: StatusInputs): StatusDocument {
   const members = Object.values(state.members).map(spec => buildMemberStatus(inputs, spec, primaryId));
   const hasSyncReplication = (state.rule?.acks ?? 0) > 0;
   const verdict = computeClusterHealth(inputs, members);
+  const alarms = [
+    ...storeAlarms(inputs),
+    ...archiveAlarms(inputs),
+    ...members.flatMap(({ id }) => memberAlarms(inputs, id)),
+  ];
+  const ready = verdict === 'healthy' && !inputs.isRouterDown;
   return {
     schema: 1,
     cluster: state.name,
-    verdict: (inputs.isRouterDown || inputs.archive?.alarm) && verdict === 'healthy' ? 'degraded' : verdict,
-    summary: `${formatSummary(inputs, verdict, members)}${inputs.isRouterDown ? ROUTER_DOWN_TEXT : ''}${formatArchiveAlarm(inputs)}`,
+    verdict: verdict === 'healthy' && (!ready || alarms.length > 0) ? 'degraded' : verdict,
+    ready,
+    summary: `${formatSummary(inputs, verdict, members)}${inputs.isRouterDown ? ROUTER_DOWN_TEXT : ''}${formatArchiveAlarm(inputs)}${formatMemberAlarms(inputs, ready)}`,
     term: state.rule?.term ?? 0,
     primary: primaryId,
     paused: state.paused !== null,
@@ -64,11 +71,7 @@ export function buildStatusDocument(inputs: StatusInputs): StatusDocument {
     ...(state.standby ? { standby: buildStandbyStatus(inputs, state.standby) } : {}),
     ...(inputs.archive ? { archive: inputs.archive } : {}),
     ...buildLogicalSlotStatus(inputs),
-    alarms: [
-      ...storeAlarms(inputs),
-      ...archiveAlarms(inputs),
-      ...members.flatMap(({ id }) => memberAlarms(inputs, id)),
-    ],
+    alarms,
     supervisorPid: inputs.supervisorPid,
     dataDirectory: inputs.dataDirectory,
   };
@@ -113,6 +116,12 @@ function archiveAlarms({ archive, state }: StatusInputs): StatusDocument['alarms
 
 function formatArchiveAlarm({ archive }: StatusInputs): string {
   return archive?.alarm ? ` WAL IS NOT ARCHIVED: ${archive.why}.` : '';
+}
+
+/** Names the members' alarms if the rest of the summary gives no reason why the cluster is degraded. */
+function formatMemberAlarms(inputs: StatusInputs, ready: boolean): string {
+  const alarms = ready ? Object.keys(inputs.state.members).flatMap(id => memberAlarms(inputs, id)) : [];
+  return alarms.length === 0 ? '' : ` Alarms: ${alarms.map(({ member, code }) => `${code} on ${member}`).join(', ')}.`;
 }
 
 function computeClusterHealth(inputs: StatusInputs, members: readonly MemberStatus[]): StatusDocument['verdict'] {

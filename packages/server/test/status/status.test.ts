@@ -339,6 +339,15 @@ test("a streaming replica has per-stage lag from the primary's view, and paused 
   expect(memberOf({ servers, lag }, 'n1')).not.toHaveProperty('lagStages');
 });
 
+test('a cluster whose members all work is ready but degraded while one of them has an alarm', () => {
+  const findings = [{ code: 'vacuum-held-back', words: 'x' }];
+  expect(statusOf({ reports: { n1: { findings } } })).toMatchObject({
+    verdict: 'degraded',
+    ready: true,
+    summary: expect.stringContaining('Alarms: vacuum-held-back on n1.'),
+  });
+});
+
 test('alarms have messages, and removed members have no alarms', () => {
   const { n3: _gone, ...members } = threeMembers().members;
   const reports = { n2: { alarms: ['x'] }, n3: { alarms: ['y'] } };

@@ -39,6 +39,7 @@ export function status(change: Partial<StatusDocument> = {}): StatusDocument {
     members: [member('n1', { role: 'primary', inCohort: false }), member('n2'), member('n3')],
     router: { clients: 3, reads: { n1: 1, n2: 100, n3: 99 }, writes: 42, held: 0, pid: 3000 },
     alarms: [],
+    ready: true,
     supervisorPid: 4000,
     dataDirectory: '/srv/understudy-data',
     ...change,

@@ -32,7 +32,7 @@ export async function waitForRestartAndPrintConnectionInfo(
     const cluster = inspectLocalCluster(paths.root);
     const client = cluster.runtime === null ? null : createLocalClient(cluster);
     const status = (await client?.status().catch(() => null)) ?? null;
-    if (client !== null && status?.verdict === 'healthy') {
+    if (client !== null && status?.ready) {
       printConnectionInstructions(
         await fetchConnectionInstructions(client, cluster.runtime?.token ?? '', 'detached'),
         context,

@@ -51,7 +51,7 @@ export async function run(context: CommandContext, options: ImportCutoverOptions
         throw new UnderstudyError('switch-refused', readImportCutoverFile(paths));
       if (cluster.runtime === null) return null;
       const info = await fetchConnectionInstructions(createLocalClient(cluster), cluster.runtime.token, 'detached');
-      return info.status.verdict === 'healthy' ? info : null;
+      return info.status.ready ? info : null;
     },
     HEALTHY_TIMEOUT_MS,
     POLL_MS,

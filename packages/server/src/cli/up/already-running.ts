@@ -46,19 +46,18 @@ export async function handleAlreadyRunningCluster(
   warnAboutIgnoredPorts(loadedSettings, runtime, context);
   if (loadedSettings.sources.get('replicas') === 'flag')
     await addMissingReplicas(client, loadedSettings.settings.replicas, context);
-  if (options.detach) await waitUntilHealthyOrStalled(client);
+  if (options.detach) await waitUntilReadyOrStalled(client);
   const info = await fetchConnectionInstructions(client, runtime.token, 'detached');
   printConnectionInstructions(info, context, options.json ?? false);
   return options.detach ? exitCodeForHealth(info.status.verdict) : EXIT_CODES.ok;
 }
 
-/** Waits until the cluster is healthy, has an archive alarm or stops making progress. The caller prints the status. */
-async function waitUntilHealthyOrStalled(client: ApiClient): Promise<void> {
+/** Waits until the cluster is ready or stops making progress. The caller prints the status. */
+async function waitUntilReadyOrStalled(client: ApiClient): Promise<void> {
   const stallTimeout = new StallTimeout(performance.now());
   for (;;) {
     const status = await client.status();
-    const isArchiveAlarm = status.verdict === 'degraded' && status.archive?.alarm !== undefined;
-    if (status.verdict === 'healthy' || isArchiveAlarm || stallTimeout.hasStalled(status, performance.now())) return;
+    if (status.ready || stallTimeout.hasStalled(status, performance.now())) return;
     await sleep(POLL_INTERVAL_MS);
   }
 }
