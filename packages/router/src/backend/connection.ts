@@ -115,8 +115,9 @@ const STREAMED_MESSAGE_TYPES: ReadonlySet<number> = new Set([BackendMessageType.
 const MIN_STREAMED_ROW_BYTES = 128 * 1024;
 /** Size limit for messages other than rows and COPY data. Real messages from PostgreSQL are far smaller. */
 const MAX_MESSAGE_BYTES = 64 * 1024 * 1024;
-/** Maximum number of rows kept from an internal query. */
-const MAX_INTERNAL_ROWS = 1000;
+/** Limits for the result of an internal query. A larger result closes the connection, and the query fails. */
+const MAX_INTERNAL_ROWS = 100_000;
+const MAX_INTERNAL_ROW_BYTES = 256 * 1024 * 1024;
 
 /**
  * Switches an internal query to READ COMMITTED. As the first statement of a multi-statement query, it applies to the
@@ -239,6 +240,9 @@ export class BackendConnection implements FrameHandler {
    */
   #isPingingAfterClose = false;
   #isMidRow = false;
+  /** The parts of an internal query's large row that have arrived so far. */
+  readonly #internalRowParts: Buffer[] = [];
+  #internalRowBytes = 0;
   #lastResponse: PendingResponse | undefined;
   /**
    * Set by {@link destroyAfterGracePeriod}. If more data then arrives from the server, the data is discarded and this
@@ -544,9 +548,21 @@ export class BackendConnection implements FrameHandler {
     // A large row arrives in several parts. It is one message, so the pending responses advance only on the last part.
     const head = this.pendingResponses.head;
     if (head === undefined) throw new ProtocolError('a row that nothing was sent for');
+    if (head.isInternal && head.rows !== null) return this.#assembleInternalRow(type, chunk.subarray(start, end), last);
     this.#isMidRow = !last && !head.isInternal;
     if (last) this.pendingResponses.consume(type);
     if (!head.isInternal) this.owner?.onResponse(this, 'partial', type, chunk, start, end);
+  }
+
+  #assembleInternalRow(type: number, part: Buffer, last: boolean): void {
+    this.#internalRowParts.push(part);
+    this.#internalRowBytes += part.length;
+    if (this.#internalRowBytes > MAX_INTERNAL_ROW_BYTES)
+      throw new RangeError(`an internal query returned a row of more than ${MAX_INTERNAL_ROW_BYTES} bytes`);
+    if (!last) return;
+    const frame = Buffer.concat(this.#internalRowParts.splice(0));
+    this.#internalRowBytes = 0;
+    this.onFrame(type, frame, 0, frame.length);
   }
 
   /**
@@ -561,7 +577,9 @@ export class BackendConnection implements FrameHandler {
     start: number,
     end: number,
   ): void {
-    if (type === BackendMessageType.dataRow && head.rows !== null && head.rows.length < MAX_INTERNAL_ROWS) {
+    if (type === BackendMessageType.dataRow && head.rows !== null) {
+      if (head.rows.length === MAX_INTERNAL_ROWS)
+        throw new RangeError(`an internal query returned more than ${MAX_INTERNAL_ROWS} rows`);
       head.rows.push(backend.readDataRow(chunk, start, end));
     } else if (progress === 'failed') {
       if (head.onError !== undefined) head.onError(readErrorFields(chunk, start, end));

@@ -26,3 +26,23 @@ test('when an internal query is rejected, the connection already shows its trans
   }
   connection.end();
 });
+
+const connect = () =>
+  connectAsRouterRole(
+    { host: '127.0.0.1', port },
+    { ...testProxyOptions({}), router: { user: 'postgres', password: CREDENTIALS.superuser, database: 'postgres' } },
+  );
+
+test('an internal query returns rows that are large enough to arrive in parts', async () => {
+  const connection = await connect();
+  const sizes = [1, 200_000, 3_000_000, 2];
+  const rows = await connection.query(`SELECT repeat('x', n), n FROM unnest(ARRAY[${sizes}]) n`);
+  expect(rows.map(([text, n]) => [text?.length, Number(n)])).toEqual(sizes.map(n => [n, n]));
+  connection.end();
+});
+
+test('an internal query with too many rows fails instead of returning some of them', async () => {
+  const connection = await connect();
+  expect(await connection.query('SELECT generate_series(1, 100000)')).toHaveLength(100_000);
+  await expect(connection.query('SELECT generate_series(1, 100001)')).rejects.toThrow('more than 100000 rows');
+});
