@@ -9,6 +9,7 @@ export type LogLevel = (typeof LOG_LEVELS)[number];
 const EVENT_LOG_LEVELS: Readonly<Partial<Record<EventKind, LogLevel>>> = {
   alarm: 'error',
   'data-lost': 'error',
+  'slot-lost': 'error',
   'protection-lost': 'error',
   'archive-gap': 'error',
   'archive-failing': 'error',

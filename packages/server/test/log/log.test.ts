@@ -78,8 +78,10 @@ describe('the log', () => {
       'protection-lost',
       'data-lost',
       'alarm',
+      'slot-lost',
       'backup-unproven',
       'archive-failing',
+      'archive-refused',
       'archive-gap',
     ]);
   });
