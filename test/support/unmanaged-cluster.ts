@@ -87,8 +87,8 @@ export class UnmanagedCluster {
     this.#run('pg_ctl', 'start', '-w', '-D', data, '-o', options, '-l', `${data}.log`);
   }
 
-  stop({ data }: UnmanagedServer): void {
-    this.#run('pg_ctl', 'stop', '-w', '-m', 'fast', '-D', data);
+  stop({ data }: UnmanagedServer, mode: 'fast' | 'immediate' = 'fast'): void {
+    this.#run('pg_ctl', 'stop', '-w', '-m', mode, '-D', data);
   }
 
   /** Connects with peer authentication, as the operating system user postgres. */

@@ -99,6 +99,7 @@ describe('up --from postgres://…', () => {
     try {
       const up = withPassword(() => cluster.up('--replicas', '1', '--provider', 'system', '--from', from, '--follow'));
       await until('the copy follows', () => (existsSync(join(cluster.data, 'run', 'following')) ? true : null), 60_000);
+      expectSuccess(await cluster.command('switch', '--dry-run'));
       await writer.waitForWrites(200);
       await writer.stop();
       expectSuccess(await cluster.command('switch'));
@@ -144,6 +145,13 @@ describe('up --from postgres://…', () => {
         return rowCount === 1 ? true : null;
       };
       await until('the copy streams', streams);
+      unmanaged.stop(server, 'immediate');
+      expect(await cluster.command('switch', '--dry-run')).toMatchObject({
+        code: 6,
+        stderr: expect.stringContaining('does not answer') as string,
+      });
+      unmanaged.start(server);
+      await until('the copy streams again', streams, 60_000);
       unmanaged.stop(server);
       expectSuccess(await cluster.command('switch'));
       expectSuccess(await up);

@@ -10,6 +10,10 @@ import type { ClusterPaths } from './paths.ts';
 export type ImportCutoverPaths = Pick<ClusterPaths, 'importCutoverFile'>;
 
 const forcedCutoverPath = ({ importCutoverFile }: ImportCutoverPaths): string => `${importCutoverFile}.as-it-is`;
+const dryRunPath = ({ importCutoverFile }: ImportCutoverPaths, isForced: boolean): string =>
+  `${importCutoverFile}.dry-run${isForced ? '-forced' : ''}`;
+const findDryRunFile = (paths: ImportCutoverPaths): string | undefined =>
+  [dryRunPath(paths, false), dryRunPath(paths, true)].find(path => existsSync(path));
 
 /**
  * Returns what the import should do now:
@@ -17,23 +21,28 @@ const forcedCutoverPath = ({ importCutoverFile }: ImportCutoverPaths): string =>
  * - `follow` (keep replicating) if the cutover file exists.
  * - `force-switch` (cut over, even if data is lost) if the file was renamed.
  * - `switch` (cut over normally) if the file was removed.
+ *
+ * A dry run reads as the request that it checks; see `isImportCutoverDryRun`.
  */
 export function readImportCutoverRequest(paths: ImportCutoverPaths): ImportCutoverCommand {
   if (existsSync(paths.importCutoverFile)) return 'follow';
-  return existsSync(forcedCutoverPath(paths)) ? 'force-switch' : 'switch';
+  return existsSync(forcedCutoverPath(paths)) || existsSync(dryRunPath(paths, true)) ? 'force-switch' : 'switch';
+}
+
+/** True if the pending request is a dry run. The import answers it with `writeImportCutoverFile`. */
+export function isImportCutoverDryRun(paths: ImportCutoverPaths): boolean {
+  return findDryRunFile(paths) !== undefined;
 }
 
 /**
  * Writes two lines to the cutover file: the source server's name, and the reason why the last cutover request was
  * refused. The write is atomic, because `understudy switch` polls the file.
  */
-export function writeImportCutoverFile(
-  { importCutoverFile }: ImportCutoverPaths,
-  server: string,
-  refusalReason: string,
-): void {
-  writeFileSync(`${importCutoverFile}.new`, `${server}\n${refusalReason}\n`, { mode: 0o600 });
-  renameSync(`${importCutoverFile}.new`, importCutoverFile);
+export function writeImportCutoverFile(paths: ImportCutoverPaths, server: string, refusalReason: string): void {
+  // Reusing a dry run's file ends that request in the same step, so it is never taken for a real request.
+  const draft = findDryRunFile(paths) ?? `${paths.importCutoverFile}.new`;
+  writeFileSync(draft, `${server}\n${refusalReason}\n`, { mode: 0o600 });
+  renameSync(draft, paths.importCutoverFile);
 }
 
 /**
@@ -51,16 +60,18 @@ export function readImportCutoverFile({ importCutoverFile }: ImportCutoverPaths)
 export function requestImportCutover(
   paths: ImportCutoverPaths,
   request: Exclude<ImportCutoverCommand, 'follow'>,
+  isDryRun = false,
 ): void {
-  if (request === 'switch') rmSync(paths.importCutoverFile);
+  if (isDryRun) renameSync(paths.importCutoverFile, dryRunPath(paths, request === 'force-switch'));
+  else if (request === 'switch') rmSync(paths.importCutoverFile);
   else renameSync(paths.importCutoverFile, forcedCutoverPath(paths));
 }
 
 /**
- * Removes the cutover file under both its normal name and its name for a forced cutover. Called once the import has
- * stopped replicating.
+ * Removes the cutover file under all its names. Called once the import has stopped replicating.
  */
 export function removeImportCutoverFiles(paths: ImportCutoverPaths): void {
   rmSync(paths.importCutoverFile, { force: true });
-  rmSync(forcedCutoverPath(paths), { force: true });
+  for (const path of [forcedCutoverPath(paths), dryRunPath(paths, false), dryRunPath(paths, true)])
+    rmSync(path, { force: true });
 }

@@ -6,6 +6,7 @@ import { formatNameList, selectSettingsOfCopy } from '@understudy/core/adoption'
 import { formatBytes } from '@understudy/core/cluster';
 import {
   type ImportCutoverPaths,
+  isImportCutoverDryRun,
   readImportCutoverRequest,
   removeImportCutoverFiles,
   writeImportCutoverFile,
@@ -72,6 +73,11 @@ export async function importExternalServer(
     step = { step: 'follow', message: `following ${displayAddress}` };
     reportStep('begin');
   };
+  const answerDryRun = (refusal = ''): boolean => {
+    const isDryRun = isImportCutoverDryRun(paths);
+    if (isDryRun) writeImportCutoverFile(paths, displayAddress, refusal);
+    return isDryRun;
+  };
   const followOptions: ImportStreamingOptions = {
     onBegin: () => {
       reportStep('done', {
@@ -84,11 +90,13 @@ export async function importExternalServer(
         message: `${step.message}: ${lagBytes === null ? 'no WAL arrives' : `${formatBytes(lagBytes)} behind`}`,
       }),
     getCommand: () => readImportCutoverRequest(paths),
+    answerDryRun,
     beforeCutover: () =>
       handover
         .disable()
         .catch((error: Error) => onNote(`The subscriptions of ${displayAddress} may still run: ${error.message}`)),
     onCutoverRefused: async refusalReason => {
+      if (answerDryRun(refusalReason)) return;
       await undoHandover();
       reportStep('failed', { message: `there was no switch: ${displayAddress} ${refusalReason}` });
       beginFollowing(refusalReason);

@@ -3,6 +3,7 @@
 
 import { existsSync } from 'node:fs';
 import { type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import { toErrorResponse } from '../../api/errors.ts';
 import { readImportCutoverFile, requestImportCutover } from '../../cluster-dir/import-cutover-file.ts';
 import { poll } from '../../waiting.ts';
 import { fetchConnectionInstructions, printConnectionInstructions } from '../client/connection-info.ts';
@@ -36,17 +37,29 @@ export async function run(context: CommandContext, options: ImportCutoverOptions
     `The cluster waits until it has everything that was written to ${sourceServer} by now.`,
     'It stops following, and starts.',
   ];
-  if (options.dryRun) return printPlan(context, options, { allowed: true, member: null, steps, refusal: null });
+  const request = options.acceptDataLoss ? 'force-switch' : 'switch';
+  const inspectRunningCluster = (): ReturnType<typeof inspectLocalCluster> => {
+    const cluster = inspectLocalCluster(paths.root);
+    if (cluster.supervisorPid !== supervisorPid)
+      throw new UnderstudyError('supervisor-failed', { why: 'it ended before the cluster was ready', log: paths.log });
+    return cluster;
+  };
+  if (options.dryRun) {
+    requestImportCutover(paths, request, true);
+    const readAnswer = async (): Promise<ReturnType<typeof readImportCutoverFile> | null> => {
+      inspectRunningCluster();
+      return existsSync(paths.importCutoverFile) ? readImportCutoverFile(paths) : null;
+    };
+    const details = await poll(readAnswer, HEALTHY_TIMEOUT_MS, POLL_MS);
+    if (details === null) throw new UnderstudyError('timed-out', { what: 'The dry run', limitMs: HEALTHY_TIMEOUT_MS });
+    const refusal = details.why === '' ? null : toErrorResponse(new UnderstudyError('switch-refused', details)).error;
+    return printPlan(context, options, { allowed: refusal === null, member: null, steps, refusal });
+  }
   if (!options.json) context.terminal.err(`Taking over from ${sourceServer}…\n`);
-  requestImportCutover(paths, options.acceptDataLoss ? 'force-switch' : 'switch');
+  requestImportCutover(paths, request);
   const connectionInfo = await poll(
     async () => {
-      const cluster = inspectLocalCluster(paths.root);
-      if (cluster.supervisorPid !== supervisorPid)
-        throw new UnderstudyError('supervisor-failed', {
-          why: 'it ended before the cluster was ready',
-          log: paths.log,
-        });
+      const cluster = inspectRunningCluster();
       if (existsSync(paths.importCutoverFile))
         throw new UnderstudyError('switch-refused', readImportCutoverFile(paths));
       if (cluster.runtime === null) return null;

@@ -39,6 +39,8 @@ export interface ImportStreamingOptions {
   readonly onLag: (lagBytes: number | null) => void;
   /** Polled frequently for the operator's current instruction. */
   readonly getCommand: () => ImportCutoverCommand;
+  /** Called when a request has passed every check. Returns true if it was a dry run, so the copy keeps streaming. */
+  readonly answerDryRun?: () => boolean;
   /** Called once for each requested cutover, before the position that the copy must reach is read. Never rejects. */
   readonly beforeCutover: () => Promise<void>;
   /**
@@ -170,9 +172,9 @@ type StreamingResult = { readonly lastSourceLsn: Lsn } & (
 async function canCutOver(
   result: StreamingResult,
   directory: string,
-  { getCommand, onCutoverRefused }: ImportStreamingOptions,
+  { getCommand, answerDryRun, onCutoverRefused }: ImportStreamingOptions,
 ): Promise<boolean> {
-  if (result.kind === 'caught-up' || getCommand() === 'force-switch') return true;
+  if (result.kind === 'caught-up' || getCommand() === 'force-switch') return !answerDryRun?.();
   const { checkpointLsn, redoLsn } = await readControlFile(directory);
   const walEnd = await readWalEndFromFiles(directory);
   if (
@@ -181,7 +183,7 @@ async function canCutOver(
     walEnd.lsn >= result.lastSourceLsn &&
     isShutdownCheckpointLastRecord(checkpointLsn, walEnd.lsn)
   )
-    return true;
+    return !answerDryRun?.();
   await onCutoverRefused(
     'does not answer, and its last writes may not have arrived: start it again, or use --accept-data-loss if it is lost for good',
   );
@@ -251,6 +253,7 @@ async function pollUntilCutover(
     streamingFailedSinceMs = null;
     onStreaming();
     if (isCutoverRequested && !isCutoverPrepared) {
+      if (options.answerDryRun?.()) return null;
       await options.beforeCutover();
       isCutoverPrepared = true;
       return null;

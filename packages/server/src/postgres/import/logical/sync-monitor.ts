@@ -92,6 +92,7 @@ export async function replicateUntilCutover(
         'has prepared transactions, which a logical copy cannot take over: commit them or roll them back',
       );
     if (cutover === null) {
+      if (options.answerDryRun?.()) return null;
       await beforeCutover();
       cutover = { lsn: await emitWalMarker(source), sessions };
     }
