@@ -138,7 +138,9 @@ function planSlotCopies(
   // A slot without the failover option is protected too, because the option may be turned on at any moment.
   for (const original of originals) {
     const copy = copies.get(original.name);
-    isOutdated ||= original.failover && (copy?.confirmedLsn ?? 0n) < (original.confirmedLsn ?? 0n);
+    // A copy that begins after the slot's WAL has to wait for the consumer, and PostgreSQL logs each futile attempt.
+    const isWaiting = copy?.temporary && (copy.restartLsn ?? 0n) > (original.restartLsn ?? 0n);
+    isOutdated ||= original.failover && !isWaiting && (copy?.confirmedLsn ?? 0n) < (original.confirmedLsn ?? 0n);
     if ((copy && isUsableSlotCopy(copy)) || original.catalogXmin === null) continue;
     if (catalogXmin === null || precedes(original.catalogXmin, catalogXmin)) catalogXmin = original.catalogXmin;
     // Starting again helps only if the replica has the WAL that the slot needs.

@@ -122,7 +122,13 @@ describe('slot maintenance', () => {
     it('discards a copy that began at a newer transaction, unless WAL is missing too', () => {
       const stuck = copy({ temporary: true, catalogXmin: 60, confirmedLsn: null });
       expect(withOriginal([anchor, stuck])).toEqual([{ kind: 'restart-sync-worker' }]);
-      expect(withOriginal([anchor, { ...stuck, restartLsn: 650n }])).toEqual([{ kind: 'wake-sync-worker' }]);
+      expect(withOriginal([anchor, { ...stuck, restartLsn: 650n }])).toEqual([]);
+    });
+
+    it('does not retry a copy that begins after the slot, until the consumer has passed that position', () => {
+      const slots = [anchor, copy({ temporary: true, restartLsn: 650n, confirmedLsn: null })];
+      expect(withOriginal(slots)).toEqual([]);
+      expect(withOriginal(slots, feed({ restartLsn: 650n }))).toEqual([{ kind: 'wake-sync-worker' }]);
     });
 
     it('compares transaction IDs across the wraparound', () => {
