@@ -4,7 +4,7 @@
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest';
 import { primaryOf, TestCluster } from '../../support/cluster.ts';
-import { signalAll } from '../../support/freeze.ts';
+import { freeze, signalAll } from '../../support/freeze.ts';
 import { CREDENTIALS, createSandbox, sql, startPrimary } from '../../support/postgres-fixture.ts';
 import { expectSuccess } from '../../support/program.ts';
 import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
@@ -198,6 +198,12 @@ for (const { name, options, synchronizesSlots, isAvailable } of VERSIONS)
       await cluster.waitForStatus('a copied slot', s =>
         (s.logicalSlots ?? []).some(slot => slot.name === 'away' && slot.survivesFailover),
       );
+      // The former primary must have a usable copy too, although the consumer has read nothing since.
+      await switchOver();
+      await cluster.waitForStatus(
+        'a copy on the former primary',
+        s => isSettled(s) && s.logicalSlots?.[0]?.survivesFailover === true,
+      );
       await killPrimary();
       await pool.query('insert into notes values (32)');
       expect(await consume('away')).toEqual([30, 31, 32]);
@@ -209,6 +215,7 @@ for (const { name, options, synchronizesSlots, isAvailable } of VERSIONS)
     it.runIf(!synchronizesSlots)(
       'status names a slot that a failover would lose, and an event reports the loss',
       async () => {
+        await cluster.waitForStatus('a settled cluster', isSettled);
         await createSlot('doomed');
         await cluster.waitForStatus(
           'the slot',
@@ -222,4 +229,38 @@ for (const { name, options, synchronizesSlots, isAvailable } of VERSIONS)
         expect((await cluster.command('events')).stdout).toContain('The logical slot doomed does not exist');
       },
     );
+
+    it('a replica that is away does not hold back VACUUM', async () => {
+      await waitForFeedback();
+      const replica = (await cluster.status()).members.find(member => member.role === 'replica')!;
+      onTestFinished(await freeze(cluster, replica));
+      await waitUntilHorizonMoves();
+    });
   });
+
+it('with async durability, a consumer receives a change only when the replica has it', async () => {
+  const cluster = await TestCluster.start('--replicas', '1', '--durability', 'async');
+  const client = cluster.client();
+  onTestFinished(async () => {
+    await client.end();
+    await cluster.destroy();
+  });
+  await client.connect();
+  await client.query('create table notes (n int)');
+  await client.query("select pg_create_logical_replication_slot('feed', 'test_decoding')");
+  const status = await cluster.waitForStatus('a copied slot', s => s.logicalSlots?.[0]?.survivesFailover === true);
+  const direct = new pg.Client((await cluster.command('url', '--role', 'primary')).stdout.trim());
+  await direct.connect();
+  const thaw = await freeze(cluster, status.members.find(member => member.role === 'replica')!);
+  try {
+    await direct.query('insert into notes values (1)');
+    const changes = client.query("select data from pg_logical_slot_get_changes('feed', null, null)");
+    const waiting = "select from pg_stat_activity where wait_event = 'WaitForStandbyConfirmation'";
+    await until('a waiting consumer', async () => (await direct.query(waiting)).rowCount || null);
+    thaw();
+    expect((await changes).rows).toContainEqual({ data: expect.stringContaining('INSERT: n[integer]:1') });
+  } finally {
+    thaw();
+    await direct.end();
+  }
+});

@@ -3,6 +3,7 @@
 import { readdir, readFile, rename, rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { formatLsn, type LogicalSlotFiles, type Lsn, parseLsn, SLOT_FILE_PATH } from '@understudy/core/cluster';
+import { crc32c } from '@understudy/core/wal';
 import type { OsAccount } from '../os/account.ts';
 import { errnoOf } from '../os/errors.ts';
 import { makePrivateDirectory, syncDirectory, writeFileAtomically } from '../os/files.ts';
@@ -10,6 +11,8 @@ import type { MemberPaths } from './layout.ts';
 
 /** Offsets in pg_replslot/NAME/state. They are the same from PostgreSQL 15 to 19 (ReplicationSlotOnDisk in slot.c). */
 const STATE_OFFSETS = { database: 80, persistency: 84, restartLsn: 96, confirmedLsn: 112 } as const;
+/** More of the same layout, from PostgreSQL 17 to 19. The checksum covers everything after itself. */
+const SYNC_OFFSETS = { checksum: 4, checksummed: 8, synced: 193, failover: 194 } as const;
 /** The value of `persistency` for a slot that survives a restart (RS_PERSISTENT in slot.h). */
 const PERSISTENT = 0;
 /** The files travel in the cluster state, and etcd accepts values of up to 1.5 MiB. A slot normally needs 400 bytes. */
@@ -118,6 +121,22 @@ export async function writeLogicalSlotFiles(
     await rename(`${directory}.tmp`, directory);
   }
   await syncDirectory(join(dataDirectory, 'pg_replslot'));
+}
+
+/**
+ * Turns the failover slots of a stopped primary into synchronized copies, before it starts as a replica (PostgreSQL 17
+ * and later). PostgreSQL then updates them from the next primary, or drops them if that primary lacks them. A copy that
+ * was made afresh would be unusable until the consumer had read past the change of the primary.
+ */
+export async function convertFailoverSlotsToCopies(account: OsAccount | null, dataDirectory: string): Promise<void> {
+  for (const { name } of (await readSlotStates(dataDirectory)).filter(state => state.isLogical)) {
+    const path = join(dataDirectory, statePath(name));
+    const content = await readFile(path);
+    if (content[SYNC_OFFSETS.failover] !== 1 || content[SYNC_OFFSETS.synced] !== 0) continue;
+    content[SYNC_OFFSETS.synced] = 1;
+    content.writeUInt32LE(crc32c(content.subarray(SYNC_OFFSETS.checksummed)), SYNC_OFFSETS.checksum);
+    await writeFileAtomically(account, path, content);
+  }
 }
 
 const FORMER_PRIMARY_SLOTS_FILE = 'former-primary-slots.json';

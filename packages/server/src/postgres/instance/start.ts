@@ -9,7 +9,7 @@ import { type ServerSpec } from '../config/spec.ts';
 import type { SynchronousStandbyNames } from '../config/synchronous-names.ts';
 import { readControlFile } from '../formats/control-file.ts';
 import { readPostmasterPidFile } from '../formats/postmaster-pid.ts';
-import { recordFormerPrimarySlots } from '../formats/slot-files.ts';
+import { convertFailoverSlotsToCopies, recordFormerPrimarySlots } from '../formats/slot-files.ts';
 import { removeUnusedTimelinePlaceholders } from '../formats/timeline-files.ts';
 import { errnoOf, PostgresError } from '../os/errors.ts';
 import { exists, writeFileAtomically } from '../os/files.ts';
@@ -47,7 +47,10 @@ export async function prepareServerStart(spec: ServerSpec, startRole: ServerStar
   });
   await rm(join(dataDirectory, 'recovery.signal'), { force: true });
   const standbySignal = join(dataDirectory, 'standby.signal');
-  if (startRole.role === 'replica' && !(await exists(standbySignal))) await recordFormerPrimarySlots(paths);
+  if (startRole.role === 'replica' && !(await exists(standbySignal))) {
+    if (spec.provider.version.major >= 17) await convertFailoverSlotsToCopies(account, dataDirectory);
+    await recordFormerPrimarySlots(paths);
+  }
   if (startRole.role === 'replica') await writeFileAtomically(account, standbySignal, '');
   else await rm(standbySignal, { force: true });
   return await computeStartupArgs(spec, startRole.role);
