@@ -68,7 +68,7 @@ export const EVENT_KINDS = {
   'backup-unproven': 'A test restore of the newest state in the archive failed.',
   'archive-failing': 'WAL cannot be archived. Clients are not affected, and the servers keep the WAL for a while.',
   'archive-refused': 'The archive is not the past of this cluster, so no WAL is written to it.',
-  'archive-recovered': 'WAL is archived again. The event says whether any WAL is missing.',
+  'archive-recovered': 'WAL is archived again. An archive-gap event reports any WAL that was lost meanwhile.',
   'archive-gap':
     'WAL was removed before it was archived. You cannot go back to moments between then and the next base backup.',
   'cluster-restored': 'The cluster started with data of an earlier moment, from an archive.',

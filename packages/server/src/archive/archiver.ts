@@ -321,8 +321,8 @@ export class Archiver {
 
   #recordSuccess(): void {
     if (this.#failure?.alarm) {
-      // An archiver on another machine reports its own gaps, so this one cannot say that there are none.
-      const outcome = this.#hasLostWal ? ' Some WAL is missing.' : this.#localPrimary ? ' Nothing is missing.' : '';
+      // An earlier archiver, or one on another machine, reports its own gaps. This one cannot say that there are none.
+      const outcome = this.#hasLostWal ? ' Some WAL is missing.' : '';
       this.#emit('archive-recovered', null, `WAL is archived to ${this.#storage.displayName} again.${outcome}`);
     }
     this.#failure = null;
