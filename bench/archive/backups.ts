@@ -132,6 +132,7 @@ class UnderstudyArchive {
       endpoint,
       serverWal,
       archivedPosition: null,
+      restoredTimelines: [],
       beforeFlush: async () => undefined,
       signal: understudy.#ended.signal,
       onPosition,

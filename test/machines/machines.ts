@@ -1,7 +1,7 @@
 // Sets up and controls a multi-machine cluster in network namespaces.
 
 import type { ChildProcess } from 'node:child_process';
-import { mkdirSync, openSync, readFileSync } from 'node:fs';
+import { mkdirSync, openSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import type { ClusterEvent } from '../../packages/core/src/cluster/events.ts';
 import type { StatusDocument, TermHistoryResponse } from '../../packages/server/src/api/types.ts';
@@ -240,6 +240,11 @@ export class Machines {
       join(this.network.directory, 'data'),
     ]);
     if (init.code !== 0) throw new Error(`init ended with ${init.code}: ${init.stderr}`);
+    // The spare needs its files from `init`, but joins later. The creation of the cluster must not wait for it.
+    for (const address of this.members) {
+      const file = join(this.#files(address), 'member.yaml');
+      writeFileSync(file, readFileSync(file, 'utf8').replace(/^initialMembers: 4$/m, 'initialMembers: 3'));
+    }
     mkdirSync(join(this.network.directory, 'data'), { mode: 0o755 });
     const secrets = JSON.parse(readFileSync(join(out, 'ca', 'secrets.json'), 'utf8')) as {
       token: string;

@@ -43,13 +43,21 @@ export function computeGaplessStartLsn(recorded: Pick<ArchivedPosition, 'sinceLs
  * Returns where the archiver resumes streaming from a primary: the start of the segment that contains the last LSN that
  * the archive and the primary have in common. The returned timeline is the one that contains this common LSN in the
  * primary's history. WAL that was archived beyond the common LSN stays in the archive, but is not extended.
+ *
+ * `restoredTimelines` are those that an in-place restore began. All WAL before such a timeline came from the archive,
+ * even if the restore returned to an abandoned timeline that is not in the history of `archived`.
  */
 export function findArchiveResumePoint(
   archived: WalPosition,
   primary: WalPosition,
   segmentBytes: number,
+  restoredTimelines: readonly number[],
 ): { timeline: number; lsn: Lsn } {
-  const commonLsn = findLastCommonLsn(archived, primary);
+  const restorePoint = primary.history.findLast((_, i) => {
+    const nextTimeline = primary.history[i + 1]?.timeline ?? primary.timeline;
+    return nextTimeline > archived.timeline && restoredTimelines.includes(nextTimeline);
+  });
+  const commonLsn = restorePoint?.endLsn ?? findLastCommonLsn(archived, primary);
   const timeline = primary.history.find(({ endLsn }) => endLsn > commonLsn)?.timeline ?? primary.timeline;
   return { timeline, lsn: walSegmentStart(commonLsn, segmentBytes) };
 }

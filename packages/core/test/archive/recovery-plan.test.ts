@@ -182,7 +182,14 @@ describe('continuing an archive', () => {
       { timeline: 1, lsn: lsn(4) },
     ],
   ])('resumes %s', (_, archived, expected) => {
-    expect(findArchiveResumePoint(archived, primary, SEGMENT)).toEqual(expected);
+    expect(findArchiveResumePoint(archived, primary, SEGMENT, [])).toEqual(expected);
+  });
+
+  it('resumes on the timeline of a restore that returned to an abandoned timeline', () => {
+    const archived = { timeline: 2, lsn: lsn(5), history: [{ timeline: 1, endLsn: lsn(2, 10) }] };
+    expect(findArchiveResumePoint(archived, primary, SEGMENT, [2, 3])).toEqual({ timeline: 3, lsn: lsn(4) });
+    const later = { ...primary, lsn: lsn(6, 80) };
+    expect(findArchiveResumePoint(later, primary, SEGMENT, [2, 3])).toEqual({ timeline: 3, lsn: lsn(6) });
   });
 
   it('forgets a gap when it resumes before that gap', () => {

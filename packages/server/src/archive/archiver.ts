@@ -167,8 +167,18 @@ export class Archiver {
     const beforeFlush = (): Promise<void> => this.#assertPositionUnchanged(archive);
     const onPosition = (position: ArchivedPosition, serverLsn: Lsn): Promise<void> =>
       this.#recordProgress(archive, position, serverLsn);
+    const restoredTimelines = history.inPlaceRestores.map(({ timeline }) => timeline);
     try {
-      await archiveWal({ archive, endpoint, serverWal, archivedPosition, signal, beforeFlush, onPosition });
+      await archiveWal({
+        archive,
+        endpoint,
+        serverWal,
+        archivedPosition,
+        restoredTimelines,
+        signal,
+        beforeFlush,
+        onPosition,
+      });
     } catch (error) {
       if (error instanceof ArchiveError && error.code === 'archive-gap')
         await this.#restartAfterGap(archive, serverWal);

@@ -69,6 +69,7 @@ export async function createSingleBackup(
       endpoint,
       serverWal: { ...serverWal, lsn },
       archivedPosition: null,
+      restoredTimelines: [],
       signal: AbortSignal.any([stop.signal, AbortSignal.timeout(WAL_TIMEOUT_MS)]),
       beforeFlush: async () => undefined,
       onPosition: async position => {

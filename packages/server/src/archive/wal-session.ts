@@ -66,6 +66,8 @@ export interface ArchiveWalOptions {
   readonly serverWal: ServerIdentityAndWalPosition;
   /** The position up to which the archive is complete, or null for a new archive. */
   readonly archivedPosition: ArchivedPosition | null;
+  /** The timelines that began with an in-place restore from this archive. */
+  readonly restoredTimelines: readonly number[];
   readonly signal: AbortSignal;
   /** Called before each flush. If the callback throws, archiving stops with that error. */
   readonly beforeFlush: () => Promise<void>;
@@ -86,7 +88,7 @@ export async function archiveWal(options: ArchiveWalOptions): Promise<void> {
   const { archive, serverWal, archivedPosition } = options;
   const { segmentBytes } = serverWal;
   let resumePoint = archivedPosition
-    ? findArchiveResumePoint(archivedPosition, serverWal, segmentBytes)
+    ? findArchiveResumePoint(archivedPosition, serverWal, segmentBytes, options.restoredTimelines)
     : { timeline: serverWal.timeline, lsn: walSegmentStart(serverWal.lsn, segmentBytes) };
   const gaplessStartLsn = computeGaplessStartLsn(archivedPosition, resumePoint.lsn);
   for (;;) {
