@@ -1,6 +1,8 @@
 // Replication slots and subscriptions when the primary changes. PostgreSQL 15 has no slot synchronization, so it
 // depends entirely on the handover at a switchover.
 
+import { rmSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest';
 import { primaryOf, TestCluster } from '../../support/cluster.ts';
@@ -159,6 +161,34 @@ for (const { name, options, synchronizesSlots, isAvailable } of VERSIONS)
         (await queryMember(port, 'select subsynccommit from pg_subscription'))[0] === 'on' ? true : null,
       );
       await pool.query('drop subscription "In"');
+    });
+
+    it('a subscription that is created while the cluster is paused raises an alarm until it is protected', async () => {
+      await cluster.waitForStatus('a settled cluster', isSettled);
+      expectSuccess(await cluster.command('pause'));
+      await cluster.waitForStatus('a paused cluster', s => s.paused);
+      await pool.query(
+        `create subscription p connection 'port=1' publication p with (connect = false, slot_name = none)`,
+      );
+      await cluster.waitForStatus('the alarm', s => s.alarms.some(({ code }) => code === 'subscription-unprotected'));
+      expect(await column('select subsynccommit from pg_subscription')).toEqual(['off']);
+      expectSuccess(await cluster.command('resume'));
+      await cluster.waitUntilHealthy();
+      await pool.query('drop subscription p');
+    });
+
+    it('status does not promise a handover of slot files that are too large', async () => {
+      const { primary } = await cluster.waitForStatus('a settled cluster', isSettled);
+      await createSlot('large');
+      // The name says that the mapping is for no relation, and that no checkpoint may remove it yet.
+      const mapping = join(cluster.data, 'members', primary!, 'data/pg_logical/mappings/map-0-0-FF_0-0-0');
+      writeFileSync(mapping, Buffer.alloc(36 * 10_000));
+      const { alarms, logicalSlots } = await cluster.waitForStatus('an alarm', s => s.alarms.length > 0);
+      expect(alarms).toMatchObject([{ code: 'slot-handover-impossible', message: expect.stringContaining('larger') }]);
+      if (!synchronizesSlots) expect(logicalSlots).toMatchObject([{ name: 'large', survivesSwitchover: false }]);
+      rmSync(mapping);
+      await cluster.waitUntilHealthy();
+      await dropSlot('large');
     });
 
     it('a subscription loses no change that only the killed primary had', async () => {

@@ -37,7 +37,7 @@ export interface TextSearchDictionary {
   readonly options: string;
 }
 
-/** What one database needs from an installation. Names of objects are quoted for SQL. */
+/** The requirements of one database on an installation. Names of objects are quoted for SQL. */
 export interface DatabaseContents {
   readonly name: string;
   /** Why the inspection could not connect, or null. If it could not, only the default collation is known. */
@@ -56,7 +56,7 @@ export interface DatabaseContents {
   readonly unloggedTables: readonly string[];
 }
 
-/** What a server needs from an installation, and what a copy of its data does not include. */
+/** The requirements of a server on an installation, and the objects that a copy of its data omits. */
 export interface ServerContents {
   /** True if the inspecting role is a superuser. Other roles cannot read custom settings, such as `app.tenant`. */
   readonly isSuperuser: boolean;

@@ -23,6 +23,27 @@ export function isBackupDue(
   return !backups.some(backup => isBackupUsable(backup, position) && backup.endedAtMs > nowMs - intervalMs);
 }
 
+/** The error messages of the last base backup and of the last test restore. Null stands for success or no attempt. */
+export interface BackupFailures {
+  readonly backup: string | null;
+  readonly testRestore: string | null;
+}
+
+/**
+ * Returns a clause that says why the archive's current position may not be restorable, or null if no reason is known. A
+ * new archive has no problem while it waits for its first backup.
+ */
+export function findRestoreProblem(
+  backups: readonly ArchivedBackup[],
+  position: ArchivedPosition,
+  failures: BackupFailures,
+): string | null {
+  if (backups.some(backup => isBackupUsable(backup, position)))
+    return failures.testRestore === null ? null : `the last test restore failed: ${failures.testRestore}`;
+  if (failures.backup !== null) return `there is no usable base backup, and the last one failed: ${failures.backup}`;
+  return backups.length === 0 ? null : 'the archived WAL does not connect any base backup with the present';
+}
+
 /**
  * Maximum age of the full backup on which a new incremental backup is based. This limit is shorter than the ten days
  * for which PostgreSQL keeps WAL summaries by default (wal_summary_keep_time).

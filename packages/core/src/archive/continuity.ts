@@ -27,7 +27,7 @@ export function findWriterConflict(
   return recorded.fingerprint === own.fingerprint ? null : 'relocated';
 }
 
-/** What an archive records about the history of its WAL. */
+/** An archive's record of the history of its WAL. */
 export type ArchivedHistory = Pick<ArchiveListing, 'segmentBytes' | 'histories' | 'inPlaceRestores' | 'position'>;
 
 /** Returns why the archive's timelines or its end cannot be the past of `server`, or null if they can. */

@@ -3,6 +3,7 @@
 
 export {
   chooseBaseForIncrementalBackup,
+  findRestoreProblem,
   formatBackupId,
   formatManualBackupId,
   isBackupDue,

@@ -5,10 +5,10 @@ export interface ArchiveStatus {
   /** Where the archive is stored: a directory or a bucket. */
   readonly to: string;
   readonly state: 'starting' | 'archiving' | 'failing';
-  /** Why archiving fails, or null if it works. */
+  /** Why archiving fails or the archive may not be restorable. Null if neither is the case. */
   readonly why: string | null;
-  /** Present while the failure is an alarm, which makes the cluster degraded. A brief failure is not an alarm. */
-  readonly alarm?: 'archive-failing' | 'archive-refused' | undefined;
+  /** Present while the problem is an alarm, which makes the cluster degraded. A brief failure is not an alarm. */
+  readonly alarm?: 'archive-failing' | 'archive-refused' | 'archive-unrestorable' | undefined;
   /** The earliest time that can be restored. */
   readonly oldestAtMs: number | null;
   /** The latest time that can be restored. */

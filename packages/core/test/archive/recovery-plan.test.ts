@@ -6,6 +6,7 @@ import {
   findArchiveResumePoint,
   findContiguousWalRanges,
   findExpiredObjects,
+  findRestoreProblem,
   isBackupDue,
   parseWalObjectName,
   planPartialSegmentUpload,
@@ -204,6 +205,17 @@ describe('continuing an archive', () => {
     expect(isBackupDue(LISTING.backups, position, 1000, 6500)).toBe(true);
     expect(isBackupDue(LISTING.backups, { ...position, sinceLsn: lsn(6) }, 1000, 5500)).toBe(true);
     expect(isBackupDue([backup('c', 2, 5, 5000)], position, 1000, 5500)).toBe(true);
+  });
+
+  it('names a gap, a failed first backup and a failed test restore as reasons why a restore may fail', () => {
+    const position = LISTING.position!;
+    const none = { backup: null, testRestore: null };
+    expect(findRestoreProblem(LISTING.backups, position, none)).toBeNull();
+    expect(findRestoreProblem(LISTING.backups, position, { ...none, backup: 'no space' })).toBeNull();
+    expect(findRestoreProblem([], position, none)).toBeNull();
+    expect(findRestoreProblem([], position, { ...none, backup: 'no space' })).toContain('no space');
+    expect(findRestoreProblem(LISTING.backups, { ...position, sinceLsn: lsn(6) }, none)).toContain('does not connect');
+    expect(findRestoreProblem(LISTING.backups, position, { ...none, testRestore: 'bad page' })).toContain('bad page');
   });
 
   it('keeps a full backup while an incremental one needs it, and removes the incremental one first', () => {

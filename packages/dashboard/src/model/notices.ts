@@ -130,6 +130,8 @@ function durabilityNotice(status: StatusDocument): HealthNotice | null {
 }
 
 function archiveFailureNotice({ archive }: StatusDocument): HealthNotice | null {
+  if (archive?.alarm === 'archive-unrestorable')
+    return { severity: 'warning', title: 'A restore may fail', text: `The archive has a problem: ${archive.why}.` };
   if (archive?.state !== 'failing') return null;
   return {
     severity: 'warning',

@@ -120,7 +120,7 @@ export const statusResponseSchema: z.ZodType<types.StatusDocument> = z.strictObj
       to: z.string(),
       state: z.enum(['starting', 'archiving', 'failing']),
       why: z.string().nullable(),
-      alarm: z.enum(['archive-failing', 'archive-refused']).optional(),
+      alarm: z.enum(['archive-failing', 'archive-refused', 'archive-unrestorable']).optional(),
       oldestAtMs: z.number().nullable(),
       newestAtMs: z.number().nullable(),
       newestLsn: lsn.nullable(),

@@ -63,7 +63,11 @@ export class Archiver {
   #staleReads = 0;
   #lastSavedClusterState: ArchiverTopology['state'];
   #lagBytes: number | null = null;
-  #failure: { readonly why: string; readonly sinceMs: number; readonly alarm: ArchiveStatus['alarm'] } | null = null;
+  #failure: {
+    readonly why: string;
+    readonly sinceMs: number;
+    readonly alarm: 'archive-failing' | 'archive-refused' | undefined;
+  } | null = null;
   /** Whether WAL has been lost since archiving last worked. */
   #hasLostWal = false;
 
@@ -227,6 +231,7 @@ export class Archiver {
       `WAL was removed before it was archived. You cannot go back to moments between ${this.#formatNewestPosition()} and the next base backup.`,
     );
     this.#hasLostWal = true;
+    this.#backupScheduler.markDue();
     await this.#savePosition(archive, { timeline, lsn, history, atMs: this.#position?.atMs ?? 0, sinceLsn: lsn });
   }
 
@@ -358,11 +363,14 @@ export class Archiver {
 
   #sendStatus(): void {
     const { backups } = this.#backupScheduler;
+    const restoreProblem =
+      this.#position && !this.#failure ? this.#backupScheduler.findRestoreProblem(this.#position) : null;
+    const alarm = restoreProblem === null ? this.#failure?.alarm : 'archive-unrestorable';
     const status: ArchiveStatus = {
       to: this.#storage.displayName,
       state: this.#failure ? 'failing' : this.#position ? 'archiving' : 'starting',
-      why: this.#failure?.why ?? null,
-      ...(this.#failure?.alarm && { alarm: this.#failure.alarm }),
+      why: this.#failure?.why ?? restoreProblem,
+      ...(alarm && { alarm }),
       oldestAtMs: backups[0]?.endedAtMs ?? null,
       newestAtMs: this.#position?.atMs ?? null,
       newestLsn: this.#position ? formatLsn(this.#position.lsn) : null,

@@ -4,6 +4,7 @@ import {
   type ArchivedPosition,
   chooseBaseForIncrementalBackup,
   findExpiredObjects,
+  findRestoreProblem,
   isBackupDue,
   isBackupUsable,
   mayBeRunningElsewhere,
@@ -53,7 +54,8 @@ export class BackupScheduler {
   #checkedAtMs = Number.NEGATIVE_INFINITY;
   #cleanedAtMs = Number.NEGATIVE_INFINITY;
   #nextTestRestoreAtMs = Number.NEGATIVE_INFINITY;
-  #lastTestRestoreFailed = false;
+  #backupError: string | null = null;
+  #testRestoreError: string | null = null;
   #lastFailure = { message: '', atMs: 0 };
 
   constructor(options: BackupSchedulerOptions) {
@@ -70,6 +72,17 @@ export class BackupScheduler {
     return this.#verifiedAtMs;
   }
 
+  /** Returns a clause that says why `position` may not be restorable, or null if no reason is known. */
+  findRestoreProblem(position: ArchivedPosition): string | null {
+    const failures = { backup: this.#backupError, testRestore: this.#testRestoreError };
+    return findRestoreProblem(this.#backups.map(toArchivedBackup), position, failures);
+  }
+
+  /** Makes the next `runIfDue` check the schedule, however recently it did so. */
+  markDue(): void {
+    this.#checkedAtMs = Number.NEGATIVE_INFINITY;
+  }
+
   /** Starts any due tasks. They run in the background, one at a time. Must be called periodically. */
   runIfDue(archive: Archive, position: ArchivedPosition, topology: ArchiverTopology): void {
     if (
@@ -80,7 +93,10 @@ export class BackupScheduler {
       return;
     this.#checkedAtMs = performance.now();
     this.#running = this.#runDueTasks(archive, position, topology)
-      .catch((error: Error) => this.#reportFailure(`The base backup for the archive failed: ${error.message}.`))
+      .catch((error: Error) => {
+        this.#backupError = error.message;
+        this.#reportFailure(`The base backup for the archive failed: ${error.message}.`);
+      })
       .finally(() => {
         this.#running = null;
       });
@@ -106,7 +122,7 @@ export class BackupScheduler {
 
   async #runDueTasks(archive: Archive, position: ArchivedPosition, topology: ArchiverTopology): Promise<void> {
     await this.refresh(archive);
-    const mustReplaceIncrementalBackup = this.#lastTestRestoreFailed && this.#backups.at(-1)?.basedOn !== undefined;
+    const mustReplaceIncrementalBackup = this.#testRestoreError !== null && this.#backups.at(-1)?.basedOn !== undefined;
     const needsBackup =
       mustReplaceIncrementalBackup ||
       isBackupDue(this.#backups.map(toArchivedBackup), position, this.#options.backupIntervalMs, Date.now());
@@ -132,15 +148,15 @@ export class BackupScheduler {
       await verify(archive);
       await archive.recordTestRestore(Date.now());
       this.#verifiedAtMs = Date.now();
-      this.#lastTestRestoreFailed = false;
+      this.#testRestoreError = null;
       emit(
         'backup-proven',
         null,
         'A test restore of the archive succeeded: PostgreSQL replayed all WAL and opened the database.',
       );
     } catch (error) {
-      emit('backup-unproven', null, `A test restore of the archive failed: ${formatErrorWithDetail(error as Error)}.`);
-      this.#lastTestRestoreFailed = true;
+      this.#testRestoreError = formatErrorWithDetail(error as Error);
+      emit('backup-unproven', null, `A test restore of the archive failed: ${this.#testRestoreError}.`);
       // A test restore copies all data, so it is not retried every minute.
       this.#nextTestRestoreAtMs = performance.now() + TEST_RESTORE_RETRY_MS;
     }
@@ -162,9 +178,10 @@ export class BackupScheduler {
     const servers = [...replicas.slice(0, 1), ...(primary ? [primary] : [])];
     const backupsWithSize = this.#backups.map(record => ({ ...toArchivedBackup(record), bytes: record.bytes }));
     // After a failed test restore, the existing backups may be damaged, so take a full backup.
-    const baseBackupId = this.#lastTestRestoreFailed
-      ? null
-      : chooseBaseForIncrementalBackup(backupsWithSize, position, this.#options.retentionMs, Date.now());
+    const baseBackupId =
+      this.#testRestoreError !== null
+        ? null
+        : chooseBaseForIncrementalBackup(backupsWithSize, position, this.#options.retentionMs, Date.now());
     const attempts = [...new Set([baseBackupId, null])].flatMap(base => servers.map(server => ({ server, base })));
     for (const [i, { server, base }] of attempts.entries()) {
       try {
@@ -179,6 +196,7 @@ export class BackupScheduler {
           throw new Error(`${server.id} is behind the beginning of the archive`);
         }
         this.#backups = await archive.listBackups();
+        this.#backupError = null;
         const size = `${formatBytes(record.bytes)}, ${formatBytes(record.storedBytes)} in the archive`;
         this.#options.emit(
           'backup-taken',

@@ -23,7 +23,7 @@ export interface ArchiveCheckResult {
   /** The number of files in all base backups. */
   readonly files: number;
   readonly walObjects: number;
-  /** What is missing or damaged, as clauses without a final period. Empty if the archive is intact. */
+  /** The missing or damaged parts, as clauses without a final period. Empty if the archive is intact. */
   readonly problems: readonly string[];
 }
 

@@ -13,8 +13,8 @@ import { errnoOf, formatErrorWithDetail, PostgresError } from '../postgres/os/er
 import { writeFileAtomically } from '../postgres/os/files.ts';
 
 /**
- * What restored data is for. `originalDirectory` is the data directory of the original cluster's primary. Its current
- * configuration replaces that of the base backup, which may be old or come from a replica.
+ * The purpose of restored data. `originalDirectory` is the data directory of the original cluster's primary. Its
+ * current configuration replaces that of the base backup, which may be old or come from a replica.
  */
 export type RestorePurpose =
   /** The data replaces that of the original cluster. */

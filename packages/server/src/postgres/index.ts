@@ -27,6 +27,7 @@ export { memberPaths } from './formats/layout.ts';
 export { readOldestWalLsn } from './formats/oldest-wal.ts';
 export {
   readFormerPrimarySlots,
+  readLogicalSlotFiles,
   recordFormerPrimarySlots,
   removeSlotFiles,
   writeLogicalSlotFiles,

@@ -34,7 +34,7 @@ export interface ImportSource extends ExternalServerInfo {
 
 export interface ImportPlan {
   readonly inspection: ServerInspection;
-  /** What will differ in the copy. None of these has level `stop`. */
+  /** The differences that the copy will have. None of these has level `stop`. */
   readonly findings: readonly AdoptionCheckResult[];
   /** Null for a physical copy. `reason` explains why a physical copy is not possible. */
   readonly logicalCopy: { readonly reason: string; readonly pgDumpDirectory: string } | null;

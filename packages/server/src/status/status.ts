@@ -115,7 +115,8 @@ function archiveAlarms({ archive, state }: StatusInputs): StatusDocument['alarms
 }
 
 function formatArchiveAlarm({ archive }: StatusInputs): string {
-  return archive?.alarm ? ` WAL IS NOT ARCHIVED: ${archive.why}.` : '';
+  if (!archive?.alarm) return '';
+  return ` ${archive.state === 'failing' ? 'WAL IS NOT ARCHIVED' : 'A RESTORE MAY FAIL'}: ${archive.why}.`;
 }
 
 /** Names the members' alarms if the rest of the summary gives no reason why the cluster is degraded. */

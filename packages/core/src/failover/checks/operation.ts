@@ -51,7 +51,7 @@ export interface OperationInputs {
   readonly isRestartRunning: boolean;
 }
 
-/** What an allowed operation will do. */
+/** The plan of an allowed operation. */
 export interface OperationPlan {
   /** The member that becomes the primary or is removed. Null if there is none, or if it is not known in advance. */
   readonly member: MemberId | null;

@@ -36,6 +36,7 @@ export type AlarmCode =
   | 'store-unheard'
   | 'archive-failing'
   | 'archive-refused'
+  | 'archive-unrestorable'
   | ServerProblemAlarmCode;
 
 /** Alarms for problems that an agent finds on its own server. None of them triggers a failover. */
@@ -48,6 +49,7 @@ export type ServerProblemAlarmCode =
   | 'collation-changed'
   | 'vacuum-held-back'
   | 'slot-invalidated'
+  | 'slot-handover-impossible'
   | 'subscription-unprotected';
 
 /** The text of every alarm. An alarm stays active for as long as `decideNextActions` keeps returning it. */
@@ -164,6 +166,11 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
     sentence: 'WAL cannot be archived, so you cannot go back to recent moments.',
     remedy: 'Repair the storage of the archive. The servers keep their WAL for it, up to max_slot_wal_keep_size.',
   },
+  'archive-unrestorable': {
+    sentence: 'WAL is archived, but the present state of the cluster may not be restorable from the archive.',
+    remedy:
+      'A missing or failed base backup is retried every minute, and a failed test restore every hour. If the alarm stays, solve the problem that the message names.',
+  },
   'archive-refused': {
     sentence:
       'The archive is not the past of this cluster, so nothing is written to it. This happens to a copy of a cluster, and to data that was put back from a snapshot.',
@@ -202,11 +209,16 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
     sentence: 'PostgreSQL has removed WAL or rows that a logical slot needed, so its consumer cannot continue.',
     remedy: 'Drop the slot (pg_drop_replication_slot), create it again, and copy the data to the consumer again.',
   },
+  'slot-handover-impossible': {
+    sentence: 'A switchover keeps only those logical slots of which the new primary already has a copy.',
+    remedy:
+      'If the files are too large, let the consumers catch up and run CHECKPOINT, which removes old files in pg_logical. Otherwise repair the files that the message names.',
+  },
   'subscription-unprotected': {
     sentence:
       'A subscription may confirm changes to its publisher before a replica has them, so a failover could lose them.',
     remedy:
-      'Solve the problem that the message names; the agent keeps trying. The subscription needs synchronous_commit = on, and the agent needs access to the files of the postmaster in /proc.',
+      'Solve the problem that the message names; the agent keeps trying. The subscription needs synchronous_commit = on, and the agent needs Linux and access to the files of the postmaster in /proc.',
   },
   'own-objects-lost': {
     sentence: 'Something that Understudy needs inside PostgreSQL was changed, and could not be restored.',

@@ -23,7 +23,7 @@ import type { AgentView } from '../model/view.ts';
 import { canBecomePrimary, createDecision, getLocalMemberReport } from '../model/view-queries.ts';
 import { memberSlotName } from './slots.ts';
 
-/** What the winner of an election does about the old primary's logical slots. */
+/** The step with which the winner of an election takes over the old primary's logical slots. */
 export type SlotTakeover =
   /** The winner lacks a slot, or has a copy of a slot that no longer exists. It must restart before its promotion. */
   | { readonly kind: 'restart'; readonly decision: AgentDecision }
@@ -138,6 +138,7 @@ export function assessLogicalSlots(
   const primary = rule ? getReport(rule.primary) : undefined;
   if (!rule || primary?.server.kind !== 'primary') return [];
   const replicas = listElectableReplicas(state, rule);
+  const canHandOver = !primary.findings?.some(({ code }) => code === 'slot-handover-impossible');
   return (primary.server.logicalSlots ?? []).flatMap(slot => {
     const { name, restartLsn, failover } = slot;
     if (slot.isLost || restartLsn === null) return [];
@@ -149,7 +150,7 @@ export function assessLogicalSlots(
     const lostInFailoverTo = replicas.filter(id => !hasCopy(id));
     return {
       name,
-      lostInSwitchoverTo: lostInFailoverTo.filter(id => !hasWal(id)),
+      lostInSwitchoverTo: lostInFailoverTo.filter(id => !canHandOver || !hasWal(id)),
       lostInFailoverTo,
       failoverProblem:
         lostInFailoverTo.length === 0 ? null : explainMissingCopy(state, primary, slot, lostInFailoverTo),
@@ -187,7 +188,7 @@ export function describeLostLogicalSlots(
     const cause =
       change === 'lostInFailoverTo'
         ? risk.failoverProblem
-        : 'The consumer is so far behind that only the primary still has its WAL. Let it catch up first.';
+        : 'Its consumer is too far behind for a handover, unless `status` shows another cause. Let it catch up first.';
     return [`The logical slot ${risk.name} is LOST if ${members} becomes the primary. ${cause}`];
   });
 }

@@ -32,15 +32,19 @@ export type SlotMaintenanceStep =
   /** Turn on the failover option of an inactive logical slot. */
   | { readonly kind: 'enable-failover'; readonly slot: string }
   | { readonly kind: 'drop'; readonly slot: string }
+  /** Write a record of the running transactions to the WAL (pg_log_standby_snapshot). */
+  | { readonly kind: 'log-running-transactions' }
   /** Make the slot sync worker run now. It sleeps for up to 30 s between runs. */
   | { readonly kind: 'wake-sync-worker' }
   /** Terminate the slot sync worker, which discards its temporary copies. The postmaster starts it again. */
   | { readonly kind: 'restart-sync-worker' };
 
-/** What the agent remembers about its server's slots. */
+/** The facts that the agent remembers about its server's slots. */
 export interface SlotHistory {
   /** How long each inactive slot has been seen inactive, in milliseconds. It is 0 when first seen. */
   readonly idleMs: ReadonlyMap<string, number>;
+  /** The confirmed_flush_lsn that each slot had in the previous run. */
+  readonly previousConfirmedLsns: ReadonlyMap<string, Lsn | null>;
   /** The restart_lsn that each slot had when this server stopped being the primary. */
   readonly formerPrimarySlots: ReadonlyMap<string, Lsn>;
 }
@@ -52,7 +56,8 @@ export function planSlotMaintenance(view: AgentView, history: SlotHistory): read
   const server = getLocalMemberReport(view)?.server;
   const isSettled = rule !== null && (rule.established || state.standby) && !isElectionInProgress(state);
   if (!isSettled || local.busy || state.paused !== null || state.released !== undefined) return [];
-  if (server?.kind === 'primary') return rule.primary === self ? planOnPrimary(view, history) : [];
+  if (server?.kind === 'primary')
+    return rule.primary === self ? [...planOnPrimary(view, history), ...planForMissingCopies(view, history)] : [];
   const isStreaming =
     server?.kind === 'replica' &&
     server.receiver?.streaming &&
@@ -74,6 +79,31 @@ function planOnPrimary(view: AgentView, { idleMs }: SlotHistory): readonly SlotM
       ? [{ kind: 'enable-failover', slot: slot.name }]
       : [];
   });
+}
+
+/**
+ * A new copy of a slot becomes usable only after its decoding has found a consistent snapshot. Under continuous writes
+ * that takes up to three records of running transactions (SnapBuildFindSnapshot in snapbuild.c), and PostgreSQL writes
+ * one every 15 s. The primary therefore writes more of them, but only as long as the consumer keeps confirming.
+ */
+function planForMissingCopies(view: AgentView, { previousConfirmedLsns }: SlotHistory): readonly SlotMaintenanceStep[] {
+  const lacksCopy = (id: string, slotName: string): boolean => {
+    const server = getMemberReport(view, id)?.server;
+    return server?.kind === 'replica' && getsSlotCopies(view, id, server) && !server.syncedSlots?.includes(slotName);
+  };
+  const isAwaited = view.local.slots.some(
+    ({ name, failover, active, confirmedLsn }) =>
+      failover &&
+      active &&
+      confirmedLsn !== previousConfirmedLsns.get(name) &&
+      Object.keys(view.state.members).some(id => lacksCopy(id, name)),
+  );
+  return isAwaited ? [{ kind: 'log-running-transactions' }] : [];
+}
+
+/** PostgreSQL copies slots only to a replica that streams directly from the primary, and replays without delay. */
+function getsSlotCopies({ state }: AgentView, id: string, server: ReplicaServerReport): boolean {
+  return parseAnyApplicationName(server.followsAs ?? '')?.upstream === null && state.members[id]?.applyDelayMs === 0;
 }
 
 /**
@@ -126,9 +156,8 @@ function planSlotCopies(
 ): { readonly catalogXmin: number | null; readonly steps: readonly SlotMaintenanceStep[] } {
   const { state, self, local } = view;
   const primary = getActivePrimary(getMemberReport(view, state.rule!.primary), state.rule!);
-  const streamsFromPrimary = parseAnyApplicationName(server.followsAs ?? '')?.upstream === null;
   const canSynchronize = canSynchronizeSlots(getLocalMemberReport(view)!);
-  if (primary === null || !streamsFromPrimary || !canSynchronize || state.members[self]?.applyDelayMs !== 0)
+  if (primary === null || !canSynchronize || !getsSlotCopies(view, self, server))
     return { catalogXmin: null, steps: [] };
   const originals = (primary.logicalSlots ?? []).filter(slot => !slot.isLost);
   const copies = new Map(local.slots.filter(slot => slot.synced).map(slot => [slot.name, slot]));
@@ -143,9 +172,11 @@ function planSlotCopies(
     isOutdated ||= original.failover && !isWaiting && (copy?.confirmedLsn ?? 0n) < (original.confirmedLsn ?? 0n);
     if ((copy && isUsableSlotCopy(copy)) || original.catalogXmin === null) continue;
     if (catalogXmin === null || precedes(original.catalogXmin, catalogXmin)) catalogXmin = original.catalogXmin;
-    // Starting again helps only if the replica has the WAL that the slot needs.
+    // Starting again helps only if the replica has the WAL that the slot needs. A copy that has confirmed a position is
+    // ahead because of its own decoding, and starting again would discard that progress.
     isStuck ||=
       copy?.catalogXmin != null &&
+      copy.confirmedLsn === null &&
       precedes(original.catalogXmin, copy.catalogXmin) &&
       (copy.restartLsn ?? 0n) <= (original.restartLsn ?? 0n);
   }

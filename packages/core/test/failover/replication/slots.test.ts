@@ -54,6 +54,7 @@ describe('slot maintenance', () => {
   const plan = (slots: ReplicationSlot[], { self = 'n2', idleMs = 0, former = [], servers, state = {} }: Case = {}) =>
     planSlotMaintenance(buildView({ self, reports: healthyReports(servers), local: { slots }, state }), {
       idleMs: new Map(slots.map(({ name }) => [name, idleMs])),
+      previousConfirmedLsns: new Map([['feed', 700n]]),
       formerPrimarySlots: new Map(former),
     });
   const clear = (slot: string) => [{ kind: 'set-horizon', slot, catalogXmin: null }];
@@ -106,6 +107,16 @@ describe('slot maintenance', () => {
       expect(onPrimary(change)).toEqual([]);
   });
 
+  it('a primary logs its running transactions while a consumer advances a slot that a replica lacks', () => {
+    const synced = (id: string) => streaming(id, { syncedSlots: ['feed'] });
+    const onPrimary = (change: Partial<ReplicationSlot>, n2 = streaming('n2')) =>
+      plan([feed({ active: true, confirmedLsn: 701n, ...change })], { self: 'n1', servers: { n2, n3: synced('n3') } });
+    expect(onPrimary({})).toEqual([{ kind: 'log-running-transactions' }]);
+    for (const change of [{ confirmedLsn: 700n }, { active: false }, { failover: false }])
+      expect(onPrimary(change)).toEqual([]);
+    for (const n2 of [synced('n2'), cascading]) expect(onPrimary({}, n2)).toEqual([]);
+  });
+
   describe('with a logical slot on the primary, a replica', () => {
     const withOriginal = (slots: ReplicationSlot[], original = feed(), n2 = streaming('n2')) =>
       plan(slots, { servers: { n1: primary({ logicalSlots: [original] }), n2 } });
@@ -125,6 +136,10 @@ describe('slot maintenance', () => {
       expect(withOriginal([anchor, { ...stuck, restartLsn: 650n }])).toEqual([]);
     });
 
+    it('keeps a copy that its own decoding has moved ahead of the slot', () => {
+      expect(withOriginal([anchor, copy({ temporary: true, catalogXmin: 60 })])).toEqual([]);
+    });
+
     it('does not retry a copy that begins after the slot, until the consumer has passed that position', () => {
       const slots = [anchor, copy({ temporary: true, restartLsn: 650n, confirmedLsn: null })];
       expect(withOriginal(slots)).toEqual([]);
@@ -133,7 +148,7 @@ describe('slot maintenance', () => {
 
     it('compares transaction IDs across the wraparound', () => {
       const catalogXmin = 2 ** 32 - 5;
-      expect(withOriginal([copy({ temporary: true })], feed({ catalogXmin }))).toEqual([
+      expect(withOriginal([copy({ temporary: true, confirmedLsn: null })], feed({ catalogXmin }))).toEqual([
         { kind: 'restart-sync-worker' },
       ]);
     });

@@ -171,9 +171,11 @@ export class ServerMaintenance {
     };
     this.#slotMaintenance.runIfDue(view).catch((error: Error) => log(`maintaining slots: ${error.message}`));
     this.#problems.update('slot-invalidated', server.kind === 'primary' ? describeInvalidatedSlots(local.slots) : null);
-    const guardsSubscriptions =
-      acceptsWrites && state.durability.mode === 'quorum' && state.paused === null && state.released === undefined;
-    track('subscription-unprotected', guardsSubscriptions ? this.#subscriptionGuard.runIfDue() : null);
+    const hasLogicalSlots = server.kind === 'primary' && server.logicalSlots !== undefined;
+    track('slot-handover-impossible', hasLogicalSlots ? this.#slotMaintenance.checkHandoverIfDue() : null);
+    const guardsSubscriptions = acceptsWrites && state.durability.mode === 'quorum' && state.released === undefined;
+    const isPaused = state.paused !== null;
+    track('subscription-unprotected', guardsSubscriptions ? this.#subscriptionGuard.runIfDue(isPaused) : null);
     // The check opens a connection, so it waits until a failover is complete.
     const isServing = acceptsWrites || (server.kind === 'replica' && server.receiver?.streaming === true);
     track('vacuum-held-back', isServing ? this.#vacuumHorizonCheck.runIfDue() : null);

@@ -13,16 +13,18 @@ import {
   enableSlotFailover,
   type PostgresServer,
   readFormerPrimarySlots,
+  readLogicalSlotFiles,
   readOldestWalLsn,
   setSlotHorizon,
   signalSlotSyncWorker,
 } from '../../postgres/index.ts';
+import { errnoOf } from '../../postgres/os/errors.ts';
 import { PeriodicTask } from './periodic-task.ts';
 
 /** A run that finds nothing to do sends no query, because it uses the agent's last observation. */
 const INTERVAL_MS = 500;
-/** How often a replica lists its WAL files. They are removed only at a restartpoint. */
-const OLDEST_WAL_INTERVAL_MS = 5000;
+/** How often a replica lists its WAL files, and a primary reads the files of its logical slots. */
+const FILES_INTERVAL_MS = 5000;
 const QUERY_TIMEOUT_MS = 3000;
 
 type Emit = (kind: EventKind, message: string, inputs?: UnsavedEvent['inputs']) => void;
@@ -34,11 +36,13 @@ export class SlotMaintenance {
   readonly #emit: Emit;
   readonly #task: PeriodicTask;
   readonly #oldestWalTask: PeriodicTask;
+  readonly #handoverTask: PeriodicTask;
   #idleSinceMs: ReadonlyMap<string, number> = new Map();
   /** The slots that the server had as a primary, read once for each postmaster. */
   #formerPrimarySlots: { readonly pid: number; readonly slots: ReadonlyMap<string, Lsn> } | null = null;
   /** The valid logical slots in the last report of a running primary. */
   #primarySlots: { readonly term: number; readonly names: readonly string[] } | null = null;
+  #confirmedLsns: ReadonlyMap<string, Lsn | null> = new Map();
   #oldestWalLsn: Lsn | null = null;
 
   constructor(server: PostgresServer, now: () => number, emit: Emit) {
@@ -46,7 +50,8 @@ export class SlotMaintenance {
     this.#now = now;
     this.#emit = emit;
     this.#task = new PeriodicTask(INTERVAL_MS, now);
-    this.#oldestWalTask = new PeriodicTask(OLDEST_WAL_INTERVAL_MS, now);
+    this.#oldestWalTask = new PeriodicTask(FILES_INTERVAL_MS, now);
+    this.#handoverTask = new PeriodicTask(FILES_INTERVAL_MS, now);
   }
 
   /** The position from which the local replica's WAL is complete. Null if unknown, or if the server is no replica. */
@@ -59,6 +64,20 @@ export class SlotMaintenance {
     this.#reportLostSlots(view);
     await this.#updateOldestWal(view);
     await this.#task.runIfDue(() => this.#maintain(view));
+  }
+
+  /**
+   * Reads the files that a switchover would hand over, on a running primary. Returns a sentence if that fails, null if
+   * it works, and undefined if the check was not due or PostgreSQL removed a file meanwhile.
+   */
+  async checkHandoverIfDue(): Promise<string | null | undefined> {
+    return await this.#handoverTask.runIfDue(() =>
+      readLogicalSlotFiles(this.#server.spec.paths.dataDirectory).then(
+        () => null,
+        (error: Error) =>
+          errnoOf(error) === 'ENOENT' ? undefined : `The logical slots cannot be handed over (${error.message})`,
+      ),
+    );
   }
 
   async #updateOldestWal({ members, self }: AgentView): Promise<void> {
@@ -93,10 +112,16 @@ export class SlotMaintenance {
   async #maintain(view: AgentView): Promise<void> {
     const { pid, spec } = this.#server;
     const idleMs = this.#measureIdleTimes(view.local.slots);
+    const previousConfirmedLsns = this.#confirmedLsns;
+    this.#confirmedLsns = new Map(view.local.slots.map(({ name, confirmedLsn }) => [name, confirmedLsn]));
     if (pid === null) return;
     if (this.#formerPrimarySlots?.pid !== pid)
       this.#formerPrimarySlots = { pid, slots: await readFormerPrimarySlots(spec.paths) };
-    const steps = planSlotMaintenance(view, { idleMs, formerPrimarySlots: this.#formerPrimarySlots.slots });
+    const steps = planSlotMaintenance(view, {
+      idleMs,
+      previousConfirmedLsns,
+      formerPrimarySlots: this.#formerPrimarySlots.slots,
+    });
     if (steps.length === 0) return;
     await this.#server.withMaintenanceConnection(QUERY_TIMEOUT_MS, async connection => {
       for (const step of steps) await this.#runStep(connection, step);
@@ -120,6 +145,8 @@ export class SlotMaintenance {
         if (await dropSlot(connection, step.slot))
           this.#emit('slot-dropped', `The slot ${step.slot} was dropped on this former primary.`, { slot: step.slot });
         return;
+      case 'log-running-transactions':
+        return void (await connection.query('SELECT pg_catalog.pg_log_standby_snapshot()'));
       case 'wake-sync-worker':
         return await signalSlotSyncWorker(connection, 'SIGHUP');
       case 'restart-sync-worker':

@@ -35,9 +35,9 @@ export class SubscriptionGuard {
 
   /**
    * Returns a sentence that says why a subscription is unprotected, or null if all are protected. Returns
-   * undefined if the run was not due. Throws connection errors.
+   * undefined if the run was not due. No subscription is changed while the cluster is paused. Throws connection errors.
    */
-  async runIfDue(): Promise<string | null | undefined> {
+  async runIfDue(isPaused: boolean): Promise<string | null | undefined> {
     return await this.#task.runIfDue(async () => {
       const [rows = []] = await this.#server.withMaintenanceConnection(QUERY_TIMEOUT_MS, connection =>
         connection.query(SUBSCRIPTIONS_SQL),
@@ -45,6 +45,7 @@ export class SubscriptionGuard {
       let problem = rows.length === 0 ? null : this.#guardAgainstPostmasterDeath();
       for (const { database, name } of rows.filter(row => row['waits'] !== 't')) {
         const label = `${name} in database ${database}`;
+        if (isPaused) return `The subscription ${label} is not changed while the cluster is paused`;
         await withConnection(
           { ...this.#server.endpoint, database: database! },
           { timeoutMs: QUERY_TIMEOUT_MS },

@@ -326,8 +326,8 @@ export class PostgresServer {
   }
 
   /**
-   * If the running postmaster dies, its children are killed before they can react to that. Has no effect on other
-   * systems than Linux. Throws `not-running` and the errors of openPostmasterPipe.
+   * If the running postmaster dies, its children are killed before they can react to that. Throws
+   * `not-running` and the errors of openPostmasterPipe.
    */
   killChildrenWithPostmaster(): void {
     this.#postmasterPipe ??= openPostmasterPipe(this.#requirePostmaster().pid);
@@ -381,7 +381,8 @@ export class PostgresServer {
       ? await readStoppedPrimaryTimeline(paths.dataDirectory, checkpointTimeline)
       : checkpointTimeline;
     const cleanShutdown = state === 'shut-down';
-    // A switchover goes on without slots that cannot be read. The new primary reports them as lost.
+    // A switchover goes on without slots that cannot be read. The alarm `slot-handover-impossible` has given the cause
+    // while the server ran, and the new primary reports the slots as lost.
     const logicalSlotFiles = cleanShutdown ? await readLogicalSlotFiles(paths.dataDirectory).catch(() => null) : null;
     return {
       kind: 'stopped',

@@ -12,11 +12,11 @@ export interface PostmasterPipe {
 }
 
 /**
- * Opens the pipe of the postmaster with this PID. Returns null on other systems than Linux. Throws if /proc denies
+ * Opens the pipe of the postmaster with this PID. Throws on other systems than Linux, and if /proc denies
  * access or shows no such pipe. Once the postmaster has exited, the caller must kill its children and close the pipe.
  */
-export function openPostmasterPipe(pid: number): PostmasterPipe | null {
-  if (process.platform !== 'linux') return null;
+export function openPostmasterPipe(pid: number): PostmasterPipe {
+  if (process.platform !== 'linux') throw new Error('this needs Linux');
   const directory = `/proc/${pid}/fd`;
   const pipes = new Set<string>();
   // The standard streams come first, and may be pipes too. The postmaster keeps both ends of its own pipe open.

@@ -20,6 +20,8 @@ const DAY_MS = 86_400_000;
 export class TestArchiver {
   readonly events: UnsavedEvent[] = [];
   status: ArchiveStatus | null = null;
+  /** Every alarm that a status has shown. */
+  readonly alarms: Set<ArchiveStatus['alarm']> = new Set();
   readonly #archiver: Archiver;
 
   constructor(sandbox: Sandbox, storage: ArchiveStorage, { id, spec }: TestMember, isLocal = true) {
@@ -44,6 +46,7 @@ export class TestArchiver {
     this.#archiver = new Archiver(options, storage, { primary, replicas: [] }, message => {
       if (message.kind === 'event') this.events.push(message.event);
       else this.status = message.status;
+      this.alarms.add(this.status?.alarm);
     });
     void this.#archiver.run();
   }

@@ -100,6 +100,9 @@ describe('a bucket, and a server that was copied before the end of the archive',
         'recovery',
       );
       expect(recovered.message).toContain('Some WAL is missing');
+      await eventually(async () => archiver.status?.alarm === undefined, 'a base backup after the gap');
+      expect(archiver.alarms).toContain('archive-unrestorable');
+      expect(archiver.status?.backups).toBe(2);
     } finally {
       await archiver.stop();
     }
