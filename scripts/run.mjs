@@ -26,6 +26,7 @@ const PROGRAMS = {
     chaos: ['test/chaos/main.ts', 'a cluster under random faults'],
     consistency: ['test/consistency/main.ts', 'stale reads at each consistency level'],
     machines: ['test/machines/main.ts', 'network and machine faults, in network namespaces'],
+    mutation: ['test/mutation/main.ts', "deliberate faults in the router's decisions, against their table tests"],
     node: ['scripts/test-node.mjs', 'the unit tests and one cluster on other versions of Node.js'],
     regress: ['test/regress/main.ts', "PostgreSQL's regression suite through the router"],
     sim: ['packages/core/test/sim/cli.ts', 'the failover simulator'],

@@ -12,10 +12,10 @@ import {
   createRequest,
   decideRoute,
   describeDestinationReason,
+  IDLE_ROUTE_CONTEXT,
   SessionSettings,
   SessionState,
   SettingValueMap,
-  toConsistencyLevel,
 } from '@understudy/router';
 import type { Explanation } from '../route.ts';
 import type { SharedRouter } from './shared-router.ts';
@@ -33,19 +33,14 @@ export async function explainRoute(sharedRouter: SharedRouter, text: string): Pr
     new SessionSettings(SettingValueMap.EMPTY, identity.user),
   );
   const clusterMode = getStandbyClusterSource(topology) === null ? 'read-write' : 'standby';
-  const route = decideRoute(request, session, {
-    hasInFlight: false,
-    status: 'I',
-    transactionServerRole: null,
-    clusterMode,
-  });
+  const route = decideRoute(request, session, { ...IDLE_ROUTE_CONTEXT, clusterMode });
   const statement = describeDestinationReason(request);
   if (route.kind !== 'read') {
     if (topology.primary.kind !== 'open')
       return { role: 'wait', server: null, statement, because: describeRouteReason('primary-absent') };
     return { role: 'primary', server: topology.primary.server.id, statement, because: describeRouteReason('write') };
   }
-  const level = route.level ?? toConsistencyLevel(request.texts[0]?.parsed.hints.consistency ?? consistency, maxLagMs);
+  const { level } = route;
   const [barrier, consistencyState, startedAtMs] = [
     freshness.createBarrier(),
     createSessionConsistencyState(),

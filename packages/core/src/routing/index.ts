@@ -3,6 +3,8 @@
 
 export * from './address.ts';
 export { buildTopology, type DrainDeadline, findOperationRequiringDrain } from './build-topology.ts';
+export * from './checkout/decide-checkout.ts';
+export * from './checkout/leftovers.ts';
 export * from './choose-server.ts';
 export * from './commit-status.ts';
 export * from './consistency-levels.ts';

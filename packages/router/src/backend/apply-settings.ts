@@ -1,8 +1,9 @@
-// Applies a session's settings to a pooled backend connection, and removes them again.
+// Runs the steps with which `decideCheckout` makes a pooled connection match a session.
 
+import { type ResetStep, type SessionIdentity, withSettingNames } from '@understudy/core/routing';
 import type { BackendConnection } from './connection.ts';
 import { StatementRefused } from './errors.ts';
-import { buildSettingsSql, SettingValueMap } from './settings-set.ts';
+import { buildSettingsSql, quoteAsciiLiteral, SettingValueMap } from './settings-set.ts';
 
 /**
  * PL/pgSQL and SQL functions cache the plans of their statements. The constants in a plan were parsed under the
@@ -13,10 +14,39 @@ const DISCARD_PLANS = 'DISCARD PLANS';
 
 const INSUFFICIENT_PRIVILEGE = '42501';
 
-/** Discards the plans that functions cached while a previous client used the connection. */
-export async function discardPlans(connection: BackendConnection): Promise<void> {
-  await connection.query(DISCARD_PLANS);
-  connection.hasStalePlans = false;
+/**
+ * Runs one step on an idle connection, and records its effect in the connection's leftovers. `settings` are those of
+ * `session`. Rejects with `StatementRefused` or a connection error.
+ */
+export async function runResetStep(
+  connection: BackendConnection,
+  step: ResetStep,
+  session: SessionIdentity,
+  settings: SettingValueMap,
+): Promise<void> {
+  switch (step.kind) {
+    case 'discard-sequences':
+      if (step.isRead) connection.pool?.recordCurrvalUse();
+      await connection.query('DISCARD SEQUENCES');
+      return connection.updateLeftovers({ sequenceOwner: session });
+    case 'reset-settings':
+      await connection.query(`RESET SESSION AUTHORIZATION; RESET ROLE; RESET ALL; ${DISCARD_PLANS}`);
+      connection.appliedSettings = SettingValueMap.EMPTY;
+      return connection.updateLeftovers({
+        hasStalePlans: false,
+        mayHaveUntrackedSettings: false,
+        lastSession: session,
+      });
+    case 'apply-settings':
+      return await applySettings(connection, settings);
+    case 'discard-plans':
+      await connection.query(DISCARD_PLANS);
+      return connection.updateLeftovers({ hasStalePlans: false, lastSession: session });
+    case 'define-settings':
+      return await defineSettingNames(connection, step.names);
+    default:
+      step satisfies never;
+  }
 }
 
 /**
@@ -31,10 +61,10 @@ export async function reapplySettings(connection: BackendConnection, wanted: Set
 /** Changes the connection's settings to `wanted`, and discards cached plans if they may depend on the old settings. */
 export async function applySettings(connection: BackendConnection, wanted: SettingValueMap): Promise<void> {
   const settingsSql = buildSettingsSql(connection.appliedSettings, wanted);
-  if (settingsSql === null) return connection.hasStalePlans ? discardPlans(connection) : undefined;
-  for (const name of wanted.values.keys()) if (name.includes('.')) connection.customSettingNames.add(name);
+  if (settingsSql === null) return;
+  connection.leftovers = withSettingNames(connection.leftovers, wanted.values.keys());
   const mustDiscardPlans =
-    connection.hasStalePlans || connection.appliedSettings.parserSettingsKey !== wanted.parserSettingsKey;
+    connection.leftovers.hasStalePlans || connection.appliedSettings.parserSettingsKey !== wanted.parserSettingsKey;
   const run = (sql: string | null): Promise<unknown> =>
     connection.query(mustDiscardPlans ? `${sql}; ${DISCARD_PLANS}` : `${sql}`);
   try {
@@ -50,14 +80,14 @@ export async function applySettings(connection: BackendConnection, wanted: Setti
     // role may have the privilege.
     await run(buildSettingsSql(connection.appliedSettings, wanted, 'role'));
   }
-  connection.hasStalePlans = false;
+  connection.updateLeftovers({ hasStalePlans: false });
   connection.appliedSettings = wanted;
 }
 
-/** Resets all settings of the previous session, including those that the router does not know about. */
-export async function resetSettings(connection: BackendConnection): Promise<void> {
-  await connection.query(`RESET SESSION AUTHORIZATION; RESET ROLE; RESET ALL; ${DISCARD_PLANS}`);
-  connection.hasStalePlans = false;
-  connection.appliedSettings = SettingValueMap.EMPTY;
-  connection.mayHaveUntrackedSettings = false;
+/** Defines custom settings, so that they read as '' and not as NULL. Never rejects. */
+async function defineSettingNames(connection: BackendConnection, names: readonly string[]): Promise<void> {
+  connection.leftovers = withSettingNames(connection.leftovers, names);
+  const calls = names.map(name => `pg_catalog.set_config(${quoteAsciiLiteral(name)}, '', false)`);
+  // A library loaded on this connection may have reserved the prefix, and the name then cannot be defined.
+  await connection.query(`SELECT ${calls.join(', ')}`).catch(() => undefined);
 }

@@ -7,7 +7,7 @@
 
 import type { Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
-import type { ServerRunId } from '@understudy/core/routing';
+import { type ConnectionLeftovers, NO_LEFTOVERS, type ServerRunId } from '@understudy/core/routing';
 import {
   type BackendCancelKey,
   BackendMessageType,
@@ -99,14 +99,6 @@ export interface BackendConnectionPool extends BackendConnectionOwner {
   readonly clientsUseCurrval: boolean;
 }
 
-/**
- * The session whose values currval() and lastval() return on a connection. Until that session has ended, it may still
- * need those values.
- */
-export interface SequenceStateOwner {
-  readonly hasEnded: boolean;
-}
-
 const STREAMED_MESSAGE_TYPES: ReadonlySet<number> = new Set([BackendMessageType.dataRow, BackendMessageType.copyData]);
 /**
  * A row of at least this size is forwarded in parts as they arrive. A smaller row that spans chunks is reassembled
@@ -150,8 +142,8 @@ export class BackendConnection implements FrameHandler {
   readonly statementCache: BackendStatementCache = new BackendStatementCache();
   /** Settings that have been changed on this connection since its login. */
   appliedSettings: SettingValueMap = SettingValueMap.EMPTY;
-  /** Names of the custom settings that have been set, and are therefore defined, on this backend. */
-  readonly customSettingNames: Set<string> = new Set();
+  /** The other state that clients have left on the backend. `decideCheckout` decides who may see it. */
+  leftovers: ConnectionLeftovers = NO_LEFTOVERS;
   /**
    * Names of the settings that were given a default at login, by the startup message or by the configuration of the
    * role or the database.
@@ -178,33 +170,6 @@ export class BackendConnection implements FrameHandler {
    * pool. Reset at each checkout.
    */
   hasSentLivenessCheck = false;
-  /** The session that used this connection last. */
-  lastSession: object | null = null;
-  /**
-   * The most recent session that may have used sequences on this connection. currval() and lastval() return that
-   * session's values.
-   */
-  sequenceOwner: SequenceStateOwner | null = null;
-  /**
-   * True if user-defined code has run on this connection. Such code may have changed settings that the router cannot
-   * discover by querying the backend (custom settings of extensions). Only RESET ALL reverts those.
-   */
-  mayHaveUntrackedSettings = false;
-  /** True if functions on this backend may hold cached plans that were made under other settings or another role. */
-  hasStalePlans = false;
-  /**
-   * The search path of the first session that sent a request on this connection, or null if the connection is unused. A
-   * server-side function keeps the table types that it resolved on its first run, so the connection may not suit a
-   * session with another search path.
-   *
-   * The special value `several` matches no session. It is set when the connection is used with a second search path, if
-   * that difference can affect the database's functions.
-   */
-  firstUsedSearchPath: string | null = null;
-  /**
-   * The only session that has used this connection. Null if the connection is unused or has served several sessions.
-   */
-  onlySession: object | null = null;
   /** Number of cancel requests that the server may not have processed yet. */
   pendingCancels = 0;
   /** Called once when `pendingCancels` drops to zero. */
@@ -331,6 +296,10 @@ export class BackendConnection implements FrameHandler {
       clearTimeout(timer);
       options.signal?.removeEventListener('abort', onAbort);
     }
+  }
+
+  updateLeftovers(change: Partial<ConnectionLeftovers>): void {
+    this.leftovers = { ...this.leftovers, ...change };
   }
 
   /**

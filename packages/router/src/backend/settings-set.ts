@@ -37,6 +37,10 @@ export class SettingValueMap {
    * afresh, has the same meaning in all sessions with the same key.
    */
   readonly nameResolutionKey: string;
+  /**
+   * Like `signature`, but covers only the search path and the role, because the path can refer to the role's schema.
+   */
+  readonly searchPathKey: string;
 
   private constructor(values: ReadonlyMap<string, string>, signature: string) {
     this.values = values;
@@ -44,6 +48,7 @@ export class SettingValueMap {
     this.parserSettingsKey = computeSignature(
       [...values].filter(([name]) => isParserSetting(name) || isRoleSetting(name)),
     );
+    this.searchPathKey = computeSignature([...values].filter(([name]) => NAME_RESOLUTION_SETTINGS.has(name)));
     this.receivesLogMessages = /^(?:log|debug)/i.test(values.get('client_min_messages') ?? '');
     this.nameResolutionKey = computeSignature(
       [...values].filter(([name]) => isParserSetting(name) || NAME_RESOLUTION_SETTINGS.has(name)),
@@ -80,13 +85,6 @@ function computeSignature(entries: readonly (readonly [string, string])[]): stri
   if (entries.length === 0) return '';
   return JSON.stringify([...entries].sort(([a], [b]) => (a < b ? -1 : 1)));
 }
-
-/**
- * Returns a key for the session's settings that determine its effective search path. The role is included because the
- * path can refer to the role's schema.
- */
-export const searchPathKey = ({ values }: SettingValueMap): string =>
-  ['search_path', 'role', 'session_authorization'].map(name => values.get(name) ?? '').join('\n');
 
 /** True if changing this setting can change how names are resolved. */
 export function affectsNameResolution(name: string): boolean {

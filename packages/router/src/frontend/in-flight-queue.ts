@@ -45,7 +45,7 @@ export const LONG_READ_THRESHOLD_MS = 1_000;
  * SQLSTATE of "invalid configuration parameter name", raised when a loaded library has reserved the prefix of a custom
  * setting (assignable_custom_variable_name in guc.c).
  */
-const RESERVED_NAME_SQLSTATE = '42602';
+export const RESERVED_NAME_SQLSTATE = '42602';
 
 /** A request that has failed on this many servers is not retried. */
 export const MAX_REQUEST_ATTEMPTS = 3;

@@ -4,7 +4,7 @@
 // This file also has the functions that audit a backend. An audit is a query that finds out which session state, such
 // as settings and temporary tables, the backend holds.
 
-import type { RoutableServer } from '@understudy/core/routing';
+import { type RoutableServer, withSettingNames } from '@understudy/core/routing';
 import type { BackendConnection, BackendConnectionOwner } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
 import { SettingValueMap } from '../backend/settings-set.ts';
@@ -251,7 +251,7 @@ async function resetAndRelease(connection: BackendConnection, { pools }: Session
     connection.statementCache.forgetAll();
     connection.statementCache.onTransactionEnd();
     connection.appliedSettings = SettingValueMap.EMPTY;
-    connection.mayHaveUntrackedSettings = false;
+    connection.updateLeftovers({ mayHaveUntrackedSettings: false });
     pools.release(connection);
   } catch (error) {
     connection.destroy(error as Error);
@@ -311,8 +311,8 @@ export async function auditSessionSettings(
     });
   // A custom setting that is new on this connection must have been defined by this session.
   for (const name of result.customSettings.keys())
-    if (!connection.customSettingNames.has(name)) customSettingNames.add(name);
-  for (const name of result.customSettings.keys()) connection.customSettingNames.add(name);
+    if (!connection.leftovers.customSettingNames.has(name)) customSettingNames.add(name);
+  connection.leftovers = withSettingNames(connection.leftovers, result.customSettings.keys());
   connection.appliedSettings = settings.applyAudit(
     result.settings,
     result.customSettings,

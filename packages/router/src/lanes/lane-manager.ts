@@ -10,18 +10,18 @@ import type { MemberId } from '@understudy/core/cluster';
 import type { RoutableServer, Topology } from '@understudy/core/routing';
 import type { StatementCacheEntry } from '@understudy/core/sql';
 import { FrontendMessageType } from '@understudy/wire';
-import { applySettings, resetSettings } from '../backend/apply-settings.ts';
 import type { BackendConnection } from '../backend/connection.ts';
 import type { SettingValueMap } from '../backend/settings-set.ts';
 import { RouterFailure } from '../errors.ts';
 import type { RouterOptions } from '../options.ts';
 import { CheckoutSuperseded, type ServerRole } from '../pool/open-connection.ts';
-import type { BackendPool, PendingCheckout } from '../pool/pool.ts';
+import type { PendingCheckout } from '../pool/pool.ts';
 import type { PoolManager } from '../pool/pool-manager.ts';
 import type { PoolUser } from '../pool/pool-users.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
 import type { SendContext } from '../requests/send-request.ts';
 import { MultiplexedLane, type MultiplexedLaneRead, type MultiplexedReadListener } from './lane.ts';
+import { prepareLaneConnection } from './lane-checkout.ts';
 
 /** Once a group has this many lanes, another lane is opened only if none of them has capacity. */
 const PREFERRED_MAX_LANES = 4;
@@ -103,29 +103,6 @@ interface PendingLane {
  * server's health.
  */
 export type MultiplexedLaneOpenResult = 'open' | 'cancelled' | 'failed';
-
-/**
- * Exchanges the connection for a new one if earlier clients defined custom settings on it that the lane does not set.
- * The lane's clients must not see those settings.
- */
-async function replaceIfOtherClientsDefinedSettings(
-  connection: BackendConnection,
-  { values }: SettingValueMap,
-  pool: BackendPool,
-): Promise<BackendConnection> {
-  if ([...connection.customSettingNames].every(name => values.has(name))) return connection;
-  pool.release(connection);
-  return await pool.acquire('new').connection;
-}
-
-/**
- * Applies the lane's settings. If server-side code may have changed settings without the router's knowledge, resets all
- * settings first.
- */
-async function applyLaneSettings(connection: BackendConnection, settings: SettingValueMap): Promise<void> {
-  if (connection.mayHaveUntrackedSettings) await resetSettings(connection);
-  await applySettings(connection, settings);
-}
 
 /**
  * A session that sets one of these timeouts uses no lane, because the server would not count the time that a read
@@ -347,12 +324,7 @@ export class MultiplexedLaneManager {
     const checkout = pool.acquire('unix-socket');
     const result = checkout.connection
       .then(async (checkedOut): Promise<MultiplexedLaneOpenResult> => {
-        const connection = await replaceIfOtherClientsDefinedSettings(checkedOut, settings, pool);
-        connection.owner = connection.pool;
-        await applyLaneSettings(connection, settings).catch((error: unknown) => {
-          connection.destroy(error as Error);
-          throw error;
-        });
+        const connection = await prepareLaneConnection(checkedOut, pool, settings, sendContext.catalogLookup.snapshot);
         if (connection.isLost) return 'failed';
         group.lanes.push(this.#createLane(connection, group, sendContext));
         return 'open';

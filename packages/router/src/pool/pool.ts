@@ -3,7 +3,8 @@
 // sessions, and by lanes, which multiplex the reads of many clients on one connection.
 
 import { performance } from 'node:perf_hooks';
-import type { BackendConnection, BackendConnectionPool, SequenceStateOwner } from '../backend/connection.ts';
+import type { SessionIdentity } from '@understudy/core/routing';
+import type { BackendConnection, BackendConnectionPool } from '../backend/connection.ts';
 import { Deque } from '../backend/deque.ts';
 import { LoginRefused } from '../backend/login.ts';
 import type { SettingValueMap } from '../backend/settings-set.ts';
@@ -209,14 +210,14 @@ export class BackendPool implements BackendConnectionPool {
    * if there are idle connections, so that a new one is opened.
    */
   tryAcquireWithAffinity(
-    session: SequenceStateOwner,
+    session: SessionIdentity,
     settings: SettingValueMap,
     isSuitable: (connection: BackendConnection) => boolean,
   ): BackendConnection | null {
     if (this.#waiters.size > 0) return null;
     const wasLastUsedBySession = (connection: BackendConnection): boolean =>
-      connection.sequenceOwner === session && isSuitable(connection);
-    const hasNoSequenceOwner = ({ sequenceOwner }: BackendConnection): boolean =>
+      connection.leftovers.sequenceOwner === session && isSuitable(connection);
+    const hasNoSequenceOwner = ({ leftovers: { sequenceOwner } }: BackendConnection): boolean =>
       sequenceOwner === null || sequenceOwner.hasEnded;
     const found =
       this.#takeIdle('tcp', null, wasLastUsedBySession) ??
@@ -303,7 +304,7 @@ export class BackendPool implements BackendConnectionPool {
     const isUnusable =
       !this.#reusableConnections.has(connection) ||
       !connection.isIdle ||
-      (connection.role === 'replica' && connection.mayHaveUntrackedSettings);
+      (connection.role === 'replica' && connection.leftovers.mayHaveUntrackedSettings);
     // The pool is over its limits if it uses reserved slots or a limit was lowered. Surplus connections are closed as
     // soon as they are released.
     const isOverLimit =

@@ -278,7 +278,7 @@ export class SessionRecovery {
         transaction.connection = connection;
         for (const effect of transaction.recordedRequests.flatMap(recorded => recorded.request.effects))
           if (effect.kind === 'listen' || effect.kind === 'unlisten') state.pins.applyEffect(effect);
-        connection.sequenceOwner = transaction.hasReusedSequenceValues ? null : backends;
+        connection.updateLeftovers({ sequenceOwner: transaction.hasReusedSequenceValues ? null : backends });
         this.#components.context.stats.countRetry('carried-over');
         return;
       case 'differs': {

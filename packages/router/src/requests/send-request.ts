@@ -62,7 +62,7 @@ export function sendRequest(
   if (request.sentMessageCount === 0) request.resultTypeChanged = false;
   if (request.invalidStatement?.connection !== connection) request.invalidStatement = null;
   updateConnectionFlags(request, connection);
-  if (mayCacheClientSpecificPlans(request, context.catalogLookup)) connection.hasStalePlans = true;
+  if (mayCacheClientSpecificPlans(request, context.catalogLookup)) connection.updateLeftovers({ hasStalePlans: true });
   if (getSideEffectsOfCalledCode(request) !== 'nothing') connection.statementCache.forgetXidQuery();
   const target: RequestOnConnection = { request, connection, textCache: context.textCache };
   if (beforeSync !== null && request.kind === 'query') {
@@ -106,9 +106,9 @@ function updateConnectionFlags({ effects, statements }: ClientRequest, connectio
   for (const effect of effects) {
     if (changesParsing(effect)) {
       statementCache.hasUnknownSettings = true;
-      connection.hasStalePlans = true;
+      connection.updateLeftovers({ hasStalePlans: true });
     }
-    if (changesRole(effect)) connection.hasStalePlans = true;
+    if (changesRole(effect)) connection.updateLeftovers({ hasStalePlans: true });
     if (changesNameResolution(effect)) statementCache.mayResolveNamesDifferently = true;
     if (effect.kind === 'temporary-object') statementCache.hasTempObjects = true;
   }

@@ -8,18 +8,19 @@
 // again.
 
 import { performance } from 'node:perf_hooks';
-import type { RoutableServer } from '@understudy/core/routing';
+import { decideCheckout, type RoutableServer } from '@understudy/core/routing';
 import type { ErrorFields } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import type { SpeculativeReplicaRead } from '../freshness/freshness-tracker.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
 import type { MultiplexedLaneRead, MultiplexedReadListener, ReadEvictionReason } from '../lanes/lane.ts';
+import { describeLaneForCheckout } from '../lanes/lane-checkout.ts';
 import { canMultiplex, type MultiplexedLaneOpenResult, recordStatementRunStats } from '../lanes/lane-manager.ts';
 import type { ServerRole } from '../pool/open-connection.ts';
 import { type ClientRequest, recordRequestConnectionLoss } from '../requests/client-request.ts';
 import { mayCacheClientSpecificPlans } from '../requests/send-request.ts';
-import { hasCustomSettingsNoLongerSet, mayReadCustomSettings } from '../state/custom-setting-names.ts';
+import { describeRequestForCheckout, describeSessionForCheckout } from '../state/checkout-facts.ts';
 import { toStatementSample } from '../state/in-flight-request.ts';
 import { rerouteAfterReplicaRefusal } from './replica-refusal.ts';
 
@@ -65,18 +66,17 @@ export class MultiplexedReader implements MultiplexedReadListener {
    * started on a backend yet.
    */
   canSend(request: ClientRequest): boolean {
-    const { state, catalog } = this.#components;
-    const { status, settings } = state;
-    if (status !== 'I' || this.#pipeliningCountdown !== 0 || !canMultiplex(request, settings.current)) return false;
-    const { hasSessionDependentPlans = false, hasAmbiguousDeclarations = false } = catalog.lookup.snapshot ?? {};
-    if (hasSessionDependentPlans || hasAmbiguousDeclarations || mayCacheClientSpecificPlans(request, catalog.lookup))
-      return false;
-    // A lane's connection defines only the custom setting names that currently have a value. On a lane, a setting that
-    // this client has set and then reset would therefore read as NULL instead of ''.
-    return (
-      !hasCustomSettingsNoLongerSet(state) ||
-      !mayReadCustomSettings(request, false, catalog.lookup.snapshot?.readsSettings ?? false)
+    const { state, catalog, backends } = this.#components;
+    const settings = state.settings.current;
+    if (state.status !== 'I' || this.#pipeliningCountdown !== 0 || !canMultiplex(request, settings)) return false;
+    if (mayCacheClientSpecificPlans(request, catalog.lookup)) return false;
+    const decision = decideCheckout(
+      describeLaneForCheckout(settings),
+      describeSessionForCheckout(state, backends),
+      describeRequestForCheckout(request, true),
+      catalog.lookup.snapshot,
     );
+    return decision.kind === 'use';
   }
 
   /**

@@ -10,6 +10,7 @@
 // 3. Otherwise, `classifyLostRequests` decides which requests are retried and which fail.
 
 import { performance } from 'node:perf_hooks';
+import { withSettingNames } from '@understudy/core/routing';
 import type { SideEffectLevel, Statement, TransactionControl } from '@understudy/core/sql';
 import type { ErrorFields, TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
@@ -40,7 +41,7 @@ import {
 } from '../requests/client-request.ts';
 import type { LostCommit } from '../requests/pending-commit.ts';
 import { getAttemptedSessionEffects, getCommittedDiscardEffects } from '../state/applied-effects.ts';
-import { customSettingNamesDefinedBy } from '../state/custom-setting-names.ts';
+import { customSettingNamesDefinedBy } from '../state/checkout-facts.ts';
 import { type InFlightRequest, toStatementSample } from '../state/in-flight-request.ts';
 import {
   findSettingResetsStillInEffect,
@@ -118,11 +119,11 @@ export class RequestOutcomeHandler implements InFlightObserver {
     freshness.onReadFinished(connection.member, durationMs);
     stats.recordResponseTime(connection.member, durationMs);
     for (const name of customSettingNamesDefinedBy(getAttemptedSessionEffects(entry))) {
-      connection.customSettingNames.add(name);
+      connection.leftovers = withSettingNames(connection.leftovers, [name]);
       state.customSettingNames.add(name);
     }
     const sideEffects = getSideEffectsOfCalledCode(request);
-    connection.mayHaveUntrackedSettings ||= sideEffects !== 'nothing';
+    if (sideEffects !== 'nothing') connection.updateLeftovers({ mayHaveUntrackedSettings: true });
     if (sideEffects !== 'nothing' || request.effects.length > 0)
       state.settings.markPossiblyAtServerDefault(
         findSettingsPossiblyAtServerDefault(
@@ -148,7 +149,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     const inTransaction =
       entry.statusBefore !== 'I' || status !== 'I' || (request.effects.length > 0 && isOnlySetOrShow(request));
     if (inTransaction && state.applyReplicaCompletion(entry, status) === 'dirty')
-      connection.mayHaveUntrackedSettings = true;
+      connection.updateLeftovers({ mayHaveUntrackedSettings: true });
     this.#replicaNeedsAudit ||= sideEffects !== 'nothing';
     if (sideEffects !== 'nothing') this.#addUnaudited(request);
   }
@@ -288,7 +289,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     const { settings } = state;
     replica.statementCache.onTransactionEnd();
     const closeIfSettingsUntracked = (): void => {
-      if (replica.mayHaveUntrackedSettings)
+      if (replica.leftovers.mayHaveUntrackedSettings)
         replica.destroy(new Error('a read-only transaction left state on its connection'));
     };
     const needsAudit = this.#replicaNeedsAudit;

@@ -3,12 +3,11 @@
 // transaction ID.
 
 import { performance } from 'node:perf_hooks';
-import { recordDuration } from '@understudy/core/routing';
+import { recordDuration, withUse } from '@understudy/core/routing';
 import { frontend, type TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
 import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
-import { searchPathKey } from '../backend/settings-set.ts';
 import { requestAddressAndServerRunId, requestTransactionId } from '../backend/transaction-id.ts';
 import { RouterFailure, readInterruptedError } from '../errors.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
@@ -119,21 +118,13 @@ export class RequestSender {
         context.peers.broadcast({ kind: 'close-idle' });
       }
     }
-    connection.lastSession = backends;
-    connection.onlySession =
-      connection.firstUsedSearchPath === null || connection.onlySession === backends ? backends : null;
-    connection.firstUsedSearchPath ??= searchPathKey(state.settings.current);
-    if (
-      this.#components.catalog.lookup.snapshot?.hasAmbiguousDeclarations &&
-      connection.firstUsedSearchPath !== searchPathKey(state.settings.current)
-    )
-      connection.firstUsedSearchPath = 'several';
+    connection.leftovers = withUse(connection.leftovers, backends, state.settings.current.searchPathKey);
     if (
       connection.role === 'primary' &&
       (mayWrite(request) || mayWriteDespiteClassification(request)) &&
       state.transaction?.hasReusedSequenceValues !== true
     )
-      connection.sequenceOwner = backends;
+      connection.updateLeftovers({ sequenceOwner: backends });
     backends.countRequest();
     if (!backends.usesLoginSettings(state.settings.startupSettings))
       request.internalCommands = createStartupSettingsRestorer(

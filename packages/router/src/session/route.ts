@@ -1,12 +1,18 @@
 // The routing decision for a request, as a pure function of the request, the session and the current context. The
-// decision is only the kind of destination. The dispatcher then selects the server from the topology and the replicas'
-// freshness.
+// decision is only the kind of destination. For a read, `chooseServer` then selects the server from the topology and
+// the replicas' freshness.
 
-import { type ConsistencyLevel, EVENTUAL_CONSISTENCY } from '@understudy/core/routing';
+import type { MemberId } from '@understudy/core/cluster';
+import {
+  type ConsistencyLevel,
+  EVENTUAL_CONSISTENCY,
+  FORCED_PRIMARY_ROUTE_DESCRIPTION,
+} from '@understudy/core/routing';
 import {
   continuesAfterFailedTransaction,
   describeClassificationReason,
   isReplicaSafeInTransaction,
+  needsDiskSpace,
 } from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
 import {
@@ -21,6 +27,10 @@ import type { SessionState } from '../state/session-state.ts';
 export type Route =
   /** Wait until the in-flight requests have completed. */
   | { readonly kind: 'await' }
+  /** Wait for this many milliseconds, until the clocks of all replicas have reached the request's arrival. */
+  | { readonly kind: 'delay'; readonly ms: number }
+  /** Refuse the request, because it would add data to the full disk of the primary. */
+  | { readonly kind: 'disk-full'; readonly member: MemberId }
   /** Send the request's next messages to the backend that received its first ones. */
   | { readonly kind: 'continue' }
   /** The router answers the request without a backend. */
@@ -30,8 +40,8 @@ export type Route =
   /** Move the transaction from its replica to the primary. */
   | { readonly kind: 'move'; readonly reason: string }
   | { readonly kind: 'primary'; readonly reason: string }
-  /** Send to any server that is fresh enough. A null `level` means the session's consistency level. */
-  | { readonly kind: 'read'; readonly level: ConsistencyLevel | null };
+  /** Send to any server that is fresh enough. */
+  | { readonly kind: 'read'; readonly level: ConsistencyLevel };
 
 /** The state of the pipeline and the cluster at the time of a routing decision. */
 export interface RouteContext {
@@ -46,11 +56,31 @@ export interface RouteContext {
   readonly transactionServerRole: 'primary' | 'replica' | null;
   /** Whether the cluster accepts writes, or is a standby of another cluster. */
   readonly clusterMode: 'read-write' | 'standby';
+  /** The primary, if it accepts requests but its disk is full. */
+  readonly fullPrimary: MemberId | null;
+  /**
+   * The time until the slowest replica's clock shows the request's arrival. Not above 0 if that time has passed, or if
+   * the request does not ask for the time.
+   */
+  readonly clockWaitMs: number;
+  /** The longest time that a read may wait for a replica. */
+  readonly maxWaitMs: number;
 }
+
+/** The context of a session that has nothing in flight and no transaction, in a healthy cluster. */
+export const IDLE_ROUTE_CONTEXT: RouteContext = {
+  hasInFlight: false,
+  status: 'I',
+  transactionServerRole: null,
+  clusterMode: 'read-write',
+  fullPrimary: null,
+  clockWaitMs: 0,
+  maxWaitMs: 0,
+};
 
 /** Returns the next step for a request. The checks are in order of precedence. */
 export function decideRoute(request: ClientRequest, state: SessionState, context: RouteContext): Route {
-  const { hasInFlight, status, transactionServerRole, clusterMode } = context;
+  const { hasInFlight, status, transactionServerRole } = context;
   if (request.sentMessageCount > 0 && !request.skipped) return { kind: 'continue' };
   if (request.skipped || state.hasUnresolvedLoss || request.texts.some(text => text.parsed.destination === 'router')) {
     return { kind: hasInFlight ? 'await' : 'router' };
@@ -59,8 +89,20 @@ export function decideRoute(request: ClientRequest, state: SessionState, context
   // determines which server is needed.
   if (transactionServerRole === null && state.isDeferredTransactionControl(request))
     return { kind: hasInFlight ? 'await' : 'router' };
-  if (status !== 'I') return routeInTransaction(request, state, context);
-  const reason = state.findReasonToUsePrimary(request);
+  const route =
+    status === 'I' ? routeOutsideTransaction(request, state, context) : routeInTransaction(request, state, context);
+  const { fullPrimary } = context;
+  const fillsDisk =
+    route.kind === 'primary' &&
+    !state.hasBackendTransaction &&
+    fullPrimary !== null &&
+    request.texts.some(text => needsDiskSpace(text.parsed));
+  if (hasInFlight && (fillsDisk || route.kind === 'move')) return { kind: 'await' };
+  return fillsDisk ? { kind: 'disk-full', member: fullPrimary } : route;
+}
+
+function routeOutsideTransaction(request: ClientRequest, state: SessionState, context: RouteContext): Route {
+  const reason = findReasonToUsePrimary(request, state);
   if (reason !== null) return { kind: 'primary', reason };
   // The request is incomplete, and its later messages may need the primary. Start the request on the primary if the
   // later messages would have to share state with the earlier ones: settings changed by functions, or a
@@ -70,20 +112,42 @@ export function decideRoute(request: ClientRequest, state: SessionState, context
     (state.defaultsToTransactionSnapshot || request.texts.some(text => text.parsed.sideEffects !== 'nothing'))
   )
     return { kind: 'primary', reason: 'more may follow in its transaction' };
-  if (request.destination === 'replica') return { kind: 'read', level: null };
+  if (request.destination === 'replica') return routeRead(request, state, context);
+  const { clusterMode } = context;
   // A standby cluster has no writable primary, so run SET and SHOW on any replica. The router reads the new values back
   // and applies them to other servers.
   if (clusterMode === 'standby' && isOnlySetOrShow(request)) return { kind: 'read', level: EVENTUAL_CONSISTENCY };
   // Nothing can write in a standby cluster, so a replica may run any read, whichever functions the read calls.
-  if (clusterMode === 'standby' && isSyntacticallyRead(request)) return { kind: 'read', level: null };
+  if (clusterMode === 'standby' && isSyntacticallyRead(request)) return routeRead(request, state, context);
   return { kind: 'primary', reason: describeDestinationReason(request) };
 }
 
-function routeInTransaction(
-  request: ClientRequest,
-  state: SessionState,
-  { status, transactionServerRole, clusterMode }: RouteContext,
-): Route {
+/** Returns why neither the request's text nor the replicas' freshness matter for its route, or null if they do. */
+function findReasonToUsePrimary(request: ClientRequest, state: SessionState): string | null {
+  if (request.primaryReason !== null) return request.primaryReason;
+  if (state.routerSettings.route === 'primary') return FORCED_PRIMARY_ROUTE_DESCRIPTION;
+  const settings = state.settings.current;
+  if (state.settingsRejectedByReplicas === settings) return 'replicas do not take the settings of the session';
+  if (state.pins.requiresReadsOnPrimary) return 'the session has state on the primary that reads can see';
+  if (settings.values.get('default_transaction_isolation') === 'serializable')
+    return 'replicas cannot be read at isolation level serializable';
+  return null;
+}
+
+/** Routes a request that a replica could run, and that no transaction binds to a server. */
+function routeRead(request: ClientRequest, state: SessionState, context: RouteContext): Route {
+  if (request.usedStaleCatalog && context.clusterMode !== 'standby')
+    return { kind: 'primary', reason: 'the definitions of the database have just changed' };
+  const level = state.consistencyLevelFor(request);
+  // On a replica whose clock is behind, a condition such as `created_at <= now()` would miss rows.
+  if (context.clockWaitMs <= 0 || level.kind === 'eventual') return { kind: 'read', level };
+  if (context.clockWaitMs > context.maxWaitMs)
+    return { kind: 'primary', reason: 'asks for the time, and the clocks of replicas are behind' };
+  return context.hasInFlight ? { kind: 'await' } : { kind: 'delay', ms: context.clockWaitMs };
+}
+
+function routeInTransaction(request: ClientRequest, state: SessionState, context: RouteContext): Route {
+  const { status, transactionServerRole, clusterMode } = context;
   const { transaction } = state;
   // In a failed transaction, every server rejects the request with the same error, so the primary is not needed.
   const willBeRejected = status === 'E' && !continuesAfterFailedTransaction(referencedStatements(request));
@@ -116,8 +180,8 @@ function routeInTransaction(
     transaction.recordedRequests.every(({ request: recordedRequest }) => canRunInReplicaTransaction(recordedRequest)) &&
     state.mayRunOnReplica(transaction, clusterMode);
   if (!canRunOnReplica || !mayBeginOnReplica) return { kind: 'primary', reason: 'in a transaction' };
-  const reason = state.findReasonToUsePrimary(request);
-  return reason === null ? { kind: 'read', level: null } : { kind: 'primary', reason };
+  const reason = findReasonToUsePrimary(request, state);
+  return reason === null ? routeRead(request, state, context) : { kind: 'primary', reason };
 }
 
 /** Returns true if a replica may run the request inside a read-only transaction. */

@@ -9,7 +9,6 @@
 import {
   type ConsistencyLevel,
   createSessionConsistencyState,
-  FORCED_PRIMARY_ROUTE_DESCRIPTION,
   type SessionConsistencyState,
 } from '@understudy/core/routing';
 import {
@@ -146,19 +145,6 @@ export class SessionState {
    */
   mustReparse(nowMs: number): boolean {
     return nowMs - this.#lastPossibleDdlAtMs < PARSE_RESULT_TTL_MS;
-  }
-
-  /** Returns why a request must go to the primary, or null if a replica may run it. */
-  findReasonToUsePrimary(request: ClientRequest): string | null {
-    if (request.primaryReason !== null) return request.primaryReason;
-    if (this.routerSettings.route === 'primary') return FORCED_PRIMARY_ROUTE_DESCRIPTION;
-    if (this.settingsRejectedByReplicas === this.settings.current)
-      return 'replicas do not take the settings of the session';
-    if (this.pins.requiresReadsOnPrimary) return 'the session has state on the primary that reads can see';
-    if (this.settings.current.values.get('default_transaction_isolation') === 'serializable') {
-      return 'replicas cannot be read at isolation level serializable';
-    }
-    return null;
   }
 
   /**

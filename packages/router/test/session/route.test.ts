@@ -1,33 +1,264 @@
-import { expect, test } from 'vitest';
+// The table of routing decisions. Each row gives a request, the facts that differ from an idle session, and the route.
+
+import { describe, expect, it, test } from 'vitest';
+import type { BackendConnection } from '../../src/backend/connection.ts';
 import { SettingValueMap } from '../../src/backend/settings-set.ts';
-import { decideRoute } from '../../src/session/route.ts';
+import type { ClientRequest } from '../../src/requests/client-request.ts';
+import { decideRoute, IDLE_ROUTE_CONTEXT, type Route, type RouteContext } from '../../src/session/route.ts';
 import { SessionSettings } from '../../src/state/session-settings.ts';
 import { SessionState } from '../../src/state/session-state.ts';
 import { requestFromSql } from '../requests.ts';
 import { ROUTES } from './routes.ts';
 
-/** Applies the statement's session effects, as if it had run. */
+interface Facts {
+  /** Statements that have run before. A BEGIN opens a transaction, which records the statements after it. */
+  readonly before?: readonly string[];
+  readonly settings?: Readonly<Record<string, string>>;
+  readonly context?: Partial<RouteContext>;
+  readonly request?: (request: ClientRequest) => unknown;
+  readonly session?: (state: SessionState) => unknown;
+}
+
+/** Applies the statement to the session, as if it had run. */
 function run(state: SessionState, text: string): void {
-  const { statements, effects } = requestFromSql(text);
-  for (const statement of statements) {
+  const request = requestFromSql(text);
+  if (state.isDeferredTransactionControl(request)) return void state.applyDeferredTransactionControl(request);
+  for (const statement of request.statements) {
     if (statement.kind !== 'router' || statement.command.kind !== 'set' || statement.command.setting.name === 'token')
       continue;
     state.routerSettingScopes.set(statement.command.setting, statement.command.scope, 'outside');
   }
-  for (const effect of effects) state.pins.applyEffect(effect);
+  for (const effect of request.effects) state.pins.applyEffect(effect);
+  state.transaction?.record(request, '', [], false);
+  state.transaction?.trackSnapshotAndIsolation(request.statements, 'done');
+}
+
+function route(sql: string | readonly string[], facts: Facts): Route {
+  const state = new SessionState(
+    { route: 'auto', consistency: 'strong', continuity: 'on', maxLagMs: 1000 },
+    new SessionSettings(SettingValueMap.of(new Map(Object.entries(facts.settings ?? {}))), 'app'),
+  );
+  for (const text of facts.before ?? []) run(state, text);
+  const role = facts.context?.transactionServerRole;
+  if (role && state.transaction) state.transaction.connection = { role } as BackendConnection;
+  facts.session?.(state);
+  const request = requestFromSql(...[sql].flat());
+  facts.request?.(request);
+  return decideRoute(request, state, { ...IDLE_ROUTE_CONTEXT, maxWaitMs: 20, status: state.status, ...facts.context });
+}
+
+function table(
+  subject: string,
+  base: Facts,
+  rows: readonly (readonly [string, string | readonly string[], Facts, Route])[],
+): void {
+  describe(subject, () => {
+    it.each(rows)('%s', (_name, sql, facts, expected) => {
+      expect(route(sql, { ...base, ...facts, context: { ...base.context, ...facts.context } })).toEqual(expected);
+    });
+  });
 }
 
 test.each(ROUTES)('$what goes to the $to', ({ before, statement, to }) => {
-  const state = new SessionState(
-    { route: 'auto', consistency: 'strong', continuity: 'on', maxLagMs: 1000 },
-    new SessionSettings(SettingValueMap.EMPTY, 'app'),
-  );
-  for (const text of before) run(state, text);
-  const route = decideRoute(requestFromSql(statement), state, {
-    hasInFlight: false,
-    status: 'I',
-    transactionServerRole: null,
-    clusterMode: 'read-write',
-  });
-  expect(route.kind).toBe(to === 'replica' ? 'read' : 'primary');
+  expect(route(statement, { before }).kind).toBe(to === 'replica' ? 'read' : 'primary');
 });
+
+const [READ, WRITE, BEGIN_READ] = ['SELECT 1', 'INSERT INTO t VALUES (1)', 'BEGIN READ ONLY'];
+const [AWAIT, ROUTER]: readonly [Route, Route] = [{ kind: 'await' }, { kind: 'router' }];
+const STRONG_READ: Route = { kind: 'read', level: { kind: 'strong' } };
+const EVENTUAL_READ: Route = { kind: 'read', level: { kind: 'eventual' } };
+const primary = (reason: string): Route => ({ kind: 'primary', reason: expect.stringContaining(reason) });
+const move = (reason: string): Route => ({ kind: 'move', reason: expect.stringContaining(reason) });
+const busy = { hasInFlight: true };
+const change = (fields: object) => (request: ClientRequest) => Object.assign(request, fields);
+const incomplete = change({ complete: false });
+const refused = change({ primaryReason: 'n2 refused it' });
+const stale = change({ usedStaleCatalog: true });
+const loseTransaction = (state: SessionState) => state.markFailureReported('E');
+
+table('a request that needs no choice of server', {}, [
+  [
+    'stays on the backend that has its first messages',
+    READ,
+    { request: change({ sentMessageCount: 1 }) },
+    { kind: 'continue' },
+  ],
+  ['is skipped after an error', READ, { request: change({ sentMessageCount: 1, skipped: true }) }, ROUTER],
+  ['is answered by the router after a lost transaction', READ, { session: loseTransaction }, ROUTER],
+  ["is one of the router's commands", 'SHOW understudy.stats', {}, ROUTER],
+  ["includes one of the router's commands", [READ, 'SHOW understudy.stats'], {}, ROUTER],
+  ['waits for earlier responses', 'SHOW understudy.stats', { context: busy }, AWAIT],
+  ['is a deferred BEGIN', 'BEGIN', {}, ROUTER],
+  ['is a BEGIN behind earlier requests', 'BEGIN', { context: busy }, AWAIT],
+  ['ends an empty transaction', 'COMMIT', { before: ['BEGIN'] }, ROUTER],
+]);
+
+table('outside a transaction', {}, [
+  ["a read has the session's level", READ, {}, STRONG_READ],
+  ['a read may be pipelined', READ, { context: busy }, STRONG_READ],
+  ['a hint sets the level', `/* understudy:consistency=eventual */ ${READ}`, {}, EVENTUAL_READ],
+  ['a write names its reason', WRITE, {}, primary('INSERT')],
+  ['a batch names the statement that needs the primary', [READ, WRITE], {}, primary('INSERT')],
+  ['a request without a text needs the primary', [], {}, primary('')],
+  ['a SET runs on the primary', 'SET work_mem = 64', {}, primary('')],
+  ['a read that a replica refused needs the primary', READ, { request: refused }, primary('n2 refused')],
+  ['a session may ask for the primary', READ, { before: ["SET understudy.route = 'primary'"] }, primary('primary')],
+  [
+    'settings that a replica refused need the primary',
+    READ,
+    { session: state => (state.settingsRejectedByReplicas = state.settings.current) },
+    primary('do not take the settings'),
+  ],
+  [
+    'a temporary table needs the primary',
+    READ,
+    { before: ['CREATE TEMP TABLE t ()'] },
+    primary('state on the primary'),
+  ],
+  [
+    'SERIALIZABLE needs the primary',
+    READ,
+    { settings: { default_transaction_isolation: 'serializable' } },
+    primary('serializable'),
+  ],
+  ['a stale catalog needs the primary', READ, { request: stale }, primary('just changed')],
+  [
+    'REPEATABLE READ may use a replica',
+    READ,
+    { settings: { default_transaction_isolation: 'repeatable read' } },
+    STRONG_READ,
+  ],
+  ['an incomplete read may begin on a replica', READ, { request: incomplete }, STRONG_READ],
+  [
+    'an incomplete read that keeps its snapshot may not',
+    READ,
+    { request: incomplete, settings: { default_transaction_isolation: 'repeatable read' } },
+    primary('more may follow'),
+  ],
+  [
+    'an incomplete request with side effects may not',
+    [READ, 'SELECT unknown_function()'],
+    { request: incomplete },
+    primary('more may follow'),
+  ],
+]);
+
+table('when the clock of a replica is behind', { context: { clockWaitMs: 20 } }, [
+  ['a read waits up to the limit', READ, {}, { kind: 'delay', ms: 20 }],
+  ['a pipelined read first waits for earlier responses', READ, { context: busy }, AWAIT],
+  ['a read uses the primary beyond the limit', READ, { context: { clockWaitMs: 21 } }, primary('clocks')],
+  ['an eventual read does not wait', `/* understudy:consistency=eventual */ ${READ}`, {}, EVENTUAL_READ],
+]);
+
+table("when the primary's disk is full", { context: { fullPrimary: 'n1' } }, [
+  ['an INSERT is refused', WRITE, {}, { kind: 'disk-full', member: 'n1' }],
+  ['a batch with an INSERT is refused', [READ, WRITE], {}, { kind: 'disk-full', member: 'n1' }],
+  ['the refusal waits for earlier responses', WRITE, { context: busy }, AWAIT],
+  ['a DELETE may run', 'DELETE FROM t', { context: busy }, primary('DELETE')],
+  [
+    'an open transaction may finish',
+    WRITE,
+    { before: ['BEGIN'], context: { transactionServerRole: 'primary' } },
+    primary('in a transaction'),
+  ],
+]);
+
+table('in a standby cluster', { context: { clusterMode: 'standby' } }, [
+  ['a SET runs on any replica', 'SET work_mem = 64', {}, EVENTUAL_READ],
+  ['a read may call any function', 'SELECT unknown_function()', {}, STRONG_READ],
+  ['a stale catalog does not matter', READ, { request: stale }, STRONG_READ],
+  ['a write has no server but the primary', WRITE, {}, primary('INSERT')],
+  ['any transaction begins on a replica', READ, { before: ['BEGIN'] }, STRONG_READ],
+  [
+    'a transaction never leaves its replica',
+    WRITE,
+    { before: ['BEGIN'], context: { transactionServerRole: 'replica' } },
+    { kind: 'transaction-replica' },
+  ],
+]);
+
+table('the first statement of a transaction', { before: [BEGIN_READ] }, [
+  ['reads on a replica if the transaction is read-only', READ, {}, STRONG_READ],
+  ['reads on the primary otherwise', READ, { before: ['BEGIN'] }, primary('in a transaction')],
+  ['needs the primary if it writes', WRITE, {}, primary('in a transaction')],
+  ['needs the primary if one of its texts writes', [READ, WRITE], {}, primary('in a transaction')],
+  [
+    'needs the primary if it is a function call',
+    [],
+    { request: change({ kind: 'function' }) },
+    primary('in a transaction'),
+  ],
+  [
+    'needs the primary if its SQL is unknown',
+    READ,
+    { request: change({ runsUnknownSql: true }) },
+    primary('in a transaction'),
+  ],
+  ['needs the primary if a replica refused it', READ, { request: refused }, primary('in a transaction')],
+  [
+    'needs the primary if the session asks for it',
+    READ,
+    { before: ["SET understudy.route = 'primary'", BEGIN_READ] },
+    primary('primary'),
+  ],
+  ['needs the primary with a stale catalog', READ, { request: stale }, primary('just changed')],
+  [
+    'follows a pipelined BEGIN to the primary',
+    READ,
+    { before: [], context: { status: 'T' } },
+    primary('in a transaction'),
+  ],
+]);
+
+table('a transaction that has lost its server', {}, [
+  ['reads on another replica', READ, { before: [BEGIN_READ, READ] }, STRONG_READ],
+  [
+    'needs the primary if an earlier request did',
+    READ,
+    { before: [BEGIN_READ, READ, 'SELECT pg_current_xact_id()'] },
+    primary('in a transaction'),
+  ],
+]);
+
+table('a transaction on the primary', { before: [BEGIN_READ], context: { transactionServerRole: 'primary' } }, [
+  ['stays there', READ, {}, primary('in a transaction')],
+  ['ends there', 'COMMIT', {}, primary('in a transaction')],
+  [
+    'gets a pipelined BEGIN too',
+    'BEGIN',
+    { before: [], context: { status: 'T', ...busy } },
+    primary('in a transaction'),
+  ],
+]);
+
+const STAY: Route = { kind: 'transaction-replica' };
+table('a transaction on a replica', { before: [BEGIN_READ, READ], context: { transactionServerRole: 'replica' } }, [
+  ['stays for a read', READ, {}, STAY],
+  ['stays for a pipelined read', READ, { context: busy }, STAY],
+  ['stays if its BEGIN is still in flight', READ, { before: [], context: { status: 'T' } }, STAY],
+  ['moves for a write', WRITE, {}, move('INSERT')],
+  ['moves only after earlier responses', WRITE, { context: busy }, AWAIT],
+  ['moves after the replica refused a request', READ, { request: refused }, move('')],
+  ['moves if it is not read-only, as after AND CHAIN', READ, { before: ['BEGIN'] }, move('in a transaction')],
+  ['stays after it failed, whatever its modes', READ, { before: ['BEGIN'], context: { status: 'E' } }, STAY],
+  ['stays after it failed, because every server refuses a write then', WRITE, { context: { status: 'E' } }, STAY],
+  [
+    'moves after it failed if a write follows a rollback',
+    `ROLLBACK TO s; ${WRITE}`,
+    { context: { status: 'E' } },
+    move(''),
+  ],
+  ['moves before an incomplete request', READ, { request: incomplete }, move('')],
+  [
+    'stays for an incomplete request if it cannot be replayed',
+    READ,
+    { request: incomplete, session: state => state.transaction?.disableReplay('too long') },
+    STAY,
+  ],
+  [
+    'stays for an incomplete request to keep its snapshot',
+    READ,
+    { request: incomplete, before: [`${BEGIN_READ} ISOLATION LEVEL REPEATABLE READ`, READ] },
+    STAY,
+  ],
+]);

@@ -28,16 +28,4 @@ describe('SessionState', () => {
     expect(['commit'].map(respond)).toEqual(['57P01 I']);
     expect(state.hasUnresolvedLoss).toBe(false);
   });
-
-  it('sends reads to the primary at isolation level serializable', () => {
-    const state = new SessionState(ROUTER_SETTINGS, new SessionSettings(SettingValueMap.EMPTY, 'ann'));
-    const read = requestFromSql('select 1');
-    expect(state.findReasonToUsePrimary(read)).toBeNull();
-    state.settings.applyReadBack(
-      [{ name: 'default_transaction_isolation', value: 'serializable', isSetInSession: true }],
-      SettingValueMap.EMPTY,
-      new Set(),
-    );
-    expect(state.findReasonToUsePrimary(read)).toContain('serializable');
-  });
 });

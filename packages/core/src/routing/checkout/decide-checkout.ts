@@ -1,0 +1,174 @@
+// Decides whether a session may run a request on a pooled connection as it is, must reset the connection first, or
+// needs another connection. The same function serves the primary, replicas and lanes.
+//
+// The goal is that a client observes only its own session, as on a connection of its own. To handle a new kind of
+// leftover, add a field to `ConnectionLeftovers`, a rule here, and rows to the table test.
+
+import type { ConnectionLeftovers, SessionIdentity } from './leftovers.ts';
+
+/** A set of session settings. */
+export interface CheckoutSettings {
+  readonly values: ReadonlyMap<string, string>;
+  /** Equal for equal sets. */
+  readonly signature: string;
+  /** Equal for sets that resolve unqualified names in the same schemas. */
+  readonly searchPathKey: string;
+}
+
+export interface CheckoutConnection {
+  readonly role: 'primary' | 'replica';
+  /** True if the connection was opened for the current checkout, so that no other connection would be cleaner. */
+  readonly isNew: boolean;
+  readonly appliedSettings: CheckoutSettings;
+  readonly leftovers: ConnectionLeftovers;
+  /** `clientsUseCurrval` is true once a client of the connection's pool has called currval() or lastval(). */
+  readonly pool: { readonly clientsUseCurrval: boolean } | null;
+}
+
+export interface CheckoutSession {
+  readonly identity: SessionIdentity;
+  readonly settings: CheckoutSettings;
+  /** The custom settings that the session has ever set. */
+  readonly customSettingNames: ReadonlySet<string>;
+  /** True if the session has state, such as a temporary table, on its connection to the primary. */
+  readonly isPinned: boolean;
+  /** The transaction status before the request: idle, in a transaction, or in a failed transaction. */
+  readonly status: 'I' | 'T' | 'E';
+  /** True if the session's transaction has begun on the connection. The router defers BEGIN until it is needed. */
+  readonly hasBackendTransaction: boolean;
+}
+
+export interface CheckoutRequest {
+  /** False if the request has only session and transaction commands, which call no function in the database. */
+  readonly runsQueries: boolean;
+  /** True if the request may run SQL that the router has not seen, which can do anything. */
+  readonly runsUnknownSql: boolean;
+  /** True if the request's own text calls currval() or lastval(). */
+  readonly readsSequenceState: boolean;
+  /** True if the request's own text reads a setting that may be a custom one. */
+  readonly readsSettings: boolean;
+  /** True if the session may be unable to change its connection after the request, as after BEGIN. */
+  readonly keepsConnection: boolean;
+  /** The custom settings that the request sets. */
+  readonly definedSettingNames: readonly string[];
+  /** False if a statement before the request would make it fail, as it would before SET TRANSACTION SNAPSHOT. */
+  readonly allowsEarlierStatement: boolean;
+}
+
+/** Facts about the functions, views and policies of the database. `CatalogSnapshot` documents them. */
+export interface CheckoutCatalog {
+  readonly readsSettings: boolean;
+  readonly readsSequenceState: boolean;
+  readonly hasSessionDependentPlans: boolean;
+  readonly hasAmbiguousDeclarations: boolean;
+}
+
+export type ResetStep =
+  /** DISCARD SEQUENCES. `isRead` is true if the request is known to call currval() or lastval(). */
+  | { readonly kind: 'discard-sequences'; readonly isRead: boolean }
+  /** RESET ALL, and the same for the role and the cached plans. */
+  | { readonly kind: 'reset-settings' }
+  | { readonly kind: 'apply-settings' }
+  | { readonly kind: 'discard-plans' }
+  /** Define custom settings that the session has set on other connections. */
+  | { readonly kind: 'define-settings'; readonly names: readonly string[] };
+
+export type CheckoutDecision =
+  | { readonly kind: 'use' }
+  /** Run the step on the idle connection, and decide again. */
+  | { readonly kind: 'reset'; readonly step: ResetStep }
+  /** No command removes the leftover. Return the connection to its pool, and open a new one. */
+  | { readonly kind: 'replace'; readonly leftover: 'row-types' | 'custom-settings' };
+
+/**
+ * Assumed until the catalog has been read. Sequence state needs no assumption, because a request that uses an unknown
+ * function or relation has `runsUnknownSql`.
+ */
+const UNKNOWN_CATALOG: CheckoutCatalog = {
+  readsSettings: true,
+  readsSequenceState: false,
+  hasSessionDependentPlans: true,
+  hasAmbiguousDeclarations: true,
+};
+
+/** Returns the next step toward running the request on the connection. `catalog` is null if it has not been read. */
+export function decideCheckout(
+  connection: CheckoutConnection,
+  session: CheckoutSession,
+  request: CheckoutRequest,
+  catalog: CheckoutCatalog | null,
+): CheckoutDecision {
+  const code = catalog ?? UNKNOWN_CATALOG;
+  const leftover = findPermanentLeftover(connection, session, request, code);
+  if (leftover !== null) return { kind: 'replace', leftover };
+  const step =
+    findSequenceStep(connection, session, request, code) ??
+    (session.hasBackendTransaction ? null : findSettingsStep(connection, session, request, code));
+  return step === null ? { kind: 'use' } : { kind: 'reset', step };
+}
+
+function findPermanentLeftover(
+  { role, isNew, leftovers }: CheckoutConnection,
+  session: CheckoutSession,
+  request: CheckoutRequest,
+  catalog: CheckoutCatalog,
+): 'row-types' | 'custom-settings' | null {
+  if (isNew || session.hasBackendTransaction || (session.isPinned && role === 'primary')) return null;
+  const { identity, settings, customSettingNames } = session;
+  const hasOtherSearchPath = (leftovers.searchPathKey ?? settings.searchPathKey) !== settings.searchPathKey;
+  if (catalog.hasAmbiguousDeclarations && hasOtherSearchPath && leftovers.onlySession !== identity) return 'row-types';
+  if (!mayReadSettings(session, request, catalog)) return null;
+  for (const name of leftovers.customSettingNames)
+    if (!customSettingNames.has(name) && !settings.values.has(name) && !request.definedSettingNames.includes(name))
+      return 'custom-settings';
+  return null;
+}
+
+/**
+ * Discarding costs a round trip, and takes the values away from an owner that may return for them. It is therefore left
+ * out where nothing suggests that the values will be read.
+ */
+function findSequenceStep(
+  { role, leftovers: { sequenceOwner }, pool }: CheckoutConnection,
+  session: CheckoutSession,
+  request: CheckoutRequest,
+  catalog: CheckoutCatalog,
+): ResetStep | null {
+  if (role !== 'primary' || sequenceOwner === session.identity) return null;
+  if (session.status === 'E' || !request.allowsEarlierStatement) return null;
+  // Once a transaction is open, it may be too late to discard, so its first request stands for all later ones.
+  const beginsTransaction = session.status === 'T' && !session.hasBackendTransaction;
+  if (request.readsSequenceState || (catalog.readsSequenceState && (request.runsQueries || beginsTransaction)))
+    return { kind: 'discard-sequences', isRead: true };
+  if (sequenceOwner === null) return null;
+  return sequenceOwner.hasEnded || pool?.clientsUseCurrval || request.runsUnknownSql
+    ? { kind: 'discard-sequences', isRead: false }
+    : null;
+}
+
+function findSettingsStep(
+  { appliedSettings, leftovers }: CheckoutConnection,
+  session: CheckoutSession,
+  request: CheckoutRequest,
+  catalog: CheckoutCatalog,
+): ResetStep | null {
+  const followsOtherSession = (leftovers.lastSession ?? session.identity) !== session.identity;
+  if (followsOtherSession && leftovers.mayHaveUntrackedSettings) return { kind: 'reset-settings' };
+  if (appliedSettings.signature !== session.settings.signature) return { kind: 'apply-settings' };
+  if (followsOtherSession && (leftovers.hasStalePlans || catalog.hasSessionDependentPlans))
+    return { kind: 'discard-plans' };
+  if (!mayReadSettings(session, request, catalog)) return null;
+  const names = [...session.customSettingNames].filter(name => !leftovers.customSettingNames.has(name));
+  return names.length === 0 ? null : { kind: 'define-settings', names };
+}
+
+/** True unless the request, and everything that must follow it on the same connection, provably reads no setting. */
+function mayReadSettings({ status }: CheckoutSession, request: CheckoutRequest, catalog: CheckoutCatalog): boolean {
+  return (
+    status !== 'I' ||
+    request.keepsConnection ||
+    request.readsSettings ||
+    request.runsUnknownSql ||
+    (catalog.readsSettings && request.runsQueries)
+  );
+}

@@ -1,0 +1,64 @@
+// Describes the state that clients have left on a pooled backend connection. `decideCheckout` compares that state with
+// the next session that wants the connection.
+
+/** Identifies a client session. Two sessions are the same only if they are the same object. */
+export interface SessionIdentity {
+  readonly hasEnded: boolean;
+}
+
+/** Stands for more than one session or search path, and is equal to none of them. */
+export const SEVERAL: unique symbol = Symbol('several');
+
+/** The state that earlier requests have left on a backend, apart from the settings that the router has applied. */
+export interface ConnectionLeftovers {
+  /** The session that sent the last request. Null if the connection is unused. */
+  readonly lastSession: SessionIdentity | null;
+  /** The session that sent all requests. Null if the connection is unused. */
+  readonly onlySession: SessionIdentity | typeof SEVERAL | null;
+  /**
+   * The key of the search path under which all requests ran. Null if the connection is unused. PL/pgSQL resolves the
+   * table type of a variable once for each backend, with the search path of the first caller.
+   */
+  readonly searchPathKey: string | typeof SEVERAL | null;
+  /** The session whose values currval() and lastval() may return. Null if the values are nobody's. */
+  readonly sequenceOwner: SessionIdentity | null;
+  /**
+   * The custom settings (such as `app.tenant`) that are defined. Once set, a name stays defined until the backend
+   * exits, and reads as '' instead of NULL (add_placeholder_variable in src/backend/utils/misc/guc.c).
+   */
+  readonly customSettingNames: ReadonlySet<string>;
+  /** True if user code may have changed settings that no query lists. Only RESET ALL reverts those. */
+  readonly mayHaveUntrackedSettings: boolean;
+  /** True if functions may hold cached plans that were made under other settings or another role. */
+  readonly hasStalePlans: boolean;
+}
+
+export const NO_LEFTOVERS: ConnectionLeftovers = {
+  lastSession: null,
+  onlySession: null,
+  searchPathKey: null,
+  sequenceOwner: null,
+  customSettingNames: new Set(),
+  mayHaveUntrackedSettings: false,
+  hasStalePlans: false,
+};
+
+/** Returns the leftovers after `session` has sent a request under the search path with this key. */
+export function withUse(
+  leftovers: ConnectionLeftovers,
+  session: SessionIdentity,
+  searchPathKey: string,
+): ConnectionLeftovers {
+  return {
+    ...leftovers,
+    lastSession: session,
+    onlySession: (leftovers.onlySession ?? session) === session ? session : SEVERAL,
+    searchPathKey: (leftovers.searchPathKey ?? searchPathKey) === searchPathKey ? searchPathKey : SEVERAL,
+  };
+}
+
+/** Returns the leftovers after these settings were set. Names without a dot are built in, and leave nothing. */
+export function withSettingNames(leftovers: ConnectionLeftovers, names: Iterable<string>): ConnectionLeftovers {
+  const customNames = [...names].filter(name => name.includes('.'));
+  return { ...leftovers, customSettingNames: new Set([...leftovers.customSettingNames, ...customNames]) };
+}

@@ -1,0 +1,141 @@
+// Performs the decisions of `decideCheckout` for a session's dedicated connections, on the primary and on replicas.
+
+import { type CheckoutDecision, type CheckoutRequest, decideCheckout, type ResetStep } from '@understudy/core/routing';
+import type { TransactionStatus } from '@understudy/wire';
+import { reapplySettings, runResetStep } from '../backend/apply-settings.ts';
+import type { BackendConnection } from '../backend/connection.ts';
+import { StatementRefused } from '../backend/errors.ts';
+import { SettingValueMap } from '../backend/settings-set.ts';
+import { RESERVED_NAME_SQLSTATE } from '../frontend/in-flight-queue.ts';
+import type { SessionComponents } from '../frontend/session-components.ts';
+import type { ClientRequest } from '../requests/client-request.ts';
+import { describeRequestForCheckout, describeSessionForCheckout } from '../state/checkout-facts.ts';
+import { mayLackPrivilegeToRestoreSettings, mayResetStartupSettingsIndirectly } from '../state/resets.ts';
+import { getSetTransactionBeforeFirstQuery } from './transaction-modes.ts';
+
+/** Stands for the requests that may follow on a connection. They may observe anything. */
+const ANY_REQUEST: CheckoutRequest = {
+  runsQueries: true,
+  runsUnknownSql: true,
+  readsSequenceState: true,
+  readsSettings: true,
+  keepsConnection: true,
+  definedSettingNames: [],
+  allowsEarlierStatement: true,
+};
+
+/** Makes a session's checked-out connections fit for its requests. */
+export class SessionCheckout {
+  readonly #components: SessionComponents;
+
+  constructor(components: SessionComponents) {
+    this.#components = components;
+  }
+
+  /** Returns true if no request of the session would have to replace this connection. Pools prefer such a one. */
+  readonly isSuitable = (connection: BackendConnection): boolean =>
+    this.#decide(connection, ANY_REQUEST).kind !== 'replace';
+
+  /**
+   * Returns true if the request may be pipelined behind the connection's in-flight requests, after which the
+   * transaction status will be `status`. Otherwise it must wait for them, because only an idle connection can be reset.
+   */
+  canPipeline(request: ClientRequest, connection: BackendConnection, status: TransactionStatus): boolean {
+    const { state, backends, catalog } = this.#components;
+    const session = { ...describeSessionForCheckout(state, backends), status, hasBackendTransaction: status !== 'I' };
+    const facts = describeRequestForCheckout(request, true);
+    return decideCheckout(connection, session, facts, catalog.lookup.snapshot).kind === 'use';
+  }
+
+  /**
+   * Starts the next step that an idle connection needs before it can run the request. Returns null if the connection is
+   * ready. Otherwise the caller must dispatch the request again afterwards, because the session may then have another
+   * connection or none. Rejects with `StatementRefused` if the server refuses the step.
+   */
+  prepare(request: ClientRequest, connection: BackendConnection): Promise<void> | null {
+    const { state, backends } = this.#components;
+    const setTransactionSql = getSetTransactionBeforeFirstQuery(request, state);
+    const decision = this.#decide(connection, describeRequestForCheckout(request, setTransactionSql !== null));
+    if (decision.kind === 'use') return null;
+    if (decision.kind === 'replace') {
+      backends.releaseAndRequireNewConnection(connection);
+      return Promise.resolve();
+    }
+    return this.#reset(connection, decision.step, setTransactionSql).catch((error: Error) => {
+      // The request has not been sent yet, so another connection or the next primary can run it.
+      if (connection.isLost) return;
+      if (decision.step.kind !== 'apply-settings') throw error;
+      if (connection.role === 'primary') this.#onPrimaryRefusedSettings(connection, error);
+      else this.#onReplicaRefusedSettings(request, connection, error);
+    });
+  }
+
+  #decide(connection: BackendConnection, request: CheckoutRequest): CheckoutDecision {
+    const { state, backends, catalog } = this.#components;
+    return decideCheckout(connection, describeSessionForCheckout(state, backends), request, catalog.lookup.snapshot);
+  }
+
+  async #reset(connection: BackendConnection, step: ResetStep, setTransactionSql: string | null): Promise<void> {
+    const { state, backends } = this.#components;
+    const settings = state.settings.current;
+    const keepsPlans = connection.leftovers.lastSession === backends && state.pins.requiresReadsOnPrimary;
+    if (step.kind === 'apply-settings' && keepsPlans) return await reapplySettings(connection, settings);
+    if (setTransactionSql) await connection.query(setTransactionSql);
+    await runResetStep(connection, step, backends, settings);
+  }
+
+  /**
+   * Another client's settings or libraries may be the cause, for example because the session's role may not reset those
+   * settings. The session then continues on another connection.
+   */
+  #onPrimaryRefusedSettings(connection: BackendConnection, error: Error): void {
+    const { state, backends } = this.#components;
+    if (error instanceof StatementRefused && error.fields.code === RESERVED_NAME_SQLSTATE && !connection.isNew) {
+      state.pins.add('loaded libraries');
+      return backends.releaseAndRequireNewConnection(connection);
+    }
+    if (connection.appliedSettings === SettingValueMap.EMPTY) throw error;
+    backends.detach(connection);
+    connection.owner = null;
+    connection.destroy(error);
+  }
+
+  /**
+   * If the connection had no settings applied, the replica itself refuses the session's settings, so later reads stay
+   * on the primary too. Otherwise another client's settings may be the cause, so the connection is discarded.
+   */
+  #onReplicaRefusedSettings(request: ClientRequest, connection: BackendConnection, error: Error): void {
+    const { state } = this.#components;
+    request.primaryReason = `${connection.member} does not take the session's settings: ${error.message}`;
+    if (connection.appliedSettings === SettingValueMap.EMPTY) state.settingsRejectedByReplicas = state.settings.current;
+    else connection.destroy(error);
+  }
+
+  /**
+   * Switches the session to connections that log in with the client's startup settings, so that RESET returns to those
+   * settings. On a shared connection, RESET returns to the server's defaults, and the router must restore the startup
+   * settings (see resets.ts). The switch happens only if the request may run a RESET after which the router could not
+   * restore them.
+   */
+  switchLoginSettingsIfRequestMayReset(request: ClientRequest): void {
+    const { catalog, backends, state } = this.#components;
+    const { startupSettings } = state.settings;
+    if (
+      backends.usesLoginSettings(startupSettings) ||
+      state.hasBackendTransaction ||
+      state.pins.isPinned ||
+      backends.user.connectionSharing !== 'shared'
+    )
+      return;
+    if (
+      mayLackPrivilegeToRestoreSettings(request, state.settings) ||
+      mayResetStartupSettingsIndirectly(
+        request,
+        state.status,
+        catalog.lookup.snapshot?.resetSettingNames,
+        startupSettings,
+      )
+    )
+      backends.switchLoginSettings(startupSettings);
+  }
+}

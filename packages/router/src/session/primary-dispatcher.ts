@@ -1,0 +1,105 @@
+// Sends a request to the primary on a dedicated connection. If there is no primary, or a switchover is draining it, the
+// request is held.
+
+import { getStandbyClusterSource, type RoutableServer } from '@understudy/core/routing';
+import type { BackendConnection } from '../backend/connection.ts';
+import { RouterFailure, standbyClusterWriteError } from '../errors.ts';
+import { restoreListenChannels } from '../frontend/listen.ts';
+import type { RequestWaiter } from '../frontend/request-waiter.ts';
+import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
+import { isPermanentLoginError, RECONNECT_DELAY_MS } from '../frontend/session-startup.ts';
+import { DatabaseReplacedError } from '../pool/login-defaults.ts';
+import { CheckoutSuperseded } from '../pool/open-connection.ts';
+import { type ClientRequest, mayCommit, mayCommitInternally } from '../requests/client-request.ts';
+import type { SessionCheckout } from './checkout.ts';
+import type { DispatchResult, RequestSender } from './request-sender.ts';
+
+/** Gets the session a connection to the primary, and sends requests on it. */
+export class PrimaryDispatcher {
+  readonly #components: SessionComponents;
+  readonly #waiter: RequestWaiter;
+  readonly #loop: SessionLoop;
+  readonly #checkout: SessionCheckout;
+  readonly #sender: RequestSender;
+
+  constructor(
+    components: SessionComponents,
+    waiter: RequestWaiter,
+    loop: SessionLoop,
+    checkout: SessionCheckout,
+    sender: RequestSender,
+  ) {
+    this.#components = components;
+    this.#waiter = waiter;
+    this.#loop = loop;
+    this.#checkout = checkout;
+    this.#sender = sender;
+  }
+
+  /** `reason` says why the request goes to the primary. It is shown in `understudy.last_route`. */
+  dispatch(request: ClientRequest, reason: string): DispatchResult {
+    const { context, state, backends, inFlight, responder } = this.#components;
+    const last = inFlight.last;
+    if (last !== undefined && last.connection.role !== 'primary') return 'blocked';
+    const { topology } = context.topologyTracker;
+    const { term, primary } = topology;
+    let connection = backends.primary;
+    if (connection === null && last === undefined && primary.kind === 'open' && state.pins.channels.size === 0)
+      connection = backends.tryAcquirePrimary(primary.server, term, state.settings.current, this.#checkout.isSuitable);
+    const hasOpenTransaction = last === undefined ? state.hasBackendTransaction : last.statusAfter !== 'I';
+    const acceptsRequest = primary.kind === 'open' || (primary.kind === 'draining' && hasOpenTransaction);
+    if (acceptsRequest && connection !== null && !connection.isLost && connection.term === term)
+      return last === undefined
+        ? this.#prepareAndSend(request, connection, reason)
+        : this.#sender.send(request, connection, reason);
+    if (last !== undefined) return 'blocked';
+    if (primary.kind === 'open' && connection === null)
+      return this.#waiter.blockOn(this.#acquire(request, primary.server, term));
+    if (connection !== null && connection.isIdle && !state.pins.isPinned) backends.release(connection);
+    const sourceCluster = getStandbyClusterSource(topology);
+    if (sourceCluster === null) return this.#waiter.blockOn(this.#waiter.waitForTopology(request));
+    responder.fail(request, standbyClusterWriteError(sourceCluster));
+    return 'dispatched';
+  }
+
+  #prepareAndSend(request: ClientRequest, connection: BackendConnection, reason: string): DispatchResult {
+    const preparation = this.#checkout.prepare(request, connection) ?? this.#checkLiveness(request, connection);
+    if (preparation !== null) return this.#waiter.blockOn(preparation);
+    if (!this.#sender.needsReplay(request)) this.#components.client.syncParameters(connection.parameters);
+    return this.#sender.send(request, connection, reason);
+  }
+
+  /**
+   * Some requests may commit without the router learning their transaction ID. If the connection were then lost, the
+   * outcome would be unknown. To reduce that risk, this checks that the connection did not die while it was in the
+   * pool. Returns null if no check is needed.
+   */
+  #checkLiveness(request: ClientRequest, connection: BackendConnection): Promise<void> | null {
+    if (connection.hasSentLivenessCheck || this.#components.state.hasBackendTransaction) return null;
+    if (!mayCommitWithUnknownXid(request)) return null;
+    connection.hasSentLivenessCheck = true;
+    return connection.query('').then(
+      () => undefined,
+      (error: Error) => (connection.isLost ? undefined : Promise.reject(error)),
+    );
+  }
+
+  async #acquire(request: ClientRequest, server: RoutableServer, term: number): Promise<void> {
+    try {
+      const connection = await this.#waiter.waitForConnection(request, server, 'primary', term);
+      await restoreListenChannels(connection, this.#components.state.pins.channels);
+    } catch (error) {
+      if (error instanceof CheckoutSuperseded) return;
+      // The database name now refers to a different database. This session can never get a connection again, so end the
+      // session and let the application reconnect.
+      if (error instanceof DatabaseReplacedError) return this.#loop.fail(new RouterFailure(error.fields));
+      if (isPermanentLoginError(error))
+        this.#waiter.fail(request, new RouterFailure({ ...error.fields, severity: 'ERROR' }));
+      else await this.#waiter.waitForTopology(request, RECONNECT_DELAY_MS);
+    }
+  }
+}
+
+const mayCommitWithUnknownXid = (request: ClientRequest): boolean =>
+  mayCommitInternally(request) ||
+  (request.kind === 'query' && request.statements.length > 1 && mayCommit(request, 'I', false));

@@ -1,0 +1,185 @@
+// Sends a read to the server that `chooseServer` picks for it: on a lane if the read may share a connection, and on a
+// dedicated connection otherwise.
+
+import { performance } from 'node:perf_hooks';
+import {
+  type ConsistencyLevel,
+  describeRouteReason,
+  getStandbyClusterSource,
+  type RoutableServer,
+  type RouteDecision,
+  type RouteReason,
+} from '@understudy/core/routing';
+import type { BackendConnection } from '../backend/connection.ts';
+import { LoginRefused } from '../backend/login.ts';
+import {
+  consistencyUnsupportedOnStandbyError,
+  noServerAvailableError,
+  RouterFailure,
+  standbyClusterWriteError,
+} from '../errors.ts';
+import { MAX_REQUEST_ATTEMPTS } from '../frontend/in-flight-queue.ts';
+import type { RequestWaiter } from '../frontend/request-waiter.ts';
+import type { SessionComponents } from '../frontend/session-components.ts';
+import { CheckoutSuperseded, ReplicaLacksRoleChangesError, type ServerRole } from '../pool/open-connection.ts';
+import type { ClientRequest } from '../requests/client-request.ts';
+import type { SessionCheckout } from './checkout.ts';
+import type { MultiplexedReader } from './multiplexed-read.ts';
+import type { PrimaryDispatcher } from './primary-dispatcher.ts';
+import type { DispatchResult, RequestSender } from './request-sender.ts';
+
+/** Dispatches the reads that may run on any server that is fresh enough. */
+export class ReadDispatcher {
+  readonly #components: SessionComponents;
+  readonly #waiter: RequestWaiter;
+  readonly #checkout: SessionCheckout;
+  readonly #sender: RequestSender;
+  readonly #multiplexedReader: MultiplexedReader;
+  readonly #primary: PrimaryDispatcher;
+
+  constructor(
+    components: SessionComponents,
+    waiter: RequestWaiter,
+    checkout: SessionCheckout,
+    sender: RequestSender,
+    multiplexedReader: MultiplexedReader,
+    primary: PrimaryDispatcher,
+  ) {
+    this.#components = components;
+    this.#waiter = waiter;
+    this.#checkout = checkout;
+    this.#sender = sender;
+    this.#multiplexedReader = multiplexedReader;
+    this.#primary = primary;
+  }
+
+  dispatch(request: ClientRequest, level: ConsistencyLevel): DispatchResult {
+    const { context, state, backends, inFlight } = this.#components;
+    const { freshness } = context;
+    const { routerSettings, consistencyState, settings } = state;
+    request.barrier ??= freshness.createBarrier();
+    const last = inFlight.last;
+    if (last !== undefined) {
+      const canPipeline =
+        last.connection.role === 'replica' &&
+        !last.isSplit &&
+        last.connection.appliedSettings.equals(settings.current) &&
+        freshness.canPipelineOn(last.connection.member, level, request.barrier, consistencyState);
+      if (canPipeline) return this.#sender.send(request, last.connection, describeRouteReason('fresh-replica'));
+      const isBarrierPending =
+        level.kind === 'strong' && last.connection.role === 'replica' && freshness.isBarrierPending(request.barrier);
+      return isBarrierPending ? this.#waiter.blockOn(freshness.waitForBarrier(request.barrier)) : 'blocked';
+    }
+    const { replica } = backends;
+    if (replica !== null && freshness.canPipelineOn(replica.member, level, request.barrier, consistencyState)) {
+      return this.#sendOnReplicaConnection(request, replica, describeRouteReason('fresh-replica'));
+    }
+    if (replica !== null) backends.release(replica);
+    const now = performance.now();
+    if (request.replicaWaitStartMs === 0) request.replicaWaitStartMs = now;
+    const canUseLane = this.#multiplexedReader.canSend(request);
+    const batchReplicaId = canUseLane ? context.lanes.getBatchServer(backends.user, settings.current) : null;
+    const routeQuery = {
+      preference: routerSettings.route,
+      level,
+      waitedMs: now - request.replicaWaitStartMs,
+      batchReplicaId,
+    };
+    const speculation = canUseLane
+      ? freshness.planSpeculativeRead(routeQuery, request.barrier, consistencyState)
+      : null;
+    if (speculation !== null) {
+      const sendResult = this.#multiplexedReader.send(
+        request,
+        speculation.server,
+        'replica',
+        describeRouteReason('fresh-replica'),
+        speculation,
+      );
+      if (sendResult === 'sent') return 'dispatched';
+      if (sendResult !== 'no-capacity') return this.#waiter.blockOn(sendResult);
+    }
+    return this.#applyRouteDecision(request, freshness.routeRead(routeQuery, request.barrier, consistencyState));
+  }
+
+  #applyRouteDecision(request: ClientRequest, decision: RouteDecision): DispatchResult {
+    switch (decision.kind) {
+      case 'primary':
+        return this.#readOnPrimary(request, decision.server, describeRouteReason(decision.reason));
+      case 'replica':
+        return this.#sendToReplica(request, decision.replica.server, describeRouteReason(decision.reason));
+      case 'wait-probe':
+      case 'wait-replay':
+        return this.#waiter.blockOnCancellable(request, this.#components.context.freshness.waitToRetry(decision));
+      case 'hold':
+        return this.#waiter.blockOn(this.#waiter.waitForTopology(request));
+      case 'error':
+        this.#components.responder.fail(request, this.#createRouteError(decision.reason));
+        return 'dispatched';
+      default:
+        return decision satisfies never;
+    }
+  }
+
+  #createRouteError(reason: RouteReason): RouterFailure {
+    const sourceCluster = getStandbyClusterSource(this.#components.context.topologyTracker.topology);
+    if (sourceCluster === null) return noServerAvailableError(describeRouteReason(reason));
+    if (reason === 'standby-level') return consistencyUnsupportedOnStandbyError(sourceCluster);
+    return reason === 'standby-cluster'
+      ? standbyClusterWriteError(sourceCluster)
+      : noServerAvailableError(describeRouteReason(reason));
+  }
+
+  /** Sends a read to the primary although it was eligible for a replica. Uses a lane if possible. */
+  #readOnPrimary(request: ClientRequest, server: RoutableServer, reason: string): DispatchResult {
+    const laneResult =
+      this.#components.backends.primary === null ? this.#trySendToLane(request, server, 'primary', reason) : null;
+    return laneResult ?? this.#primary.dispatch(request, reason);
+  }
+
+  /** Sends the read on a lane. Returns null if the read needs a dedicated connection. */
+  #trySendToLane(
+    request: ClientRequest,
+    server: RoutableServer,
+    role: ServerRole,
+    reason: string,
+  ): DispatchResult | null {
+    const sendResult = this.#multiplexedReader.canSend(request)
+      ? this.#multiplexedReader.send(request, server, role, reason)
+      : 'no-capacity';
+    if (sendResult === 'no-capacity') return null;
+    if (sendResult !== 'sent') return this.#waiter.blockOn(sendResult);
+    this.#sender.recordPrimaryWaitTime(request);
+    return 'dispatched';
+  }
+
+  #sendToReplica(request: ClientRequest, server: RoutableServer, reason: string): DispatchResult {
+    const { context, state, backends } = this.#components;
+    const { term } = context.topologyTracker.topology;
+    const laneResult = this.#trySendToLane(request, server, 'replica', reason);
+    if (laneResult !== null) return laneResult;
+    const connection = backends.tryAcquire(server, 'replica', term, state.settings.current, this.#checkout.isSuitable);
+    return connection === null
+      ? this.#waiter.blockOn(this.#acquireReplica(request, server, term))
+      : this.#sendOnReplicaConnection(request, connection, reason);
+  }
+
+  #sendOnReplicaConnection(request: ClientRequest, connection: BackendConnection, reason: string): DispatchResult {
+    const preparation = this.#checkout.prepare(request, connection);
+    return preparation === null ? this.#sender.send(request, connection, reason) : this.#waiter.blockOn(preparation);
+  }
+
+  async #acquireReplica(request: ClientRequest, server: RoutableServer, term: number): Promise<void> {
+    try {
+      await this.#waiter.waitForConnection(request, server, 'replica', term);
+    } catch (error) {
+      if (error instanceof ReplicaLacksRoleChangesError) request.primaryReason = error.message;
+      if (error instanceof CheckoutSuperseded) return;
+      if (error instanceof RouterFailure) return this.#waiter.fail(request, error);
+      this.#components.context.freshness.onReadFailed(server.id, 'not-started');
+      request.connectFailures += 1;
+      const shouldGiveUp = request.connectFailures >= MAX_REQUEST_ATTEMPTS || error instanceof LoginRefused;
+      if (shouldGiveUp) request.primaryReason = `${server.id} could not be connected to: ${(error as Error).message}`;
+    }
+  }
+}

@@ -1,0 +1,57 @@
+// Describes a session and a request in the terms of `decideCheckout`.
+
+import type { CheckoutRequest, CheckoutSession, SessionIdentity } from '@understudy/core/routing';
+import type { SessionEffect, Statement, StatementCacheEntry } from '@understudy/core/sql';
+import { type ClientRequest, getSideEffectsOfCalledCode } from '../requests/client-request.ts';
+import { pinsSessionToBackend } from './pins.ts';
+import type { SessionState } from './session-state.ts';
+
+const NO_NAMES: readonly string[] = [];
+
+const isCustom = (name: string | null): name is string => name !== null && name.includes('.');
+
+/** Returns the custom setting names (such as `app.tenant`) that these effects define. */
+export function customSettingNamesDefinedBy(effects: readonly SessionEffect[]): readonly string[] {
+  if (effects.length === 0) return NO_NAMES;
+  return effects.flatMap(effect => {
+    const hasSettingName = effect.kind === 'set' || effect.kind === 'reset' || effect.kind === 'set-config';
+    return hasSettingName && isCustom(effect.name) ? [effect.name] : NO_NAMES;
+  });
+}
+
+export function describeSessionForCheckout(state: SessionState, identity: SessionIdentity): CheckoutSession {
+  const { settings, customSettingNames, pins, status, hasBackendTransaction } = state;
+  return {
+    identity,
+    settings: settings.current,
+    customSettingNames,
+    isPinned: pins.isPinned,
+    status,
+    hasBackendTransaction,
+  };
+}
+
+export function describeRequestForCheckout(request: ClientRequest, allowsEarlierStatement: boolean): CheckoutRequest {
+  const { texts, statements, effects } = request;
+  const sideEffects = getSideEffectsOfCalledCode(request);
+  return {
+    runsQueries: statements.some(isQuery),
+    runsUnknownSql: sideEffects === 'state' || sideEffects === 'unknown',
+    readsSequenceState: effects.some(readsSequenceState),
+    readsSettings: texts.some(readsSettings),
+    keepsConnection: effects.some(pinsSessionToBackend) || statements.some(isTransactionControl),
+    definedSettingNames: customSettingNamesDefinedBy(effects),
+    allowsEarlierStatement,
+  };
+}
+
+const isTransactionControl = ({ kind }: Statement): boolean => kind === 'transaction';
+const isQuery = ({ kind }: Statement): boolean => kind !== 'session' && kind !== 'transaction';
+const readsSequenceState = ({ kind }: SessionEffect): boolean => kind === 'read-sequence-state';
+
+function readsSettings({ parsed }: StatementCacheEntry): boolean {
+  for (const { name } of parsed.functions) if (name === 'current_setting') return true;
+  for (const { reason } of parsed.statements)
+    if (reason.code === 'do-block' || (reason.code === 'show' && isCustom(reason.detail))) return true;
+  return false;
+}
