@@ -1,4 +1,5 @@
-// Runs the tests that main.ts has selected, without the servers and checks that the project's own configuration sets up.
+// Runs the tests that main.ts has selected, without the servers and checks that the project's own configuration sets
+// up.
 
 import { defineConfig } from 'vitest/config';
 

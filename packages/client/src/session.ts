@@ -77,12 +77,12 @@ export class Session {
    */
   get token(): string | null {
     this.#applyInitialToken();
-    const { freshness } = this.#router.startedRouter?.context ?? {};
+    const { positions, sessionFloors } = this.#router.startedRouter?.context ?? {};
     // Called for its side effect: it updates the session's floor with the positions that the servers have reported.
-    freshness?.getSessionFloor(this.#consistencyState);
+    sessionFloors?.get(this.#consistencyState);
     const { floor } = this.#consistencyState;
-    if (!freshness?.systemIdentifier || floor.lsn === 0n) return this.#initialToken;
-    return formatConsistencyToken({ systemIdentifier: freshness.systemIdentifier, floor });
+    if (!positions?.systemIdentifier || floor.lsn === 0n) return this.#initialToken;
+    return formatConsistencyToken({ systemIdentifier: positions.systemIdentifier, floor });
   }
 
   /**
@@ -105,7 +105,7 @@ export class Session {
   /** @internal Waits until the WAL positions of all the session's reads and writes are known, or until a timeout. */
   async waitForPositions(): Promise<void> {
     this.#applyInitialToken();
-    await this.#router.startedRouter?.context.freshness.waitForSessionFloor(
+    await this.#router.startedRouter?.context.sessionFloors.waitUntilKnown(
       this.#consistencyState,
       POSITION_WAIT_TIMEOUT_MS,
     );
@@ -121,9 +121,9 @@ export class Session {
   }
 
   #applyInitialToken(): void {
-    const { freshness, topologyTracker } = this.#router.startedRouter?.context ?? {};
-    if (this.#initialToken === null || !topologyTracker || !freshness?.systemIdentifier) return;
-    const parsed = parseConsistencyToken(this.#initialToken, freshness.systemIdentifier);
+    const { positions, topologyTracker } = this.#router.startedRouter?.context ?? {};
+    if (this.#initialToken === null || !topologyTracker || !positions?.systemIdentifier) return;
+    const parsed = parseConsistencyToken(this.#initialToken, positions.systemIdentifier);
     if (parsed.ok) applyConsistencyToken(this.#consistencyState, parsed.floor, topologyTracker.topology);
     else this.#tokenRejectionReason = parsed.message;
     this.#initialToken = null;

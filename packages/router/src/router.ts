@@ -8,7 +8,10 @@ import type { SqlParser } from '@understudy/core/sql';
 import type { ServerAddress } from './backend/socket.ts';
 import { DatabaseRegistry } from './catalog/database-registry.ts';
 import { FreshnessTracker } from './freshness/freshness-tracker.ts';
+import { PositionTracker } from './freshness/position-tracker.ts';
+import { SessionFloors } from './freshness/session-floors.ts';
 import type { SharedCommitCounter } from './freshness/shared-commit-counter.ts';
+import { SpeculativeReads } from './freshness/speculative-reads.ts';
 import { ClientTimeoutEnforcer } from './frontend/client-timeouts.ts';
 import { ParameterStatusCache } from './frontend/parameter-status.ts';
 import type { SessionContext } from './frontend/session-context.ts';
@@ -72,10 +75,11 @@ export class Router {
     peers,
     tables,
   }: RouterDependencies) {
-    const freshness: FreshnessTracker = new FreshnessTracker(options, topologySource.current(), commitCounter, server =>
+    const positions: PositionTracker = new PositionTracker(options, topologySource.current(), server =>
       pools.connectionsTo(server),
     );
-    topologySource.onUpstreamPosition?.((lsn, atMs) => freshness.lag.recordPrimaryLsn(lsn, atMs));
+    const freshness = new FreshnessTracker(options, positions, commitCounter);
+    topologySource.onUpstreamPosition?.((lsn, atMs) => positions.lag.recordPrimaryLsn(lsn, atMs));
     this.#interruptedWorkReporter = new InterruptedWorkReporter(stats.retries, (term, counts) =>
       onEvent({ kind: 'interrupted', term, counts }),
     );
@@ -98,7 +102,10 @@ export class Router {
     this.context = {
       options,
       topologyTracker,
+      positions,
       freshness,
+      speculativeReads: new SpeculativeReads(positions),
+      sessionFloors: new SessionFloors(positions),
       stats,
       statementSampler: statements,
       peers,
@@ -120,7 +127,7 @@ export class Router {
   /** Starts polling the servers' WAL positions. Resolves when all have responded, or after a short timeout. */
   async start(): Promise<void> {
     const timeout = new Promise<void>(resolve => setTimeout(resolve, INITIAL_POSITIONS_TIMEOUT_MS).unref());
-    await Promise.race([this.context.freshness.start(), timeout]);
+    await Promise.race([this.context.positions.start(), timeout]);
   }
 
   /** Addresses of all servers, the primary first. */
@@ -145,30 +152,30 @@ export class Router {
 
   /** Applies options that were changed in place. */
   onOptionsChanged(): void {
-    const { freshness, databases, pools } = this.context;
+    const { positions, databases, pools } = this.context;
     this.#clientTimeouts.start();
-    freshness.onOptionsChanged();
+    positions.onOptionsChanged();
     databases.onOptionsChanged();
     pools.onOptionsChanged();
   }
 
   /** Closes all connections to the servers. The caller must end the sessions first. */
   stop(): void {
-    const { topologyTracker, freshness, databases, lanes, pools } = this.context;
+    const { topologyTracker, positions, databases, lanes, pools } = this.context;
     this.#clientTimeouts.stop();
     this.#interruptedWorkReporter.stop();
     this.#longReadMonitor.stop();
     topologyTracker.stop();
-    freshness.stop();
+    positions.stop();
     databases.stop();
     lanes.stop();
     pools.stop();
   }
 
   #applyTopology(): void {
-    const { topologyTracker, freshness, pools, lanes, databases } = this.context;
+    const { topologyTracker, positions, pools, lanes, databases } = this.context;
     databases.onTopology();
-    freshness.onTopology(topologyTracker.topology);
+    positions.onTopology(topologyTracker.topology);
     pools.onTopology(topologyTracker.topology);
     lanes.onTopology(topologyTracker.topology);
     for (const session of this.#sessions) session.onTopology();

@@ -19,7 +19,7 @@ export * from './freshness-requirement.ts';
 export * from './lag-tracker.ts';
 export * from './load-balancer.ts';
 export * from './probes.ts';
-export type * from './read-barrier.ts';
+export * from './read-barrier.ts';
 export * from './replica-state.ts';
 export * from './route-reasons.ts';
 export * from './router-view.ts';

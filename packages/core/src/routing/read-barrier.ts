@@ -3,6 +3,7 @@
 import type { MemberId } from '../cluster/member.ts';
 import type { ConsistencyLevel } from './consistency-levels.ts';
 import type { LsnFloor } from './floors.ts';
+import { isProbeAnswered, type ProbeCounters } from './probes.ts';
 
 /**
  * The commits that one read must see. The barrier is fixed when the read begins, so later commits do not prolong the
@@ -30,3 +31,7 @@ export interface ReadRoutingOptions {
    */
   readonly batchReplicaId: MemberId | null;
 }
+
+/** True if the barrier's probe has not completed, so that its floor is still unknown. */
+export const isBarrierPending = ({ floor, probeId }: ReadBarrier, probes: ProbeCounters): boolean =>
+  floor === null && !isProbeAnswered(probes, probeId);

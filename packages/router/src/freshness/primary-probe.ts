@@ -1,4 +1,4 @@
-// Probes the primary (queries its WAL position) on behalf of `FreshnessTracker`. Concurrent reads share one probe. The
+// Probes the primary (queries its WAL position) on behalf of `PositionTracker`. Concurrent reads share one probe. The
 // result becomes the floor: the minimum LSN that a replica must have replayed to serve those reads.
 
 import { performance } from 'node:perf_hooks';
@@ -27,7 +27,7 @@ export type PrimaryProbePurpose = 'floor' | 'sample';
 
 /**
  * Supplies the shared state that a {@link PrimaryProber} needs, and receives its results. Implemented by
- * `FreshnessTracker`.
+ * `PositionTracker`.
  */
 export interface PrimaryProberOwner {
   /** The IDs of the last probe sent and the last probe answered. */

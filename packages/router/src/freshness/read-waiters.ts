@@ -1,4 +1,4 @@
-// Wait queues for reads that cannot be routed yet. `FreshnessTracker` wakes the reads as the servers report their WAL
+// Wait queues for reads that cannot be routed yet. `PositionTracker` wakes the reads as the servers report their WAL
 // positions.
 
 import { performance } from 'node:perf_hooks';

@@ -1,4 +1,4 @@
-// Polls one replica for its replay position on behalf of `FreshnessTracker`.
+// Polls one replica for its replay position on behalf of `PositionTracker`.
 
 import type { Lsn } from '@understudy/core/cluster';
 import {
@@ -17,7 +17,7 @@ const WAIT_FOR_LSN_TIMEOUT_MS = 50;
 
 /**
  * Supplies the position that a {@link ReplicaPoller} waits for, and receives the poll results. Implemented by
- * `FreshnessTracker`.
+ * `PositionTracker`.
  */
 export interface ReplicaPollerOwner {
   /** The lowest position that a read is waiting for, or null. */

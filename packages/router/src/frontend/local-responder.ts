@@ -70,9 +70,9 @@ export class LocalResponder {
       else this.sendError(request, failure, status);
       return null;
     }
-    const { freshness, options } = this.#context;
+    const { sessionFloors, options } = this.#context;
     const results = runRouterCommands(request, this.#state, this.#context);
-    if (results === 'wait') return freshness.waitForNextProbe(options.freshWaitMs).then(() => null);
+    if (results === 'wait') return sessionFloors.waitForNextProbe(options.freshWaitMs).then(() => null);
     if (results instanceof RouterFailure) return this.abortBackendTransaction(request).then(() => results);
     if (!results.every(isImmediateResult)) return Promise.all(results);
     this.sendResults(request, results);

@@ -89,12 +89,12 @@ function runRouterCommand(
 export function setConsistencyToken(
   text: string,
   state: SessionState,
-  { freshness, topologyTracker }: SessionContext,
+  { positions, topologyTracker }: SessionContext,
 ): LocalStatementResult | RouterFailure {
   if (text === '') return commandTagResult('SET');
-  if (freshness.systemIdentifier === null)
+  if (positions.systemIdentifier === null)
     return commandError('57P03', 'the cluster is not known yet, so that a token cannot be read; try again');
-  const parsed = parseConsistencyToken(text, freshness.systemIdentifier);
+  const parsed = parseConsistencyToken(text, positions.systemIdentifier);
   if (!parsed.ok) return commandError('22023', `invalid value for understudy.token: ${parsed.message}`);
   applyConsistencyToken(state.consistencyState, parsed.floor, topologyTracker.topology);
   return commandTagResult('SET');
@@ -104,8 +104,11 @@ export function setConsistencyToken(
  * Returns the session's floor as a token. Returns null if the floor or the cluster's system identifier is still
  * unknown; the next probe of the primary supplies them.
  */
-function formatSessionConsistencyToken(state: SessionState, { freshness }: SessionContext): string | null {
-  const floor = freshness.getSessionFloor(state.consistencyState);
-  const { systemIdentifier } = freshness;
+function formatSessionConsistencyToken(
+  state: SessionState,
+  { positions, sessionFloors }: SessionContext,
+): string | null {
+  const floor = sessionFloors.get(state.consistencyState);
+  const { systemIdentifier } = positions;
   return floor === null || systemIdentifier === null ? null : formatConsistencyToken({ systemIdentifier, floor });
 }

@@ -3,6 +3,9 @@
 import type { RouterTableName } from '@understudy/core/sql';
 import type { DatabaseRegistry } from '../catalog/database-registry.ts';
 import type { FreshnessTracker } from '../freshness/freshness-tracker.ts';
+import type { PositionTracker } from '../freshness/position-tracker.ts';
+import type { SessionFloors } from '../freshness/session-floors.ts';
+import type { SpeculativeReads } from '../freshness/speculative-reads.ts';
 import type { MultiplexedLaneManager } from '../lanes/lane-manager.ts';
 import type { RouterOptions } from '../options.ts';
 import type { PoolManager } from '../pool/pool-manager.ts';
@@ -39,7 +42,10 @@ export type RouterPeerMessage =
 export interface SessionContext {
   readonly options: RouterOptions;
   readonly topologyTracker: TopologyTracker;
+  readonly positions: PositionTracker;
   readonly freshness: FreshnessTracker;
+  readonly speculativeReads: SpeculativeReads;
+  readonly sessionFloors: SessionFloors;
   readonly stats: RouterCounters;
   readonly statementSampler: StatementSampler;
   readonly adminTables: AdminTableProvider;

@@ -126,7 +126,7 @@ export class RequestDispatcher {
       transactionServerRole: this.#transactionConnection?.role ?? null,
       clusterMode: getStandbyClusterSource(topology) === null ? 'read-write' : 'standby',
       fullPrimary: topology.isFull && topology.primary.kind === 'open' ? topology.primary.server.id : null,
-      clockWaitMs: dependsOnTime ? request.arrivedAtMs + context.freshness.maxReplicaClockLagMs - performance.now() : 0,
+      clockWaitMs: dependsOnTime ? request.arrivedAtMs + context.positions.maxReplicaClockLagMs - performance.now() : 0,
       maxWaitMs: context.options.freshWaitMs,
     };
   }

@@ -11,7 +11,7 @@ import { performance } from 'node:perf_hooks';
 import { decideCheckout, type RoutableServer } from '@understudy/core/routing';
 import type { ErrorFields } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
-import type { SpeculativeReplicaRead } from '../freshness/freshness-tracker.ts';
+import type { SpeculativeReplicaRead } from '../freshness/speculative-reads.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
 import type { MultiplexedLaneRead, MultiplexedReadListener, ReadEvictionReason } from '../lanes/lane.ts';
@@ -108,7 +108,7 @@ export class MultiplexedReader implements MultiplexedReadListener {
     if (result instanceof Promise) return this.#awaitLane(request, server, result);
     this.#read = result;
     this.#speculativeRead = speculativeRead;
-    if (speculativeRead !== null) context.freshness.requestValidationProbe(speculativeRead);
+    if (speculativeRead !== null) context.speculativeReads.requestValidationProbe(speculativeRead);
     context.freshness.onReadStarted(server.id);
     request.attempts += 1;
     recordRoute(request, { member: server.id, reason });
@@ -148,14 +148,14 @@ export class MultiplexedReader implements MultiplexedReadListener {
 
   onLaneResponse(read: MultiplexedLaneRead, from: BackendConnection, serviceMs: number): void {
     const speculativeRead = this.#speculativeRead;
-    const { freshness } = this.#components.context;
-    const outcome = speculativeRead === null ? 'fresh' : freshness.validateSpeculativeRead(speculativeRead);
+    const { freshness, speculativeReads } = this.#components.context;
+    const outcome = speculativeRead === null ? 'fresh' : speculativeReads.validate(speculativeRead);
     if (outcome === 'fresh') return this.#deliver(read, from, serviceMs);
     if (outcome === 'stale' || speculativeRead === null) return this.#retryStaleRead(read, from);
     void freshness.waitForBarrier(speculativeRead.barrier).then(() => {
       // The client may have cancelled or disconnected meanwhile.
       if (this.#read !== read) return;
-      if (freshness.validateSpeculativeRead(speculativeRead) === 'fresh') this.#deliver(read, from, serviceMs);
+      if (speculativeReads.validate(speculativeRead) === 'fresh') this.#deliver(read, from, serviceMs);
       else this.#retryStaleRead(read, from);
     });
   }

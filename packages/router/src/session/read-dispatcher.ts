@@ -86,7 +86,7 @@ export class ReadDispatcher {
       batchReplicaId,
     };
     const speculation = canUseLane
-      ? freshness.planSpeculativeRead(routeQuery, request.barrier, consistencyState)
+      ? context.speculativeReads.plan(routeQuery, request.barrier, consistencyState)
       : null;
     if (speculation !== null) {
       const sendResult = this.#multiplexedReader.send(

@@ -214,7 +214,7 @@ export class ProxyServer {
       pools: () => context().pools.getStatsRows(),
       *stats() {
         yield* stats.counts();
-        for (const [method, count] of Object.entries(context().freshness.probeCountsByMethod))
+        for (const [method, count] of Object.entries(context().positions.probeCountsByMethod))
           yield [`floors.${method}`, count];
         for (const [reason, waits] of context().freshness.waitHistograms)
           yield [`waits.${reason}`, histogramCount(waits)];

@@ -1,0 +1,293 @@
+// Keeps the latest known WAL position, lag and clock of each server. The primary is probed and the replicas are polled:
+// on request, after commits, and slowly otherwise. Each result wakes the reads that wait for it.
+
+import { performance } from 'node:perf_hooks';
+import type { MemberId } from '@understudy/core/cluster';
+import {
+  buildRouterView,
+  createReadCandidateForPrimary,
+  createRouterConsistencyState,
+  currentTimeline,
+  DEFAULT_READ_POLICY,
+  EVENTUAL_CONSISTENCY,
+  ejectLatencyOutliers,
+  hasReachedLsnFloor,
+  isProbeAnswered,
+  isReplicaUsable,
+  LagTracker,
+  maxClockLagMs,
+  type ProbeCounters,
+  type ReadPolicy,
+  type ReplicaState,
+  type RoutableServer,
+  type RouterConsistencyState,
+  type RouterView,
+  reconcileReplicaStates,
+  recordPrimaryPosition,
+  recordProbeResult,
+  type TimelinePosition,
+  type Topology,
+} from '@understudy/core/routing';
+import type { RouterOptions } from '../options.ts';
+import type { ReplayStatus } from './position-monitor.ts';
+import { type PrimaryProbePurpose, PrimaryProber, type PrimaryProberOwner } from './primary-probe.ts';
+import { ReadWaiters } from './read-waiters.ts';
+import { ReplicaPoller, type ReplicaPollerOwner } from './replica-poll.ts';
+
+/** Polling interval while no read is waiting. */
+const SLOW_POLL_INTERVAL_MS = 250;
+/**
+ * After this many polls without a read, polling slows down by the factor `IDLE_POLL_SLOWDOWN_FACTOR`. Replicas are then
+ * still polled often enough to count as healthy.
+ */
+const POLLS_UNTIL_IDLE = 20;
+const IDLE_POLL_SLOWDOWN_FACTOR = 4;
+/**
+ * The primary is probed this long after a commit, even if no read needs the result. If the primary then dies, the
+ * router still knows the position that a replica must reach for the commit to be visible.
+ */
+const POST_COMMIT_PROBE_MS = 5;
+/**
+ * Number of slow polls between two checks for replicas with unusually high latency. This makes one check per second.
+ */
+const POLLS_PER_OUTLIER_CHECK = 4;
+
+/**
+ * Probes the primary, polls the replicas, stores their positions and wakes the reads that wait for those positions. A
+ * probe raises the floor only if it was sent at startup, after a commit, or on behalf of a read or a session token.
+ * Other probes only measure replica lag.
+ */
+export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
+  readonly #options: RouterOptions;
+  #policy: ReadPolicy;
+  readonly consistencyState: RouterConsistencyState = createRouterConsistencyState();
+  readonly waiters: ReadWaiters;
+  readonly lag: LagTracker = new LagTracker();
+  readonly probeCountsByMethod: PrimaryProberOwner['probeCountsByMethod'] = { asked: 0, proven: 0 };
+  /** Returns the pooled connections to a server. `IdlePrimaryDetector` uses them. */
+  readonly connectionsTo: PrimaryProberOwner['connectionsTo'];
+  #view: RouterView;
+  #primaryProber: PrimaryProber | null = null;
+  readonly #pollers = new Map<MemberId, ReplicaPoller>();
+  #replicaStates: ReadonlyMap<MemberId, ReplicaState> = new Map();
+  #primaryAsReadCandidate: ReplicaState | null = null;
+  #probeTimer: NodeJS.Timeout | null = null;
+  #slowTimer: NodeJS.Timeout | null = null;
+  #slowPollCount = 0;
+  /** Number of slow polls since the last read. */
+  #pollsSinceLastRead = 0;
+  #stopped = false;
+  /**
+   * The cluster's system identifier from pg_control, in decimal, or null until a primary has reported it. A session
+   * token carries a session's floor to another connection. The token includes this identifier, so that a token from
+   * another cluster is rejected.
+   */
+  systemIdentifier: string | null = null;
+
+  constructor(options: RouterOptions, topology: Topology, connectionsTo: PrimaryProberOwner['connectionsTo']) {
+    this.connectionsTo = connectionsTo;
+    this.#options = options;
+    this.#policy = toReadPolicy(options);
+    this.waiters = new ReadWaiters(options.maxClients);
+    this.#view = this.#buildView(topology, 'warm');
+    this.#syncProberAndPollers(topology);
+  }
+
+  /** The inputs of `chooseServer`, with the latest floor. */
+  get view(): RouterView {
+    return this.#view;
+  }
+
+  /** Null while there is no primary. */
+  get primaryProber(): PrimaryProber | null {
+    return this.#primaryProber;
+  }
+
+  get isStopped(): boolean {
+    return this.#stopped;
+  }
+
+  /** Returns the state of a server that takes part in load balancing, or undefined for any other. */
+  getServerState(id: MemberId): ReplicaState | undefined {
+    return this.#replicaStates.get(id);
+  }
+
+  get probes(): ProbeCounters {
+    return this.consistencyState.probes;
+  }
+
+  /** Starts polling. Resolves when every server has been queried once, so that the first reads do not have to wait. */
+  async start(): Promise<void> {
+    this.#slowTimer = setInterval(() => this.#slowPoll(), SLOW_POLL_INTERVAL_MS).unref();
+    await Promise.all([
+      this.#primaryProber?.probe('floor'),
+      ...[...this.#pollers.values()].map(poller => poller.poll()),
+    ]);
+  }
+
+  stop(): void {
+    this.#stopped = true;
+    if (this.#slowTimer) clearInterval(this.#slowTimer);
+    if (this.#probeTimer) clearTimeout(this.#probeTimer);
+    this.#primaryProber?.end();
+    for (const poller of this.#pollers.values()) poller.end();
+    this.waiters.wakeAll();
+  }
+
+  onTopology(topology: Topology): void {
+    this.#view = this.#buildView(topology, 'slow');
+    this.#syncProberAndPollers(topology);
+    this.probePrimary(this.#nextProbePurpose());
+    this.pollReplicas();
+    this.waiters.wakeAll();
+  }
+
+  /** Applies changed options. */
+  onOptionsChanged(): void {
+    this.#policy = toReadPolicy(this.#options);
+    this.onTopology(this.#view.topology);
+  }
+
+  #buildView(topology: Topology, newReplicaStart: 'warm' | 'slow'): RouterView {
+    const now = performance.now();
+    const replicas = reconcileReplicaStates(topology, [...this.#replicaStates.values()], now, newReplicaStart);
+    this.#primaryAsReadCandidate = this.#getPrimaryCandidate(topology, now);
+    const primary = this.#primaryAsReadCandidate;
+    this.#replicaStates = new Map([...replicas, ...(primary ? [primary] : [])].map(state => [state.server.id, state]));
+    return buildRouterView({
+      topology,
+      replicas,
+      primary,
+      consistencyState: this.consistencyState,
+      policy: this.#policy,
+    });
+  }
+
+  /**
+   * Returns the primary as a load-balancing candidate if `readsOnPrimary` is `share`, otherwise null. The candidate
+   * keeps its load statistics as long as the same server is primary on the same timeline.
+   */
+  #getPrimaryCandidate({ primary, ...topology }: Topology, nowMs: number): ReplicaState | null {
+    if (this.#policy.readsOnPrimary !== 'share' || primary.kind === 'absent') return null;
+    const previous = this.#primaryAsReadCandidate;
+    const isSamePrimary =
+      previous !== null &&
+      isSameServer(previous.server, primary.server) &&
+      previous.server.timeline === primary.server.timeline;
+    return isSamePrimary ? previous : createReadCandidateForPrimary(primary.server, { ...topology, primary }, nowMs);
+  }
+
+  #syncProberAndPollers(topology: Topology): void {
+    const server = topology.primary.kind === 'absent' ? null : topology.primary.server;
+    const prober = this.#primaryProber;
+    if (prober === null || server === null || !isSameServer(prober.server, server) || prober.term !== topology.term) {
+      prober?.end();
+      this.#primaryProber = server === null ? null : new PrimaryProber(server, topology.term, this.#options, this);
+    }
+    for (const [id, poller] of this.#pollers) {
+      if (topology.replicas.some(replica => replica.id === id) && this.#replicaStates.get(id) === poller.state)
+        continue;
+      poller.end();
+      this.#pollers.delete(id);
+    }
+    for (const { id } of topology.replicas) {
+      const state = this.#replicaStates.get(id);
+      if (state && !this.#pollers.has(id)) this.#pollers.set(id, new ReplicaPoller(state, this.#options, this));
+    }
+  }
+
+  /** Keeps the servers polled at the normal rate. Must be called for every read. */
+  recordRead(): void {
+    this.#pollsSinceLastRead = 0;
+  }
+
+  /** Probes the primary shortly, unless a read does so first. */
+  scheduleProbeAfterCommit(): void {
+    this.#probeTimer ??= setTimeout(() => {
+      this.#probeTimer = null;
+      if (this.#nextProbePurpose() === 'floor') this.probePrimary('floor');
+    }, POST_COMMIT_PROBE_MS);
+  }
+
+  /**
+   * Upper bound, in milliseconds, on how far the clocks of replicas on other machines are behind the primary's clock.
+   * On such a replica, a read with a condition like `created_at <= now()` could miss rows that the primary would
+   * return.
+   */
+  get maxReplicaClockLagMs(): number {
+    const primary = this.#primaryProber;
+    if (primary === null) return 0;
+    const remotePollers = [...this.#pollers.values()].filter(({ server }) => server.host !== primary.server.host);
+    return Math.max(0, ...remotePollers.map(({ clock }) => maxClockLagMs(clock, primary.clock)));
+  }
+
+  // ---- Callbacks of the prober and the pollers
+
+  get lowestAwaitedLsn(): bigint | null {
+    return this.#stopped ? null : this.waiters.lowestAwaitedLsn;
+  }
+
+  onProbeResult(probeId: number, position: TimelinePosition): void {
+    recordPrimaryPosition(this.consistencyState, probeId, position, this.#view.topology);
+    this.waiters.onProbeResult(this.probes.lastAnsweredId);
+  }
+
+  onSystemIdentifier(systemIdentifier: string): void {
+    this.systemIdentifier ??= systemIdentifier;
+  }
+
+  onReplayStatus(state: ReplicaState, probeId: number, timeline: number, { lsn, paused }: ReplayStatus): void {
+    const now = performance.now();
+    const position = { timeline, lsn };
+    const { topology } = this.#view;
+    // A replica has diverged if it replayed an older timeline past the point at which the current timeline forked off.
+    // Its LSNs then cannot be compared with the primary's.
+    const isOnCurrentHistory = hasReachedLsnFloor(position, { timeline: currentTimeline(topology), lsn: 1n }, topology);
+    const observation = {
+      position,
+      primaryLsn: this.lag.latestPrimaryLsn ?? 0n,
+      lagMs: isOnCurrentHistory ? this.lag.maxStalenessMs(lsn, now) : Number.POSITIVE_INFINITY,
+      replayPaused: paused,
+      probeId,
+    };
+    recordProbeResult(state, observation, now, this.#policy.balance);
+    // Progress of an unusable replica does not help any waiting read.
+    if (isReplicaUsable(state, EVENTUAL_CONSISTENCY, now, this.#policy.balance)) this.waiters.onReplay(lsn);
+  }
+
+  // ---- Polling
+
+  #nextProbePurpose(): PrimaryProbePurpose {
+    return isProbeAnswered(this.probes, this.consistencyState.probeId) ? 'sample' : 'floor';
+  }
+
+  probePrimary(purpose: PrimaryProbePurpose): void {
+    if (!this.#stopped) void this.#primaryProber?.probe(purpose);
+  }
+
+  pollReplicas(): void {
+    if (this.#stopped) return;
+    this.#primaryProber?.flushTrigger.schedule();
+    for (const poller of this.#pollers.values()) void poller.poll();
+  }
+
+  #slowPoll(): void {
+    this.#slowPollCount += 1;
+    this.#pollsSinceLastRead += 1;
+    if (this.#pollsSinceLastRead > POLLS_UNTIL_IDLE && this.#slowPollCount % IDLE_POLL_SLOWDOWN_FACTOR !== 0) return;
+    this.probePrimary(this.#nextProbePurpose());
+    this.pollReplicas();
+    if (this.#slowPollCount % POLLS_PER_OUTLIER_CHECK === 0)
+      ejectLatencyOutliers(this.#view.candidates, performance.now(), this.#policy.balance);
+  }
+}
+
+function toReadPolicy(options: RouterOptions): ReadPolicy {
+  const { freshWaitMs, onStale, readsOnPrimary, zone, replicaMaxLagMs, replicaMaxLagBytes } = options;
+  const balance = { ...DEFAULT_READ_POLICY.balance, maxLagMs: replicaMaxLagMs, maxLagBytes: replicaMaxLagBytes };
+  return { balance, freshWaitMs, onStale, readsOnPrimary, zone };
+}
+
+function isSameServer(a: RoutableServer, b: RoutableServer): boolean {
+  return a.id === b.id && a.host === b.host && a.port === b.port;
+}

@@ -1,0 +1,100 @@
+// Hides the round trip to the primary that a strong read needs. The read is sent to a replica while its probe is still
+// in flight, and the response is withheld until the probe confirms that the replica was fresh enough.
+
+import { performance } from 'node:perf_hooks';
+import {
+  chooseServer,
+  hasReachedLsnFloor,
+  isBarrierPending,
+  type ReadBarrier,
+  type ReadRoutingOptions,
+  type ReplicaState,
+  type RoutableServer,
+  type SessionConsistencyState,
+  type TimelinePosition,
+  withReadBarrier,
+} from '@understudy/core/routing';
+import { toRouteRequest } from './freshness-tracker.ts';
+import type { PositionTracker } from './position-tracker.ts';
+
+/**
+ * Speculative reads are suspended for this long after one of them turns out to be stale. In the meantime, reads wait
+ * for their probe.
+ */
+const SPECULATION_BACKOFF_MS = 50;
+
+/** A read that was sent to a replica before the probe of its barrier had completed. */
+export interface SpeculativeReplicaRead {
+  readonly server: RoutableServer;
+  /** The position that the replica was known to have reached when it was chosen. */
+  readonly position: TimelinePosition;
+  readonly barrier: ReadBarrier;
+}
+
+/** Plans and validates a router's speculative reads. */
+export class SpeculativeReads {
+  readonly #positions: PositionTracker;
+  /** Speculative reads are suspended until this time, because a recent one was stale. */
+  #noSpeculationUntilMs = 0;
+
+  constructor(positions: PositionTracker) {
+    this.#positions = positions;
+  }
+
+  /**
+   * Chooses a replica for a strong read whose barrier is still pending. Usually nothing has been written since the last
+   * probe, so the read can run immediately. The caller must withhold the response until {@link validate}
+   * returns `fresh`. Returns null if speculation is not possible or unlikely to succeed.
+   */
+  plan(
+    request: ReadRoutingOptions,
+    barrier: ReadBarrier,
+    session: SessionConsistencyState,
+  ): SpeculativeReplicaRead | null {
+    const now = performance.now();
+    if (
+      request.level.kind !== 'strong' ||
+      !isBarrierPending(barrier, this.#positions.probes) ||
+      now < this.#noSpeculationUntilMs
+    )
+      return null;
+    const { floor } = this.#positions.consistencyState;
+    const viewAtLastProbe = withReadBarrier(this.#positions.view, {
+      probeId: this.#positions.probes.lastAnsweredId,
+      floor,
+    });
+    const decision = chooseServer(viewAtLastProbe, toRouteRequest(request), session, now, Math.random);
+    if (decision.kind !== 'replica') return null;
+    return { server: decision.replica.server, position: decision.replica.position, barrier };
+  }
+
+  /**
+   * Requests the probe that will validate a speculative read, so that the probe runs while the replica executes the
+   * read. If the primary is idle and other reads are in flight, no probe is requested yet. Instead, {@link
+   * validate} checks that the primary is still idle when a response arrives, and that one check
+   * validates several reads.
+   */
+  requestValidationProbe({ barrier }: SpeculativeReplicaRead): void {
+    const canDefer =
+      this.#positions.primaryProber?.isPrimaryIdle === true && this.#positions.view.candidates.some(hasReadsInFlight);
+    if (!canDefer) this.#positions.primaryProber?.requestProbe(barrier.probeId);
+  }
+
+  /**
+   * Checks whether the replica had replayed everything that the speculative read had to see. Returns `unknown` while
+   * the barrier is pending.
+   */
+  validate({ position, barrier }: SpeculativeReplicaRead): 'fresh' | 'stale' | 'unknown' {
+    if (isBarrierPending(barrier, this.#positions.probes) && this.#positions.primaryProber?.isPrimaryIdle === true)
+      this.#positions.primaryProber.tryCompleteWithoutQuery();
+    if (isBarrierPending(barrier, this.#positions.probes)) return 'unknown';
+    barrier.floor ??= this.#positions.consistencyState.floor;
+    if (hasReachedLsnFloor(position, barrier.floor, this.#positions.view.topology)) return 'fresh';
+    // The replica missed a commit, so writes are in progress and further speculative reads would probably be wasted
+    // too.
+    this.#noSpeculationUntilMs = performance.now() + SPECULATION_BACKOFF_MS;
+    return 'stale';
+  }
+}
+
+const hasReadsInFlight = ({ inFlight }: ReplicaState): boolean => inFlight > 0;
