@@ -21,8 +21,8 @@ const { metafile } = buildSync({
   external: ['pg', 'pg/*', 'pg-connection-string', 'libpg-query'],
   // CommonJS test runners do not support import().
   supported: { 'dynamic-import': false },
-  // import.meta is used only by the router's own SCRAM login, to load a library. In the client, pg performs the login.
-  logOverride: { 'empty-import-meta': 'silent' },
+  // import.meta.url is only passed to createRequire, which also accepts a path.
+  define: { 'import.meta.url': '__filename' },
   metafile: true,
 });
 const names = Object.values(metafile.outputs)

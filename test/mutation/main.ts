@@ -37,7 +37,14 @@ for (const name of names) {
     testRunner: 'vitest',
     plugins: [join(directory, 'node_modules/@stryker-mutator/vitest-runner/dist/src/index.js')],
     vitest: { configFile: 'test/mutation/vitest.config.ts', related: false },
-    ignorePatterns: ['**', '!/package.json', '!/tsconfig.base.json', '!/packages/{core,router,wire}/**', '!/test/mutation/*.ts', 'dist'],
+    ignorePatterns: [
+      '**',
+      '!/package.json',
+      '!/tsconfig.base.json',
+      '!/packages/{core,router,wire}/**',
+      '!/test/mutation/*.ts',
+      'dist',
+    ],
     // Stryker would load TypeScript's JavaScript API to rewrite this file, and TypeScript 7 has none.
     tsconfigFile: 'none',
     tempDirName: 'test-results/stryker',

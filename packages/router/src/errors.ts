@@ -119,6 +119,20 @@ export const poolQueueTimeoutError = (waitedMs: number, connections: number): Ro
     `All ${connections} connections for this user and database are in use.`,
     'Shorten the transactions, or raise proxy.poolSize.',
   );
+export const tooManyPreparedStatementsError = (limit: number): RouterFailure =>
+  error(
+    '54000',
+    'too many prepared statements',
+    `The router allows ${limit} named statements for each connection.`,
+    'Close statements that are no longer needed, or run DEALLOCATE ALL.',
+  );
+export const messageTooLargeError = (bytes: number, limitBytes: number): RouterFailure =>
+  error(
+    '54000',
+    `message of ${bytes} bytes is too large`,
+    `The router accepts messages of up to ${limitBytes} bytes.`,
+    'Split the statement, or use COPY.',
+  );
 export const queryCanceledError = (): RouterFailure => error('57014', 'canceling statement due to user request');
 
 /**

@@ -23,6 +23,11 @@ export interface FrameHandler {
    * Called with a part of a streamed frame that spans chunks. Parts arrive in order, and `last` marks the final one.
    */
   onFramePart(type: number, chunk: Buffer, start: number, end: number, last: boolean): void;
+  /**
+   * Called when the header of a frame above `maxAssembledBytes` has arrived. If the result is true, the scanner
+   * discards the frame. Otherwise it throws ProtocolError.
+   */
+  skipOversizedFrame?(type: number, bytes: number, limitBytes: number): boolean;
 }
 
 export interface FrameScannerLimits {
@@ -50,9 +55,9 @@ export class FrameScanner {
   #pendingBytes = 0;
   /** Full size of the incomplete frame, or 0 while its header is incomplete. */
   #pendingFrameBytes = 0;
-  /** Remaining bytes and type of the frame that is being streamed. */
+  /** Remaining bytes and type of the frame that is being streamed. The type is null if the frame is being discarded. */
   #streamBytesLeft = 0;
-  #streamType = 0;
+  #streamType: number | null = null;
 
   constructor(handler: FrameHandler, limits: FrameScannerLimits) {
     this.#handler = handler;
@@ -85,7 +90,8 @@ export class FrameScanner {
   #continueStream(chunk: Buffer, at: number): number {
     const end = Math.min(chunk.length, at + this.#streamBytesLeft);
     this.#streamBytesLeft -= end - at;
-    if (end > at) this.#handler.onFramePart(this.#streamType, chunk, at, end, this.#streamBytesLeft === 0);
+    if (end > at && this.#streamType !== null)
+      this.#handler.onFramePart(this.#streamType, chunk, at, end, this.#streamBytesLeft === 0);
     return end;
   }
 
@@ -99,8 +105,7 @@ export class FrameScanner {
       this.#streamType = type;
       this.#streamBytesLeft = end - chunk.length;
       this.#handler.onFramePart(type, chunk, at, chunk.length, false);
-    } else {
-      this.#checkAssembledSize(bytes);
+    } else if (!this.#discardIfOversized(type, bytes, end - chunk.length)) {
       this.#pendingFrameBytes = bytes;
       this.#addPending(chunk.subarray(at));
     }
@@ -111,10 +116,14 @@ export class FrameScanner {
     return bytes >= this.#limits.minStreamedBytes && this.#limits.streamedTypes.has(type);
   }
 
-  #checkAssembledSize(bytes: number): void {
-    if (bytes > this.#limits.maxAssembledBytes) {
-      throw new ProtocolError(`message of ${bytes} bytes is over the limit of ${this.#limits.maxAssembledBytes}`);
-    }
+  #discardIfOversized(type: number, bytes: number, bytesLeft: number): boolean {
+    const { maxAssembledBytes } = this.#limits;
+    if (bytes <= maxAssembledBytes) return false;
+    if (this.#handler.skipOversizedFrame?.(type, bytes, maxAssembledBytes) !== true)
+      throw new ProtocolError(`message of ${bytes} bytes is over the limit of ${maxAssembledBytes}`);
+    this.#streamType = null;
+    this.#streamBytesLeft = bytesLeft;
+    return true;
   }
 
   #addPending(part: Buffer): void {
@@ -137,7 +146,8 @@ export class FrameScanner {
         this.#handler.onFramePart(this.#streamType, header, 0, FRAME_HEADER_BYTES, false);
         return this.#continueStream(chunk, at);
       }
-      this.#checkAssembledSize(bytes);
+      if (this.#discardIfOversized(header[0] as number, bytes, bytes - FRAME_HEADER_BYTES))
+        return this.#continueStream(chunk, at);
       this.#pendingFrameBytes = bytes;
       this.#addPending(header);
     }

@@ -108,7 +108,8 @@ export class SharedRouter {
   async #start(): Promise<Router> {
     const topologySource = this.#createTopologySource();
     this.#topologySource = topologySource;
-    const [parser] = await Promise.all([loadSqlParser(), topologySource.start()]);
+    const warn = (message: string): void => process.emitWarning(message, 'UnderstudyWarning');
+    const [parser] = await Promise.all([loadSqlParser(warn), topologySource.start()]);
     const router = new Router({
       options: this.#options,
       topologySource,

@@ -17,6 +17,7 @@ export { MAX_FINGERPRINT_BYTES } from './fingerprint/buffer.ts';
 export * from './fingerprint/fingerprinter.ts';
 export * from './rewrite/insert-values.ts';
 export { rewriteToAcceptOffset } from './rewrite/offsettable-query.ts';
+export { removeStringConstants } from './rewrite/remove-strings.ts';
 export { findStatementEnds } from './rewrite/statement-ends.ts';
 export { needsDiskSpace } from './statement/disk-space.ts';
 export * from './statement/hints.ts';

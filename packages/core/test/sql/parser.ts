@@ -20,7 +20,16 @@ const library = createRequire(import.meta.url)('libpg-query') as LibPgQuery;
 /** Loads libpg-query. */
 export async function loadParser(): Promise<SqlParser> {
   await library.loadModule();
-  return { parse: sql => library.parseSync(sql) };
+  return {
+    parse(sql) {
+      try {
+        return library.parseSync(sql);
+      } catch (error) {
+        if ((error as Error).name === 'SqlError') return null;
+        throw error;
+      }
+    },
+  };
 }
 
 const writes = (name: string): TransitiveEffects => ({ primaryReason: name, sideEffects: 'nothing' });

@@ -29,7 +29,7 @@ import type { BackendConnectOptions } from './connect-options.ts';
 import { recordBackendCrashNotice, recordSilentClose } from './crash-detection.ts';
 import { SessionEnded, toQueryError } from './errors.ts';
 import { BackendLogin } from './login.ts';
-import { shouldForwardNotice } from './notices.ts';
+import { isCrashNotice, shouldForwardNotice } from './notices.ts';
 import { type PendingResponse, PendingResponses, type ResponseProgress } from './pending-responses.ts';
 import { serverAcceptsConnections } from './ping.ts';
 import { BackendStatementCache } from './prepared-statements.ts';
@@ -478,7 +478,7 @@ export class BackendConnection implements FrameHandler {
         return;
       }
       case BackendMessageType.noticeResponse:
-        if (chunk.subarray(start, end).includes('C57P02\0')) {
+        if (isCrashNotice(chunk.subarray(start, end))) {
           this.closeReason.receivedCrashNotice = true;
           recordBackendCrashNotice(this.address);
         }
@@ -489,7 +489,7 @@ export class BackendConnection implements FrameHandler {
         this.owner?.onAsyncMessage(this, type, chunk, start, end);
         return;
       case BackendMessageType.errorResponse:
-        if (chunk.subarray(start, end).includes('VFATAL\0'))
+        if (chunk.subarray(start, end).includes('\0VFATAL\0'))
           this.closeReason.fatalError = Buffer.from(chunk.subarray(start, end));
         // If no response is pending, the error is the server's explanation of why it is about to close the connection.
         if (this.pendingResponses.size === 0) {

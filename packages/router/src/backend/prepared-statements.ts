@@ -12,6 +12,7 @@ import {
   FrontendMessageType,
   frontend,
 } from '@understudy/wire';
+import { isStatementLogMessage } from './notices.ts';
 import { type BackendPreparedStatement, type CachedQueryText, STATEMENT_NAME_PREFIX } from './query-text-cache.ts';
 
 /**
@@ -313,6 +314,7 @@ export function restoreClientStatementNamesInNotice(
   end: number,
   messages: readonly { readonly statement: ClientPreparedStatement | null }[],
 ): Buffer | null {
+  if (!isStatementLogMessage(chunk.subarray(start, end))) return null;
   const original = chunk.toString('latin1', start + FRAME_HEADER_BYTES, end);
   let text = original;
   for (const { statement } of messages) {

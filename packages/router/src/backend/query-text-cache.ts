@@ -185,10 +185,10 @@ export class QueryTextCache {
     }
     if (entry === undefined || !sameBytes(entry.textAndParameterTypes, chunk, start, end)) {
       entry = this.#createEntry(chunk, start, textEnd, end, hash);
-      this.#insert(entry);
+      if (entry.classification.parsed.reason.code !== 'parser-failed') this.#insert(entry);
     } else if (entry.classifierGeneration !== this.#classifier.generation) {
       entry.classification = this.#classifier.classifyBytes(chunk, start, textEnd);
-      entry.classifierGeneration = this.#classifier.generation;
+      entry.classifierGeneration = entry.classification.catalogGeneration;
     }
     entry.useCount += 1;
     return entry;

@@ -15,6 +15,7 @@ import {
 import type { BackendConnection, BackendConnectionOwner } from '../backend/connection.ts';
 import { Deque } from '../backend/deque.ts';
 import { SessionEnded } from '../backend/errors.ts';
+import { isSentByRoutine } from '../backend/notices.ts';
 import { type ResponseProgress, SHARED_PENDING_RESPONSE_BY_KIND } from '../backend/pending-responses.ts';
 import {
   restoreClientStatementNamesInError,
@@ -414,9 +415,8 @@ export class InFlightQueue implements BackendConnectionOwner {
     switch (type) {
       case BackendMessageType.noticeResponse:
         // A warning from SyncRepWaitForLSN means that the backend stopped waiting for synchronous replication, so the
-        // commit may not be on any standby. Report that warning to the client as an error. Match on the routine name,
-        // which unlike the message text is never translated.
-        if (activeEntry !== undefined && chunk.subarray(start, end).includes('SyncRepWaitForLSN'))
+        // commit may not be on any standby. Report that warning to the client as an error.
+        if (activeEntry !== undefined && isSentByRoutine(chunk.subarray(start, end), 'SyncRepWaitForLSN'))
           activeEntry.replacementError = commitNotReplicatedError();
         else if (activeEntry === undefined ? from.role === 'primary' : !activeEntry.willRetry)
           this.#forwardNotice(activeEntry, chunk, start, end);
@@ -562,6 +562,6 @@ function endsWithRowDescriptionOfRunningWrite(entry: InFlightRequest): boolean {
  */
 function parseRemovedSettingWarning(chunk: Buffer, start: number, end: number): string | null {
   const notice = chunk.subarray(start, end);
-  if (!notice.includes('MarkGUCPrefixReserved') && !notice.includes('EmitWarningsOnPlaceholders')) return null;
+  if (!isSentByRoutine(notice, 'MarkGUCPrefixReserved', 'EmitWarningsOnPlaceholders')) return null;
   return /"([^"]+)"/.exec(readErrorFields(notice).message)?.[1]?.toLowerCase() ?? null;
 }

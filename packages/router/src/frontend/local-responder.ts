@@ -36,11 +36,13 @@ export class LocalResponder {
   readonly #context: SessionContext;
   readonly #state: SessionState;
   readonly #client: ClientStream;
+  readonly #loginUser: string;
 
-  constructor(context: SessionContext, state: SessionState, client: ClientStream) {
+  constructor(context: SessionContext, state: SessionState, client: ClientStream, loginUser: string) {
     this.#context = context;
     this.#state = state;
     this.#client = client;
+    this.#loginUser = loginUser;
   }
 
   /**
@@ -71,7 +73,7 @@ export class LocalResponder {
       return null;
     }
     const { sessionFloors, options } = this.#context;
-    const results = runRouterCommands(request, this.#state, this.#context);
+    const results = runRouterCommands(request, this.#state, this.#context, this.#loginUser);
     if (results === 'wait') return sessionFloors.waitForNextProbe(options.freshWaitMs).then(() => null);
     if (results instanceof RouterFailure) return this.abortBackendTransaction(request).then(() => results);
     if (!results.every(isImmediateResult)) return Promise.all(results);

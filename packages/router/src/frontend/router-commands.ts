@@ -37,6 +37,7 @@ export function runRouterCommands(
   request: ClientRequest,
   state: SessionState,
   context: SessionContext,
+  loginUser: string,
 ): readonly CommandResult[] | RouterFailure | 'wait' {
   // A request that only parses and describes still needs the result's columns.
   const statements =
@@ -44,7 +45,7 @@ export function runRouterCommands(
   const results: CommandResult[] = [];
   for (const statement of statements) {
     if (statement.kind !== 'router') return routerCommandNotAloneError();
-    const result = runRouterCommand(statement.command, state, context);
+    const result = runRouterCommand(statement.command, state, context, loginUser);
     if (result === 'wait' || result instanceof RouterFailure) return result;
     results.push(result);
   }
@@ -55,6 +56,7 @@ function runRouterCommand(
   command: RouterCommand,
   state: SessionState,
   context: SessionContext,
+  loginUser: string,
 ): CommandResult | RouterFailure | 'wait' {
   if (state.status === 'E') return inFailedTransactionError();
   switch (command.kind) {
@@ -75,8 +77,13 @@ function runRouterCommand(
         ? 'wait'
         : showRouterVariable(command.variable, state.routerSettings, token, state.lastRoute);
     }
-    case 'show-table':
-      return context.adminTables.show(command.table);
+    case 'show-table': {
+      const { values } = state.settings.current;
+      return context.adminTables.show(
+        command.table,
+        values.get('role') ?? values.get('session_authorization') ?? loginUser,
+      );
+    }
     case 'invalid':
       return commandError(command.sqlState, command.message);
   }

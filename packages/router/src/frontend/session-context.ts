@@ -20,7 +20,8 @@ import type { ParameterStatusCache } from './parameter-status.ts';
  * Provides the results of `SHOW understudy.clients` and similar commands, which need data from beyond a single session.
  */
 export interface AdminTableProvider {
-  show(table: RouterTableName): LocalStatementResult | Promise<LocalStatementResult>;
+  /** `role` is the session's current role, whose privileges decide which details of other clients are shown. */
+  show(table: RouterTableName, role: string): LocalStatementResult | Promise<LocalStatementResult>;
 }
 
 /** A message from one router to the routers in the other workers of the same proxy. */

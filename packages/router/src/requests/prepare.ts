@@ -424,6 +424,12 @@ export async function prepareAndFindInvalidStatement(
 }
 
 /**
+ * The type of a `ClientMessage` that stands for a message that the router refuses. Its bytes are the ErrorResponse for
+ * the client. The value is not a byte, so no client can send it.
+ */
+export const REFUSED_MESSAGE_TYPE = -1;
+
+/**
  * Sends an invalid Parse in place of a client's message, so that the backend runs the earlier messages and skips the
  * later ones. The client receives `error` instead of the backend's syntax error.
  */
@@ -433,7 +439,4 @@ export function sendFailingParse(error: Buffer, connection: BackendConnection): 
 }
 
 /** Deliberately invalid SQL. The wording is for readers of the server log. */
-const FAILING_PARSE: Buffer = frontend.encodeParse(
-  `${STATEMENT_NAME_PREFIX}none`,
-  'this prepared statement is no longer valid',
-);
+const FAILING_PARSE: Buffer = frontend.encodeParse(`${STATEMENT_NAME_PREFIX}none`, 'the router has refused a message');

@@ -5,6 +5,7 @@ import { isEndOfTransaction, type SqlClassifier, type StatementCacheEntry } from
 import { FRAME_HEADER_BYTES, type FrameHandler, FrontendMessageType, frontend, ProtocolError } from '@understudy/wire';
 import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
 import type { CachedQueryText, QueryTextCache } from '../backend/query-text-cache.ts';
+import { messageTooLargeError, tooManyPreparedStatementsError } from '../errors.ts';
 import {
   addSqlTextToRequest,
   type ClientMessage,
@@ -14,9 +15,10 @@ import {
   isDeallocateAllEffect,
   onlyPreparesStatements,
 } from './client-request.ts';
+import { REFUSED_MESSAGE_TYPE } from './prepare.ts';
 import { PreparedStatementNames, type StatementNameChange } from './statement-names.ts';
 
-/** Maximum number of prepared statements per client. */
+/** Maximum number of named prepared statements per client. */
 const MAX_STATEMENTS = 10_000;
 /** Maximum number of portals whose statement is remembered. */
 const MAX_PORTALS = 1_000;
@@ -55,6 +57,8 @@ export interface RequestReceiver {
    * settings.
    */
   canScanSql(chunk: Buffer, start: number, end: number): boolean;
+  /** Called when deferred messages may have become processable for a reason other than a completed request. */
+  onMayResume(): void;
   nowMs(): number;
 }
 
@@ -91,6 +95,7 @@ export class RequestReader implements FrameHandler {
   /** Number of messages received since the current part reached `#maxPartBytes`. Zero while it is below that size. */
   #messagesPastPartLimit = 0;
   #deferredMessages: DeferredMessage[] = [];
+  #isWaitingForParser = false;
 
   constructor(receiver: RequestReceiver, classifier: SqlClassifier, textCache: QueryTextCache, maxPartBytes: number) {
     this.#receiver = receiver;
@@ -108,7 +113,11 @@ export class RequestReader implements FrameHandler {
 
   /** True if the deferred messages can be processed now. */
   get canResume(): boolean {
-    return this.#deferredMessages.length > 0 && this.#receiver.areEarlierRequestsDone(this.#openRequest);
+    return (
+      this.#deferredMessages.length > 0 &&
+      !this.#isWaitingForParser &&
+      this.#receiver.areEarlierRequestsDone(this.#openRequest)
+    );
   }
 
   /** Processes the deferred messages. Throws as {@link onFrame} does. */
@@ -157,9 +166,24 @@ export class RequestReader implements FrameHandler {
       case FrontendMessageType.terminate:
         this.#receiver.onTerminate();
         return true;
+      case REFUSED_MESSAGE_TYPE:
+        // A later Bind must not run the unnamed statement that the refused message may have been meant to replace.
+        if (this.#statementNames.get('') !== null) this.#statementNames.remove([''], this.#getOrCreateOpenRequest());
+        this.#refuse(chunk);
+        return true;
       default:
         throw new ProtocolError(`invalid frontend message type ${type}`);
     }
+  }
+
+  /** Refuses a message that is too large to be buffered. Returns false for a type that is never large. */
+  skipOversizedFrame(type: number, bytes: number, limitBytes: number): boolean {
+    const endsRequest = type === FrontendMessageType.query || type === FrontendMessageType.functionCall;
+    if (!endsRequest && type !== FrontendMessageType.parse && type !== FrontendMessageType.bind) return false;
+    const error = messageTooLargeError(bytes, limitBytes).toErrorResponse();
+    this.onFrame(REFUSED_MESSAGE_TYPE, error, 0, error.length);
+    if (endsRequest) this.onFrame(FrontendMessageType.sync, frontend.SYNC, 0, frontend.SYNC.length);
+    return true;
   }
 
   /** Receives part of a message. The frame scanner delivers only CopyData in parts. */
@@ -188,13 +212,36 @@ export class RequestReader implements FrameHandler {
     return false;
   }
 
+  /**
+   * Returns true if the text is unclassified only because the parser was being replaced. The text then waits for the
+   * new parser, so that a failure on one client's statement does not change how other clients' statements are handled.
+   */
+  #mustWaitForParser({ parsed }: StatementCacheEntry, replacement: Promise<void> | null): boolean {
+    if (replacement === null || parsed.reason.code !== 'parser-failed') return false;
+    this.#isWaitingForParser = true;
+    void replacement.then(() => {
+      this.#isWaitingForParser = false;
+      this.#receiver.onMayResume();
+    });
+    return true;
+  }
+
+  /** Adds a message that fails with the ErrorResponse `error`, in place of one that exceeds a limit of the router. */
+  #refuse(error: Buffer): void {
+    const request = this.#getOrCreateOpenRequest();
+    markRunsUnknownSql(request);
+    this.#addMessage(request, createMessage(REFUSED_MESSAGE_TYPE, error, 0, error.length, null));
+  }
+
   #handleQuery(chunk: Buffer, start: number, end: number): boolean {
     if (chunk[end - 1] !== 0 || end - start <= FRAME_HEADER_BYTES)
       throw new ProtocolError('a Query message has no end');
+    const { parserReplacement } = this.#classifier;
     const isScannable = this.#receiver.canScanSql(chunk, start + FRAME_HEADER_BYTES, end - 1);
     const sql = isScannable
       ? this.#classifier.classifyBytes(chunk, start + FRAME_HEADER_BYTES, end - 1)
       : this.#classifier.classifyUnscannable(chunk, start + FRAME_HEADER_BYTES, end - 1);
+    if (this.#mustWaitForParser(sql, parserReplacement)) return false;
     const name = getDeallocatedName(sql);
     if (name !== null && this.#mustWaitForName(name)) return false;
     const request = this.#getOrCreateOpenRequest('query');
@@ -248,10 +295,21 @@ export class RequestReader implements FrameHandler {
     if (textEnd < 0 || textEnd >= end) throw new ProtocolError('a Parse message has no end');
     const name = chunk.toString('latin1', start + FRAME_HEADER_BYTES, nameEnd);
     if (name !== '' && (this.#mustWaitForName(name) || this.#hasTooManyPendingNames())) return false;
+    if (this.#exceedsStatementLimit(name)) {
+      // Earlier requests may close statements.
+      if (!this.#receiver.areEarlierRequestsDone(this.#openRequest)) return false;
+      this.#statementNames.confirmPending(this.#openRequest);
+      if (this.#exceedsStatementLimit(name)) {
+        this.#refuse(tooManyPreparedStatementsError(MAX_STATEMENTS).toErrorResponse());
+        return true;
+      }
+    }
+    const { parserReplacement } = this.#classifier;
     const cacheMethod = this.#receiver.canScanSql(chunk, nameEnd + 1, textEnd)
       ? 'getOrCreate'
       : 'createUndecodableEntry';
     const text = this.#textCache[cacheMethod](chunk, nameEnd + 1, textEnd, end);
+    if (this.#mustWaitForParser(text.classification, parserReplacement)) return false;
     const deallocatedStatementName = getDeallocatedName(text.classification);
     if (deallocatedStatementName !== null && this.#mustWaitForName(deallocatedStatementName)) return false;
     const request = this.#getOrCreateOpenRequest();
@@ -259,6 +317,10 @@ export class RequestReader implements FrameHandler {
     addSqlTextToRequest(request, text.classification, false);
     this.#addMessage(request, createMessage(FrontendMessageType.parse, chunk, start, end, statement, change));
     return true;
+  }
+
+  #exceedsStatementLimit(name: string): boolean {
+    return name !== '' && this.#statementNames.namedCount >= MAX_STATEMENTS && this.#statementNames.get(name) === null;
   }
 
   /**
@@ -283,8 +345,6 @@ export class RequestReader implements FrameHandler {
     request: ClientRequest,
   ): { readonly statement: ClientPreparedStatement; readonly change: StatementNameChange | null } {
     const existing = name === '' ? null : this.#statementNames.get(name);
-    if (existing === null && this.#statementNames.size >= MAX_STATEMENTS)
-      throw new ProtocolError('too many prepared statements');
     const statement: ClientPreparedStatement = {
       clientName: name,
       text,

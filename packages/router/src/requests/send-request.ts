@@ -31,6 +31,7 @@ import {
   getOrCreateBackendStatement,
   INTERNAL_CLOSE_RESPONSE,
   INTERNAL_PARSE_RESPONSE,
+  REFUSED_MESSAGE_TYPE,
   type RequestOnConnection,
   sendFailingParse,
   sendParse,
@@ -183,6 +184,8 @@ function sendMessage(message: ClientMessage, target: RequestOnConnection): void 
       return sendDescribe(message, target);
     case FrontendMessageType.close:
       return sendClose(message, connection);
+    case REFUSED_MESSAGE_TYPE:
+      return sendFailingParse(message.chunk, connection);
     case FrontendMessageType.copyDone:
     case FrontendMessageType.copyFail:
       connection.pendingResponses.recordCopyEnd();

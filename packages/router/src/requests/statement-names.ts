@@ -58,8 +58,9 @@ export class PreparedStatementNames {
    */
   #unnamedChangedBy: RequestIdentity | undefined;
 
-  get size(): number {
-    return this.#bindings.size;
+  /** Number of named statements. A removed statement counts until its removal is confirmed. */
+  get namedCount(): number {
+    return this.#bindings.size - (this.#bindings.has('') ? 1 : 0);
   }
 
   get pendingCount(): number {

@@ -6,6 +6,13 @@ import type { BackendConnection } from '../backend/connection.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
 
+const ROUTINE_FIELD = 0x52;
+/** The routines that report "cannot use serializable mode in a hot standby" (predicate.c, and guc.c for variable.c). */
+const SERIALIZABLE_REFUSAL_ROUTINES: ReadonlySet<string> = new Set([
+  'GetSerializableTransactionSnapshot',
+  'call_enum_check_hook',
+]);
+
 /**
  * Redirects the request to the primary, and remembers what the error reveals: that the statement writes, or that
  * replicas reject the session's settings.
@@ -24,6 +31,6 @@ export function rerouteAfterReplicaRefusal(
     // Force reclassification before the retry, so that the request counts as a possible write.
     request.classifierGeneration = -1;
   }
-  if (cause.code === '0A000' && cause.message.includes('hot standby'))
+  if (cause.code === '0A000' && SERIALIZABLE_REFUSAL_ROUTINES.has(cause.others?.get(ROUTINE_FIELD) ?? ''))
     state.settingsRejectedByReplicas = state.settings.current;
 }

@@ -109,7 +109,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
       queue: new RequestQueue(),
       inFlight,
       backends: new SessionBackends(context, inFlight, user),
-      responder: new LocalResponder(context, state, client),
+      responder: new LocalResponder(context, state, client, user.identity.user),
       recordRoute: (request, route) => {
         state.lastRoute = route;
         onRoute?.(request, route);
@@ -257,6 +257,10 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
 
   canScanSql(chunk: Buffer, start: number, end: number): boolean {
     return this.#components.client.canScanSql(chunk, start, end);
+  }
+
+  onMayResume(): void {
+    this.#resume();
   }
 
   nowMs(): number {

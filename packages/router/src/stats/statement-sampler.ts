@@ -1,6 +1,7 @@
 // Samples routed statements for live display.
 
 import type { RoutedStatement, StatementSample } from '@understudy/core/routing';
+import { removeStringConstants } from '@understudy/core/sql';
 
 /** Maximum number of statements in one sample. */
 export const MAX_SAMPLED_STATEMENTS = 40;
@@ -67,13 +68,10 @@ export class StatementSampler {
 }
 
 /**
- * Decodes and truncates a fingerprint. A fingerprint is the text of a statement with its literals and comments removed.
+ * Returns a fingerprint (a statement's normalized text) for display: truncated, and without the string constants that
+ * the fingerprints of utility commands keep.
  */
 export function formatStatementFingerprint(fingerprint: Uint8Array): string {
-  const text = Buffer.from(
-    fingerprint.buffer,
-    fingerprint.byteOffset,
-    Math.min(fingerprint.length, MAX_TEXT_BYTES),
-  ).toString('utf8');
+  const text = removeStringConstants(fingerprint.subarray(0, MAX_TEXT_BYTES));
   return fingerprint.length > MAX_TEXT_BYTES ? `${text}…` : text;
 }

@@ -27,6 +27,7 @@ function requestOf(...messages: readonly Buffer[]): ClientRequest {
     isInReplicaTransaction: () => false,
     onTerminate: () => undefined,
     canScanSql: () => true,
+    onMayResume: () => undefined,
     nowMs: () => 0,
   };
   const reader = new RequestReader(receiver, classifier, texts, 1 << 20);

@@ -1,5 +1,9 @@
 import { describe, expect, it } from 'vitest';
-import { MAX_SAMPLED_STATEMENTS, StatementSampler } from '../../src/stats/statement-sampler.ts';
+import {
+  formatStatementFingerprint,
+  MAX_SAMPLED_STATEMENTS,
+  StatementSampler,
+} from '../../src/stats/statement-sampler.ts';
 
 const completed = (text: string) => ({
   fingerprint: Buffer.from(text),
@@ -51,4 +55,15 @@ describe('StatementSampler', () => {
     sampler.setActive(false);
     expect(sampler.takeSample(0)).toBeNull();
   });
+});
+
+it.each([
+  ["create role r password 'hidden' login", "create role r password '' login"],
+  ["alter role r password E'hid\\'den'", "alter role r password ''"],
+  ['alter role r password "hidden"', "alter role r password ''"],
+  ["do $x$ alter role r password 'hidden' $x$", "do ''"],
+  [`create subscription s connection e'password=hidden${' '.repeat(500)}'`, "create subscription s connection ''…"],
+  ['select "é" from t where a = $1', 'select "é" from t where a = $1'],
+])('displays %s without string constants', (fingerprint, shown) => {
+  expect(formatStatementFingerprint(Buffer.from(fingerprint))).toBe(shown);
 });

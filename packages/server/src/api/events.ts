@@ -28,15 +28,16 @@ export function createEventStream(facade: ClusterFacade, options: EventStreamOpt
   const encoder = new TextEncoder();
   const wakeup = new WakeSignal();
   let closed = false;
-  let unsubscribe = (): void => {};
+  let unsubscribe: (() => void) | null = null;
   let lastId = options.afterId;
   return new ReadableStream<Uint8Array>(
     {
       start(controller) {
-        unsubscribe = facade.subscribe(() => wakeup.notify());
         controller.enqueue(encoder.encode('retry: 1000\n\n'));
       },
       async pull(controller) {
+        // A stream that is never read, such as the body of a HEAD response, is never cancelled and must not subscribe.
+        unsubscribe ??= facade.subscribe(() => wakeup.notify());
         while (!closed) {
           const events = facade.eventsAfter(lastId ?? 0, lastId === null ? options.limit : MAX_EVENTS_PER_RESPONSE);
           const chunk = formatGap(lastId, events[0]) + events.map(formatSseEvent).join('');
@@ -47,7 +48,7 @@ export function createEventStream(facade: ClusterFacade, options: EventStreamOpt
         }
       },
       cancel() {
-        unsubscribe();
+        unsubscribe?.();
         closed = true;
         wakeup.notify();
       },

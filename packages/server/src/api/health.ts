@@ -3,7 +3,10 @@
 import { formatDuration, type MemberId } from '@understudy/core/cluster';
 import type { HealthResponse, MemberStatus, StatusDocument } from './types.ts';
 
-/** Maps each health check path to its kind. The paths are those of Patroni's REST API, including its legacy aliases. */
+/**
+ * Maps each health check path to its kind. Except for `router`, the paths are those of Patroni's REST API,
+ * including its legacy aliases.
+ */
 export const HEALTH_CHECKS = {
   primary: 'primary',
   leader: 'primary',
@@ -21,6 +24,7 @@ export const HEALTH_CHECKS = {
   health: 'health',
   readiness: 'readiness',
   liveness: 'liveness',
+  router: 'router',
 } as const;
 
 export type HealthCheckPath = keyof typeof HEALTH_CHECKS;
@@ -41,6 +45,11 @@ export function checkHealth(
 ): { readonly ok: boolean; readonly body: HealthResponse } {
   const kind = HEALTH_CHECKS[request.path];
   if (kind === 'liveness') return { ok: true, body: toHealthResponse(null, 'the supervisor answers') };
+  const { outages } = status.router;
+  // A check of one member never depends on a router, or load balancers would remove servers that work.
+  const coversRouters = kind === 'router' || (request.member === null && (kind === 'health' || kind === 'readiness'));
+  if (coversRouters && outages !== undefined) return { ok: false, body: toHealthResponse(null, outages.join(' ')) };
+  if (kind === 'router') return { ok: true, body: toHealthResponse(null, 'no router reports an outage') };
   const candidates =
     request.member === null ? status.members : status.members.filter(member => member.id === request.member);
   const found = candidates.find(member => passesCheck(status, member, kind, request.maxLagBytes)) ?? null;
@@ -55,7 +64,7 @@ export function checkHealth(
 function passesCheck(
   status: StatusDocument,
   member: MemberStatus,
-  kind: Exclude<HealthCheckKind, 'liveness'>,
+  kind: Exclude<HealthCheckKind, 'liveness' | 'router'>,
   maxLagBytes: number | null,
 ): boolean {
   if (member.state !== 'running') return false;

@@ -105,6 +105,7 @@ const HEALTH_SUMMARIES: Readonly<Record<(typeof HEALTH_CHECKS)[keyof typeof HEAL
   health: 'Does PostgreSQL run?',
   readiness: 'Is there an open primary or a replica within the lag?',
   liveness: 'Does the supervisor answer?',
+  router: 'Do all running routers respond?',
 };
 
 function readOnlyPaths(): Json {

@@ -101,6 +101,7 @@ export const statusResponseSchema: z.ZodType<types.StatusDocument> = z.strictObj
     writes: count,
     held: count,
     pid: count.nullable(),
+    outages: z.array(z.string()).optional(),
     traffic: traffic.optional(),
   }),
   standby: z

@@ -58,11 +58,15 @@ function parseOriginHost(origin: string): string | null {
 /** Requires the bearer token. The expected token is read again for each request, because it may have been rotated. */
 export function requireToken(tokenSource: { readonly token: string }): MiddlewareHandler {
   return async (c, next) => {
-    const presented = /^Bearer (.+)$/i.exec(c.req.header('authorization') ?? '')?.[1];
-    if (presented === undefined || !equalInConstantTime(presented, tokenSource.token))
-      throw new UnderstudyError('bad-token');
+    if (!isBearerToken(c.req.header('authorization'), tokenSource.token)) throw new UnderstudyError('bad-token');
     await next();
   };
+}
+
+/** Returns true if the value of an Authorization header presents `token`. */
+export function isBearerToken(authorization: string | undefined, token: string): boolean {
+  const presented = /^Bearer (.+)$/i.exec(authorization ?? '')?.[1];
+  return presented !== undefined && equalInConstantTime(presented, token);
 }
 
 /** Compares digests, so that timing reveals neither the token's length nor the first wrong character. */

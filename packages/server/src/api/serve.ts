@@ -6,6 +6,8 @@ import type { AddressInfo } from 'node:net';
 import { createAdaptorServer } from '@hono/node-server';
 import { UnderstudyError } from '@understudy/core/cluster';
 import type { Hono } from 'hono';
+import { type ApiConnectionLimits, DEFAULT_API_CONNECTION_LIMITS, limitConnections } from './connection-limits.ts';
+import { isBearerToken } from './security.ts';
 
 /** A certificate and its private key, in PEM format. */
 export interface ApiTlsCredentials {
@@ -31,11 +33,16 @@ export interface ApiServer {
  */
 const CLOSE_GRACE_MS = 500;
 
-/** Starts listening, with HTTPS if `tls` is given. Throws `port-taken`. */
+/**
+ * Starts listening, with HTTPS if `tls` is given. A connection that has presented the token of `tokenSource` is never
+ * closed to make room for another. Throws `port-taken`.
+ */
 export async function serveApi(
   app: Hono,
   address: { readonly host: string; readonly port: number },
   tls: ApiTlsCredentials | null = null,
+  tokenSource: { readonly token: string } | null = null,
+  limits: ApiConnectionLimits = DEFAULT_API_CONNECTION_LIMITS,
 ): Promise<ApiServer> {
   // The hostname is the fallback for HTTP/1.0 health checks, which send no Host header.
   const baseOptions = { fetch: app.fetch, hostname: 'localhost' };
@@ -44,7 +51,11 @@ export async function serveApi(
   ) as Server | TlsServer;
   server.requestTimeout = 30_000;
   server.headersTimeout = 10_000;
-  server.maxConnections = 1000;
+  limitConnections(
+    server,
+    limits,
+    ({ headers }) => tokenSource !== null && isBearerToken(headers.authorization, tokenSource.token),
+  );
   await listen(server, address);
   return {
     host: address.host,

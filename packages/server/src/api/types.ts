@@ -193,6 +193,8 @@ export interface RouterStatus {
   /** Statements that are currently waiting for a primary or for a sufficiently fresh replica. */
   readonly held: number;
   readonly pid: number | null;
+  /** One sentence for each router that is starting or does not respond. Absent if all routers serve clients. */
+  readonly outages?: readonly string[] | undefined;
   /** The router's other statistics. Absent until the router has sent its first report. */
   readonly traffic?: RouterTraffic | undefined;
 }

@@ -1,7 +1,7 @@
 // The logger of Understudy's processes. It writes plain lines or JSON, and redacts secrets.
 
 import { getEventLogLevel, LOG_LEVELS, type LogLevel, type UnsavedEvent } from '@understudy/core/cluster';
-import { redactSecrets } from './redact.ts';
+import { createRedactingReplacer, redactSecrets } from './redact.ts';
 
 /**
  * `pretty` is human-readable, `json` is one object per line, and `auto` is `pretty` on a terminal and `json` otherwise.
@@ -67,8 +67,6 @@ export class Logger {
   /** Redacts each string separately, so that the line stays valid JSON. */
   #writeJson(atMs: number, level: LogLevel, fields: Readonly<Record<string, unknown>>): void {
     const record = { time: new Date(atMs).toISOString(), level, name: this.#options.name, ...fields };
-    const redactValue = (_key: string, value: unknown): unknown =>
-      typeof value === 'string' ? redactSecrets(value) : value;
-    this.#sink.write(`${JSON.stringify(record, redactValue)}\n`);
+    this.#sink.write(`${JSON.stringify(record, createRedactingReplacer())}\n`);
   }
 }

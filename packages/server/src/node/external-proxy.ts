@@ -133,6 +133,7 @@ function handleProxyMessage(
       return info(`The proxy keeps its current settings: ${message.message}`);
     case 'failed':
       return fail(new UnderstudyError('internal-error', { why: message.message }));
+    case 'pong':
     case 'stats':
     case 'statements':
     case 'drained':

@@ -424,6 +424,7 @@ export class MemberService {
       app,
       { host: await resolveListenAddress(settings.httpHost), port: settings.httpPort },
       tls,
+      this.#operator,
     );
     if (files && tls) {
       const stopWatching = watchApiCertificate(api, files, tls, message => this.#context.log.warn(message));
@@ -470,9 +471,6 @@ export class MemberService {
     return this.#view.status({
       agentPids: new Map(pid === null ? [] : [[name, pid]]),
       router: this.#routers.status,
-      // Never report the router as down. A multi-machine cluster can have several routers, and if one is missing,
-      // clients can use the others.
-      isRouterDown: false,
       endpoints: {
         router: this.#operator.url('router'),
         http: `${scheme}://${formatHostPort(this.#apiHost, settings.httpPort)}`,

@@ -68,6 +68,9 @@ export class RouterRegistry {
       sum.held += status.held;
       if (status.traffic) traffic = traffic === undefined ? status.traffic : sumTrafficMetrics(traffic, status.traffic);
     }
-    return { ...sum, reads, pid: null, ...(traffic ? { traffic } : {}) };
+    const outages = [...this.#reports].flatMap(([name, { status }]) =>
+      (status.outages ?? []).map(text => `On ${name}: ${text}`),
+    );
+    return { ...sum, reads, pid: null, ...(outages.length > 0 ? { outages } : {}), ...(traffic ? { traffic } : {}) };
   }
 }

@@ -33,7 +33,7 @@ import { sleep } from '../waiting.ts';
 import { PostgresSettingsReloader } from './postgres-reloader.ts';
 import { ArchiverProcess } from './processes/archiver-process.ts';
 import { createUnsavedEvent, MemberProcess } from './processes/member-process.ts';
-import { ProxyProcess } from './processes/proxy-process.ts';
+import { ProxyProcess, STARTING_ROUTER_STATUS } from './processes/proxy-process.ts';
 import { ProgressReporter } from './progress-reporter.ts';
 import { buildProxyOptions } from './proxy-options.ts';
 import { RouterSettingsReloader } from './router-reloader.ts';
@@ -184,8 +184,7 @@ export class Supervisor {
   status(): StatusDocument {
     return this.#view.status({
       agentPids: new Map([...this.#members].flatMap(([id, { pid }]) => (pid === null ? [] : [[id, pid] as const]))),
-      router: this.#proxy?.status() ?? { clients: 0, reads: {}, writes: 0, held: 0, pid: null },
-      isRouterDown: this.#proxy?.isListening !== true,
+      router: this.#proxy?.status() ?? STARTING_ROUTER_STATUS,
       endpoints: {
         router: this.operator.url('router'),
         http: `http://${formatHostPort(this.#options.settings.httpHost, this.#cluster.ports.http)}`,
@@ -448,7 +447,7 @@ export class Supervisor {
     const { paths, ports, secrets } = this.#cluster;
     const { settings, version, dashboardDirectory } = this.#options;
     const app = createApi(this.operator, { host: settings.httpHost, dashboardDirectory, version });
-    this.#api = await serveApi(app, { host: settings.httpHost, port: ports.http });
+    this.#api = await serveApi(app, { host: settings.httpHost, port: ports.http }, null, this.operator);
     writeRuntimeFile(paths.runtimeFile, {
       pid: process.pid,
       http: { host: settings.httpHost, port: this.#api.port },

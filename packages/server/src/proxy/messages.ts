@@ -44,6 +44,8 @@ export type MessageToProxy =
    * monotonic clock (`process.hrtime`).
    */
   | { readonly kind: 'view-confirmed'; readonly atNs: bigint }
+  /** Asks for a `pong`, which shows that the event loop is running. */
+  | { readonly kind: 'ping' }
   /** Starts or stops the sampling of routed statements. */
   | { readonly kind: 'watch'; readonly active: boolean }
   /**
@@ -53,7 +55,9 @@ export type MessageToProxy =
   | { readonly kind: 'stop'; readonly drainMs: number };
 
 export type MessageFromProxy =
-  | { readonly kind: 'listening'; readonly host: string; readonly port: number }
+  /** Here and in `pong`, `task` is the sending thread's path below /proc, or null outside Linux. */
+  | { readonly kind: 'listening'; readonly host: string; readonly port: number; readonly task: string | null }
+  | { readonly kind: 'pong'; readonly task: string | null; readonly hasUnresponsiveWorker: boolean }
   | { readonly kind: 'stats'; readonly stats: ProxyStats }
   | { readonly kind: 'statements'; readonly sample: StatementSample }
   | { readonly kind: 'event'; readonly event: UnsavedEvent }

@@ -73,14 +73,15 @@ export class ProxyServer {
    * Starts listening and resolves with the bound address. Rejects if the port is in use or the certificate is invalid.
    */
   async start(): Promise<{ readonly host: string; readonly port: number }> {
-    const adminConsole = new AdminConsole(
+    const adminConsole: AdminConsole = new AdminConsole(
       this.#createAdminRowProviders(() => router.context),
       this.#worker,
+      role => verifiers.lookupInheritedRoles(role),
     );
     const router = new Router({
       options: this.#options,
       topologySource: this.#topologySource,
-      parser: await loadSqlParser(),
+      parser: await loadSqlParser(message => this.#onEvent({ kind: 'warning', message })),
       onEvent: this.#onEvent,
       onTopology: () => verifiers.onTermChange(router.context.topologyTracker.topology.term),
       stats: this.#stats,

@@ -27,8 +27,6 @@ export interface StatusInputs {
   readonly reports: ReadonlyMap<MemberId, ReportWithAge>;
   readonly agentPids: ReadonlyMap<MemberId, number>;
   readonly router: RouterStatus;
-  /** True if the cluster has a single router and it is not accepting clients. */
-  readonly isRouterDown: boolean;
   readonly endpoints: StatusDocument['endpoints'];
   readonly lagTracker: LagTracker;
   readonly nowMs: number;

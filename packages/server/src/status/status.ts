@@ -36,8 +36,6 @@ import {
 } from './standby-status.ts';
 import { computeReplicationLagMs, getVisibleCommitsLsn, type StatusInputs } from './status-inputs.ts';
 
-const ROUTER_DOWN_TEXT = ' The router is not listening yet: clients cannot connect.';
-
 export function buildStatusDocument(inputs: StatusInputs): StatusDocument {
   const { state, topology } = inputs;
   const primaryId = topology.primary.kind === 'absent' ? null : topology.primary.server.id;
@@ -49,13 +47,14 @@ export function buildStatusDocument(inputs: StatusInputs): StatusDocument {
     ...archiveAlarms(inputs),
     ...members.flatMap(({ id }) => memberAlarms(inputs, id)),
   ];
-  const ready = verdict === 'healthy' && !inputs.isRouterDown;
+  const { outages = [] } = inputs.router;
+  const ready = verdict === 'healthy' && outages.length === 0;
   return {
     schema: 1,
     cluster: state.name,
     verdict: verdict === 'healthy' && (!ready || alarms.length > 0) ? 'degraded' : verdict,
     ready,
-    summary: `${formatSummary(inputs, verdict, members)}${inputs.isRouterDown ? ROUTER_DOWN_TEXT : ''}${formatArchiveAlarm(inputs)}${formatMemberAlarms(inputs, ready)}`,
+    summary: `${[formatSummary(inputs, verdict, members), ...outages].join(' ')}${formatArchiveAlarm(inputs)}${formatMemberAlarms(inputs, ready)}`,
     term: state.rule?.term ?? 0,
     primary: primaryId,
     paused: state.paused !== null,

@@ -26,6 +26,18 @@ const unconfirmed = status({ verdict: 'no-primary', primary: 'n1' });
 
 describe('health checks of the cluster', () => {
   it.each([
+    ['/router', 503],
+    ['/health', 503],
+    ['/readiness', 503],
+    ['/liveness', 200],
+    ['/primary', 200],
+    ['/members/n1/readiness', 200],
+  ])('%s answers %i while a router does not respond', async (path, code) => {
+    const router = { ...status().router, outages: ['The router does not respond.'] };
+    expect([await statusCode(path), await statusCode(path, status({ router }))]).toEqual([200, code]);
+  });
+
+  it.each([
     ['/primary', 200],
     ['/leader', 200],
     ['/master', 200],

@@ -1,7 +1,7 @@
 import { EVENT_KINDS, type EventKind, getEventLogLevel, type UnsavedEvent } from '@understudy/core/cluster';
 import { describe, expect, it } from 'vitest';
 import { Logger, type LogOptions } from '../../src/log/log.ts';
-import { redactSecrets } from '../../src/log/redact.ts';
+import { createRedactingReplacer, redactSecrets } from '../../src/log/redact.ts';
 
 const draft = (kind: EventKind, message: string = kind): UnsavedEvent => ({
   kind,
@@ -98,4 +98,32 @@ describe('no secret is logged', () => {
     ['SCRAM-SHA-256$4096:salt$key:key', 'SCRAM-SHA-256$***'],
     ['The token is missing or wrong.', 'The token is missing or wrong.'],
   ])('%j', (text, clean) => expect(redactSecrets(text)).toBe(clean));
+
+  it.each([
+    'PGPASSWORD=hidden psql',
+    '{"routerPassword":"hid\\"den"}',
+    'postgres://u:a@hidden@h/d',
+    'AWS_SECRET_ACCESS_KEY=hidden',
+    "CREATE ROLE r PASSWORD 'a''hidden'",
+    "create role r password E'hidden'",
+    "create role r password/* c */U&'hidden'",
+    'create role r password $p$hidden$p$',
+    "create role r password\n\t'a'\n\t'hidden'",
+    "alter subscription s connection 'host=h password=a,hidden'",
+    "alter subscription s connection 'password = ''a hidden'' host=h'",
+    "create user mapping for u server s options (password 'hidden')",
+    "execute format('alter role r password %L', 'hidden')",
+    `ERROR:  syntax error at or near "'hidden'"`,
+  ])('%j', text => {
+    const clean = redactSecrets(`${text}\nLOG:  the next entry`);
+    expect(clean).not.toContain('den');
+    expect(clean).toContain('\nLOG:  the next entry');
+  });
+
+  it('in JSON, even if a known secret is part of a URL scheme', () => {
+    const value = { routerPassword: 'a', log: 'postgres://u:b@h', tokens: 3 };
+    expect(JSON.stringify(value, createRedactingReplacer(['postgres']))).toBe(
+      '{"routerPassword":"***","log":"***://u:***@h","tokens":3}',
+    );
+  });
 });

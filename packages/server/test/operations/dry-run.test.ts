@@ -70,7 +70,6 @@ function serve({ state, reports, where = 'here' }: Cluster) {
       refreshed().status({
         agentPids: new Map(),
         router: status().router,
-        isRouterDown: false,
         archive: null,
         storeContact: null,
         endpoints: { router: '', http: '' },

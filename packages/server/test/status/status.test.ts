@@ -8,6 +8,9 @@ import type {
 } from '@understudy/core/cluster';
 import { buildTopology, LagTracker } from '@understudy/core/routing';
 import { describe, expect, test } from 'vitest';
+import type { RouterStatus } from '../../src/api/types.ts';
+import { STARTING_ROUTER_STATUS } from '../../src/node/processes/proxy-process.ts';
+import { RouterRegistry } from '../../src/node/router-registry.ts';
 import { buildStatusDocument } from '../../src/status/status.ts';
 import { makeReport, threeMembers } from '../store/fixture.ts';
 
@@ -55,7 +58,7 @@ interface Scenario {
   readonly lag?: LagTracker;
   /** The time since n2, which builds the status, last had contact with the store. */
   readonly silentMs?: number;
-  readonly isRouterDown?: boolean;
+  readonly router?: RouterStatus;
 }
 
 /** Returns the status of a healthy three-member cluster, with the given overrides. */
@@ -67,7 +70,7 @@ function statusOf({
   agentsEnded = [],
   lag = new LagTracker(),
   silentMs = 0,
-  isRouterDown = false,
+  router = { clients: 1, reads: {}, writes: 2, held: 0, pid: 5 },
 }: Scenario = {}) {
   const state: ClusterState = { ...threeMembers(), systemId: '42', rule: RULE, ...change };
   const all: Record<string, ServerReport> = { n1: primary(), n2: replica('n2'), n3: replica('n3'), ...servers };
@@ -88,8 +91,7 @@ function statusOf({
       ]),
     ),
     agentPids: new Map([['n1', 77]]),
-    router: { clients: 1, reads: {}, writes: 2, held: 0, pid: 5 },
-    isRouterDown,
+    router,
     endpoints: { router: 'postgres://x', http: 'http://y' },
     lagTracker: lag,
     nowMs: 10_000,
@@ -120,10 +122,26 @@ describe('a healthy cluster', () => {
   });
 
   test('is degraded while the router is down, with the reason in the summary', () => {
-    expect(statusOf({ isRouterDown: true })).toMatchObject({
+    expect(statusOf({ router: STARTING_ROUTER_STATUS })).toMatchObject({
       verdict: 'degraded',
       summary: expect.stringMatching(/acknowledged\. The router is not listening yet/),
     });
+  });
+
+  test('is degraded while one of several routers does not respond, and names it', () => {
+    const routers = new RouterRegistry();
+    const report = (from: string, outages?: readonly string[]): void => {
+      const status = { clients: 1, reads: {}, writes: 0, held: 0, pid: 5, outages };
+      routers.onTopicMessage({ topic: 'routers', from, content: { host: from, port: 5432, drained: null, status } });
+    };
+    report('a');
+    report('b', ['The router does not respond.']);
+    expect(statusOf({ router: routers.status })).toMatchObject({
+      verdict: 'degraded',
+      summary: expect.stringMatching(/acknowledged\. On b: The router does not respond\.$/),
+    });
+    report('b');
+    expect(statusOf({ router: routers.status }).verdict).toBe('healthy');
   });
 
   test('shows its members', () => {

@@ -5,6 +5,9 @@
 // counts as a command. The analysis also collects the names in the source, which `catalog-snapshot.ts` later matches
 // against the objects in the database's catalog. If the function uses EXECUTE, the function's string literals are
 // analyzed as possible fragments of SQL.
+//
+// libpg-query's PL/pgSQL parser cannot replace this analysis. Without the catalog it rejects valid functions, such as
+// one that assigns to a field of a %ROWTYPE variable, and it returns expressions and dynamic SQL as unparsed text.
 
 import { getBuiltinCategory, getLocalRelationScope, isCommandIdColumn } from '../builtins/functions.ts';
 import { isParserSetting, isRoleSetting } from '../builtins/parser-settings.ts';
@@ -16,6 +19,7 @@ import { type SqlToken, tokenizeSql } from '../syntax/tokenizer.ts';
 import { hasNonTransactionalEffect } from '../transaction/replayable.ts';
 import { findFromClauseFunctionAliases } from './function-aliases.ts';
 import { getTokenOperators } from './operators.ts';
+import { WorkBudget, WorkBudgetExceeded } from './work-budget.ts';
 
 /**
  * The result of analyzing a function's source. The collected names are later matched against user-defined objects in
@@ -122,7 +126,8 @@ const HIDDEN_STATE_FUNCTIONS: ReadonlySet<string> = new Set([
 ]);
 
 /**
- * Analyzes the source of a SQL or PL/pgSQL function.
+ * Analyzes the source of a SQL or PL/pgSQL function, in time proportional to its length. A source that would take
+ * longer, such as one with deeply nested EXECUTEs, is assumed to do anything.
  * @param settings The function's SET clauses, as `name=value`.
  */
 export function analyzeFunctionSource(
@@ -130,8 +135,13 @@ export function analyzeFunctionSource(
   language: SourceLanguage,
   settings: readonly string[] = [],
 ): FunctionSourceAnalysis {
-  const analyzer = new SourceAnalyzer(tokenizeSql(source), language);
-  analyzer.runWithSettings(settings);
+  const analyzer = new SourceAnalyzer(tokenizeSql(source), language, new WorkBudget(source.length));
+  try {
+    analyzer.runWithSettings(settings);
+  } catch (error) {
+    if (!(error instanceof WorkBudgetExceeded)) throw error;
+    analyzer.assumeAnything();
+  }
   const {
     primaryReason,
     sideEffects,
@@ -189,6 +199,9 @@ class SourceAnalyzer implements FunctionSourceAnalysis {
   readonly #tokens: readonly SqlToken[];
   readonly #language: SourceLanguage | 'fragment';
   readonly #functionAliases: ReadonlySet<string>;
+  readonly #budget: WorkBudget;
+  /** True if a string literal has the word SET, RESET or set_config. Null until an EXECUTE needs to know. */
+  #hasSettingWordInString: boolean | null = null;
   primaryReason: string | null = null;
   sideEffects: SideEffectLevel = 'nothing';
   mayUseAnyRelation = false;
@@ -209,7 +222,8 @@ class SourceAnalyzer implements FunctionSourceAnalysis {
   readonly customSettingNames: Set<string> = new Set();
   readonly resetSettingNames: Set<string> = new Set();
 
-  constructor(tokens: readonly SqlToken[], language: SourceLanguage | 'fragment') {
+  constructor(tokens: readonly SqlToken[], language: SourceLanguage | 'fragment', budget: WorkBudget) {
+    this.#budget = budget;
     this.#tokens = tokens;
     this.#language = language;
     this.#functionAliases = findFromClauseFunctionAliases(tokens);
@@ -227,6 +241,23 @@ class SourceAnalyzer implements FunctionSourceAnalysis {
       if (name === 'search_path' && /^\s*"?pg_temp"?\s*(?:,|$)/.test(value)) this.#recordSideEffect('state', 'pg_temp');
     }
     this.run();
+  }
+
+  /** Completes an analysis that was abandoned. */
+  assumeAnything(): void {
+    this.#recordSideEffect('unknown', 'code that is too complex to analyze');
+    this.mayUseAnyRelation = true;
+    this.mayRunDdl = true;
+    this.mayCallAnyFunction = true;
+    this.dependsOnContext = true;
+    this.dependsOnTime = true;
+    this.mayCacheUnshareablePlans = true;
+    this.resetSettingNames.add('all');
+  }
+
+  #tokenize(text: string): readonly SqlToken[] {
+    this.#budget.spendOnText(text);
+    return tokenizeSql(text);
   }
 
   #recordLocalSet(name: string | null): void {
@@ -271,12 +302,12 @@ class SourceAnalyzer implements FunctionSourceAnalysis {
    * such a word.
    */
   #analyzeDynamicSql(text: string): void {
-    const tokens = tokenizeSql(text);
+    const tokens = this.#tokenize(text);
     const end = tokens.findIndex(token => token.kind === 'punctuation' && token.text === ';');
-    this.#analyzeAndMergeFragment(new SourceAnalyzer(tokens, 'fragment'));
+    this.#analyzeAndMergeFragment(new SourceAnalyzer(tokens, 'fragment', this.#budget));
     // `#visitExecute` classifies only the first statement, by its leading keyword. Any further statements are analyzed
     // in full here.
-    if (end !== -1) this.#analyzeAndMergeFragment(new SourceAnalyzer(tokens.slice(end + 1), 'sql'));
+    if (end !== -1) this.#analyzeAndMergeFragment(new SourceAnalyzer(tokens.slice(end + 1), 'sql', this.#budget));
   }
 
   #analyzeAndMergeFragment(fragment: SourceAnalyzer): void {
@@ -296,6 +327,7 @@ class SourceAnalyzer implements FunctionSourceAnalysis {
   }
 
   #isToken(at: number, text: string): boolean {
+    this.#budget.spendOnToken();
     const token = this.#tokens[at];
     return token !== undefined && token.kind !== 'string' && token.kind !== 'quoted-identifier' && token.text === text;
   }
@@ -500,17 +532,17 @@ class SourceAnalyzer implements FunctionSourceAnalysis {
     let from = at + 1;
     while (this.#isToken(from, '(') || this.#isToken(from, 'format')) from++;
     const text = this.#tokens[from];
-    const first = text?.kind === 'string' ? tokenizeSql(text.text)[0] : undefined;
-    if (text === undefined || first === undefined || !QUERY_AND_DML_COMMANDS.has(first.text)) {
-      const mayChangeSettings = this.#tokens.some(
+    const tokens = text?.kind === 'string' ? this.#tokenize(text.text) : [];
+    if (!QUERY_AND_DML_COMMANDS.has(tokens[0]?.text ?? '')) {
+      this.#hasSettingWordInString ??= this.#tokens.some(
         token => token.kind === 'string' && /\b(set|reset|set_config)\b/i.test(token.text),
       );
-      return this.#recordSideEffect(mayChangeSettings ? 'unknown' : 'state', 'EXECUTE');
+      return this.#recordSideEffect(this.#hasSettingWordInString ? 'unknown' : 'state', 'EXECUTE');
     }
     this.#requirePrimary('EXECUTE');
     this.mayUseAnyRelation = true;
     this.mayCallAnyFunction ||= this.#mayCallRuntimeNamedFunction(from);
-    const innerAnalyzer = new SourceAnalyzer(tokenizeSql(text.text), 'sql');
+    const innerAnalyzer = new SourceAnalyzer(tokens, 'sql', this.#budget);
     innerAnalyzer.run();
     this.sideEffects = maxSideEffectLevel(this.sideEffects, innerAnalyzer.sideEffects);
     for (const name of innerAnalyzer.calledNames) this.calledNames.add(name);
@@ -526,6 +558,7 @@ class SourceAnalyzer implements FunctionSourceAnalysis {
   #mayCallRuntimeNamedFunction(from: number): boolean {
     for (let at = from; at < this.#tokens.length && !this.#isToken(at, ';'); at++) {
       const { kind, text } = this.#tokens[at] as SqlToken;
+      this.#budget.spendOnText(text);
       if (
         kind === 'string'
           ? /%(?:\d+\$)?(?:-?\d+)?(?:s|I"?\s*\()|^\s*\(/.test(text)

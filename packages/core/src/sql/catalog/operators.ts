@@ -26,6 +26,8 @@ export function getTokenOperators({ kind, text }: SqlToken): readonly string[] {
   if (kind !== 'operator') return [];
   // A trailing `+` or `-` is a separate operator, unless the name contains a character that standard SQL operators do
   // not use (scan.l).
-  const name = /[~!@#^&|`?%]/.test(text) ? text : text.replace(/(?<=.)[+-]+$/, '');
+  let end = text.length;
+  if (!/[~!@#^&|`?%]/.test(text)) while (end > 1 && '+-'.includes(text.charAt(end - 1))) end--;
+  const name = text.slice(0, end);
   return [name === '!=' ? '<>' : name, ...text.slice(name.length)];
 }

@@ -40,12 +40,10 @@ export function buildParsedQuery(tree: ParseTree, hints: RoutingHints, context: 
   };
 }
 
-/**
- * Returns the classification of a query that could not be parsed. Such a query goes to the primary and is assumed to
- * leave session state behind.
- */
+/** Returns the classification of a query that could not be parsed. Such a query goes to the primary. */
 export function buildFallbackClassification(
   code: ClassificationReasonCode,
+  sideEffects: SideEffectLevel,
   hints: RoutingHints = NO_HINTS,
 ): ParsedQuery {
   const reason: ClassificationReason = { code, detail: '' };
@@ -58,7 +56,7 @@ export function buildFallbackClassification(
     functions: [],
     unknownFunctions: [],
     unknownRelations: [],
-    sideEffects: 'state',
+    sideEffects,
     dependsOnTime: false,
     hints,
     isMultiplexable: false,

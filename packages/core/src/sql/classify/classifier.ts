@@ -12,12 +12,13 @@ import { parseLeadingHints } from '../statement/hints.ts';
 import type { ParsedQuery } from '../statement/parsed-query.ts';
 import type { ClassificationReasonCode } from '../statement/reasons.ts';
 import { quotePrimaryKeywordInSetRoute } from '../statement/router-commands.ts';
+import { maxSideEffectLevel, type SideEffectLevel } from '../statement/side-effects.ts';
 import type { SqlParser } from '../syntax/parser.ts';
-import { decodeUtf8, encodeUtf8, maxUtf8Length } from '../syntax/utf8.ts';
+import { decodeUtf8, toUtf8 } from '../syntax/utf8.ts';
 import { buildFallbackClassification, buildParsedQuery } from './build-parsed-query.ts';
 import type { ClassificationContext } from './classify-statement.ts';
 import { StatementCache, type StatementCacheEntry } from './statement-cache.ts';
-import { estimateUnparsedSideEffects } from './unparsed-text.ts';
+import { estimateUnparsedSideEffects, estimateUnscannableSideEffects } from './unparsed-text.ts';
 
 export interface SqlClassifierOptions {
   readonly parser: SqlParser;
@@ -33,15 +34,8 @@ export interface SqlClassifierOptions {
 
 const DEFAULT_MAX_ENTRIES = 10_000;
 
-/**
- * The reason codes of statements that were never parsed. `too-long` means that the text is too long, and
- * `read-otherwise` that the client's settings make its string literals ambiguous. Such statements have no fingerprint
- * and cannot be reclassified.
- */
-const UNPARSED_REASONS: ReadonlySet<ClassificationReasonCode> = new Set<ClassificationReasonCode>([
-  'too-long',
-  'read-otherwise',
-]);
+/** The generation of a result that is due to a parser failure. It is stale from the start. */
+const STALE_GENERATION = -1;
 
 /** Classifies the queries of one database, with a cache keyed by fingerprint. Classification never throws. */
 export class SqlClassifier {
@@ -66,7 +60,8 @@ export class SqlClassifier {
    */
   classifyBytes(bytes: Uint8Array, start: number = 0, end: number = bytes.length): StatementCacheEntry {
     this.#fingerprinter.scan(bytes, start, end);
-    return this.#fingerprinter.tooLong ? this.#classifyUnparsed('too-long', bytes, start, end) : this.#findOrClassify();
+    if (!this.#fingerprinter.tooLong) return this.#findOrClassify();
+    return this.#createUnparsedEntry('too-long', estimateUnparsedSideEffects(bytes.subarray(start, end)));
   }
 
   /**
@@ -74,28 +69,23 @@ export class SqlClassifier {
    * always goes to the primary.
    */
   classifyUnscannable(bytes: Uint8Array, start: number, end: number): StatementCacheEntry {
-    return this.#classifyUnparsed('read-otherwise', bytes, start, end);
+    return this.#createUnparsedEntry('read-otherwise', estimateUnscannableSideEffects(bytes.subarray(start, end)));
   }
 
   /** Classifies SQL given as a string. */
   classifyText(sql: string): StatementCacheEntry {
     this.#fingerprinter.scanText(sql);
     if (!this.#fingerprinter.tooLong) return this.#findOrClassify();
-    const bytes = new Uint8Array(maxUtf8Length(sql));
-    return this.#classifyUnparsed('too-long', bytes, 0, encodeUtf8(sql, bytes));
+    return this.#createUnparsedEntry('too-long', estimateUnparsedSideEffects(toUtf8(sql)));
   }
 
-  #classifyUnparsed(
-    code: ClassificationReasonCode,
-    bytes: Uint8Array,
-    start: number,
-    end: number,
-  ): StatementCacheEntry {
-    const parsed = {
-      ...buildFallbackClassification(code),
-      sideEffects: estimateUnparsedSideEffects(bytes, start, end),
-    };
-    return createCacheEntry(new Uint8Array(0), 0, parsed, this.#catalogGeneration);
+  #createUnparsedEntry(code: ClassificationReasonCode, sideEffects: SideEffectLevel): StatementCacheEntry {
+    return createCacheEntry(
+      new Uint8Array(0),
+      0,
+      buildFallbackClassification(code, sideEffects),
+      this.#catalogGeneration,
+    );
   }
 
   /**
@@ -104,7 +94,7 @@ export class SqlClassifier {
    */
   recordReadOnlyError(statement: StatementCacheEntry): void {
     statement.runStats.failedAsReadOnly = true;
-    statement.parsed = redirectToPrimary(statement.parsed);
+    statement.parsed = redirectToPrimary(statement.parsed, 'refused-read-only');
   }
 
   /**
@@ -120,6 +110,11 @@ export class SqlClassifier {
     return this.#catalogGeneration;
   }
 
+  /** While the parser is being replaced, a promise that resolves when that has ended. Otherwise null. */
+  get parserReplacement(): Promise<void> | null {
+    return this.#parser.replacement ?? null;
+  }
+
   get stats(): { readonly size: number; readonly hits: number; readonly misses: number } {
     return { size: this.#cache.size, hits: this.#cache.hits, misses: this.#cache.misses };
   }
@@ -131,12 +126,15 @@ export class SqlClassifier {
       if (cached.catalogGeneration !== this.#catalogGeneration) this.#reclassify(cached, fingerprinter.text());
       return cached;
     }
-    const entry = createCacheEntry(
-      fingerprinter.bytes.slice(0, fingerprinter.length),
-      fingerprinter.hash,
-      this.#classify(fingerprinter.text()),
-      this.#catalogGeneration,
-    );
+    const parsed = this.#classify(fingerprinter.text());
+    if (parsed === null) {
+      // This entry is not cached. Requests in flight rely on its estimate, so it must never be reclassified in place.
+      const fingerprint = fingerprinter.bytes.subarray(0, fingerprinter.length);
+      const fallback = buildFallbackClassification('parser-failed', estimateUnparsedSideEffects(fingerprint));
+      return createCacheEntry(new Uint8Array(0), 0, fallback, STALE_GENERATION);
+    }
+    const fingerprint = fingerprinter.bytes.slice(0, fingerprinter.length);
+    const entry = createCacheEntry(fingerprint, fingerprinter.hash, parsed, this.#catalogGeneration);
     this.#cache.add(entry);
     return entry;
   }
@@ -146,34 +144,48 @@ export class SqlClassifier {
    * `StatementCacheEntry` instead of looking up the text again.
    */
   reclassifyIfStale(statement: StatementCacheEntry): void {
-    if (statement.catalogGeneration === this.#catalogGeneration || UNPARSED_REASONS.has(statement.parsed.reason.code))
-      return;
+    // A statement that was never parsed has no fingerprint.
+    if (statement.catalogGeneration === this.#catalogGeneration || statement.fingerprint.length === 0) return;
     this.#reclassify(statement, decodeUtf8(statement.fingerprint, 0, statement.fingerprint.length));
   }
 
   #reclassify(statement: StatementCacheEntry, sql: string): void {
-    statement.parsed = this.#classify(sql);
-    statement.catalogGeneration = this.#catalogGeneration;
+    const parsed = this.#classify(sql);
+    statement.parsed = parsed ?? distrustCatalogFacts(statement.parsed);
+    statement.catalogGeneration = parsed === null ? STALE_GENERATION : this.#catalogGeneration;
     statement.runStats.failedAsReadOnly = false;
   }
 
-  /** Parses and classifies a fingerprint. */
-  #classify(sql: string): ParsedQuery {
+  /** Parses and classifies a fingerprint. Returns null if the parser fails. */
+  #classify(sql: string): ParsedQuery | null {
     const hints = parseLeadingHints(sql);
     // The parser rejects an empty text, but the server accepts it.
     if (sql === '') return buildParsedQuery({ stmts: [] }, hints, this.#context);
     try {
-      return buildParsedQuery(this.#parser.parse(quotePrimaryKeywordInSetRoute(sql)), hints, this.#context);
+      const tree = this.#parser.parse(quotePrimaryKeywordInSetRoute(sql));
+      if (tree !== null) return buildParsedQuery(tree, hints, this.#context);
     } catch {
-      // The statement goes to the primary, so that the client gets PostgreSQL's own syntax error.
-      return buildFallbackClassification('unparsable', hints);
+      return null;
     }
+    // The primary reports the syntax error, unless its version of the grammar accepts the text. A lone SET or RESET is
+    // exempt from the estimate, so that a typing error does not pin the session.
+    const sideEffects = /^(?:re)?set\b[^;]*$/.test(sql) ? 'state' : estimateUnparsedSideEffects(toUtf8(sql));
+    return buildFallbackClassification('unparsable', sideEffects, hints);
   }
 }
 
-function redirectToPrimary(parsed: ParsedQuery): ParsedQuery {
+/** Adapts a classification from an older catalog, so that it is safe whatever the statement's names now refer to. */
+function distrustCatalogFacts(parsed: ParsedQuery): ParsedQuery {
+  if (parsed.destination === 'router' || parsed.destination === 'session') return parsed;
+  return {
+    ...redirectToPrimary(parsed, 'parser-failed'),
+    sideEffects: maxSideEffectLevel(parsed.sideEffects, 'state'),
+  };
+}
+
+function redirectToPrimary(parsed: ParsedQuery, code: ClassificationReasonCode): ParsedQuery {
   if (parsed.destination !== 'replica') return parsed;
-  const reason = { code: 'refused-read-only', detail: '' } as const;
+  const reason = { code, detail: '' };
   return {
     ...parsed,
     destination: 'primary',

@@ -1,65 +1,82 @@
-// Estimates the session side effects of a query that cannot be parsed because it is too long or uses an ambiguous
-// encoding.
+// Estimates the session side effects of a query for which there is no parse tree.
+//
+// An estimate is `unknown` if the query may call set_config() or setseed(), or run SET or RESET. It may then have
+// changed a custom setting, and the router cannot read a custom setting back from the backend without knowing its name.
+// Otherwise the estimate is `state`, which stands for session state that the router detects by querying the backend.
 
 import type { SideEffectLevel } from '../statement/side-effects.ts';
 import {
+  BYTE_CLASS_DOUBLE_QUOTE,
+  BYTE_CLASS_IDENTIFIER,
   BYTE_CLASS_SEMICOLON,
   BYTE_CLASS_WHITESPACE,
   getByteClass,
   IDENTIFIER_BYTE_TABLE,
+  toLowerAscii,
 } from '../syntax/byte-classes.ts';
+import { forEachToken } from '../syntax/tokenizer.ts';
 
-/**
- * Searches the raw bytes for set_config and setseed anywhere, and for SET and RESET where a statement may start.
- *
- * Returns `unknown` if any of these is found. The query may then have changed a custom setting, and the router cannot
- * read a custom setting back from the backend without knowing the setting's name. Otherwise returns `state`, which
- * stands for session state that the router can detect by querying the backend.
- */
-export function estimateUnparsedSideEffects(bytes: Uint8Array, start: number, end: number): SideEffectLevel {
-  for (let at = start; at + 3 < end; at++) {
-    if (!matchesAt(bytes, at, SET)) continue;
-    if (matchesAt(bytes, at, SET_CONFIG) || matchesAt(bytes, at, SETSEED)) return 'unknown';
-    if (
-      IDENTIFIER_BYTE_TABLE[bytes[at + 3] as number] !== 1 &&
-      isStatementStart(bytes, start, matchesAt(bytes, at - 2, RESET_PREFIX) ? at - 2 : at)
-    )
-      return 'unknown';
-  }
-  return 'state';
+/** Estimates from the query's tokens. Comments and string constants are ignored, except for the body of a DO block. */
+export function estimateUnparsedSideEffects(sql: Uint8Array): SideEffectLevel {
+  let mayChangeSettings = false;
+  let isFirstToken = true;
+  let isDoBlock = false;
+  forEachToken(sql, sql.length, (byteClass, from, to) => {
+    if (isFirstToken) isDoBlock = isWordAt(sql, from, 'do');
+    if (isDoBlock) mayChangeSettings ||= hasSettingWord(sql.subarray(from, to), () => true);
+    else if (byteClass === BYTE_CLASS_IDENTIFIER)
+      mayChangeSettings ||= isSettingFunctionAt(sql, from) || (isFirstToken && isSettingCommandAt(sql, from));
+    // A U&"…" identifier can hide any name behind Unicode escapes.
+    else if (byteClass === BYTE_CLASS_DOUBLE_QUOTE)
+      mayChangeSettings ||= isSettingFunctionAt(sql, from + 1) || sql[from - 1] === AMPERSAND;
+    isFirstToken = byteClass === BYTE_CLASS_SEMICOLON;
+  });
+  return mayChangeSettings ? 'unknown' : 'state';
 }
 
-const toLowercaseBytes = (word: string): readonly number[] => [...word].map(letter => letter.charCodeAt(0) | 32);
-const [RESET_PREFIX, SET, SET_CONFIG, SETSEED] = [
-  toLowercaseBytes('re'),
-  toLowercaseBytes('set'),
-  toLowercaseBytes('set_config'),
-  toLowercaseBytes('setseed'),
-];
+/** Estimates from the raw bytes, for a query in which the router cannot find the ends of string constants. */
+export function estimateUnscannableSideEffects(sql: Uint8Array): SideEffectLevel {
+  return hasSettingWord(sql, at => mayStartStatement(sql, at)) ? 'unknown' : 'state';
+}
+
+const AMPERSAND = 38;
 const NEWLINE = 10;
 const HYPHEN = 45;
 const SLASH = 47;
+const STAR = 42;
 
-const matchesAt = (bytes: Uint8Array, at: number, letters: readonly number[]): boolean =>
-  letters.every((letter, i) => ((bytes[at + i] ?? 0) | 32) === letter);
+/** Searches for the functions anywhere, and for the commands at the offsets that `isCommandPosition` accepts. */
+function hasSettingWord(sql: Uint8Array, isCommandPosition: (at: number) => boolean): boolean {
+  for (let at = 0; at < sql.length; at++)
+    if (isSettingFunctionAt(sql, at) || (isSettingCommandAt(sql, at) && isCommandPosition(at))) return true;
+  return false;
+}
 
-/**
- * Returns true if a statement may start at offset `at`: at the start of the text, or after a semicolon or a comment.
- * Any preceding slash is taken for the end of a block comment.
- */
-function isStatementStart(bytes: Uint8Array, start: number, at: number): boolean {
-  let previousOffset = at - 1;
-  for (; previousOffset >= start && getByteClass(bytes[previousOffset]) === BYTE_CLASS_WHITESPACE; previousOffset--)
-    if (bytes[previousOffset] === NEWLINE && endsLineComment(bytes, start, previousOffset)) return true;
+const isSettingFunctionAt = (sql: Uint8Array, at: number): boolean =>
+  isWordAt(sql, at, 'set_config') || isWordAt(sql, at, 'setseed');
+const isSettingCommandAt = (sql: Uint8Array, at: number): boolean =>
+  isWordAt(sql, at, 'set') || isWordAt(sql, at, 'reset');
+
+/** Returns true if the lowercase `word` starts at `at`, in any case, and no identifier character follows it. */
+function isWordAt(sql: Uint8Array, at: number, word: string): boolean {
+  for (let i = 0; i < word.length; i++) if (toLowerAscii(sql[at + i] ?? 0) !== word.charCodeAt(i)) return false;
+  return IDENTIFIER_BYTE_TABLE[sql[at + word.length] ?? 0] !== 1;
+}
+
+/** Returns true at the start of the text, and after anything that looks like a semicolon or the end of a comment. */
+function mayStartStatement(sql: Uint8Array, at: number): boolean {
+  let previous = at - 1;
+  for (; previous >= 0 && getByteClass(sql[previous]) === BYTE_CLASS_WHITESPACE; previous--)
+    if (sql[previous] === NEWLINE && endsLineComment(sql, previous)) return true;
   return (
-    previousOffset < start ||
-    getByteClass(bytes[previousOffset]) === BYTE_CLASS_SEMICOLON ||
-    bytes[previousOffset] === SLASH
+    previous < 0 ||
+    getByteClass(sql[previous]) === BYTE_CLASS_SEMICOLON ||
+    (sql[previous] === SLASH && sql[previous - 1] === STAR)
   );
 }
 
-function endsLineComment(bytes: Uint8Array, start: number, newlineOffset: number): boolean {
-  for (let at = newlineOffset - 1; at > start && bytes[at] !== NEWLINE; at--)
-    if (bytes[at] === HYPHEN && bytes[at - 1] === HYPHEN) return true;
+function endsLineComment(sql: Uint8Array, newlineOffset: number): boolean {
+  for (let at = newlineOffset - 1; at > 0 && sql[at] !== NEWLINE; at--)
+    if (sql[at] === HYPHEN && sql[at - 1] === HYPHEN) return true;
   return false;
 }

@@ -3,7 +3,7 @@
 // tables on the primary, so that DDL waits for the read.
 
 import { type SqlTokenWithSpan, tokenizeSqlWithSpans } from '../syntax/tokenizer.ts';
-import { encodeUtf8, maxUtf8Length } from '../syntax/utf8.ts';
+import { toUtf8 } from '../syntax/utf8.ts';
 
 /**
  * Returns a query that reads the same data as `sql` and accepts an appended OFFSET clause. `sql` must be a single valid
@@ -38,11 +38,6 @@ function findClosingParen(tokens: readonly SqlTokenWithSpan[], openParenIndex: n
     else if (isToken(tokens[at], ')') && --depth === 0) return at;
   }
   return tokens.length;
-}
-
-function toUtf8(text: string): Uint8Array {
-  const bytes = new Uint8Array(maxUtf8Length(text));
-  return bytes.subarray(0, encodeUtf8(text, bytes));
 }
 
 const SUBQUERY_PREFIX = toUtf8('SELECT * FROM (');

@@ -57,6 +57,7 @@ export type ClassificationReasonCode =
   | 'several-statements'
   | 'router-command'
   | 'unparsable'
+  | 'parser-failed'
   | 'too-long'
   | 'read-otherwise'
   | 'refused-read-only'
@@ -120,6 +121,7 @@ const DESCRIPTIONS: Readonly<Record<ClassificationReasonCode, string>> = {
     'is a text with several statements, and one of them controls a transaction or changes the session',
   'router-command': 'is answered by the router itself',
   unparsable: 'cannot be parsed with the grammar of PostgreSQL 18',
+  'parser-failed': "could not be classified, because the router's parser failed",
   'too-long': 'is too long to be parsed',
   'read-otherwise':
     'has strings that the server reads differently, because of client_encoding or standard_conforming_strings',

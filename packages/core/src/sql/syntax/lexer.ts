@@ -86,7 +86,7 @@ function findStringSegmentEnd(source: Uint8Array, at: number, end: number, hasBa
   return end + 1;
 }
 
-/** Returns the offset of the quote at which a string continues after whitespace with a newline, or -1. */
+/** Returns the offset of the quote at which a string continues after a newline and any `--` comments, or -1. */
 function findStringContinuation(source: Uint8Array, at: number, end: number): number {
   let sawNewline = false;
   while (at < end) {
@@ -96,10 +96,7 @@ function findStringContinuation(source: Uint8Array, at: number, end: number): nu
       sawNewline = true;
       at++;
     } else if (getByteClass(byte) === BYTE_CLASS_WHITESPACE) at++;
-    // A `--` comment between two segments of a string is skipped only after the first newline. (scan.l also allows a
-    // comment before that newline.)
-    else if (sawNewline && byte === HYPHEN && at + 1 < end && source[at + 1] === HYPHEN)
-      at = skipLineComment(source, at, end);
+    else if (byte === HYPHEN && at + 1 < end && source[at + 1] === HYPHEN) at = skipLineComment(source, at, end);
     else return -1;
   }
   return -1;

@@ -11,10 +11,10 @@ export interface ParseTree {
   readonly stmts?: readonly { readonly stmt?: ParseNode }[];
 }
 
-/**
- * PostgreSQL's parser, in practice libpg-query's `parseSync`. For an invalid text, `parse` throws a value that need not
- * be an `Error`.
- */
+/** PostgreSQL's parser, in practice libpg-query. */
 export interface SqlParser {
-  parse(sql: string): ParseTree;
+  /** Returns null if the grammar rejects the text. Throws if the parser itself fails, or is being replaced. */
+  parse(sql: string): ParseTree | null;
+  /** While the parser is being replaced after a failure, a promise that resolves when that has ended. */
+  readonly replacement?: Promise<void> | null;
 }

@@ -67,7 +67,11 @@ export function tokenizeSqlWithSpans(sql: Uint8Array): readonly SqlTokenWithSpan
   return tokens;
 }
 
-function forEachToken(
+/**
+ * Calls `onToken` with the offsets of each token in `bytes[0..end)` and the class of its first byte. Takes linear time
+ * and allocates nothing.
+ */
+export function forEachToken(
   bytes: Uint8Array,
   end: number,
   onToken: (byteClass: number, from: number, to: number) => void,

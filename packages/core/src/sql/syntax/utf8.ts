@@ -85,3 +85,9 @@ function decodeCodePoint(bytes: Uint8Array, at: number, length: number, end: num
   }
   return codePoint > 0x10ffff ? -1 : codePoint;
 }
+
+/** Returns the UTF-8 encoding of a text in a new array. */
+export function toUtf8(text: string): Uint8Array {
+  const bytes = new Uint8Array(maxUtf8Length(text));
+  return bytes.subarray(0, encodeUtf8(text, bytes));
+}

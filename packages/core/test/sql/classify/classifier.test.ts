@@ -36,7 +36,7 @@ describe('SqlClassifier', () => {
     expect(classifier.stats).toEqual({ size: 1, hits: 2, misses: 1 });
   });
 
-  it('sends unparsable and overlong queries to the primary', () => {
+  it('sends queries to the primary if the parser fails or they are too long', () => {
     const broken = new SqlClassifier({
       parser: {
         parse: () => {
@@ -46,13 +46,45 @@ describe('SqlClassifier', () => {
     });
     expect(broken.classifyText('select 1').parsed).toMatchObject({
       destination: 'primary',
-      reason: { code: 'unparsable' },
+      reason: { code: 'parser-failed' },
     });
     expect(broken.classifyText(`select ${'a + '.repeat(30_000)} a`).parsed).toMatchObject({
       destination: 'primary',
       reason: { code: 'too-long' },
     });
-    expect(broken.stats.size).toBe(1);
+    expect(broken.stats.size).toBe(0);
+  });
+
+  it('classifies a statement again after the parser failed on it', () => {
+    let isBroken = false;
+    const classifier = new SqlClassifier({
+      parser: {
+        parse: sql => {
+          if (isBroken) throw new Error('injected');
+          return parser.parse(sql);
+        },
+      },
+    });
+    const prepared = classifier.classifyText('select 1');
+    isBroken = true;
+    classifier.invalidate();
+    classifier.reclassifyIfStale(prepared);
+    expect(prepared.parsed).toMatchObject({ destination: 'primary', sideEffects: 'state' });
+    const inFlight = classifier.classifyText('set app.tenant = 1');
+    isBroken = false;
+    expect(classifier.classifyText('set app.tenant = 1').parsed.effects).toMatchObject([{ name: 'app.tenant' }]);
+    classifier.reclassifyIfStale(prepared);
+    expect(prepared.parsed.destination).toBe('replica');
+    classifier.reclassifyIfStale(inFlight);
+    expect(inFlight.parsed.sideEffects).toBe('unknown');
+  });
+
+  it.each([
+    ['set app.tenant = 1; syntax of a later version', 'unknown'],
+    ['set search_path public', 'state'],
+    ['selec 1', 'state'],
+  ])('estimates the side effects of %s, which a server of another version may accept', (sql, level) => {
+    expect(new SqlClassifier({ parser }).classifyText(sql).parsed.sideEffects).toBe(level);
   });
 
   it('handles the deepest trees that the parser produces', () => {

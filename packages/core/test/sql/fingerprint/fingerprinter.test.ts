@@ -190,7 +190,9 @@ describe('fingerprinting preserves classification', () => {
   /** Classifies the original text without fingerprinting it. Returns null if it does not parse. */
   function classifyDirectly(sql: string): ParsedQuery | null {
     try {
-      return buildParsedQuery(sql === '' ? {} : parser.parse(sql), NO_HINTS, { facts: FACTS, overrides: OVERRIDES });
+      const tree = sql === '' ? {} : parser.parse(sql);
+      if (tree === null) throw new Error('syntax error');
+      return buildParsedQuery(tree, NO_HINTS, { facts: FACTS, overrides: OVERRIDES });
     } catch {
       return null;
     }

@@ -3,8 +3,8 @@
 import { readdirSync, readFileSync, statSync, writeFileSync } from 'node:fs';
 import { join, resolve } from 'node:path';
 import { EXIT_CODES, type ExitCode, formatBytes } from '@understudy/core/cluster';
-import { clusterPaths } from '../../cluster-dir/paths.ts';
-import { readSecrets } from '../../cluster-dir/secrets.ts';
+import { readSecretGenerations } from '../../cluster-dir/secrets.ts';
+import { createRedactingReplacer } from '../../log/redact.ts';
 import { connectToApi, findLocalCluster } from '../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 import { errorMessage } from '../output/failure.ts';
@@ -23,10 +23,8 @@ const EVENTS_LIMIT = 2000;
  * be read is replaced by its error message.
  */
 export async function run(context: CommandContext, options: ReportCommandOptions): Promise<ExitCode> {
-  const text = redactSecrets(
-    `${JSON.stringify(await collectReport(context, options), null, 2)}\n`,
-    await collectSecrets(context, options),
-  );
+  const replacer = createRedactingReplacer(await collectSecrets(context, options));
+  const text = `${JSON.stringify(await collectReport(context, options), replacer, 2)}\n`;
   const file = resolve(
     context.cwd,
     options.to ?? `understudy-report-${new Date().toISOString().replaceAll(/[-:]|[.]\d+/g, '')}.json`,
@@ -77,8 +75,15 @@ function listFiles(root: string): readonly string[] {
   }
 }
 
+/**
+ * Returns the end of a log. A partial first entry is dropped, because it may hold a password without its keyword.
+ */
 function readTail(path: string): string {
-  return readTextOrError(path).slice(-LOG_TAIL_BYTES);
+  const text = readTextOrError(path);
+  if (text.length <= LOG_TAIL_BYTES) return text;
+  const tail = text.slice(-LOG_TAIL_BYTES);
+  const lastOfPartialEntry = tail.search(/\n(?!\t)/);
+  return lastOfPartialEntry < 0 ? '' : tail.slice(lastOfPartialEntry + 1);
 }
 
 function readTextOrError(path: string): string {
@@ -94,26 +99,17 @@ async function collectSecrets(context: CommandContext, options: ReportCommandOpt
   if (options.url !== undefined) return environmentSecrets;
   try {
     const { paths } = await findLocalCluster(context, options, 'report');
-    return [...environmentSecrets, ...Object.values(readSecrets(clusterPaths(paths.root).secrets))];
+    const { newest, earlier } = readSecretGenerations(paths.secrets);
+    return [
+      ...environmentSecrets,
+      ...[newest, ...earlier].flatMap(({ superuser, replication, router, token }) => [
+        superuser,
+        replication,
+        router,
+        token,
+      ]),
+    ];
   } catch {
     return environmentSecrets;
   }
 }
-
-/**
- * Replaces every occurrence of the given `secrets` in the text. Also redacts any other password that appears in a URL
- * or an SQL statement, and any SCRAM verifier.
- */
-export function redactSecrets(text: string, secrets: readonly string[]): string {
-  let redacted = text;
-  for (const secret of secrets)
-    redacted = redacted
-      .replaceAll(secret, REDACTED_PLACEHOLDER)
-      .replaceAll(encodeURIComponent(secret), REDACTED_PLACEHOLDER);
-  return redacted
-    .replaceAll(/(postgres(?:ql)?:\/\/[^:@/\s"]+:)[^@\s"]+@/g, `$1${REDACTED_PLACEHOLDER}@`)
-    .replaceAll(/(password\s*(?:=|:)?\s*(?:\\?['"]))[^'"\\]+/gi, `$1${REDACTED_PLACEHOLDER}`)
-    .replaceAll(/SCRAM-SHA-256\$[^\s"'\\]+/g, REDACTED_PLACEHOLDER);
-}
-
-const REDACTED_PLACEHOLDER = '[removed]';

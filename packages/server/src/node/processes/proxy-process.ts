@@ -1,5 +1,5 @@
 // Controls the proxy child process, which runs the router, from its parent: starts the proxy, gives it access to the
-// cluster state store over IPC, forwards reloads, and receives its statistics.
+// cluster state store over IPC, forwards reloads, receives its statistics, and replaces it if it hangs.
 
 import { join } from 'node:path';
 import { type FailoverConfig, type Store, UnderstudyError, type UnsavedEvent } from '@understudy/core/cluster';
@@ -8,6 +8,7 @@ import type { RouterStatus } from '../../api/types.ts';
 import type { MessageFromProxy, MessageToProxy } from '../../proxy/messages.ts';
 import type { ProxyOptions } from '../../proxy/options.ts';
 import type { ProxyStats } from '../../proxy/proxy-stats.ts';
+import { Watchdog } from '../../proxy/watchdog.ts';
 import { type IpcLink, openChannel } from '../../store/link.ts';
 import { notifyListeners } from '../../store/listeners.ts';
 import { serveStore } from '../../store/serve.ts';
@@ -15,6 +16,16 @@ import { createUnsavedEvent } from './member-process.ts';
 import { FIRST_INHERITED_FD, SupervisedProcess } from './supervised-process.ts';
 
 const STOP_TIMEOUT_MS = 5000;
+
+/** The status of a router that does not accept clients yet. */
+export const STARTING_ROUTER_STATUS: RouterStatus = {
+  clients: 0,
+  reads: {},
+  writes: 0,
+  held: 0,
+  pid: null,
+  outages: ['The router is not listening yet: clients cannot connect.'],
+};
 
 export interface ProxyProcessOptions {
   readonly proxy: ProxyOptions;
@@ -55,6 +66,8 @@ export class ProxyProcess {
   #controlChannel: IpcLink | null = null;
   #stats: ProxyStats | null = null;
   #isListening = false;
+  #watchdog: Watchdog | null = null;
+  #hasUnresponsiveWorker = false;
   readonly #statementListeners = new Set<(sample: StatementSample) => void>();
 
   constructor(options: ProxyProcessOptions) {
@@ -73,22 +86,23 @@ export class ProxyProcess {
       onExit: cause => {
         this.#stats = null;
         this.#isListening = false;
+        this.#hasUnresponsiveWorker = false;
+        this.#watchdog?.stop();
         this.#rejectListening(`the router ended (${cause})`);
         options.onEvent(createUnsavedEvent('router-warning', null, `The proxy exited (${cause}), and is restarting.`));
       },
     });
   }
 
-  /** True if the current proxy process accepts clients. */
-  get isListening(): boolean {
-    return this.#isListening;
-  }
-
   status(): RouterStatus {
     const { pid } = this.#child;
-    if (this.#stats === null) return { clients: 0, reads: {}, writes: 0, held: 0, pid };
+    if (!this.#isListening) return { ...STARTING_ROUTER_STATUS, pid };
+    const outages = this.#watchdog?.isUnresponsive
+      ? { outages: ['The router does not respond.'] }
+      : this.#hasUnresponsiveWorker && { outages: ['A worker of the router does not respond.'] };
+    if (this.#stats === null) return { clients: 0, reads: {}, writes: 0, held: 0, pid, ...outages };
     const { clients, reads, writes, held, listening: _, ...traffic } = this.#stats;
-    return { clients, reads, writes, held, pid, traffic };
+    return { clients, reads, writes, held, pid, traffic, ...outages };
   }
 
   /** Notifies the router that its copy of the cluster state was known to be current `ageMs` milliseconds ago. */
@@ -138,6 +152,7 @@ export class ProxyProcess {
   /** Stops the proxy, giving clients `drainMs` to finish their work. */
   async stop(drainMs = 0): Promise<void> {
     this.#rejectListening('the router was stopped');
+    this.#watchdog?.stop();
     this.#controlChannel?.send({ kind: 'stop', drainMs } satisfies MessageToProxy);
     await this.#child.stop(drainMs + STOP_TIMEOUT_MS);
   }
@@ -158,6 +173,13 @@ export class ProxyProcess {
       membersDirectory,
     } satisfies MessageToProxy);
     serveStore(store, openChannel(link, 'store'));
+    this.#watchdog = new Watchdog({
+      ping: () => control.send({ kind: 'ping' } satisfies MessageToProxy),
+      onHung: () => {
+        this.#options.onEvent(createUnsavedEvent('router-warning', null, 'The proxy does not respond, and is killed.'));
+        this.#child.kill();
+      },
+    });
     if (this.#statementListeners.size > 0) control.send({ kind: 'watch', active: true } satisfies MessageToProxy);
   }
 
@@ -172,7 +194,12 @@ export class ProxyProcess {
     switch (message.kind) {
       case 'listening':
         this.#isListening = true;
+        this.#watchdog?.onResponse(message.task);
         this.#listeningResolvers?.resolve();
+        return;
+      case 'pong':
+        this.#watchdog?.onResponse(message.task);
+        this.#hasUnresponsiveWorker = message.hasUnresponsiveWorker;
         return;
       case 'stats':
         this.#stats = message.stats;

@@ -51,6 +51,11 @@ export class SupervisedProcess {
     return this.#process?.pid ?? null;
   }
 
+  /** Kills the child, which is then restarted as after a crash. */
+  kill(): void {
+    this.#process?.kill('SIGKILL');
+  }
+
   /**
    * Disables restarts and waits for the child to exit. The caller must already have asked the child to exit. After
    * `timeoutMs` the child is killed.

@@ -2,7 +2,7 @@
 // scan in small steps in the background.
 
 import { type FileHandle, open, readdir, stat } from 'node:fs/promises';
-import { join } from 'node:path';
+import { dirname, join } from 'node:path';
 import { setTimeout as delay } from 'node:timers/promises';
 import { type Connection, type Endpoint, withConnection } from '../client/connection.ts';
 import { isValidPage, PAGE_BYTES } from '../formats/page-checksum.ts';
@@ -245,15 +245,24 @@ export class CorruptionScan {
   }
 
   /**
-   * Returns true if a missing file still belongs to a relation, or is a pg_filenode.map. A missing file is harmless if
-   * its relation was dropped, in which case pg_filenode_relation finds nothing.
+   * Returns true if the server needs the missing file. The path may be a client's invention, the file of a dropped
+   * relation, or a file that is absent by design, such as a free space map or an unlogged table on a replica.
    */
   async #isStillReferenced({ path }: DataCorruption): Promise<boolean> {
-    return path.endsWith('.map') ? true : (await this.#findRelationName(path)) !== null;
+    if (!path.endsWith('.map')) return (await this.#findRelationName(path, true)) !== null;
+    if (path.startsWith('global')) return true;
+    // Only the directory in a database's default tablespace has a map. A limit of -2 marks a database being dropped.
+    const [, tablespace = '1663', database] = /^(?:pg_tblspc\/(\d+)\/[^/]+|base)\/(\d+)/.exec(path) ?? [];
+    const sql = `SELECT datname AS name FROM pg_catalog.pg_database
+      WHERE oid = ${database} AND dattablespace = ${tablespace} AND datconnlimit <> -2`;
+    return (
+      (await fileExists(this.#options.dataDirectory, dirname(path))) &&
+      (await this.#queryValue(null, sql).catch(() => null)) !== null
+    );
   }
 
   async #describe({ path, block }: DataCorruption): Promise<string> {
-    const name = (await this.#findRelationName(path)) ?? path;
+    const name = (await this.#findRelationName(path, false)) ?? path;
     return block === null
       ? `The file of ${name} (${path}) is missing`
       : `Block ${block} of ${name} (${path}) is damaged`;
@@ -261,9 +270,9 @@ export class CorruptionScan {
 
   /**
    * Returns the name of a file's relation with its database, or null if there is no such relation or the server cannot
-   * be queried.
+   * be queried. With `mustBeRequired`, only the main fork of a permanent relation counts.
    */
-  async #findRelationName(path: string): Promise<string | null> {
+  async #findRelationName(path: string, mustBeRequired: boolean): Promise<string | null> {
     const [, tablespace, database, filenode] =
       /^(?:pg_tblspc\/(\d+)\/[^/]+|base|global)\/(?:(\d+)\/)?(\d+)/.exec(path) ?? [];
     if (filenode === undefined) return null;
@@ -275,7 +284,9 @@ export class CorruptionScan {
           : await this.#queryValue(null, `SELECT datname AS name FROM pg_catalog.pg_database WHERE oid = ${database}`);
       const relation = await this.#queryValue(
         name,
-        `SELECT pg_catalog.pg_filenode_relation(${tablespaceOid}, ${filenode})::pg_catalog.text AS name`,
+        `SELECT oid::pg_catalog.regclass::pg_catalog.text AS name FROM pg_catalog.pg_class
+          WHERE oid = pg_catalog.pg_filenode_relation(${tablespaceOid}, ${filenode})
+          ${mustBeRequired ? `AND relpersistence = 'p' AND pg_catalog.pg_relation_filepath(oid) = '${path}'` : ''}`,
       );
       return relation === null ? null : name === null ? relation : `${relation} in database ${name}`;
     } catch {

@@ -1,7 +1,7 @@
 // Reads the scheduler state of a server's processes from /proc, so that the agent can distinguish a hung server from
 // one that is short of CPU or waiting for its disk.
 
-import { readdirSync, readFileSync } from 'node:fs';
+import { readdirSync, readFileSync, readlinkSync } from 'node:fs';
 
 /** The state of a server's processes, obtained without querying the server. */
 export interface ServerProcessStats {
@@ -78,6 +78,21 @@ function isSuspendedState(stat: string): boolean {
  */
 function parseProcessState(stat: string): string {
   return stat.slice(stat.lastIndexOf(')') + 2, stat.lastIndexOf(')') + 3);
+}
+
+/** Returns the calling thread's path below /proc, such as `12/task/15`, or null outside Linux. */
+export function findCurrentTask(): string | null {
+  try {
+    return readlinkSync('/proc/thread-self');
+  } catch {
+    return null;
+  }
+}
+
+/** Returns how long a task (a path below /proc) has waited for a CPU in total, or null if that cannot be read. */
+export function readCpuWaitMs(task: string): number | null {
+  const text = tryRead(`/proc/${task}/schedstat`);
+  return text === null ? null : parseSchedstatCpuWaitMs(text);
 }
 
 function listCurrentProcessThreads(): readonly string[] {

@@ -3,7 +3,7 @@
 import type { RouterTableName } from '@understudy/core/sql';
 import type { LocalStatementResult } from '@understudy/router';
 import type { WorkerContext } from '../workers/worker-context.ts';
-import { type AdminRowProviders, collectAdminTableRows, formatAdminTable } from './tables.ts';
+import { type AdminRowByTable, type AdminRowProviders, formatAdminTable } from './tables.ts';
 
 /**
  * Serves `SHOW understudy.clients`, `servers`, `pools` and `stats` by combining this worker's rows with those of the
@@ -12,26 +12,33 @@ import { type AdminRowProviders, collectAdminTableRows, formatAdminTable } from 
 export class AdminConsole {
   readonly #rowProviders: AdminRowProviders;
   readonly #worker: Pick<WorkerContext, 'workerCount' | 'request'>;
+  readonly #lookupInheritedRoles: (role: string) => Promise<readonly string[]>;
 
-  constructor(rowProviders: AdminRowProviders, workerContext: Pick<WorkerContext, 'workerCount' | 'request'>) {
+  constructor(
+    rowProviders: AdminRowProviders,
+    workerContext: Pick<WorkerContext, 'workerCount' | 'request'>,
+    lookupInheritedRoles: (role: string) => Promise<readonly string[]>,
+  ) {
     this.#rowProviders = rowProviders;
     this.#worker = workerContext;
+    this.#lookupInheritedRoles = lookupInheritedRoles;
   }
 
-  localRows(table: RouterTableName): ReturnType<typeof collectAdminTableRows> {
-    return collectAdminTableRows(table, this.#rowProviders);
+  localRows(table: RouterTableName): AdminRowByTable[RouterTableName][] {
+    return [...this.#rowProviders[table]()];
   }
 
-  show(table: RouterTableName): LocalStatementResult | Promise<LocalStatementResult> {
-    if (this.#worker.workerCount === 1) return formatAdminTable(table, [this.localRows(table)]);
-    return this.#showForAllWorkers(table);
-  }
-
-  async #showForAllWorkers(table: RouterTableName): Promise<LocalStatementResult> {
-    const responses = await this.#worker.request({ kind: 'table', table });
-    return formatAdminTable(table, [
-      this.localRows(table),
-      ...responses.flatMap(response => (response.kind === 'table' ? [response.rows] : [])),
+  /** Returns the table as `role` may see it. If no server answers, the role sees details of its own clients only. */
+  async show(table: RouterTableName, role: string): Promise<LocalStatementResult> {
+    const hasRowsOfRoles = table === 'clients' || table === 'pools';
+    const [responses, inheritedRoles] = await Promise.all([
+      this.#worker.workerCount === 1 ? [] : this.#worker.request({ kind: 'table', table }),
+      hasRowsOfRoles ? this.#lookupInheritedRoles(role).catch(() => []) : [],
     ]);
+    return formatAdminTable(
+      table,
+      [this.localRows(table), ...responses.flatMap(response => (response.kind === 'table' ? [response.rows] : []))],
+      new Set([role, ...inheritedRoles]),
+    );
   }
 }

@@ -40,24 +40,20 @@ export interface AdminRowByTable {
 /** Functions that produce one worker's rows for each table on demand. */
 export type AdminRowProviders = { readonly [T in RouterTableName]: () => Iterable<AdminRowByTable[T]> };
 
-/** Maximum number of rows in a table. Further rows are dropped, because the result is built in memory. */
-const MAX_ROWS = 10_000;
-
-/** Returns one worker's rows for a table. */
-export function collectAdminTableRows(
-  table: RouterTableName,
-  rowProviders: AdminRowProviders,
-): AdminRowByTable[RouterTableName][] {
-  const collected: AdminRowByTable[RouterTableName][] = [];
-  for (const row of rowProviders[table]()) if (collected.push(row) >= MAX_ROWS) break;
-  return collected;
-}
-
-/** Combines the rows from all workers into the result of `SHOW understudy.<table>`. */
+/**
+ * Combines the rows from all workers into the result of `SHOW understudy.<table>`.
+ *
+ * @param viewerRoles The roles whose privileges the viewer has. As in pg_stat_activity, the address, age and activity
+ *   of a session are null unless these include the session's user or pg_read_all_stats (HAS_PGSTAT_PERMISSIONS in
+ *   pgstatfuncs.c).
+ */
 export function formatAdminTable(
   table: RouterTableName,
   rowsByWorker: readonly (readonly AdminRowByTable[RouterTableName][])[],
+  viewerRoles: ReadonlySet<string>,
 ): LocalStatementResult {
+  const detailsOf = (user: string, values: readonly string[]): readonly (string | null)[] =>
+    viewerRoles.has(user) || viewerRoles.has('pg_read_all_stats') ? values : values.map(() => null);
   switch (table) {
     case 'clients':
       return toShowResult(
@@ -68,11 +64,13 @@ export function formatAdminTable(
             c.user,
             c.database,
             c.applicationName,
-            c.clientAddress,
-            c.tls ? 'on' : 'off',
-            formatSeconds(c.connectedMs),
-            c.state,
-            c.lastRoute,
+            ...detailsOf(c.user, [
+              c.clientAddress,
+              c.tls ? 'on' : 'off',
+              formatSeconds(c.connectedMs),
+              c.state,
+              c.lastRoute,
+            ]),
             String(c.worker),
           ]),
       );
@@ -93,7 +91,14 @@ export function formatAdminTable(
           connections: a.connections + b.connections,
           idle: a.idle + b.idle,
           waiting: a.waiting + b.waiting,
-        })).map(p => [p.server, p.role, p.user, p.database, String(p.connections), String(p.idle), String(p.waiting)]),
+        })).map(p => [
+          p.server,
+          p.role,
+          p.user,
+          p.database,
+          String(p.connections),
+          ...detailsOf(p.user, [String(p.idle), String(p.waiting)]),
+        ]),
       );
     case 'stats':
       return toShowResult(
@@ -124,6 +129,6 @@ function mergeByKey<T>(items: readonly T[], key: (item: T) => string, combine: (
 
 const formatSeconds = (ms: number): string => (ms / 1000).toFixed(1);
 
-function toShowResult(columns: readonly string[], rows: readonly (readonly string[])[]): LocalStatementResult {
-  return { columns, rows: rows.slice(0, MAX_ROWS), tag: 'SHOW' };
+function toShowResult(columns: readonly string[], rows: LocalStatementResult['rows']): LocalStatementResult {
+  return { columns, rows, tag: 'SHOW' };
 }

@@ -110,6 +110,17 @@ export class ScramVerifierStore {
   }
 
   /**
+   * Returns the roles whose privileges `role` has now. For a superuser, returns only pg_read_all_stats instead of every
+   * role. Rejects if no server is reachable.
+   */
+  async lookupInheritedRoles(role: string): Promise<readonly string[]> {
+    const rows = await this.#query(`SELECT g.rolname FROM pg_catalog.pg_roles AS r, pg_catalog.pg_roles AS g
+      WHERE r.rolname OPERATOR(pg_catalog.=) ${quoteUntrusted(role)} AND pg_catalog.pg_has_role(r.oid, g.oid, 'USAGE')
+        AND (NOT r.rolsuper OR g.rolname OPERATOR(pg_catalog.=) 'pg_read_all_stats')`);
+    return rows.map(([name]) => name ?? '');
+  }
+
+  /**
    * Drops the connections when a new term begins (a new primary was elected), so that a query stuck on a hung server is
    * retried on another server.
    */

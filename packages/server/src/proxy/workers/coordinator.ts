@@ -3,12 +3,14 @@
 
 import { Worker } from 'node:worker_threads';
 import { SharedCommitCounter } from '@understudy/router';
+import { findCurrentTask } from '../../postgres/os/process-stats.ts';
 import { programUrl } from '../../program-url.ts';
 import { type IpcLink, openChannel } from '../../store/link.ts';
 import { RemoteStore } from '../../store/remote.ts';
 import { serveStore } from '../../store/serve.ts';
 import type { MessageFromProxy, MessageToProxy, ProxyStartMessage } from '../messages.ts';
 import { divideLimitsAmongWorkers, type ProxyOptions } from '../options.ts';
+import { Watchdog } from '../watchdog.ts';
 import { WorkerDrainTracker, WorkerEventDeduplicator, WorkerStatsAggregator } from './aggregate.ts';
 import { SharedListeningSocket } from './listening-socket.ts';
 import { PeerRequestTracker } from './peer-requests.ts';
@@ -28,6 +30,7 @@ interface RunningWorker {
   readonly thread: Worker;
   readonly controlChannel: IpcLink;
   readonly peerChannel: IpcLink;
+  readonly watchdog: Watchdog;
   readonly startedAtMs: number;
   listening: boolean;
   /** The error that the worker reported or threw, if any. */
@@ -46,9 +49,10 @@ export interface WorkerCoordinatorOptions {
 }
 
 /**
- * The main thread of a proxy with several workers. The coordinator starts the worker threads, restarts any that die,
- * aggregates their statistics and events, and relays messages between them. A worker sends the coordinator the same
- * messages that a proxy process sends its supervisor. Client and server traffic never passes through the coordinator.
+ * The main thread of a proxy with several workers. The coordinator starts the worker threads, restarts any that die
+ * or hang, aggregates their statistics and events, and relays messages between them. A worker sends the coordinator the
+ * same messages that a proxy process sends its supervisor. Client and server traffic never passes through the
+ * coordinator.
  */
 export class WorkerCoordinator {
   readonly #startMessage: ProxyStartMessage;
@@ -123,6 +127,12 @@ export class WorkerCoordinator {
         });
       case 'view-confirmed':
         return this.#broadcast(incoming);
+      case 'ping':
+        return this.#sendToSupervisor({
+          kind: 'pong',
+          task: findCurrentTask(),
+          hasUnresponsiveWorker: [...this.#workers.values()].some(({ watchdog }) => watchdog.isUnresponsive),
+        });
       case 'watch':
         this.#isSamplingStatements = incoming.active;
         return this.#broadcast(incoming);
@@ -176,6 +186,10 @@ export class WorkerCoordinator {
       thread,
       controlChannel: openChannel(link, 'control'),
       peerChannel: openChannel(link, 'peers'),
+      watchdog: new Watchdog({
+        ping: () => worker.controlChannel.send({ kind: 'ping' } satisfies MessageToProxy),
+        onHung: count => this.#onWorkerHung(workerIndex, worker, count),
+      }),
       startedAtMs: performance.now(),
       listening: false,
       failure: null,
@@ -188,12 +202,20 @@ export class WorkerCoordinator {
       worker.failure = error.message;
     });
     thread.once('exit', () => {
+      worker.watchdog.stop();
       stopServingStore();
       this.#workers.delete(workerIndex);
       this.#onWorkerExit(workerIndex, worker);
     });
     if (this.#isSamplingStatements)
       worker.controlChannel.send({ kind: 'watch', active: true } satisfies MessageToProxy);
+  }
+
+  #onWorkerHung(workerIndex: number, worker: RunningWorker, count: number): void {
+    worker.failure = 'it did not respond';
+    if (count === 1) void worker.thread.terminate();
+    // Termination cannot interrupt a system call. If the exit blocks too, the supervisor's watchdog kills the process.
+    else this.#failAndExit(`Worker ${workerIndex + 1} of the router does not respond, and cannot be stopped.`);
   }
 
   #onWorkerExit(workerIndex: number, { startedAtMs, failure }: RunningWorker): void {
@@ -240,6 +262,7 @@ export class WorkerCoordinator {
     switch (incoming.kind) {
       case 'listening':
         worker.listening = true;
+        worker.watchdog.onResponse(incoming.task);
         if (
           this.#hasReportedListening ||
           this.#workers.size < this.#workerCount ||
@@ -247,7 +270,9 @@ export class WorkerCoordinator {
         )
           return;
         this.#hasReportedListening = true;
-        return this.#sendToSupervisor(incoming);
+        return this.#sendToSupervisor({ ...incoming, task: findCurrentTask() });
+      case 'pong':
+        return worker.watchdog.onResponse(incoming.task);
       case 'stats':
         return this.#stats.record(workerIndex, incoming.stats);
       case 'statements':

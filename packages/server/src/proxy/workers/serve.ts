@@ -5,6 +5,7 @@
 import type { UnsavedEvent } from '@understudy/core/cluster';
 import type { ProxyTopologySource, RouterEvent, StatementSampler } from '@understudy/router';
 import { createPolledTopology, formatInterruptedWorkCounts } from '@understudy/router';
+import { findCurrentTask } from '../../postgres/os/process-stats.ts';
 import { type IpcLink, openChannel } from '../../store/link.ts';
 import { RemoteStore } from '../../store/remote.ts';
 import type { MessageFromProxy, MessageToProxy, ProxyStartMessage } from '../messages.ts';
@@ -53,6 +54,9 @@ export function runProxyWorker(
         return;
       case 'view-confirmed':
         topology.confirmUpToDate(monotonicMs() - ageMs(incoming.atNs));
+        return;
+      case 'ping':
+        send({ kind: 'pong', task: findCurrentTask(), hasUnresponsiveWorker: false });
         return;
       case 'watch':
         sampling.active = incoming.active;
@@ -146,7 +150,7 @@ async function startProxy(
   const server = new ProxyServer(options, topology, onEvent, workerContext);
   await topology.start();
   const address = await server.start();
-  send({ kind: 'listening', ...address });
+  send({ kind: 'listening', ...address, task: findCurrentTask() });
   const statsTimer = startStatsReports(server, send);
   const stopDrainReports = startDrainReports(topology, server, send);
   const stopStatementReports = startStatementReports(server.statements, sampling, send);

@@ -240,3 +240,22 @@ describe('a cluster directory', () => {
     expect(existsSync(elsewhere.root)).toBe(false);
   });
 });
+
+describe('a hung router', () => {
+  beforeAll(newDirectory);
+
+  test('is reported, killed and replaced', async () => {
+    const supervisor = await start();
+    await eventually(async () => supervisor.status().ready, 'a healthy cluster', 60_000);
+    const { router, endpoints } = supervisor.status();
+    process.kill(router.pid!, 'SIGSTOP');
+    await eventually(async () => (await fetch(`${endpoints.http}/health`)).status === 503, 'a failing check', 60_000);
+    expect(supervisor.status()).toMatchObject({ verdict: 'degraded', router: { outages: [expect.any(String)] } });
+    await eventually(async () => supervisor.status().ready, 'a new router', 60_000);
+    expect(supervisor.status().router.pid).not.toBe(router.pid);
+    const client = new pg.Client(supervisor.operator.url('router'));
+    await client.connect();
+    expect((await client.query('select 1 as one')).rows).toEqual([{ one: 1 }]);
+    await client.end();
+  });
+});

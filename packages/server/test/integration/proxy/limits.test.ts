@@ -1,15 +1,18 @@
+import { rename } from 'node:fs/promises';
 import type { Socket } from 'node:net';
 import { frontend, readErrorFields } from '@understudy/wire';
-import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { afterAll, beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest';
 import { CREDENTIALS, eventually, sql } from '../../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
+  lastRoute,
   type ProxyFixture,
   startExtraProxy,
   startProxyFixture,
   testProxyOptions,
 } from '../../../../../test/support/proxy-fixture.ts';
-import { WireClient } from '../../../../../test/support/wire-client.ts';
+import { formatWireMessage, WireClient } from '../../../../../test/support/wire-client.ts';
+import { CorruptionScan } from '../../../src/postgres/index.ts';
 import { ProxyServer } from '../../../src/proxy/proxy-server.ts';
 
 // Each limit gets its own proxy. On a slow machine it would otherwise trigger in the tests of the other limits.
@@ -109,6 +112,120 @@ describe('limits of the proxy', () => {
       'the connections over the limit are closed',
     );
     for (const socket of silent) socket.destroy();
+  });
+
+  /** Sends the messages, and returns the types of the responses up to ReadyForQuery, with any SQLSTATE. */
+  const exchange = async (c: WireClient, ...messages: Buffer[]): Promise<string> => {
+    c.send(...messages);
+    const responses = await c.untilReady();
+    return responses.map(({ type, frame }) => (type === 'E' ? `E(${readErrorFields(frame).code})` : type)).join('');
+  };
+  const run = (name: string): Buffer[] => [frontend.encodeBind('', name), frontend.encodeExecute(), frontend.SYNC];
+
+  test('a prepared statement beyond the limit gets an error, and the session continues', async () => {
+    const c = await login(fixture);
+    const parses = Array.from({ length: 10_000 }, (_, i) => frontend.encodeParse(`s${i}`, 'select 1'));
+    expect(await exchange(c, ...parses, frontend.SYNC)).toBe(`${'1'.repeat(10_000)}Z`);
+    expect(await exchange(c, frontend.encodeParse('more', 'select 1'), ...run('more'))).toBe('E(54000)Z');
+    expect(await exchange(c, frontend.encodeParse('more', 'begin'), frontend.SYNC)).toBe('E(54000)Z');
+    expect(await exchange(c, ...run('more'))).toBe('E(26000)Z');
+    expect(await exchange(c, frontend.encodeParse('', 'select 2'), ...run(''))).toBe('12DCZ');
+    expect(await exchange(c, frontend.encodeClose({ kind: 'statement', name: 's0' }), ...run('s1'))).toBe('32DCZ');
+    expect(await exchange(c, frontend.encodeParse('more', 'select 1'), ...run('more'))).toBe('12DCZ');
+    await c.end();
+  });
+
+  test('a message that is too large gets an error, which aborts the transaction', async () => {
+    const c = await login(await startExtraProxy(fixture, { maxMessageBytes: 100_000 }));
+    const large = `select '${'x'.repeat(300_000)}'`;
+    expect(await exchange(c, frontend.encodeParse('', 'select 1'), ...run(''))).toBe('12DCZ');
+    expect(await exchange(c, frontend.encodeParse('', large), ...run(''))).toBe('E(54000)Z');
+    expect(await exchange(c, ...run(''))).toBe('E(26000)Z');
+    await exchange(c, frontend.encodeQuery('begin'));
+    expect(await exchange(c, frontend.encodeQuery(large))).toBe('E(54000)Z');
+    expect(await exchange(c, frontend.encodeQuery('select 1'))).toBe('E(25P02)Z');
+    await exchange(c, frontend.encodeQuery('rollback'));
+    expect(await exchange(c, frontend.encodeQuery('select 1'))).toBe('TDCZ');
+    await c.end();
+  });
+
+  test.each(['SyncRepWaitForLSN', 'MarkGUCPrefixReserved "a.b"', 'parse <unnamed>: x'])(
+    'a notice with the text %s is only forwarded',
+    async text => {
+      const c = await login(fixture);
+      c.send(frontend.encodeParse('mine', `do $$ begin raise notice '${text}'; end $$`), ...run('mine'));
+      expect((await c.untilReady()).map(formatWireMessage).slice(2, -1)).toEqual([`N NOTICE 00000 ${text}`, 'C DO\0']);
+      await c.end();
+    },
+  );
+
+  test('a SET on which the parser fails is neither lost nor leaked', async () => {
+    const [owner, other] = [await connectClient(fixture), await connectClient(fixture)];
+    const { parse } = JSON;
+    const spy = vi.spyOn(JSON, 'parse').mockImplementation((text, reviver) => {
+      if (text.includes('app.injected') && text.includes('VariableSetStmt')) throw new Error('injected');
+      return parse(text, reviver);
+    });
+    onTestFinished(() => spy.mockRestore());
+    await Promise.all([owner.query("set app.injected = 'mine'"), other.query("set understudy.route = 'primary'")]);
+    const show = async (c: typeof owner): Promise<unknown> =>
+      (await c.query("select current_setting('app.injected', true) as value")).rows[0].value;
+    expect([await show(other), await show(owner)]).toEqual([null, 'mine']);
+    await owner.end();
+    expect(await show(other)).toBeNull();
+    expect(fixture.events).toContainEqual({ kind: 'warning', message: expect.stringContaining('SQL parser failed') });
+  });
+
+  test('the constants of a statement that is too long to be parsed do not pin the session', async () => {
+    const c = await connectClient(fixture);
+    await c.query(`select length('; reset all ${'x'.repeat(300_000)}')`);
+    await eventually(async () => {
+      await c.query('select 1');
+      return (await lastRoute(c)).startsWith('n2');
+    }, 'a read runs on the replica');
+  });
+
+  test("a path in a client's error text is reported as corrupt only if the server needs the file", async () => {
+    const { dataDirectory, logFile } = fixture.primary.server.spec.paths;
+    const scan = new CorruptionScan({ dataDirectory, logFile, endpoint: () => fixture.primary.server.endpoint });
+    await sql(fixture.primary, 'create table mentioned (i int)');
+    const [row] = await sql(fixture.primary, "select pg_relation_filepath('mentioned') as path");
+    const path = String(row?.['path']);
+    const mention = async (paths: string): Promise<string | null> => {
+      await sql(fixture.primary, `do $$ begin raise warning '${paths} '; end $$`);
+      return await scan.step(0);
+    };
+    await scan.step(0);
+    const invented = [`${path}_vm`, path.replace('base', 'pg_tblspc/1663/PG_1'), 'base/4711/pg_filenode.map'];
+    expect(await mention(invented.join(' '))).toBeNull();
+    await rename(`${dataDirectory}/${path}`, `${dataDirectory}/${path}_away`);
+    expect(await mention(path)).toContain('mentioned');
+    await rename(`${dataDirectory}/${path}_away`, `${dataDirectory}/${path}`);
+  });
+
+  test('SHOW understudy.clients and pools hide the activity of other roles, as pg_stat_activity does', async () => {
+    await sql(fixture.primary, "create role visitor login password 'pw'");
+    const [admin, visitor] = [
+      await connectClient(fixture),
+      await connectClient(fixture, { user: 'visitor', password: 'pw' }),
+    ];
+    await Promise.all([admin.query('select 1'), visitor.query('select 1')]);
+    const usersWithDetails = async (c: typeof admin): Promise<string[]> => {
+      const rows = [
+        ...(await c.query('show understudy.clients')).rows,
+        ...(await c.query('show understudy.pools')).rows,
+      ];
+      const detailed = rows.filter(row => (row.from ?? row.state ?? row.last_route ?? row.waiting ?? null) !== null);
+      return [...new Set(detailed.map(row => row.user))].sort();
+    };
+    expect(await usersWithDetails(admin)).toEqual(['postgres', 'visitor']);
+    expect(await usersWithDetails(visitor)).toEqual(['visitor']);
+    await admin.query('grant pg_monitor to visitor');
+    expect(await usersWithDetails(visitor)).toEqual(['postgres', 'visitor']);
+    await admin.query('revoke pg_monitor from visitor');
+    expect(await usersWithDetails(visitor)).toEqual(['visitor']);
+    await admin.query('set role visitor');
+    expect(await usersWithDetails(admin)).toEqual(['visitor']);
   });
 
   test('SHOW understudy.clients, servers, pools and stats are tables', async () => {

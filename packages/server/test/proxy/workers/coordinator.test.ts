@@ -1,7 +1,7 @@
 import { once } from 'node:events';
 import { type AddressInfo, connect, createServer, type Socket } from 'node:net';
 import { DEFAULT_FAILOVER_CONFIG } from '@understudy/core/cluster';
-import { afterEach, describe, expect, it } from 'vitest';
+import { afterEach, describe, expect, it, onTestFinished, vi } from 'vitest';
 import type { MessageFromProxy, MessageToProxy } from '../../../src/proxy/messages.ts';
 import { DEFAULT_PROXY_OPTIONS } from '../../../src/proxy/options.ts';
 import { type BoundAddress, bindSocketHandle } from '../../../src/proxy/workers/bound-handle.ts';
@@ -146,6 +146,21 @@ describe('the coordinator of several workers', () => {
     await supervisor.clientOf(1);
     await supervisor.clientOf(0);
     await sendCommand(spared, 'still there');
+  });
+
+  it('a hung worker is reported, ended and restarted', async () => {
+    vi.useFakeTimers({ toFake: ['setInterval', 'clearInterval', 'performance'] });
+    onTestFinished(() => void vi.useRealTimers());
+    supervisor = new FakeSupervisor(1);
+    await supervisor.listening();
+    const client = await supervisor.clientOf(0);
+    await sendCommand(client, 'hang');
+    vi.advanceTimersByTime(20_000);
+    supervisor.send({ kind: 'ping' });
+    expect(await supervisor.waitForKind('pong')).toMatchObject({ hasUnresponsiveWorker: true });
+    vi.advanceTimersByTime(25_000);
+    await supervisor.waitForWarning('Worker 1 of the router ended (it did not respond)');
+    await sendCommand(await supervisor.clientOf(0), 'still there');
   });
 
   it('sums the counters of all workers, including exited ones', async () => {

@@ -11,6 +11,7 @@ let clients = 0;
 
 parentPort.on('message', ({ channel, body }) => {
   if (channel === 'control' && body.kind === 'stop') process.exit(0);
+  if (channel === 'control' && body.kind === 'ping') send('control', { kind: 'pong', task: null });
   if (channel === 'control' && body.kind === 'reload')
     send('control', { kind: 'reload-failed', message: `${workerIndex}: ${body.options.poolSize}` });
   if (channel === 'peers' && body.kind === 'peer-request') {
@@ -54,9 +55,10 @@ const server = createServer(socket => {
     if (command.startsWith('ask '))
       send('peers', { kind: 'request', id: 7, workerIndex: null, request: { kind: 'role', user: command.slice(4) } });
     socket.write('done\n');
+    if (command === 'hang') for (;;);
   });
 });
 server.listen({ fd: listenFd }, () => {
   const { address, port } = server.address();
-  send('control', { kind: 'listening', host: address, port });
+  send('control', { kind: 'listening', host: address, port, task: null });
 });
