@@ -106,7 +106,12 @@ describe('a cluster under faults', () => {
       stale: [],
       contradicted: [],
       splitTerms: [],
+      sharedLocks: [],
+      repeatedIds: [],
+      lateIds: [],
+      missedNotifications: [],
     });
+    expect(Object.values(report.coordination ?? { none: 0 })).not.toContain(0);
     expect(report.faults.map(({ fault }) => fault).toSorted()).toEqual(SIMPLE_FAULTS.toSorted());
     expect(report.acknowledged).toBeGreaterThan(500);
   });

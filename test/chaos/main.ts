@@ -1,15 +1,17 @@
 // The command-line entry point of the long chaos runs.
 //
 //     npm run check -- chaos [--minutes 10] [--seed 1] [--replicas 2] [--acts ordinary|starving] [--report DIR]
+//     npm run check -- chaos [--faults 100] [--only FAULT,…] [--against CHECKOUT]
 //     npm run check -- chaos --workload orms [--driver prisma] [--minutes 10] [--seed 1] [--replicas 2]
 //     npm run check -- chaos --workload pgbench [--mode simple|extended|prepared] [--minutes 10]
 //       [--seed 1] [--replicas 2]
 
 import { mkdirSync, writeFileSync } from 'node:fs';
-import { join } from 'node:path';
+import { join, resolve } from 'node:path';
 import { parseArgs } from 'node:util';
 import { DBA_ACTIONS } from './dba-actions.ts';
 import { runDbaActions } from './dba-run.ts';
+import { FAULTS, type Fault } from './faults.ts';
 import { runOrms } from './orms.ts';
 import { PGBENCH_MODES, runPgbench } from './pgbench.ts';
 import { renderReportPage } from './report.ts';
@@ -18,7 +20,14 @@ import { OVERLOAD_ACTIONS } from './starve.ts';
 
 const { values } = parseArgs({
   options: {
-    minutes: { type: 'string', default: '10' },
+    /** By default 10, or unlimited with `--faults`. */
+    minutes: { type: 'string' },
+    /** Ends the run after this many faults. */
+    faults: { type: 'string' },
+    /** Injects only these faults. */
+    only: { type: 'string' },
+    /** Runs the cluster of another built checkout. */
+    against: { type: 'string' },
     seed: { type: 'string', default: '1' },
     replicas: { type: 'string', default: '2' },
     /** Instead of crashes and hangs, `ordinary` performs DBA actions, and `starving` overloads the machine. */
@@ -35,7 +44,7 @@ const { values } = parseArgs({
 
 const options = {
   seed: Number(values.seed),
-  durationMs: Number(values.minutes) * 60_000,
+  durationMs: Number(values.minutes ?? (values.faults ? Number.POSITIVE_INFINITY : 10)) * 60_000,
   replicas: Number(values.replicas),
   onLine: (line: string) => process.stderr.write(`${line}\n`),
 };
@@ -43,6 +52,13 @@ const acts = new Map([
   ['ordinary', DBA_ACTIONS],
   ['starving', OVERLOAD_ACTIONS],
 ]).get(values.acts);
+const faultOptions = {
+  ...(values.faults && { maxFaults: Number(values.faults) }),
+  ...(values.only && { only: values.only.split(',').map(parseFault) }),
+  ...(values.against && { bin: join(resolve(values.against), 'packages/server/bin/understudy.mjs') }),
+};
+if (Object.keys(faultOptions).length > 0 && (acts !== undefined || values.workload !== 'lists'))
+  throw new Error('--faults, --only and --against cannot be combined with --acts or --workload');
 mkdirSync(values.report, { recursive: true });
 if (values.workload === 'pgbench') {
   const report = await runPgbench({ ...options, modes: PGBENCH_MODES.filter(mode => mode === (values.mode ?? mode)) });
@@ -51,10 +67,18 @@ if (values.workload === 'pgbench') {
   const report = await runOrms({ ...options, driverFilter: values.driver });
   writeReport(report, report.clean);
 } else {
-  const report = acts ? await runDbaActions({ ...options, acts }) : await runChaos({ ...options, scope: 'all' });
+  const report = acts
+    ? await runDbaActions({ ...options, acts })
+    : await runChaos({ ...options, ...faultOptions, scope: 'all' });
   const { appends: _, marks: __, ...summary } = report;
   writeFileSync(join(values.report, 'report.html'), renderReportPage(report));
   writeReport(summary, report.clean);
+}
+
+function parseFault(name: string): Fault {
+  const fault = FAULTS.find(candidate => candidate === name);
+  if (fault === undefined) throw new Error(`${name} is not one of the faults: ${FAULTS.join(', ')}`);
+  return fault;
 }
 
 function writeReport(summary: object, clean: boolean): void {

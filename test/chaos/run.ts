@@ -1,4 +1,5 @@
-// The chaos test: injects faults into a real cluster under a list-append workload, and then checks the history.
+// The chaos test: injects faults into a real cluster under a list-append workload and under clients that use
+// locks and notifications, and then checks the history.
 
 import pg from 'pg';
 import type { ClusterEvent } from '../../packages/core/src/cluster/events.ts';
@@ -7,8 +8,10 @@ import { primaryOf, TestCluster } from '../support/cluster.ts';
 import { isSettled } from '../support/settled.ts';
 import { until } from '../support/wait.ts';
 import { type Append, checkHistory, type History, isClean, longestGapMs, type Violations } from './checker.ts';
+import { type CoordinationViolations, checkCoordination } from './coordination-checker.ts';
+import { CoordinationWorkload } from './coordination-workload.ts';
 import { canMount, mountDisks } from './disks.ts';
-import { FAULTS, injectFaults, planFaults, SIMPLE_FAULTS } from './faults.ts';
+import { FAULTS, type Fault, injectFaults, planFaults, SIMPLE_FAULTS } from './faults.ts';
 import { Workload } from './workload.ts';
 
 const NOTICE_TIMEOUT_MS = 5000;
@@ -27,6 +30,10 @@ export interface ChaosOptions {
    * a writer that bypasses the router and, where mounting is possible, full disks.
    */
   readonly scope: 'simple' | 'all';
+  /** Restricts the run to these faults, one at a time. */
+  readonly only?: readonly Fault[];
+  /** Path of the `understudy` command, if it is not the one of this checkout. */
+  readonly bin?: string;
   readonly onLine?: (line: string) => void;
 }
 
@@ -53,7 +60,9 @@ export interface ChaosReport {
   readonly unknown: number;
   readonly rolledBack: number;
   readonly reads: number;
-  readonly verdict: Violations;
+  /** The size of the history of locks and notifications. Absent if the run has no such clients. */
+  readonly coordination?: { readonly holds: number; readonly ids: number; readonly notifications: number };
+  readonly verdict: Violations & Partial<CoordinationViolations>;
   readonly unexpectedErrors: readonly string[];
   readonly clean: boolean;
   readonly marks: readonly TimelineEvent[];
@@ -65,9 +74,12 @@ export interface ChaosReport {
  * state.
  */
 export async function runChaos(options: ChaosOptions): Promise<ChaosReport> {
-  const cluster = await TestCluster.start('--replicas', String(options.replicas));
+  const cluster = await TestCluster.prepare();
+  cluster.bin = options.bin ?? cluster.bin;
   let unmount: (() => void) | null = null;
   try {
+    const { code, stderr } = await cluster.up('--replicas', String(options.replicas));
+    if (code !== 0) throw new Error(`up ended with ${code}: ${stderr}`);
     if (options.scope === 'all' && canMount(cluster.parent)) {
       await cluster.command('down');
       unmount = mountDisks(cluster);
@@ -87,11 +99,15 @@ export async function runChaos(options: ChaosOptions): Promise<ChaosReport> {
 async function runOnCluster(cluster: TestCluster, options: ChaosOptions, canFillDisks: boolean): Promise<ChaosReport> {
   const { seed, scope } = options;
   const workload = new Workload(cluster.url, () => directUrl(cluster));
+  const coordination = new CoordinationWorkload(cluster.url);
   await workload.prepare();
+  await coordination.prepare();
   workload.start({ writers: 4, readers: 3, direct: scope === 'all' ? 1 : 0 });
-  const faults = await injectAll(cluster, workload, planForScope(scope, seed, canFillDisks), options).finally(() =>
-    workload.stop(),
-  );
+  coordination.start();
+  const injected = injectAll(cluster, workload, planForScope(options, canFillDisks), options);
+  await injected.catch(() => undefined);
+  const [, observed] = await Promise.all([workload.stop(), coordination.stop()]);
+  const faults = await injected;
   const events = await fetchAllEvents(cluster);
   const history: History = {
     appends: workload.appends,
@@ -99,7 +115,8 @@ async function runOnCluster(cluster: TestCluster, options: ChaosOptions, canFill
     final: await readFinalLists(cluster.url),
     elections: elections(events),
   };
-  const verdict = checkHistory(history);
+  const verdict = { ...checkHistory(history), ...checkCoordination(observed) };
+  const unexpectedErrors = [...workload.unexpectedErrors, ...coordination.unexpectedErrors];
   const count = (outcome: Append['outcome']): number => workload.appends.filter(a => a.outcome === outcome).length;
   return {
     seed,
@@ -108,19 +125,21 @@ async function runOnCluster(cluster: TestCluster, options: ChaosOptions, canFill
     unknown: count('unknown'),
     rolledBack: count('rolled-back'),
     reads: workload.reads.length,
+    coordination: {
+      holds: observed.holds.length,
+      ids: observed.ids.length,
+      notifications: observed.notifications.length,
+    },
     verdict,
-    unexpectedErrors: workload.unexpectedErrors,
-    clean: isClean(verdict) && workload.unexpectedErrors.length === 0,
+    unexpectedErrors,
+    clean: isClean(verdict) && unexpectedErrors.length === 0,
     marks: events.map(({ atMs, kind, message }) => ({ atMs: atMs - performance.timeOrigin, kind, text: message })),
     appends: workload.appends,
   };
 }
 
-function planForScope(
-  scope: ChaosOptions['scope'],
-  seed: number,
-  canFillDisks: boolean,
-): ReturnType<typeof planFaults> {
+function planForScope({ scope, seed, only }: ChaosOptions, canFillDisks: boolean): ReturnType<typeof planFaults> {
+  if (only !== undefined) return planFaults(seed, only, 0);
   if (scope === 'simple') return planFaults(seed, SIMPLE_FAULTS, 0);
   return planFaults(
     seed,
