@@ -176,13 +176,19 @@ export const transactionReplayFailedError = (reason: string): RouterFailure =>
     undefined,
     'It is rolled back: run it again.',
   );
-export const sessionStateLostError = (lostState: string): RouterFailure =>
-  error(
-    '57P01',
-    `the primary was lost, and with it session state: ${lostState}`,
-    undefined,
-    'The connection continues without it.',
-  );
+/** The session has lost `lostState` with a server, and is closed. 08007 means that a commit is in doubt as well. */
+export const sessionStateLostError = (
+  lostState: readonly string[],
+  severity: 'ERROR' | 'FATAL',
+  code: '57P01' | '08007',
+): RouterFailure =>
+  new RouterFailure({
+    severity,
+    code,
+    message: `terminating connection because the primary was lost, and with it session state: ${lostState.join(', ')}`,
+    ...(code === '08007' && { detail: 'The outcome of the last transaction is unknown.' }),
+    hint: 'Connect again.',
+  });
 /** The backend that ran the statement crashed. The statement is not retried, because it may have caused the crash. */
 export const backendCrashedError = (): RouterFailure =>
   error(

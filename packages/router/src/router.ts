@@ -24,6 +24,7 @@ import { Session, type SessionOptions } from './session/session.ts';
 import type { RouterCounters } from './stats/counters.ts';
 import { InterruptedWorkReporter } from './stats/interrupted-work.ts';
 import type { StatementSampler } from './stats/statement-sampler.ts';
+import { PrimaryStopDetector } from './topology/primary-stops.ts';
 import type { RouterEvent, TopologySource } from './topology/source.ts';
 import { TopologyTracker } from './topology/topology-tracker.ts';
 
@@ -60,6 +61,7 @@ export class Router {
   readonly #longReadMonitor: LongReadMonitor;
   readonly #clientTimeouts: ClientTimeoutEnforcer;
   readonly #interruptedWorkReporter: InterruptedWorkReporter;
+  readonly #primaryStops: PrimaryStopDetector;
   readonly #sessions = new Set<Session>();
   readonly #onTopology: () => void;
 
@@ -118,6 +120,7 @@ export class Router {
       adminTables: tables,
     };
     this.#onTopology = onTopology;
+    this.#primaryStops = new PrimaryStopDetector(topologyTracker.topology, this.#sessions);
     this.#clientTimeouts = new ClientTimeoutEnforcer(options, () => this.#sessions);
     this.#clientTimeouts.start();
     this.#longReadMonitor = new LongReadMonitor(this.context, () => this.#sessions);
@@ -165,6 +168,7 @@ export class Router {
     this.#clientTimeouts.stop();
     this.#interruptedWorkReporter.stop();
     this.#longReadMonitor.stop();
+    this.#primaryStops.stop();
     topologyTracker.stop();
     positions.stop();
     databases.stop();
@@ -179,6 +183,7 @@ export class Router {
     pools.onTopology(topologyTracker.topology);
     lanes.onTopology(topologyTracker.topology);
     for (const session of this.#sessions) session.onTopology();
+    this.#primaryStops.onTopology(topologyTracker.topology);
     this.#onTopology();
   }
 }

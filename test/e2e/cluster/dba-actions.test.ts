@@ -178,6 +178,11 @@ describe('G11: changes by a DBA to roles, databases and settings do not harm the
       'CREATE UNLOGGED SEQUENCE numbers',
       "SELECT nextval('numbers') FROM generate_series(1, 100)",
     );
+    const url = Object.assign(new URL(cluster.url), { username: 'dba', password: 'dba', pathname: '/shop' });
+    const job = new pg.Client({ connectionString: url.href });
+    job.on('error', () => undefined);
+    await job.connect();
+    await job.query('TABLE quick');
     const plan = await cluster.command('switchover', '--dry-run');
     expect(plan.stdout).toMatch(/Unlogged tables are kept: .*public\.quick \(database shop\)/);
     const { primary } = await whenSettled();
@@ -192,5 +197,8 @@ describe('G11: changes by a DBA to roles, databases and settings do not harm the
       `SELECT twice, (SELECT i FROM a_quick), nextval('numbers') > 100 AS next, (${persistence}) AS kinds FROM quick`,
     );
     expect(found.rows).toEqual([{ twice: 42, i: 1, next: true, kinds: 'uuu' }]);
+    // The session has lost nothing, so it is still open.
+    expect((await job.query('TABLE quick')).rowCount).toBe(1);
+    await job.end();
   });
 });

@@ -68,6 +68,17 @@ describe('a failover that the pool is not notified of', () => {
     await eventually(check, 'a new client gets the settings of its role');
   });
 
+  it('closes an idle client that has lost its advisory lock', async () => {
+    const client = await pool.connect();
+    await client.query('select pg_advisory_lock(1)');
+    const closed = once(client, 'error');
+    client.on('error', () => undefined);
+    await cluster.primary.server.fence();
+    expect(await closed).toMatchObject([{ severity: 'FATAL', code: '57P01' }]);
+    client.release();
+    expect(pool.totalCount).toBe(0);
+  });
+
   it('continues an open transaction on the new primary', async () => {
     const client = await pool.connect();
     await client.query('begin');

@@ -42,6 +42,11 @@ export class CloseReason {
     return this.error !== null && this.fatalError === null && !this.receivedCrashNotice && !this.closedByRouter;
   }
 
+  /** True if the backend reported that the postmaster has died. */
+  get reportedPostmasterDeath(): boolean {
+    return this.fatalError !== null && POSTMASTER_DEATH_ROUTINE_PATTERN.test(this.fatalError.toString('latin1'));
+  }
+
   /**
    * True if the backend has exited and all its output was read. The router queries a transaction's ID just before
    * COMMIT, so a backend always sends the ID before it commits. If all output was read and no ID arrived, the

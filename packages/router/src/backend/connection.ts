@@ -26,7 +26,7 @@ import {
 import { sendCancelRequest } from './cancel.ts';
 import { CloseReason, classifyFatalError, isReadBufferDrained } from './close-reason.ts';
 import type { BackendConnectOptions } from './connect-options.ts';
-import { recordBackendCrashNotice, recordSilentClose } from './crash-detection.ts';
+import { recordBackendCrashNotice, recordSilentClose, reportServerCrash } from './crash-detection.ts';
 import { SessionEnded, toQueryError } from './errors.ts';
 import { BackendLogin } from './login.ts';
 import { isCrashNotice, shouldForwardNotice } from './notices.ts';
@@ -608,7 +608,10 @@ export class BackendConnection implements FrameHandler {
   #markLost(reason: Error): void {
     if (this.closeReason.error !== null) return;
     this.closeReason.error = reason;
-    if (this.closeReason.closedWithoutMessage) recordSilentClose(this.address);
+    const isOneOfSeveral = this.closeReason.closedWithoutMessage && recordSilentClose(this.address);
+    // A failed login proves no crash, because connections are also refused after a clean shutdown.
+    if ((isOneOfSeveral && this.#login === null) || this.closeReason.reportedPostmasterDeath)
+      reportServerCrash(this.address);
     const login = this.#login;
     this.#login = null;
     login?.done(reason);

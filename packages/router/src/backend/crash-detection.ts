@@ -15,6 +15,8 @@ const crashNoticeTimes = new Map<string, number>();
  */
 const silentCloseTimes = new Map<string, number[]>();
 
+const crashListeners = new Set<(server: Address) => void>();
+
 const MAX_ADDRESSES = 1_000;
 /** After a backend crashes, the server's other sessions receive their crash notice within this time. */
 const CRASH_WINDOW_MS = 250;
@@ -27,19 +29,43 @@ function setBounded<T>(map: Map<string, T>, key: string, value: T): void {
   map.set(key, value);
 }
 
+/**
+ * Calls `listener` whenever the way in which connections end suggests that their server has crashed. One crash may
+ * cause many calls. Returns a function that ends the subscription.
+ */
+export function subscribeToServerCrashes(listener: (server: Address) => void): () => void {
+  crashListeners.add(listener);
+  return () => void crashListeners.delete(listener);
+}
+
+/** Servers whose crash is about to be reported to the listeners, by address. */
+const unreportedCrashes = new Set<string>();
+
+/** Reports a crash to the listeners, once the connections that end in this event loop iteration have been handled. */
+export function reportServerCrash(server: Address): void {
+  const key = addressKey(server);
+  if (unreportedCrashes.has(key)) return;
+  unreportedCrashes.add(key);
+  setImmediate(() => {
+    unreportedCrashes.delete(key);
+    for (const listener of crashListeners) listener(server);
+  });
+}
+
 /** Records that a session was notified of another backend's crash. */
 export function recordBackendCrashNotice(server: Address): void {
   setBounded(crashNoticeTimes, addressKey(server), performance.now());
+  reportServerCrash(server);
 }
 
-/** Records that a connection closed without an error message. */
-export function recordSilentClose(server: Address): void {
+/** Records that a connection closed without an error message. Returns true if another one has just done so too. */
+export function recordSilentClose(server: Address): boolean {
   const now = performance.now();
-  const earlierTimes = silentCloseTimes.get(addressKey(server)) ?? [];
-  setBounded(silentCloseTimes, addressKey(server), [
-    ...earlierTimes.filter(closedAtMs => now - closedAtMs < CRASH_WINDOW_MS),
-    now,
-  ]);
+  const recentTimes = (silentCloseTimes.get(addressKey(server)) ?? []).filter(
+    closedAtMs => now - closedAtMs < CRASH_WINDOW_MS,
+  );
+  setBounded(silentCloseTimes, addressKey(server), [...recentTimes, now]);
+  return recentTimes.length > 0;
 }
 
 /**

@@ -3,7 +3,7 @@
 // backends serve it.
 
 import { canScanSqlBytes } from '@understudy/core/sql';
-import { backend, FRAME_HEADER_BYTES } from '@understudy/wire';
+import { BackendMessageType, backend, FRAME_HEADER_BYTES, readErrorFields } from '@understudy/wire';
 import {
   NO_REPORTED_PARAMETERS,
   type ReportedParameters,
@@ -43,13 +43,35 @@ export class ClientStream {
   #deferredBytes = 0;
   /** The process ID that the client received in BackendKeyData. */
   #processId = 0;
+  /** Non-null while responses are discarded; see {@link discardResponses}. */
+  #discarding: { remaining: number; readonly onError: () => void } | null = null;
 
   constructor(socket: WritableSocket) {
     this.#out = new WriteBuffer(socket);
   }
 
   add(bytes: Buffer): void {
-    this.#out.add(bytes);
+    if (this.#discarding === null) this.#out.add(bytes);
+    else this.addRange(bytes, 0, bytes.length);
+  }
+
+  /**
+   * Discards the responses to the next `count` requests, and calls `onError` if one of them fails. ParameterStatus and
+   * FATAL errors still reach the client. Each message must be added whole.
+   */
+  discardResponses(count: number, onError: () => void): void {
+    this.#discarding = { remaining: count + (this.#discarding?.remaining ?? 0), onError };
+  }
+
+  #mustDiscard(chunk: Buffer, start: number, end: number): boolean {
+    const discarding = this.#discarding;
+    if (discarding === null || chunk[start] === BackendMessageType.parameterStatus) return false;
+    if (chunk[start] === BackendMessageType.errorResponse) {
+      if (readErrorFields(chunk, start, end).severity === 'FATAL') return false;
+      discarding.onError();
+    }
+    if (chunk[start] === BackendMessageType.readyForQuery && --discarding.remaining === 0) this.#discarding = null;
+    return true;
   }
 
   /** Sends BackendKeyData, the key for cancel requests. */
@@ -89,7 +111,7 @@ export class ClientStream {
   }
 
   addRange(chunk: Buffer, start: number, end: number): void {
-    this.#out.addRange(chunk, start, end);
+    if (!this.#mustDiscard(chunk, start, end)) this.#out.addRange(chunk, start, end);
   }
 
   /**

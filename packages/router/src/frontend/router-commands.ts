@@ -66,6 +66,14 @@ function runRouterCommand(
       state.routerSettingScopes.set(setting, command.scope, state.status === 'I' ? 'outside' : 'inside');
       return commandTagResult('SET');
     }
+    case 'set-from-current':
+      if (command.name !== 'token')
+        state.routerSettingScopes.setFromCurrent(
+          command.name,
+          command.scope,
+          state.status === 'I' ? 'outside' : 'inside',
+        );
+      return commandTagResult('SET');
     case 'show': {
       const sourceCluster = getStandbyClusterSource(context.topologyTracker.topology);
       // A standby cluster replicates from a source cluster, where the newest commits happen. No WAL position in the

@@ -22,7 +22,6 @@ import {
 } from '@understudy/core/routing';
 import type { BackendConnection } from '../backend/connection.ts';
 import { requestAddressAndServerRunId } from '../backend/transaction-id.ts';
-import { restoreListenChannels } from '../frontend/listen.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import type { LostCommit } from '../requests/pending-commit.ts';
 
@@ -41,7 +40,7 @@ const unknownStatus = (reason: string): CommitStatus => ({ kind: 'unknown', reas
  */
 export async function resolveCommitStatus(
   commit: LostCommit,
-  { context, backends, state }: SessionComponents,
+  { context, backends }: SessionComponents,
   deadlineAtMs: number,
 ): Promise<CommitStatus> {
   const { xid } = commit;
@@ -56,7 +55,7 @@ export async function resolveCommitStatus(
     const plan = planCommitStatusCheck(inDoubtCommit, topology, context.topologyTracker.xidBoundaries);
     if (plan.kind === 'rolled-back' || plan.kind === 'unknown') return plan;
     if (plan.kind !== 'wait') {
-      const status = await queryCommitStatusOnPrimary(inDoubtCommit, plan.kind, topology, { backends, state }).catch(
+      const status = await queryCommitStatusOnPrimary(inDoubtCommit, plan.kind, topology, { backends }).catch(
         () => null,
       );
       if (status !== null) return status;
@@ -74,7 +73,7 @@ async function queryCommitStatusOnPrimary(
   commit: InDoubtCommit,
   mode: 'query-status' | 'check-same-primary',
   topology: Topology,
-  { backends, state }: Pick<SessionComponents, 'backends' | 'state'>,
+  { backends }: Pick<SessionComponents, 'backends'>,
 ): Promise<CommitStatus | null> {
   const { term, primary } = topology;
   if (primary.kind !== 'open') return null;
@@ -83,7 +82,6 @@ async function queryCommitStatusOnPrimary(
     checkedOut !== null && !checkedOut.isLost && checkedOut.term === term
       ? checkedOut
       : await backends.acquire(primary.server, 'primary', term);
-  if (connection !== checkedOut) await restoreListenChannels(connection, state.pins.channels);
   return mode === 'query-status'
     ? await queryXactStatus(commit.xid, connection)
     : await queryCommitStatusOnSamePrimary(commit, connection, topology);

@@ -132,17 +132,6 @@ export class SessionRecovery {
   }
 
   /**
-   * Checks whether completed requests called functions that may have changed settings on the lost server. The router
-   * can no longer query that server for the new values. If settings may have changed, the client's next request fails,
-   * so that it does not run with the wrong settings.
-   */
-  async checkForLostSettings(): Promise<void> {
-    const { state } = this.#components;
-    if (await mayHaveChangedSessionState(state.unauditedRequests.splice(0), this.#components))
-      state.recordSettingsLost();
-  }
-
-  /**
    * Uses the next primary's catalog to check whether a lost request that looked like a read may have written. If so,
    * the request fails with the error that its outcome is unknown.
    */

@@ -96,6 +96,7 @@ export class SessionCheckout {
     }
     if (connection.appliedSettings === SettingValueMap.EMPTY) throw error;
     backends.detach(connection);
+    state.recordBackendStateLost();
     connection.owner = null;
     connection.destroy(error);
   }

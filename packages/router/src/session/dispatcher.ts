@@ -80,8 +80,6 @@ export class RequestDispatcher {
       reclassifyRequest(request, classifier);
       request.mustReparse ||= state.mustReparse(performance.now());
     }
-    if (state.unauditedRequests.length > 0 && inFlight.size === 0)
-      return this.#waiter.blockOn(this.#recovery.checkForLostSettings());
     if (request.crashSuspicion !== null)
       return inFlight.size > 0
         ? 'blocked'

@@ -23,7 +23,6 @@ import { auditSessionSettings, auditSessionState, readBackSessionSettings } from
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
 import { estimateDurationOnIdleServerMs, recordStatementRunStats } from '../lanes/lane-manager.ts';
 import { areAllInOneNewTransaction, classifyLostRequests } from '../recovery/lost-requests.ts';
-import { mayHaveChangedSessionState } from '../recovery/lost-session-state.ts';
 import {
   type ClientRequest,
   getSideEffectsOfCalledCode,
@@ -49,13 +48,8 @@ import {
   findStartupSettingResets,
   type StartupSettingResets,
 } from '../state/resets.ts';
+import { MAX_UNAUDITED_REQUESTS } from '../state/session-loss.ts';
 import { rerouteAfterReplicaRefusal } from './replica-refusal.ts';
-
-/**
- * Maximum number of unaudited requests that are remembered. If the connection is lost before the audit, these requests
- * are classified again to determine whether any session state was lost.
- */
-const MAX_UNAUDITED_REQUESTS = 100;
 
 /**
  * Applies the results of in-flight requests to the session and to the state that all sessions share, such as the
@@ -248,8 +242,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
 
   /**
    * Runs a query for the session state that a transaction left. If the server refuses the query, the session is pinned,
-   * because its settings are unknown. If the connection is lost, the settings count as lost, unless the transaction
-   * certainly changed nothing.
+   * because its settings are unknown. If the connection is lost, records what the query was meant to find out.
    */
   async #runAudit(query: () => Promise<unknown>): Promise<void> {
     const { state } = this.#components;
@@ -257,13 +250,13 @@ export class RequestOutcomeHandler implements InFlightObserver {
     this.#unauditedRequests = [];
     this.#finishedUnauditedCount = 0;
     this.#needsSettingsReadBack = false;
-    const mayHaveChangedSettings = state.settings.needsReadBack || unaudited.length === MAX_UNAUDITED_REQUESTS;
+    const { needsReadBack } = state.settings;
     try {
       await query();
     } catch (error) {
-      if (error instanceof StatementRefused) state.pins.add('settings that cannot be known');
-      else if (mayHaveChangedSettings || (await mayHaveChangedSessionState(unaudited, this.#components)))
-        state.recordSettingsLost();
+      if (error instanceof StatementRefused) return state.pins.add('settings that cannot be known');
+      state.recordUnauditedRequests(unaudited);
+      if (needsReadBack) state.recordReadBackLost();
     }
   }
 
@@ -360,7 +353,10 @@ export class RequestOutcomeHandler implements InFlightObserver {
     const wasBusy = first !== undefined || state.transaction?.connection === from;
     const hasLostSettings = this.#needsSettingsReadBack && wasBusy;
     if (wasBusy && !hasLostSettings)
-      state.unauditedRequests.push(...this.#unauditedRequests.splice(0, this.#finishedUnauditedCount));
+      state.recordUnauditedRequests(
+        this.#unauditedRequests.splice(0, this.#finishedUnauditedCount),
+        this.#unauditedRequests,
+      );
     if (wasBusy) this.#finishedUnauditedCount = 0;
     if (hasLostSettings) {
       this.#needsSettingsReadBack = false;

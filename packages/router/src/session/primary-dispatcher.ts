@@ -4,7 +4,6 @@
 import { getStandbyClusterSource, type RoutableServer } from '@understudy/core/routing';
 import type { BackendConnection } from '../backend/connection.ts';
 import { RouterFailure, standbyClusterWriteError } from '../errors.ts';
-import { restoreListenChannels } from '../frontend/listen.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
 import { isPermanentLoginError, RECONNECT_DELAY_MS } from '../frontend/session-startup.ts';
@@ -44,7 +43,7 @@ export class PrimaryDispatcher {
     const { topology } = context.topologyTracker;
     const { term, primary } = topology;
     let connection = backends.primary;
-    if (connection === null && last === undefined && primary.kind === 'open' && state.pins.channels.size === 0)
+    if (connection === null && last === undefined && primary.kind === 'open')
       connection = backends.tryAcquirePrimary(primary.server, term, state.settings.current, this.#checkout.isSuitable);
     const hasOpenTransaction = last === undefined ? state.hasBackendTransaction : last.statusAfter !== 'I';
     const acceptsRequest = primary.kind === 'open' || (primary.kind === 'draining' && hasOpenTransaction);
@@ -86,8 +85,7 @@ export class PrimaryDispatcher {
 
   async #acquire(request: ClientRequest, server: RoutableServer, term: number): Promise<void> {
     try {
-      const connection = await this.#waiter.waitForConnection(request, server, 'primary', term);
-      await restoreListenChannels(connection, this.#components.state.pins.channels);
+      await this.#waiter.waitForConnection(request, server, 'primary', term);
     } catch (error) {
       if (error instanceof CheckoutSuperseded) return;
       // The database name now refers to a different database. This session can never get a connection again, so end the

@@ -125,6 +125,8 @@ export class RequestSender {
       state.transaction?.hasReusedSequenceValues !== true
     )
       connection.updateLeftovers({ sequenceOwner: backends });
+    if (connection.role === 'primary')
+      state.unloggedData.record(request, this.#components.classifier, this.#components.catalog);
     backends.countRequest();
     if (!backends.usesLoginSettings(state.settings.startupSettings))
       request.internalCommands = createStartupSettingsRestorer(

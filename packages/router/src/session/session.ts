@@ -11,7 +11,6 @@ import { type ClientSocket, ClientStream } from '../frontend/client-stream.ts';
 import type { ClientActivity, ClientWithTimeouts } from '../frontend/client-timeouts.ts';
 import { enableDirectSocketRead } from '../frontend/direct-read.ts';
 import { InFlightQueue } from '../frontend/in-flight-queue.ts';
-import { reconnectIdleListeningSession } from '../frontend/listen.ts';
 import { LocalResponder } from '../frontend/local-responder.ts';
 import { RequestWaiter } from '../frontend/request-waiter.ts';
 import { setConsistencyToken } from '../frontend/router-commands.ts';
@@ -20,6 +19,7 @@ import type { RouteListener, SessionComponents, SessionLoop } from '../frontend/
 import type { SessionContext } from '../frontend/session-context.ts';
 import { getInitialParameterStatus } from '../frontend/session-startup.ts';
 import type { PoolUser } from '../pool/pool-users.ts';
+import { SessionLossHandler } from '../recovery/session-loss-handler.ts';
 import { type ClientMessage, type ClientRequest, retainCopyDataForReplay } from '../requests/client-request.ts';
 import { RequestQueue } from '../requests/request-queue.ts';
 import { RequestReader, type RequestReceiver } from '../requests/request-reader.ts';
@@ -77,6 +77,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   readonly #waiter: RequestWaiter;
   readonly #multiplexedReader: MultiplexedReader;
   readonly #outcomeHandler: RequestOutcomeHandler;
+  readonly #lossHandler: SessionLossHandler;
   readonly #dispatcher: RequestDispatcher;
   readonly #onEnd: () => void;
   readonly #token: string | null;
@@ -118,6 +119,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     this.#waiter = new RequestWaiter(this.#components, () => this.#resume());
     this.#multiplexedReader = new MultiplexedReader(this.#components, this.#waiter, this);
     this.#outcomeHandler = new RequestOutcomeHandler(this.#components, this.#waiter, this);
+    this.#lossHandler = new SessionLossHandler(this.#components, this.#waiter, this);
     inFlight.setObserver(this.#outcomeHandler);
     this.#dispatcher = new RequestDispatcher(
       this.#components,
@@ -275,14 +277,12 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     if (this.#isProcessingQueue) return;
     this.#isProcessingQueue = true;
     try {
-      while (!this.#waiter.isWaiting && !this.#ended && this.#dispatchHead());
+      while (!this.#ended && this.#lossHandler.handleLoss() && !this.#waiter.isWaiting && this.#dispatchHead());
     } catch (error) {
       this.#failOnUnexpectedError(error);
     }
     this.#isProcessingQueue = false;
     this.#releaseIdleConnections();
-    if (this.#components.state.pins.channels.size > 0)
-      reconnectIdleListeningSession(this.#components, this.#waiter, cause => this.fail(cause));
     this.#updateBackpressure();
   }
 
@@ -375,7 +375,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
 
   /**
    * Handles a topology change. Drops connections to a former primary (one from an earlier election term) and to members
-   * that are no longer replicas. Reconnects the session if it is idle and has lost its connection for LISTEN.
+   * that are no longer replicas.
    */
   onTopology(): void {
     const { context, backends } = this.#components;
@@ -391,7 +391,15 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
         connection.destroy(new Error(`${connection.member} is no replica any more`));
       }
     });
-    reconnectIdleListeningSession(this.#components, this.#waiter, cause => this.fail(cause));
+  }
+
+  onPrimaryDraining(): void {
+    this.#lossHandler.onPrimaryDraining();
+  }
+
+  onPrimaryStopped(kind: 'planned' | 'unplanned'): void {
+    this.#lossHandler.onPrimaryStopped(kind);
+    if (this.#components.state.loss !== null) this.#resume();
   }
 
   /**
@@ -406,7 +414,8 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     const { head } = this.#components.inFlight;
     const awaitsTransactionId =
       head?.connection === connection && head.commit !== null && head.commit.xid === undefined;
-    if (!awaitsTransactionId) return connection.destroy(cause);
+    // A session with advisory locks must be closed before another session can take them on the new primary.
+    if (!awaitsTransactionId || this.#components.state.pins.has('advisory locks')) return connection.destroy(cause);
     const { isFormerLost, primary } = this.#components.context.topologyTracker.topology;
     // If the former primary's machine is lost, no more data will arrive. Let the event loop read the data that has
     // already arrived, and then close the connection.
@@ -427,6 +436,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
    */
   get isBusyOnPrimary(): boolean {
     const { state, inFlight } = this.#components;
+    if (this.#lossHandler.delaysSwitchover) return true;
     const hasOpenTransaction = state.hasBackendTransaction && !state.isTransactionOnReplica;
     return hasOpenTransaction || this.#outcomeHandler.isAuditingPrimary || inFlight.head?.connection.role === 'primary';
   }

@@ -2,8 +2,9 @@
 // session has created temporary tables, locks or settings. The audit, run after the transaction, gives the definite
 // answer. The result includes the `pins`: the kinds of state that force the session to stay on this backend.
 
+import type { BackendPinReason } from '@understudy/core/recovery';
 import { decodeHexText, hexEncodeSqlExpression, quoteAsciiLiteral } from '../backend/settings-set.ts';
-import type { BackendPinReason, SessionAuditResult } from './pins.ts';
+import type { SessionAuditResult } from './pins.ts';
 
 /**
  * Builds the query for the session state that another client must not see. It returns one row: temporary objects,

@@ -2,23 +2,8 @@
 // lock or a LISTEN. A pinned session keeps its connection between transactions. The router infers pins from the SQL and
 // confirms them with an audit, which is a query for the session state that the backend holds.
 
+import type { BackendPinReason } from '@understudy/core/recovery';
 import type { SessionEffect } from '@understudy/core/sql';
-
-/**
- * A kind of session state that lives on the session's backend and cannot be recreated elsewhere. Such state is lost
- * when the primary fails. These strings are shown to the client in error messages. The last one, `what ends with its
- * connection`, covers a replication origin, a running backup and a temporary replication slot.
- */
-export type BackendPinReason =
-  | 'temporary objects'
-  | 'advisory locks'
-  | 'cursors with hold'
-  | 'statements prepared with SQL'
-  | 'settings that cannot be known'
-  | 'sequence values'
-  | 'a random seed'
-  | 'loaded libraries'
-  | 'what ends with its connection';
 
 /** The session state that an audit found on a backend. */
 export interface SessionAuditResult {
@@ -61,7 +46,7 @@ const UNAUDITABLE_PINS: ReadonlySet<BackendPinReason> = new Set<BackendPinReason
  */
 export class BackendPins {
   readonly #pins = new Set<BackendPinReason>();
-  /** Channels that the session listens on. They can be restored on a new primary. */
+  /** Channels that the session listens on. */
   #channels: ReadonlySet<string> = NO_CHANNELS;
   /** Channels that the session may have been listening on when the open transaction began. */
   #channelsAtTransactionStart: ReadonlySet<string> = NO_CHANNELS;
@@ -166,6 +151,11 @@ export class BackendPins {
     return [...this.#pins].join(', ');
   }
 
+  /** True if a committed LISTEN may be in effect. */
+  get isListening(): boolean {
+    return this.#channelsAtTransactionStart.size > 0;
+  }
+
   get channels(): ReadonlySet<string> {
     return this.#channels;
   }
@@ -182,12 +172,9 @@ export class BackendPins {
     this.needsAudit = false;
   }
 
-  /**
-   * Clears the pins after the backend was lost, but keeps the channels. Returns a human-readable list of what was lost,
-   * or '' if nothing was.
-   */
-  clearAndDescribeLostState(): string {
-    const lost = this.description;
+  /** Clears the pins after the backend was lost, and returns them. The channels are kept. */
+  takeLostPins(): readonly BackendPinReason[] {
+    const lost = [...this.#pins];
     this.#pins.clear();
     this.needsAudit = false;
     return lost;

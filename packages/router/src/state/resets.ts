@@ -111,6 +111,9 @@ function mayDependOnSettings(statement: Statement): boolean {
  * Returns true if a function or DO block may reset one of the startup settings during the request or its transaction.
  * Ignores `PER_PROCESS_SETTINGS`. `namesResetByFunctions` lists the settings that are reset by any function in the
  * database; the entry `all` stands for every setting.
+ *
+ * Also returns true if the request may replace a startup role with NONE. On a shared connection, the router could not
+ * tell that value from the result of a RESET in a function, and would restore the role.
  */
 export function mayResetStartupSettingsIndirectly(
   request: ClientRequest,
@@ -118,6 +121,7 @@ export function mayResetStartupSettingsIndirectly(
   namesResetByFunctions: ReadonlySet<string> | undefined,
   { values }: SettingValueMap,
 ): boolean {
+  if (values.has('role') && request.effects.some(maySetRoleToNone)) return true;
   const resetsAny =
     namesResetByFunctions?.has('all') === true ||
     (request.statements.some(isDoBlock) && getSideEffectsOfCalledCode(request) === 'unknown');
@@ -178,6 +182,10 @@ const UNPRIVILEGED_SETTINGS: ReadonlySet<string> = new Set([
   'search_path',
   'timezone',
 ]);
+
+const maySetRoleToNone = (effect: SessionEffect): boolean =>
+  (effect.kind === 'set' && effect.name === 'role' && effect.value === "'none'" && effect.scope !== 'transaction') ||
+  (effect.kind === 'set-config' && effect.name === 'role' && effect.scope !== 'transaction');
 
 const isDoBlock = ({ reason }: Statement): boolean => reason.code === 'do-block';
 

@@ -6,6 +6,7 @@
 // - its open transaction;
 // - any loss of a transaction or of session state that has not been reported to the client yet.
 
+import type { LostSessionState } from '@understudy/core/recovery';
 import {
   type ConsistencyLevel,
   createSessionConsistencyState,
@@ -50,8 +51,10 @@ import type { InFlightRequest } from './in-flight-request.ts';
 import { OpenTransaction } from './open-transaction.ts';
 import { BackendPins } from './pins.ts';
 import { type LastRoute, type RouterSettings, toConsistencyLevel } from './router-settings.ts';
+import { MAX_UNAUDITED_REQUESTS, SessionLoss } from './session-loss.ts';
 import type { SessionSettings } from './session-settings.ts';
 import { RouterSettingScopes } from './setting-scopes.ts';
+import { UnloggedDataTracker } from './unlogged-data.ts';
 
 /**
  * The response to the next request after the session's transaction or state was lost with a server. A null `failure`
@@ -75,6 +78,10 @@ const CONNECTION_BOUND_EFFECTS: ReadonlySet<SessionEffect['kind']> = new Set<Ses
   'pin-backend',
 ]);
 
+/** Limits for the requests that are kept in order to restore settings. */
+const MAX_SETTING_REQUESTS = 100;
+const MAX_SETTING_REQUEST_BYTES = 16 * 1024;
+
 /** The connection-independent state of one session. */
 export class SessionState {
   readonly settings: SessionSettings;
@@ -84,11 +91,12 @@ export class SessionState {
    * stay defined for the rest of the session.
    */
   readonly customSettingNames: Set<string> = new Set();
-  /**
-   * Completed requests that may have changed session state, but whose server was lost before the audit. The audit is
-   * the router's query for a backend's session state.
-   */
-  readonly unauditedRequests: ClientRequest[] = [];
+  /** The session's use of unlogged data since that data was last lost. */
+  unloggedData: UnloggedDataTracker = new UnloggedDataTracker();
+  /** Null unless the session may have lost state with a server. */
+  loss: SessionLoss | null = null;
+  /** The state that the session is known to have lost, while it stays open for the outcome of a commit. */
+  lostState: readonly LostSessionState[] = [];
   consistencyState: SessionConsistencyState = createSessionConsistencyState();
   readonly routerSettingScopes: RouterSettingScopes;
   lastRoute: LastRoute | null = null;
@@ -121,10 +129,9 @@ export class SessionState {
   /** Human-readable reason why the lost transaction was not replayed. */
   #noReplayReason = '';
   /**
-   * Human-readable list of lost session state, other than the transaction, that has not been reported to the client
-   * yet.
+   * The requests that changed settings since the last read-back. Null if running them again might give other values.
    */
-  #unreportedLostState = '';
+  #settingRequests: readonly ClientRequest[] | null = null;
 
   constructor(routerSettings: RouterSettings, settings: SessionSettings) {
     this.settings = settings;
@@ -265,10 +272,22 @@ export class SessionState {
       this.routerSettingScopes.applyStatements(request.statements.slice(0, inFlight.commandCompleteCount), false, true);
     this.routerSettingScopes.applyStatements(request.statements, failed, status !== 'I');
     const effects = getAppliedSessionEffects(inFlight);
+    if (effects.length > 0) this.#applySettingEffects(request, effects);
+    if (mayHaveRolledBack) {
+      this.settings.markPossiblyRolledBack();
+      this.#settingRequests = null;
+    }
+    return effects;
+  }
+
+  #applySettingEffects(request: ClientRequest, effects: readonly SessionEffect[]): void {
+    const earlier = this.settings.needsReadBack ? this.#settingRequests : [];
     for (const effect of effects)
       if (!this.settings.applyEffect(effect)) this.pins.add('settings that cannot be known');
-    if (mayHaveRolledBack) this.settings.markPossiblyRolledBack();
-    return effects;
+    this.#settingRequests =
+      earlier !== null && earlier.length < MAX_SETTING_REQUESTS && isRepeatableSettingChange(request)
+        ? [...earlier, request]
+        : null;
   }
 
   /** Records the request in the open transaction, or drops the record when the transaction has ended. */
@@ -396,20 +415,48 @@ export class SessionState {
    */
   recordConnectionLost(lostConnection: BackendConnection, hadInFlight: boolean, reason: string = ''): void {
     this.#noReplayReason = reason;
-    if (lostConnection.role === 'primary')
-      this.#unreportedLostState = [this.#unreportedLostState, this.pins.clearAndDescribeLostState()]
-        .filter(Boolean)
-        .join(', ');
+    if (lostConnection.role === 'primary') this.recordBackendStateLost();
     else this.#isReplicaConnectionDirty = false;
     if (!hadInFlight && this.transaction?.connection === lostConnection) this.#lostTransaction = 'unreported';
   }
 
-  /** Records that the server was lost before the last transaction's settings were read back. */
-  recordSettingsLost(): void {
-    this.#unreportedLostState = [this.#unreportedLostState, 'settings of the last transaction']
-      .filter(Boolean)
-      .join(', ');
+  get #loss(): SessionLoss {
+    return (this.loss ??= new SessionLoss());
+  }
+
+  /** Records the loss of the state on the session's connection to the primary. */
+  recordBackendStateLost(): void {
+    for (const pin of this.pins.takeLostPins()) this.#loss.pins.add(pin);
+    if (this.pins.isListening) this.#loss.wasListening = true;
+  }
+
+  /** Records that the primary has stopped, which may have emptied its unlogged relations. */
+  recordUnloggedDataLost(): void {
+    if (this.unloggedData.finding === 'no') return;
+    this.#loss.unloggedData.push(this.unloggedData);
+    this.unloggedData = new UnloggedDataTracker();
+  }
+
+  /**
+   * Records requests whose server was lost before the audit (the query for a backend's session state). `finished`
+   * belong to finished transactions, and `inTransaction` to the transaction that was open.
+   */
+  recordUnauditedRequests(finished: readonly ClientRequest[], inTransaction: readonly ClientRequest[] = []): void {
+    if (finished.length + inTransaction.length === 0) return;
+    this.#loss.ranStatefulCode ||= finished.length + inTransaction.length >= MAX_UNAUDITED_REQUESTS;
+    this.#loss.unauditedRequests.push(...finished);
+    this.#loss.unauditedRequestsInTransaction.push(...inTransaction);
+  }
+
+  /** Records that the server was lost while the router read back the settings that the last transaction changed. */
+  recordReadBackLost(): void {
+    this.#loss.settingRequests &&= this.#settingRequests;
     this.settings.clearChangedNames();
+  }
+
+  /** Records that settings were lost and cannot be restored. */
+  recordSettingsLost(): void {
+    this.#loss.settingRequests = null;
   }
 
   /**
@@ -417,11 +464,10 @@ export class SessionState {
    * confirmation. The first argument is the transaction's last request. `hasSideEffects` means that the transaction's
    * code may have changed session state on the lost server.
    */
-  applyResolvedCommit({ statements, effects }: ClientRequest, hasSideEffects: boolean): void {
-    for (const effect of effects) {
-      if (!this.settings.applyEffect(effect)) this.pins.add('settings that cannot be known');
-      this.pins.applyEffect(effect);
-    }
+  applyResolvedCommit(request: ClientRequest, hasSideEffects: boolean): void {
+    const { statements, effects } = request;
+    if (effects.length > 0) this.#applySettingEffects(request, effects);
+    for (const effect of effects) this.pins.applyEffect(effect);
     // If the transaction rolled back to a savepoint, some of its LISTEN and UNLISTEN commands may have been undone, so
     // the resulting channels are unknown.
     const { transaction } = this;
@@ -430,10 +476,9 @@ export class SessionState {
       (transaction.replayDisabledReason === null &&
         !transaction.recordedRequests.some(({ request }) => request.statements.some(isRollbackOrRollbackTo)));
     this.pins.recordTransactionEnd(isFullyCommitted ? 'committed' : 'unknown');
-    this.#unreportedLostState = [this.#unreportedLostState, this.pins.clearAndDescribeLostState()]
-      .filter(Boolean)
-      .join(', ');
-    if (hasSideEffects || this.settings.needsReadBack) this.recordSettingsLost();
+    this.recordBackendStateLost();
+    if (hasSideEffects) this.#loss.ranStatefulCode = true;
+    if (this.settings.needsReadBack) this.recordReadBackLost();
     this.routerSettingScopes.applyStatements(statements, false, false);
     this.status = 'I';
     this.transaction = null;
@@ -468,11 +513,11 @@ export class SessionState {
   }
 
   /**
-   * True if lost session state has not been reported yet, or if the client has not yet ended a lost transaction. The
+   * True if the session has lost state, or if the client has not yet ended a lost transaction. The
    * router then answers the next request itself; see {@link respondAfterLoss}.
    */
   get hasUnresolvedLoss(): boolean {
-    return this.#lostTransaction !== null || this.#unreportedLostState !== '';
+    return this.#lostTransaction !== null || this.lostState.length > 0;
   }
 
   /**
@@ -481,12 +526,10 @@ export class SessionState {
    */
   respondAfterLoss(request: ClientRequest): ResponseAfterConnectionLoss {
     if (this.#lostTransaction === null) {
-      const lostState = this.#unreportedLostState;
-      this.#unreportedLostState = '';
       this.markRequestRejected(request);
       if (this.status === 'E' && getCommitOrRollback(request) !== null && !opensTransaction(request))
         this.markFailureReported('I');
-      return { failure: sessionStateLostError(lostState), status: this.status };
+      return { failure: sessionStateLostError(this.lostState, 'ERROR', '57P01'), status: this.status };
     }
     const wasReported = this.#lostTransaction === 'reported';
     const endKind = getCommitOrRollback(request);
@@ -512,6 +555,13 @@ export class SessionState {
 }
 
 const TRANSACTION_END_KINDS: ReadonlySet<string> = new Set(['commit', 'rollback']);
+
+const isRepeatableSettingChange = (request: ClientRequest): boolean =>
+  request.complete &&
+  !request.endsInFlush &&
+  !request.runsUnknownSql &&
+  request.bytes <= MAX_SETTING_REQUEST_BYTES &&
+  request.texts.every(({ parsed }) => parsed.onlySetsConstants);
 
 const isChained = (statement: Statement): boolean =>
   statement.kind === 'transaction' &&

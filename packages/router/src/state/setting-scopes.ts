@@ -48,8 +48,24 @@ export class RouterSettingScopes {
    * effect.
    */
   set(setting: Setting, scope: 'session' | 'transaction', transactionBlock: 'outside' | 'inside'): void {
-    const withSetting = (routerSettings: RouterSettings): RouterSettings =>
-      applyRouterSetting(routerSettings, setting, this.#defaults);
+    this.#update(settings => applyRouterSetting(settings, setting, this.#defaults), scope, transactionBlock);
+  }
+
+  /** Applies SET … FROM CURRENT, like {@link set}. */
+  setFromCurrent(
+    name: Setting['name'],
+    scope: 'session' | 'transaction',
+    transactionBlock: 'outside' | 'inside',
+  ): void {
+    const { current } = this;
+    this.#update(settings => applyRouterSetting(settings, { name, value: null }, current), scope, transactionBlock);
+  }
+
+  #update(
+    withSetting: (settings: RouterSettings) => RouterSettings,
+    scope: 'session' | 'transaction',
+    transactionBlock: 'outside' | 'inside',
+  ): void {
     if (transactionBlock === 'outside') {
       if (scope === 'session') this.#sessionValues = withSetting(this.#sessionValues);
       return;

@@ -12,6 +12,7 @@ const OUTCOME_LABELS = {
   differs: 'transactions that had to end, since an answer was another one there',
   'given-up': 'transactions that had to end, since they could not be done again',
   'commit-unknown': 'commits whose outcome is unknown',
+  'session-closed': 'sessions that were closed, since they had lost locks, notifications or other state',
 } as const;
 
 type Outcome = keyof typeof OUTCOME_LABELS;

@@ -1,4 +1,3 @@
-import { once } from 'node:events';
 import { frontend } from '@understudy/wire';
 import type pg from 'pg';
 import { describe, expect, test } from 'vitest';
@@ -75,17 +74,6 @@ test('reads of new relations that are lost with the primary are retried, unless 
   );
   await failOverTo(fixture, n2, n3);
   expect(await outcome).toEqual([['SELECT [[1]] I'], [expect.stringMatching(/^08007 /)]]);
-});
-
-test('a listening client that cannot log in to the new primary gets the login error', async () => {
-  await sql(fixture.primary, "CREATE ROLE hearer LOGIN PASSWORD 'pw'");
-  const c = await connectClient(fixture, { user: 'hearer', password: 'pw' });
-  await runStatements(c, ['listen news', 'select 1']);
-  const ended = once(c, 'error');
-  await sql(fixture.primary, 'ALTER ROLE hearer NOLOGIN');
-  await waitForReplicaCatchUp(fixture);
-  await killPrimaryAndFailOver();
-  expect(await ended).toMatchObject([{ code: '28000' }]);
 });
 
 test('a DO block that has committed part of its work is not retried', async () => {
@@ -517,17 +505,6 @@ describe('an open transaction whose primary is lost', () => {
     await waitForSleepingQueries([fixture.primary]);
     await failOverTo(fixture, n2, n3);
     expect(messageTypes(await c.untilReady(3))).toBe('EZEZEZ');
-  });
-
-  test('keeps its client listening when its UNLISTEN is rolled back', async () => {
-    const c = await connectClient(fixture);
-    await waitForCatalog(c);
-    await runStatements(c, ['listen news', 'begin', 'unlisten news']);
-    await killPrimaryAndFailOver();
-    expect(await runStatements(c, ['rollback', 'select pg_listening_channels()'])).toEqual([
-      'ROLLBACK [] I',
-      'SELECT [["news"]] I',
-    ]);
   });
 
   test.each([

@@ -202,13 +202,10 @@ describe('a primary is lost', () => {
     expect(await outcome).toMatch(/terminated/);
   });
 
-  test('settings, prepared statements and LISTEN carry over to the new primary', async () => {
+  test('settings and prepared statements carry over to the new primary', async () => {
     const c = await connectClient(fixture);
-    const payloads: string[] = [];
-    c.on('notification', n => payloads.push(n.payload ?? ''));
     await c.query("SET search_path = 'pg_catalog', 'public'");
     await c.query("SET work_mem = '7MB'");
-    await c.query('LISTEN news');
     const named = { name: 'ins', text: 'INSERT INTO t VALUES ($1)' };
     await c.query({ ...named, values: [1] });
     await caughtUp();
@@ -219,21 +216,6 @@ describe('a primary is lost', () => {
       { work_mem: '7MB' },
     ]);
     expect((await c.query('SHOW search_path')).rows).toEqual([{ search_path: 'pg_catalog, public' }]);
-    await (await connectClient(fixture)).query("NOTIFY news, 'again'");
-    await eventually(async () => payloads.length > 0, 'the notification arrives');
-    expect(payloads).toEqual(['again']);
-  });
-
-  test('session state that cannot be restored is reported as lost, once', async () => {
-    const c = await connectClient(fixture);
-    await c.query('CREATE TEMP TABLE mine (i int)');
-    await caughtUp();
-    await fixture.primary.server.fence();
-    await failOver();
-    const failure = await expectFailure(c.query('SELECT 1'));
-    expect(failure.code).toBe('57P01');
-    expect(failure.message).toContain('temporary objects');
-    expect((await c.query('SELECT 1 AS one')).rows).toEqual([{ one: 1 }]);
   });
 
   test('requests are held no longer than the hold timeout', async () => {

@@ -1,3 +1,4 @@
+import { once } from 'node:events';
 import { Socket } from 'node:net';
 import { frontend } from '@understudy/wire';
 import pg from 'pg';
@@ -59,27 +60,19 @@ describe('a commit in flight', () => {
     expect(await rowsOnNewPrimary()).toEqual([7, 100, 101, 102, 103, 104]);
   });
 
-  test.each([[[]], [['savepoint a', 'unlisten news', 'rollback to a']]])(
-    'keeps its client listening (%#)',
-    async undone => {
-      const c = await connectClient(fixture);
-      await waitForCatalog(c);
-      await runStatements(c, ['listen news', 'begin', ...undone, 'insert into t values (7)']);
-      const { outcome } = await blockCommit('replicated', () => runStatements(c, ['commit']));
-      await killPrimaryAndFailOver();
-      expect(await outcome).toEqual(['COMMIT [] I']);
-      expect(await runStatements(c, ['select pg_listening_channels()'])).toEqual(['SELECT [["news"]] I']);
-    },
-  );
-
-  test('leaves the LISTEN state unchanged when it turns out to be rolled back', async () => {
+  test.each([
+    [['listen news', 'begin']],
+    [['listen news', 'begin', 'savepoint a', 'unlisten news', 'rollback to a']],
+    [['begin', 'listen news']],
+  ])('is reported to a listener before its connection is closed (%#)', async statements => {
     const c = await connectClient(fixture);
     await waitForCatalog(c);
-    await runStatements(c, ['listen news', 'begin', 'unlisten news', 'listen other', 'insert into t values (100)']);
-    const { outcome } = await blockCommit('lost', () => runStatements(c, ['commit']));
+    await runStatements(c, [...statements, 'insert into t values (7)']);
+    const { outcome } = await blockCommit('replicated', () => runStatements(c, ['commit']));
+    const closed = once(c, 'error');
     await killPrimaryAndFailOver();
-    expect(await outcome).toEqual([expect.stringMatching(/^40001 /)]);
-    expect(await runStatements(c, ['select pg_listening_channels()'])).toEqual(['SELECT [["news"]] I']);
+    expect(await outcome).toEqual(['COMMIT [] I']);
+    expect(await closed).toMatchObject([{ severity: 'FATAL', code: '57P01' }]);
   });
 
   test('whose only write comes from a WITH HOLD cursor is not reported as committed when it is lost', async () => {
@@ -139,7 +132,7 @@ describe('a commit in flight', () => {
     ['!insert into t values (7) returning pg_advisory_lock(1)'],
     ['!insert into t values (sets())'],
     ['begin', 'insert into t values (sets())', 'commit'],
-  ])('is followed by an error that reports the loss of its session side effects (%#)', async (...texts) => {
+  ])('closes the connection afterwards if it had session side effects (%#)', async (...texts) => {
     await sql(
       fixture.primary,
       "CREATE FUNCTION sets() RETURNS int LANGUAGE plpgsql AS 'BEGIN SET geqo = off; RETURN 7; END'",
@@ -148,9 +141,10 @@ describe('a commit in flight', () => {
     const c = await connectClient(fixture);
     await waitForCatalog(c);
     const { outcome } = await blockCommit('replicated', () => runStatements(c, texts));
+    const closed = once(c, 'error');
     await killPrimaryAndFailOver();
     expect((await outcome).at(-1)).toMatch(/^(INSERT|COMMIT) /);
-    expect(await runStatements(c, ['show geqo'])).toEqual([expect.stringMatching(/^57P01 /)]);
+    expect(await closed).toMatchObject([{ severity: 'FATAL', code: '57P01' }]);
   });
 
   test('is not confused with a transaction that reuses its ID after a crash restart', async () => {
@@ -426,29 +420,11 @@ describe('a commit in flight', () => {
 });
 
 test('statements pipelined behind BEGIN do not autocommit when the router fails the start of their transaction', async () => {
-  const starts = [
-    [[frontend.encodeQuery('begin'), frontend.encodeQuery('insert into t values (7)')], 'CZEZ'],
-    [[extendedQuery('begin'), extendedQuery('insert into t values (7)'), frontend.SYNC], 'EZ'],
-  ] as const;
-  const clients = await Promise.all(
-    starts.map(() => WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser)),
-  );
-  for (const c of clients) {
-    c.send(frontend.encodeQuery('create temp table mine ()'));
-    await c.untilReady();
-    c.send(frontend.encodeQuery('select 1'));
-    await c.untilReady();
-  }
-  await killPrimaryAndFailOver();
+  const c = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser);
   const rest = [extendedQuery('insert into t values (8)'), frontend.SYNC, frontend.encodeQuery('commit')];
-  for (const [i, [start, outcome]] of starts.entries()) {
-    const c = clients[i]!;
-    c.send(...start, ...rest);
-    expect(messageTypes(await c.untilReady(outcome.length / 2 + 2))).toBe(`${outcome}EZCZ`);
-    c.send(extendedQuery('begin'), extendedQuery("set understudy.route = 'nowhere'"), frontend.SYNC, ...rest);
-    expect(messageTypes(await c.untilReady(3))).toBe('EZEZCZ');
-  }
-  expect(await rowsOnNewPrimary()).not.toContain(8);
+  c.send(extendedQuery('begin'), extendedQuery("set understudy.route = 'nowhere'"), frontend.SYNC, ...rest);
+  expect(messageTypes(await c.untilReady(3))).toBe('EZEZCZ');
+  expect(await sql(fixture.primary, 'SELECT i FROM t')).toEqual([]);
 });
 
 test('a transaction that rolled back to a savepoint after a router error is replayed', async () => {
@@ -523,5 +499,6 @@ test('a setting made by a new function is not lost silently with the transaction
   await c.untilReady();
   await waitForSleepingQueries([fixture.primary]);
   await killPrimaryAndFailOver();
-  expect(messageTypes(await c.untilReady())).toBe('EZ');
+  expect(messageTypes(await c.until('E'))).toBe('E');
+  await eventually(async () => c.closed, 'the connection is closed');
 });

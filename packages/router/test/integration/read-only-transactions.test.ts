@@ -148,6 +148,15 @@ describe('router settings in a transaction', () => {
     expect(await level()).toBe('session');
   });
 
+  test('SET … FROM CURRENT keeps the value in effect, even one of SET LOCAL', async () => {
+    const c = await connectClient(fixture);
+    await c.query('BEGIN');
+    await c.query("SET LOCAL understudy.consistency = 'eventual'");
+    await c.query('SET understudy.consistency FROM CURRENT');
+    await c.query('COMMIT');
+    expect((await c.query('SHOW understudy.consistency')).rows).toEqual([{ 'understudy.consistency': 'eventual' }]);
+  });
+
   test('a token is also accepted at login, and rejected if it is from another cluster', async () => {
     const writer = await connectClient(fixture);
     await writer.query('INSERT INTO t VALUES (5)');

@@ -16,13 +16,11 @@ describe('BackendPins', () => {
   });
 
   it('locks, cursors and prepared statements are reported as lost with the primary', () => {
-    expect(pinsAfter('select pg_advisory_lock(1)').clearAndDescribeLostState()).toBe('advisory locks');
-    expect(pinsAfter('select pg_advisory_xact_lock(1)').clearAndDescribeLostState()).toBe('');
-    expect(pinsAfter('select pg_advisory_lock(1)', 'select pg_advisory_unlock_all()').clearAndDescribeLostState()).toBe(
-      '',
-    );
-    expect(pinsAfter('prepare x as select 1', 'deallocate all').clearAndDescribeLostState()).toBe('');
-    expect(pinsAfter('declare c cursor with hold for select 1').clearAndDescribeLostState()).toBe('cursors with hold');
+    expect(pinsAfter('select pg_advisory_lock(1)').takeLostPins()).toEqual(['advisory locks']);
+    expect(pinsAfter('select pg_advisory_xact_lock(1)').takeLostPins()).toEqual([]);
+    expect(pinsAfter('select pg_advisory_lock(1)', 'select pg_advisory_unlock_all()').takeLostPins()).toEqual([]);
+    expect(pinsAfter('prepare x as select 1', 'deallocate all').takeLostPins()).toEqual([]);
+    expect(pinsAfter('declare c cursor with hold for select 1').takeLostPins()).toEqual(['cursors with hold']);
   });
 
   it('an audit overrides the pins that it can detect', () => {
@@ -30,7 +28,7 @@ describe('BackendPins', () => {
     expect([pins.isPinned, pins.needsAudit]).toEqual([true, true]);
     pins.applyAudit({ pins: ['advisory locks'], channels: ['b'] });
     expect([pins.isPinned, pins.needsAudit, [...pins.channels]]).toEqual([true, false, ['b']]);
-    expect(pins.clearAndDescribeLostState()).toBe('loaded libraries, advisory locks');
+    expect(pins.takeLostPins()).toEqual(['loaded libraries', 'advisory locks']);
   });
 
   it('a statement that may release a pin requires an audit', () => {

@@ -57,6 +57,7 @@ const mergeEffects = (a: TransitiveEffects, b: TransitiveEffects): TransitiveEff
   primaryReason: a.primaryReason ?? b.primaryReason,
   sideEffects: maxSideEffectLevel(a.sideEffects, b.sideEffects),
   dependsOnTime: a.dependsOnTime === true || b.dependsOnTime === true,
+  ...((a.usesUnloggedData || b.usesUnloggedData) && { usesUnloggedData: true }),
 });
 
 /** An immutable summary of one database's catalog at one point in time. It keeps only what routing and pooling need. */
@@ -106,6 +107,9 @@ export class CatalogSnapshot implements CatalogLookup {
    * locally.
    */
   readonly hasForeignTables: boolean;
+  readonly hasUnloggedTables: boolean;
+  /** True if code in the database may take a session-level advisory lock. */
+  readonly mayTakeSessionLocks: boolean;
   readonly #nameIndex: NameIndex;
   readonly #closure: DependencyClosure;
   /**
@@ -154,11 +158,13 @@ export class CatalogSnapshot implements CatalogLookup {
     // Dynamic SQL may use any relation.
     for (const id of relevantIds) if (id.startsWith('r') || id.startsWith('w')) edges.push([ANY_RELATION_NODE_ID, id]);
     const settings = new Set<string>();
+    this.hasUnloggedTables = catalog.relations.some(([, kind]) => kind === 'unlogged');
     for (const row of catalog.functions) {
       const id = `f${row[0]}`;
       edges.push([ANY_FUNCTION_NODE_ID, id]);
       const sourceFacts = catalog.sourceFacts.get(row[0]) ?? null;
-      nodes.set(id, getDirectFunctionEffects(row, sourceFacts));
+      const effects = getDirectFunctionEffects(row, sourceFacts);
+      nodes.set(id, hasUnreadSource(row, catalog) ? { ...effects, usesUnloggedData: this.hasUnloggedTables } : effects);
       if (sourceFacts === null) continue;
       for (const to of nameIndex.findReferencedIds(sourceFacts))
         if (to.startsWith('f') || WILDCARD_IDS.has(to) || relevantIds.has(to)) edges.push([id, to]);
@@ -167,6 +173,13 @@ export class CatalogSnapshot implements CatalogLookup {
     this.customSettingNames = settings;
     this.resetSettingNames = new Set(allSourceFacts.flatMap(({ resetSettingNames }) => [...resetSettingNames]));
     this.hasForeignTables = catalog.relations.some(([, kind]) => kind === 'foreign');
+    this.mayTakeSessionLocks =
+      catalog.functions.some(row => hasUnreadSource(row, catalog)) ||
+      catalog.builtinCalls.some(([, name]) => SESSION_LOCK_FUNCTIONS.includes(name)) ||
+      allSourceFacts.some(
+        ({ calledNames, mayCallAnyFunction }) =>
+          mayCallAnyFunction || SESSION_LOCK_FUNCTIONS.some(name => calledNames.has(name)),
+      );
     this.#nameIndex = nameIndex;
     this.#closure = computeDependencyClosure(nodes, edges, id => nameIndex.getDisplayName(id));
     this.#idsWithPrimaryOnlyDependency = new Set(
@@ -197,7 +210,7 @@ export class CatalogSnapshot implements CatalogLookup {
       const readEffects = this.#closure.getEffects(`r${candidate}.${name}`);
       const writeEffects = this.#closure.getEffects(`w${candidate}.${name}`);
       if (readEffects === NO_EFFECTS && writeEffects === NO_EFFECTS) continue;
-      const { primaryReason, sideEffects, dependsOnTime = false } = mergeEffects(effects, readEffects);
+      const { primaryReason, sideEffects, dependsOnTime = false, ...unlogged } = mergeEffects(effects, readEffects);
       dependsOnPrimaryOnly ||= this.#idsWithPrimaryOnlyDependency.has(`r${candidate}.${name}`);
       const isPrimaryOnlyByKind =
         !dependsOnPrimaryOnly &&
@@ -206,6 +219,8 @@ export class CatalogSnapshot implements CatalogLookup {
         primaryReason,
         sideEffects,
         dependsOnTime,
+        ...unlogged,
+        ...((effects.writeUsesUnloggedData || writeEffects.usesUnloggedData) && { writeUsesUnloggedData: true }),
         isPrimaryOnlyByKind,
         writeSideEffects: maxSideEffectLevel(
           effects.writeSideEffects,
@@ -249,6 +264,17 @@ export class CatalogSnapshot implements CatalogLookup {
 
 const TIME_DEPENDENT_EFFECTS: DirectEffects = { ...NO_EFFECTS, dependsOnTime: true };
 const SEQUENCE_STATE_READERS: ReadonlySet<string> = new Set(['currval', 'lastval', CURRVAL_CALL_MARKER]);
+
+const SESSION_LOCK_FUNCTIONS: readonly string[] = [
+  'pg_advisory_lock',
+  'pg_advisory_lock_shared',
+  'pg_try_advisory_lock',
+  'pg_try_advisory_lock_shared',
+];
+
+/** Returns true for a function whose source the router cannot analyze. Such a function may run any SQL. */
+const hasUnreadSource = ([id, , , kind]: FunctionRow, { sourceFacts }: CatalogRows): boolean =>
+  kind === 'opaque' || kind === 'session-variables' || (kind === 'source' && !sourceFacts.has(id));
 
 const ANY_RELATION_NODE_ID = 'anything';
 const ANY_FUNCTION_NODE_ID = 'any function';
@@ -367,7 +393,13 @@ class NameIndex {
         yield [`w${schema}.${name}`, { primaryReason: 'UPDATE', sideEffects: 'state' }];
     }
     for (const [qualifiedName, kind] of this.#relationKinds) {
-      yield [`r${qualifiedName}`, { primaryReason: PRIMARY_REASON_BY_KIND[kind], sideEffects: 'nothing' }];
+      const effects: DirectEffects = {
+        primaryReason: PRIMARY_REASON_BY_KIND[kind],
+        sideEffects: 'nothing',
+        usesUnloggedData: kind === 'unlogged',
+      };
+      yield [`r${qualifiedName}`, effects];
+      if (kind === 'unlogged') yield [`w${qualifiedName}`, effects];
       // The remote server may commit a write to a foreign table even if the local transaction is lost. Marking the
       // write as a side effect prevents the router from replaying the write after a failover.
       if (kind === 'foreign')

@@ -45,6 +45,8 @@ export interface RelationEffects extends TransitiveEffects {
   readonly isPrimaryOnlyByKind: boolean;
   /** The session side effects that a write may have through triggers, defaults and check constraints. */
   readonly writeSideEffects: SideEffectLevel;
+  /** True if a write may use an unlogged relation through triggers, rules or foreign keys. */
+  readonly writeUsesUnloggedData?: boolean;
 }
 
 /**

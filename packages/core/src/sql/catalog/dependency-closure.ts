@@ -12,6 +12,8 @@ export interface DirectEffects {
   readonly sideEffects: SideEffectLevel;
   /** True if the object reads the current time. */
   readonly dependsOnTime?: boolean;
+  /** True for an unlogged relation, and for code that may use one without naming it. */
+  readonly usesUnloggedData?: boolean;
 }
 
 /** The effects of using a database object, including the effects of everything that the object depends on. */
@@ -24,6 +26,8 @@ export interface TransitiveEffects {
   readonly sideEffects: SideEffectLevel;
   /** True if the result depends on the current time. */
   readonly dependsOnTime?: boolean;
+  /** True if the rows of an unlogged relation may be read or written. */
+  readonly usesUnloggedData?: boolean;
 }
 
 /** The effects of an object that can be used on a replica and has no session side effects. */
@@ -65,12 +69,18 @@ export function computeDependencyClosure(
   for (const level of ['unknown', 'state', 'transaction'] as const)
     propagateSideEffect(nodes, dependents, sideEffectsById, level);
   const timeDependent = findMatchesAndDependents(dependents, nodes, ({ dependsOnTime }) => dependsOnTime === true);
+  const unlogged = findMatchesAndDependents(dependents, nodes, ({ usesUnloggedData }) => usesUnloggedData === true);
   return {
     getEffects: id => {
       const sideEffects = sideEffectsById.get(id) ?? 'nothing';
       const dependsOnTime = timeDependent.has(id);
       if (nextIdOnPath.has(id))
-        return { primaryReason: formatPath(id, nextIdOnPath, nodes, getDisplayName), sideEffects, dependsOnTime };
+        return {
+          primaryReason: formatPath(id, nextIdOnPath, nodes, getDisplayName),
+          sideEffects,
+          dependsOnTime,
+          ...(unlogged.has(id) && { usesUnloggedData: true }),
+        };
       return sideEffects === 'nothing' && !dependsOnTime
         ? NO_EFFECTS
         : { primaryReason: null, sideEffects, dependsOnTime };

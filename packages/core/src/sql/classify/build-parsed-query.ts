@@ -11,6 +11,8 @@ import {
   classifyStatement,
   isReplicaReadReason,
 } from './classify-statement.ts';
+import { onlySetsConstants } from './constant-settings.ts';
+import { findUnloggedDataUse, NO_UNLOGGED_DATA } from './unlogged-data.ts';
 
 /**
  * Classifies all statements of one query. The statements run on the same server, so the query goes to the primary if
@@ -35,6 +37,8 @@ export function buildParsedQuery(tree: ParseTree, hints: RoutingHints, context: 
       'nothing',
     ),
     dependsOnTime: classified.some(classification => classification.dependsOnTime === true),
+    unloggedData: findUnloggedDataUse(tree, context.facts),
+    onlySetsConstants: onlySetsConstants(tree),
     hints,
     isMultiplexable: destination === 'replica' && classified.length === 1 && classified[0]?.isMultiplexable === true,
   };
@@ -58,6 +62,8 @@ export function buildFallbackClassification(
     unknownRelations: [],
     sideEffects,
     dependsOnTime: false,
+    unloggedData: NO_UNLOGGED_DATA,
+    onlySetsConstants: false,
     hints,
     isMultiplexable: false,
   };

@@ -165,7 +165,7 @@ function getPrepareStatementEffects(fields: ParseNode, context: ClassificationCo
  * Returns the body of a PL/pgSQL DO block. For other languages, returns the placeholder text `DO`, which
  * `analyzeFunctionSource` treats as unknown code.
  */
-function getDoBlockSource(fields: ParseNode): string {
+export function getDoBlockSource(fields: ParseNode): string {
   const options = getListField(fields, 'args').map(option =>
     isRecord(option) ? getRecordField(option, 'DefElem') : null,
   );

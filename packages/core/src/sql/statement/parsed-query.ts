@@ -122,6 +122,13 @@ export type Statement =
   | { readonly kind: 'router'; readonly reason: ClassificationReason; readonly command: RouterCommand }
   | { readonly kind: 'unknown'; readonly reason: ClassificationReason };
 
+/** Whether a query reads or writes the rows of unlogged relations, directly or through other objects. */
+export interface UnloggedDataUse {
+  readonly isUsed: boolean;
+  /** The relations and functions that the cached catalog lacks. `isUsed` may become true once they are known. */
+  readonly unknownNames: readonly string[];
+}
+
 /**
  * The classification of the text of one Query or Parse message. Several statements in one text form one implicit
  * transaction, so they run on one server. That server is the primary if any statement needs the primary. An empty text
@@ -155,6 +162,9 @@ export interface ParsedQuery {
   readonly sideEffects: SideEffectLevel;
   /** True if the result depends on the current time, directly or through a view or function. */
   readonly dependsOnTime: boolean;
+  readonly unloggedData: UnloggedDataUse;
+  /** True if the query does nothing but set, reset or show settings, and all values are constants or parameters. */
+  readonly onlySetsConstants: boolean;
   /** The hints from leading comments. Where permitted, they are already applied to `destination`. */
   readonly hints: RoutingHints;
   /**

@@ -42,6 +42,12 @@ export type RouterTableName = 'pools' | 'clients' | 'servers' | 'stats';
  */
 export type RouterCommand =
   | { readonly kind: 'set'; readonly setting: RouterSetting; readonly scope: 'session' | 'transaction' }
+  /** `SET … FROM CURRENT`, which sets the value in effect, even if that comes from SET LOCAL. */
+  | {
+      readonly kind: 'set-from-current';
+      readonly name: RouterSetting['name'];
+      readonly scope: 'session' | 'transaction';
+    }
   | { readonly kind: 'show'; readonly variable: RouterVariableName }
   | { readonly kind: 'show-table'; readonly table: RouterTableName }
   | { readonly kind: 'invalid'; readonly sqlState: '22023' | '42704'; readonly message: string };
@@ -117,6 +123,12 @@ export function quotePrimaryKeywordInSetRoute(sql: string): string {
 export function parseRouterReset(name: string, scope: 'session' | 'transaction'): RouterCommand {
   const setting = parseRouterSetting(name, '');
   return setting === null ? unknownNameCommand(name) : { kind: 'set', setting: { ...setting, value: null }, scope };
+}
+
+/** Returns the command for `SET understudy.<name> FROM CURRENT`. */
+export function parseRouterSetFromCurrent(name: string, scope: 'session' | 'transaction'): RouterCommand {
+  const setting = parseRouterSetting(name, '');
+  return setting === null ? unknownNameCommand(name) : { kind: 'set-from-current', name: setting.name, scope };
 }
 
 /** Returns the command for `SHOW understudy.<name>`. */

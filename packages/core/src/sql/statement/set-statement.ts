@@ -11,7 +11,7 @@ import {
 } from '../syntax/parse-tree.ts';
 import type { ParseNode } from '../syntax/parser.ts';
 import type { IsolationLevel, SessionEffect, SettingScope, Statement, TransactionModes } from './parsed-query.ts';
-import { parseRouterReset, parseRouterSet } from './router-commands.ts';
+import { parseRouterReset, parseRouterSet, parseRouterSetFromCurrent } from './router-commands.ts';
 
 export const UNSPECIFIED_TRANSACTION_MODES: TransactionModes = { isolation: null, readOnly: null, deferrable: null };
 
@@ -96,6 +96,8 @@ export function classifySetStatement(statement: ParseNode): Statement {
   if (name.startsWith(ROUTER_SETTING_PREFIX)) {
     const variable = name.slice(ROUTER_SETTING_PREFIX.length);
     const reason = { code: 'router-command', detail: name } as const;
+    if (kind === 'VAR_SET_CURRENT')
+      return { kind: 'router', reason, command: parseRouterSetFromCurrent(variable, scope) };
     const isReset = kind !== 'VAR_SET_VALUE';
     const command = isReset
       ? parseRouterReset(variable, scope)

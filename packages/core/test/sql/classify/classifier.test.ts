@@ -175,6 +175,8 @@ describe('StatementCache', () => {
     unknownRelations: [],
     sideEffects: 'nothing',
     dependsOnTime: false,
+    unloggedData: { isUsed: false, unknownNames: [] },
+    onlySetsConstants: false,
   } as const;
   const entry = (name: string, hash: number) => ({
     fingerprint: new TextEncoder().encode(name),

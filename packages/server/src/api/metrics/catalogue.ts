@@ -213,7 +213,7 @@ export const METRICS = {
   router_retries_total: {
     type: 'counter',
     labels: ['cause'],
-    help: 'Work that a failover or a replica interrupted, by outcome. Run again: the SQLSTATE of a replica, lost (the connection broke), or why a lane could not run it. Transactions that continued on another server: moved, carried-over; that did not: differs, given-up. Commits whose server was lost: commit-committed, commit-rolled-back, commit-unknown.',
+    help: 'Work that a failover or a replica interrupted, by outcome. Run again: the SQLSTATE of a replica, lost (the connection broke), or why a lane could not run it. Transactions that continued on another server: moved, carried-over; that did not: differs, given-up. Commits whose server was lost: commit-committed, commit-rolled-back, commit-unknown. Sessions that lost state, such as a lock: session-closed.',
   },
   router_lane_reads_total: {
     type: 'counter',

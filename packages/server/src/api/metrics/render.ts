@@ -35,6 +35,7 @@ const RETRY_CAUSES = [
   'commit-rolled-back',
   'commit-unknown',
   'given-up',
+  'session-closed',
 ];
 
 const SESSION_STATES = ['active', 'idle', 'idle-in-transaction', 'other'];

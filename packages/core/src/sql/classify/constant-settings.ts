@@ -1,0 +1,44 @@
+// Recognizes queries that only set settings to constants. Such a query has the same effect on any server, so the router
+// may run it again if the server is lost before the new values were read back.
+
+import { getListField, getStringNodeValue, getTextField, unwrapNode } from '../syntax/parse-tree.ts';
+import type { ParseTree } from '../syntax/parser.ts';
+
+/** The fields of a SELECT that has nothing but a select list. */
+const BARE_SELECT_FIELDS: ReadonlySet<string> = new Set(['targetList', 'limitOption', 'op']);
+
+/** Returns true if each statement is SET, RESET, SHOW, DISCARD, or a SELECT of set_config() calls with constants. */
+export function onlySetsConstants(tree: ParseTree): boolean {
+  return (tree.stmts ?? []).every(({ stmt }) => {
+    const node = unwrapNode(stmt);
+    switch (node?.type) {
+      case 'VariableSetStmt':
+        // FROM CURRENT may copy a value from SET LOCAL.
+        return getTextField(node.fields, 'kind') !== 'VAR_SET_CURRENT';
+      case 'VariableShowStmt':
+      case 'DiscardStmt':
+        return true;
+      case 'SelectStmt':
+        return (
+          Object.keys(node.fields).every(field => BARE_SELECT_FIELDS.has(field)) &&
+          getListField(node.fields, 'targetList').every(target => isConstant(unwrapNode(target)?.fields['val']))
+        );
+      default:
+        return false;
+    }
+  });
+}
+
+/** Returns true for a literal, a parameter, either of these with a cast, or set_config() of such arguments. */
+function isConstant(expression: unknown, isArgument = false): boolean {
+  const node = unwrapNode(expression);
+  if (node?.type === 'FuncCall' && !isArgument) {
+    const name = getListField(node.fields, 'funcname').map(getStringNodeValue).join('.');
+    return (
+      (name === 'set_config' || name === 'pg_catalog.set_config') &&
+      getListField(node.fields, 'args').every(argument => isConstant(argument, true))
+    );
+  }
+  const type = node?.type === 'TypeCast' ? unwrapNode(node.fields['arg'])?.type : node?.type;
+  return type === 'A_Const' || type === 'ParamRef';
+}

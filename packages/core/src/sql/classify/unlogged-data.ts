@@ -1,0 +1,66 @@
+// Finds out whether a query reads or writes the rows of unlogged relations. Those rows are gone after a failover or a
+// crash, so a session that has used them cannot continue.
+
+import { getBuiltinCategory } from '../builtins/functions.ts';
+import type { CatalogLookup } from '../catalog/database-facts.ts';
+import type { TransitiveEffects } from '../catalog/dependency-closure.ts';
+import type { UnloggedDataUse } from '../statement/parsed-query.ts';
+import { getListField, getRecordField, getTextField, unwrapNode } from '../syntax/parse-tree.ts';
+import type { ParseNode, ParseTree } from '../syntax/parser.ts';
+import { getDoBlockSource } from './classify-statement.ts';
+import { collectReferences } from './collect-references.ts';
+
+export const NO_UNLOGGED_DATA: UnloggedDataUse = { isUsed: false, unknownNames: [] };
+const USES_UNLOGGED_DATA: UnloggedDataUse = { isUsed: true, unknownNames: [] };
+
+/** The statements that read or write rows. Other statements, such as DROP or VACUUM, do not depend on the rows. */
+const STATEMENTS_THAT_USE_ROWS: ReadonlySet<string> = new Set([
+  'SelectStmt',
+  'InsertStmt',
+  'UpdateStmt',
+  'DeleteStmt',
+  'MergeStmt',
+  'CallStmt',
+  'CopyStmt',
+  'ExplainStmt',
+  'CreateTableAsStmt',
+  'DeclareCursorStmt',
+]);
+
+/** Follows the query's relations and functions through views, triggers, rules, partitions and foreign keys. */
+export function findUnloggedDataUse(tree: ParseTree, catalog: CatalogLookup): UnloggedDataUse {
+  const reached: (TransitiveEffects | null)[] = [];
+  const unknownNames = new Set<string>();
+  for (const { stmt } of tree.stmts ?? []) {
+    const node = unwrapNode(stmt);
+    if (!node) continue;
+    if (movesRowsIntoUnloggedTable(node.fields)) return USES_UNLOGGED_DATA;
+    if (node.type === 'DoStmt') reached.push(catalog.getCodeBlockEffects(getDoBlockSource(node.fields)));
+    if (!STATEMENTS_THAT_USE_ROWS.has(node.type)) continue;
+    const { relations, writtenRelations, cteNames, calls, operators } = collectReferences(node.fields);
+    for (const relation of [...relations, ...writtenRelations]) {
+      const { schema, name } = relation;
+      const effects = catalog.getRelationEffects(schema, name);
+      if (effects === null && !cteNames.has(name)) unknownNames.add(schema === null ? name : `${schema}.${name}`);
+      if (effects?.writeUsesUnloggedData && writtenRelations.includes(relation)) return USES_UNLOGGED_DATA;
+      reached.push(effects);
+    }
+    for (const { schema, name } of calls) {
+      const effects = catalog.getFunctionEffects({ schema, name });
+      if (effects === null && getBuiltinCategory(name) === null) unknownNames.add(`${schema ?? ''}.${name}()`);
+      reached.push(effects);
+    }
+    for (const name of operators) reached.push(catalog.getOperatorEffects(name));
+  }
+  if (reached.some(effects => effects?.usesUnloggedData)) return USES_UNLOGGED_DATA;
+  return unknownNames.size === 0 ? NO_UNLOGGED_DATA : { isUsed: false, unknownNames: [...unknownNames] };
+}
+
+/** Returns true for CREATE UNLOGGED TABLE … AS, SELECT … INTO UNLOGGED and ALTER TABLE … SET UNLOGGED. */
+function movesRowsIntoUnloggedTable(fields: ParseNode): boolean {
+  const into = getRecordField(fields, 'into') ?? getRecordField(fields, 'intoClause');
+  if (into !== null) return getRecordField(into, 'rel')?.['relpersistence'] === 'u';
+  return getListField(fields, 'cmds').some(
+    command => getTextField(unwrapNode(command)?.fields ?? {}, 'subtype') === 'AT_SetUnLogged',
+  );
+}

@@ -1,0 +1,166 @@
+// Closes a session that has lost something with a server, also while the client is idle. This file gathers the facts
+// for `decideOnLostSessionState` and performs its decision.
+
+import { performance } from 'node:perf_hooks';
+import { decideOnLostSessionState, type LostSessionFacts } from '@understudy/core/recovery';
+import { sessionStateLostError } from '../errors.ts';
+import type { RequestWaiter } from '../frontend/request-waiter.ts';
+import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
+import {
+  type ClientRequest,
+  mayCommit,
+  mayWriteDespiteClassification,
+  predictTransactionStatus,
+} from '../requests/client-request.ts';
+import type { SessionLoss } from '../state/session-loss.ts';
+import { mayHaveChangedSessionState } from './lost-session-state.ts';
+
+const CATALOG_POLL_MS = 200;
+
+/** Acts on the {@link SessionLoss} of one session. */
+export class SessionLossHandler {
+  readonly #components: SessionComponents;
+  readonly #waiter: RequestWaiter;
+  readonly #loop: SessionLoop;
+  #isVerifying = false;
+
+  constructor(components: SessionComponents, waiter: RequestWaiter, loop: SessionLoop) {
+    this.#components = components;
+    this.#waiter = waiter;
+    this.#loop = loop;
+  }
+
+  /**
+   * Takes the next step if the session may have lost something. Returns true if the session may dispatch a request.
+   * Call this before each dispatch, and after each event that may have caused a loss.
+   */
+  handleLoss(): boolean {
+    const { context, state, backends, inFlight } = this.#components;
+    if (backends.primary === null && state.pins.isListening) state.recordBackendStateLost();
+    const { loss } = state;
+    if (loss === null) return true;
+    const decision = decideOnLostSessionState(this.#gatherFacts(loss));
+    switch (decision.kind) {
+      case 'continue':
+        state.loss = null;
+        return true;
+      case 'verify':
+        if (this.#isVerifying) return false;
+        this.#isVerifying = true;
+        void this.#verify(loss)
+          .catch(() => void (loss.ranStatefulCode = true))
+          .then(() => {
+            this.#isVerifying = false;
+            this.#loop.processQueue();
+            this.#loop.flushClient();
+          });
+        return false;
+      case 'repeat-settings':
+        if (this.#waiter.isWaiting) return false;
+        this.#repeatSettings(loss.settingRequests ?? []);
+        return true;
+      case 'resolve-commit':
+        state.lostState = decision.lost;
+        return true;
+      case 'close':
+        context.stats.countRetry('session-closed');
+        // A client that has received part of a row would read the error as the rest of that row.
+        if (inFlight.head?.connection.isMidRow) this.#loop.end();
+        else this.#loop.fail(sessionStateLostError(decision.lost, 'FATAL', decision.sqlstate));
+        return false;
+      default:
+        return decision satisfies never;
+    }
+  }
+
+  /**
+   * A switchover preserves unlogged tables by making them logged before it drains the primary. A session that has used
+   * them reloads the catalog, to find out whether that has worked for all of them.
+   */
+  onPrimaryDraining(): void {
+    const { state, classifier, catalog } = this.#components;
+    state.unloggedData.verify(classifier, catalog);
+    if (state.unloggedData.finding !== 'yes') return;
+    catalog.invalidate();
+    catalog.recordUse([]);
+  }
+
+  /** True while the reload of {@link onPrimaryDraining} is in progress. */
+  get delaysSwitchover(): boolean {
+    const { context, state, catalog } = this.#components;
+    const isDraining = context.topologyTracker.topology.primary.kind === 'draining';
+    return isDraining && catalog.isStale && state.unloggedData.finding === 'yes';
+  }
+
+  onPrimaryStopped(kind: 'planned' | 'unplanned'): void {
+    const { state, catalog } = this.#components;
+    const wereAllLogged =
+      kind === 'planned' && !catalog.isStale && catalog.lookup.snapshot?.hasUnloggedTables === false;
+    if (!wereAllLogged || state.unloggedData.finding !== 'yes') state.recordUnloggedDataLost();
+  }
+
+  #gatherFacts(loss: SessionLoss): LostSessionFacts {
+    const { state, queue, inFlight } = this.#components;
+    const unanswered = [...[...inFlight].map(({ request }) => request), ...queue].filter(
+      ({ attempts }) => attempts > 0,
+    );
+    const canRepeatSettings = loss.settingRequests !== null && state.status === 'I' && unanswered.length === 0;
+    let { status } = state;
+    return {
+      pins: [...loss.pins],
+      wasListening: loss.wasListening,
+      usedUnloggedData: loss.unloggedDataFinding,
+      ranStatefulCode: loss.statefulCodeFinding,
+      unreadSettings: loss.settingRequests?.length === 0 ? 'none' : canRepeatSettings ? 'repeatable' : 'unrepeatable',
+      hasCommitInDoubt: unanswered.some(request => {
+        const statusBefore = status;
+        status = predictTransactionStatus(request, statusBefore);
+        return (
+          mayCommit(request, statusBefore, statusBefore !== 'I') ||
+          (status === 'I' && mayWriteDespiteClassification(request))
+        );
+      }),
+    };
+  }
+
+  /** Settles the facts that need a current catalog. If there is none within `holdTimeoutMs`, assumes the worst. */
+  async #verify(loss: SessionLoss): Promise<void> {
+    const { context, classifier, catalog } = this.#components;
+    const deadlineAtMs = performance.now() + context.options.holdTimeoutMs;
+    while (loss.statefulCodeFinding === 'unverified') await this.#verifyStatefulCode(loss);
+    while (!loss.ranStatefulCode && !this.#loop.ended) {
+      for (const tracker of loss.unloggedData) tracker.verify(classifier, catalog);
+      if (loss.unloggedDataFinding !== 'unverified') break;
+      if (performance.now() > deadlineAtMs) for (const tracker of loss.unloggedData) tracker.assumeUsed();
+      else await catalog.waitForLoad(CATALOG_POLL_MS);
+    }
+  }
+
+  async #verifyStatefulCode(loss: SessionLoss): Promise<void> {
+    const finished = [...loss.unauditedRequests];
+    const rolledBack = [...loss.unauditedRequestsInTransaction];
+    const ranStatefulCode =
+      (await mayHaveChangedSessionState(finished, this.#components)) ||
+      ((await mayHaveChangedSessionState(rolledBack, this.#components)) && this.#mayTakeSessionLocks(rolledBack));
+    loss.ranStatefulCode ||= ranStatefulCode;
+    loss.unauditedRequests.splice(0, finished.length);
+    loss.unauditedRequestsInTransaction.splice(0, rolledBack.length);
+  }
+
+  #mayTakeSessionLocks(requests: readonly ClientRequest[]): boolean {
+    const { catalog } = this.#components;
+    const runsCodeOutsideCatalog = ({ kind, statements }: ClientRequest): boolean =>
+      kind === 'function' || statements.some(({ kind, reason }) => kind === 'unknown' || reason.code === 'do-block');
+    return (
+      catalog.isStale || catalog.lookup.snapshot?.mayTakeSessionLocks !== false || requests.some(runsCodeOutsideCatalog)
+    );
+  }
+
+  /** Queues the requests again, so that they wait for a primary like any others. The client has had their responses. */
+  #repeatSettings(requests: readonly ClientRequest[]): void {
+    const { state, queue, client } = this.#components;
+    state.loss = null;
+    client.discardResponses(requests.length, () => state.recordSettingsLost());
+    queue.requeue(requests);
+  }
+}

@@ -1,0 +1,55 @@
+// Tracks whether a session has used the rows of unlogged relations, which the primary loses when it crashes or is
+// replaced.
+
+import type { CatalogFinding } from '@understudy/core/recovery';
+import type { SqlClassifier, StatementCacheEntry } from '@understudy/core/sql';
+import type { CatalogCache } from '../catalog/catalog-cache.ts';
+import type { ClientRequest } from '../requests/client-request.ts';
+
+/** A session with more unverified SQL texts than this is assumed to have used unlogged data. */
+const MAX_UNVERIFIED_TEXTS = 256;
+
+/** The use of unlogged data by one session. */
+export class UnloggedDataTracker {
+  #isUsed = false;
+  /** Texts that ran while the cached catalog was stale or lacked their names, as after CREATE UNLOGGED TABLE. */
+  #unverifiedTexts: Set<StatementCacheEntry> | null = null;
+
+  get finding(): CatalogFinding {
+    if (this.#isUsed) return 'yes';
+    return this.#unverifiedTexts === null ? 'no' : 'unverified';
+  }
+
+  /** Records a request that is being sent to the primary. */
+  record({ executedTexts, usedStaleCatalog }: ClientRequest, classifier: SqlClassifier, catalog: CatalogCache): void {
+    if (this.#unverifiedTexts !== null && !catalog.isStale) this.verify(classifier, catalog);
+    for (const text of executedTexts) {
+      const { unloggedData, reason, statements } = text.parsed;
+      this.#isUsed ||= unloggedData.isUsed;
+      if (this.#isUsed) return;
+      const isOnlyDdl = reason.code === 'ddl' && statements.length === 1;
+      if (unloggedData.unknownNames.length === 0 && (!usedStaleCatalog || isOnlyDdl)) continue;
+      this.#unverifiedTexts ??= new Set();
+      this.#unverifiedTexts.add(text);
+      this.#isUsed ||= this.#unverifiedTexts.size > MAX_UNVERIFIED_TEXTS;
+    }
+  }
+
+  assumeUsed(): void {
+    this.#isUsed = true;
+  }
+
+  /** Classifies the unverified texts again, and asks the catalog cache for the names that it still lacks. */
+  verify(classifier: SqlClassifier, catalog: CatalogCache): void {
+    const texts = this.#unverifiedTexts;
+    if (texts === null) return;
+    for (const text of texts) {
+      classifier.reclassifyIfStale(text);
+      const { isUsed, unknownNames } = text.parsed.unloggedData;
+      this.#isUsed ||= isUsed;
+      catalog.recordUse(unknownNames);
+      if (!catalog.isStale && catalog.areKnownMissing(unknownNames)) texts.delete(text);
+    }
+    if (texts.size === 0) this.#unverifiedTexts = null;
+  }
+}
