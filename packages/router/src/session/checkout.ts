@@ -90,7 +90,9 @@ export class SessionCheckout {
    */
   #onPrimaryRefusedSettings(connection: BackendConnection, error: Error): void {
     const { state, backends } = this.#components;
-    if (error instanceof StatementRefused && error.fields.code === RESERVED_NAME_SQLSTATE && !connection.isNew) {
+    const isNameReserved = error instanceof StatementRefused && error.fields.code === RESERVED_NAME_SQLSTATE;
+    // The connection of a pinned session holds that session's state, so it must not return to the pool.
+    if (isNameReserved && !connection.isNew && !state.pins.isPinned) {
       state.pins.add('loaded libraries');
       return backends.releaseAndRequireNewConnection(connection);
     }
