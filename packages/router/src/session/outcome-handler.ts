@@ -11,7 +11,7 @@
 
 import { performance } from 'node:perf_hooks';
 import { withSettingNames } from '@understudy/core/routing';
-import type { SideEffectLevel, Statement, TransactionControl } from '@understudy/core/sql';
+import type { SideEffectLevel } from '@understudy/core/sql';
 import type { ErrorFields, TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { SessionEnded, StatementRefused } from '../backend/errors.ts';
@@ -50,6 +50,7 @@ import {
 } from '../state/resets.ts';
 import { MAX_UNAUDITED_REQUESTS } from '../state/session-loss.ts';
 import { rerouteAfterReplicaRefusal } from './replica-refusal.ts';
+import { SchemaChangeTracker } from './schema-changes.ts';
 
 /**
  * Applies the results of in-flight requests to the session and to the state that all sessions share, such as the
@@ -82,13 +83,13 @@ export class RequestOutcomeHandler implements InFlightObserver {
    * loss.
    */
   lostConnectionCount = 0;
-  /** True if the open transaction has run DDL. Other sessions see the change when the transaction commits. */
-  #transactionChangedCatalog = false;
+  readonly #schemaChanges: SchemaChangeTracker;
 
   constructor(components: SessionComponents, waiter: RequestWaiter, loop: SessionLoop) {
     this.#components = components;
     this.#waiter = waiter;
     this.#loop = loop;
+    this.#schemaChanges = new SchemaChangeTracker(components);
   }
 
   onCommitSeen(): void {
@@ -154,43 +155,19 @@ export class RequestOutcomeHandler implements InFlightObserver {
     durationMs: number,
     sideEffects: SideEffectLevel,
   ): void {
-    const { context, database, state, sendContext } = this.#components;
-    const { stats, freshness, databases, peers } = context;
+    const { context, state, sendContext } = this.#components;
+    const { stats, freshness } = context;
     const { request } = entry;
     if (mayWrite(request)) stats.writes += 1;
     else recordDurationAndResponseSize(entry, durationMs);
-    const changesCatalog = request.statements.some(mayChangeCatalog);
-    this.#transactionChangedCatalog ||= changesCatalog;
-    for (const statement of request.statements)
-      if (statement.kind === 'transaction') this.#trackTwoPhaseCommit(statement.control, entry);
+    this.#schemaChanges.onCompleted(entry, status);
     if (sideEffects !== 'nothing') this.#addUnaudited(request);
     if (sideEffects !== 'nothing' || request.statements.some(runsUserCode)) {
       state.recordPossibleDdl(performance.now());
       sendContext.textCache.invalidateParseResults();
     }
-    if (this.#transactionChangedCatalog && (status === 'I' || request.statements.some(isCommit))) {
-      // Statements after the COMMIT may have run DDL in the next transaction.
-      this.#transactionChangedCatalog = status !== 'I' && changesCatalog;
-      databases.onSchemaChange(database);
-      peers.broadcast({ kind: 'definition-changed', database });
-    }
     if (state.applyPrimaryCompletion(entry, status, sideEffects)) freshness.recordCommit(state.consistencyState);
     else if (status === 'I' && !isOnlySetOrShow(request)) freshness.recordPrimaryRead(state.consistencyState);
-  }
-
-  /**
-   * Records whether a prepared transaction ran DDL. COMMIT PREPARED counts as a catalog change only in that case,
-   * because counting every COMMIT PREPARED would invalidate the catalog cache too often.
-   */
-  #trackTwoPhaseCommit(control: TransactionControl, { failed }: InFlightRequest): void {
-    const { databases, peers } = this.#components.context;
-    if (control.kind === 'commit-prepared')
-      this.#transactionChangedCatalog ||= databases.preparedTransactionHasDdl(control.name);
-    // The name of a prepared transaction can be reused. If PREPARE TRANSACTION failed, the name may still belong to an
-    // earlier transaction. Do not clear the record that the earlier transaction ran DDL.
-    if (control.kind !== 'prepare-transaction' || (failed && !this.#transactionChangedCatalog)) return;
-    if (databases.recordPreparedTransaction(control.name, this.#transactionChangedCatalog))
-      peers.broadcast({ kind: 'prepared', name: control.name, hasChangedCatalog: this.#transactionChangedCatalog });
   }
 
   #addUnaudited(request: ClientRequest): void {
@@ -659,11 +636,6 @@ function wasAbortedByServer(entry: InFlightRequest, cause: Error): boolean {
 /** Returns true if the request was classified with an up-to-date catalog cache that had every name in the request. */
 const hasReliableClassification = (request: ClientRequest): boolean =>
   !request.usedStaleCatalog && getUnresolvedCatalogNames(request).length === 0;
-
-/** Returns true for DDL, and for DO blocks, because migrations often run DDL in them. */
-function mayChangeCatalog({ reason }: Statement): boolean {
-  return reason.code === 'ddl' || reason.code === 'do-block';
-}
 
 /**
  * Records the duration and response size of a single-statement request. These measurements decide whether the statement
