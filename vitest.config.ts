@@ -7,6 +7,7 @@ import { defineConfig } from 'vitest/config';
 const SLOW = [
   'packages/core/test/sim/{many-seeds,mutations}.test.ts',
   'packages/router/test/integration/lost-session-state.test.ts',
+  'packages/router/test/integration/catalog-isolation.test.ts',
   'packages/server/test/integration/archive/{archive,continuity,stop-record}.test.ts',
   'packages/server/test/integration/node/supervisor.test.ts',
   'packages/server/test/integration/postgres/{logical-copy,same-database}.test.ts',

@@ -10,6 +10,7 @@ const PROGRAMS = {
     poolers: ['bench/main.ts', 'throughput and latency beside direct connections and other poolers (the default)'],
     archive: ['bench/archive/main.ts', 'backup and restore beside pgBackRest'],
     blog: ['examples/blog/src/measure.ts', 'the example blog with more and more replicas'],
+    catalog: ['bench/catalog.ts', 'loading and refreshing the catalog of a database with 100,000 relations'],
     client: ['bench/client/main.ts', "the in-process client beside pg's own pool"],
     clone: ['bench/clone/main.ts', 'cloning and rewinding beside pg_basebackup and pg_rewind'],
     continuity: ['bench/continuity.ts', 'the cost of being able to replay transactions'],

@@ -11,6 +11,7 @@
 // - `--batch N` creates the objects of N seeds or scripts at once. `--batch 1 --statements 1` runs a single seed.
 // - `--shrink N` minimizes the first N differences of each kind, and `--findings` saves them to files.
 // - `--against primary` bypasses the router, so any difference is a bug in the tester.
+// - `--tables N` adds N tables, some with policies, views and triggers, to the database of every batch.
 // - `--data DIR --keep` leaves the servers running for the next run.
 
 import { mkdirSync, writeFileSync } from 'node:fs';
@@ -38,6 +39,7 @@ const { values } = parseArgs({
     scripts: { type: 'boolean', default: false },
     named: { type: 'string', default: '' },
     against: { type: 'string', default: 'router' },
+    tables: { type: 'string', default: '0' },
     data: { type: 'string', default: '/tmp/understudy-twin' },
     keep: { type: 'boolean', default: false },
   },
@@ -84,7 +86,7 @@ async function runSeeds(twin: Twin): Promise<void> {
       if (difference !== null) await recordDifference(twin, scenarios[i]!, difference);
     const perSecond = Math.round((statements / ms) * 1000);
     log(
-      `up to seed ${seed + batch - 1}: ${statements} statements, ${perSecond} a second, ${[...seedsByKind.values()].flat().length} differences`,
+      `up to seed ${seed + batch - 1}: ${statements} statements, ${perSecond} a second, ${[...seedsByKind.values()].flat().length} differences${twin.usesReplicas ? '' : ', no reads on replicas'}`,
     );
   }
   log(`it took ${twin.formatTimings()}`);
@@ -111,7 +113,7 @@ async function runScripts(twin: Twin, files: readonly string[]): Promise<void> {
   }
 }
 
-const servers = await TwinServers.start(values.data);
+const servers = await TwinServers.start(values.data, Number(values.tables));
 try {
   const twin = new Twin(servers, values.against === 'primary' ? 'primary' : 'router');
   if (values.scripts) {

@@ -349,7 +349,7 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: 'Tables of one name in several schemas, with a column that differs only in its collation or domain',
-    how: 'While a database has such tables, or domains or collations of one name in several schemas, clients share no prepared statements there, which is slower. Until the router has read the catalogue, a new statement may fail with 0A000, `cached plan must not change result type`. If only a collation is changed, past the router, that lasts until the next schema change.',
+    how: 'While a database has such tables, or domains or collations of one name in several schemas, clients share no prepared statements there, which is slower. Until the router has read the catalogue, a new statement may fail with 0A000, `cached plan must not change result type`. In a catalogue so large that this check takes more than 200 ms, it is repeated at most every 50 times its duration. If only a collation is changed, past the router, that lasts until the next schema change.',
     why: 'A server compares the collations and domains of result columns, but does not tell them.',
     allows: null,
   },

@@ -18,6 +18,7 @@ import { listServerProcesses } from '../../packages/server/src/postgres/os/proce
 import { UNDERSTUDY_BIN } from '../support/cluster.ts';
 import { freePort } from '../support/free-port.ts';
 import { signalAll } from '../support/freeze.ts';
+import { buildTenantSql, TABLES_PER_TENANT } from '../support/large-catalog.ts';
 import { expectSuccess, type ProcessResult, run } from '../support/program.ts';
 import { until } from '../support/wait.ts';
 import type { TwinEndpoint } from './wire-client.ts';
@@ -62,6 +63,8 @@ export class TwinServers {
   #password = '';
   /** The current test database. It is replaced periodically, because objects would otherwise accumulate. */
   #database = '';
+  /** The database that each test database is a copy of. */
+  #template = 'template1';
   #pausedPids: number[] = [];
   /** The process IDs of the replicas' startup processes, which replay WAL. */
   #startupPids: number[] = [];
@@ -77,7 +80,8 @@ export class TwinServers {
     this.#ports = ports;
   }
 
-  static async start(directory: string): Promise<TwinServers> {
+  /** @param tables The minimum number of tables that each test database starts with. */
+  static async start(directory: string, tables = 0): Promise<TwinServers> {
     mkdirSync(directory, { recursive: true });
     // The account that runs PostgreSQL needs to traverse this directory.
     chmodSync(directory, 0o755);
@@ -85,6 +89,7 @@ export class TwinServers {
     try {
       await Promise.all([servers.#startPlain(), servers.#startCluster()]);
       await servers.#connectAdminClients();
+      if (tables > 0) await servers.#createTemplate(tables);
       await servers.recreateDatabase();
     } catch (error) {
       await servers.stop();
@@ -135,7 +140,7 @@ export class TwinServers {
     return Number(rows.find(({ name }) => name === 'retries.moved')?.value ?? 0);
   }
 
-  /** Replaces the test database with an empty one on both sides. */
+  /** Replaces the test database with a new one on both sides. */
   async recreateDatabase(): Promise<void> {
     this.#database = `twin_${Date.now()}`;
     for (const operator of [this.#plainAdmin!, this.#adminClients[0]!]) {
@@ -144,7 +149,7 @@ export class TwinServers {
       const { rows } = await operator.query<{ datname: string }>(
         `select datname from pg_database where datname like 'twin\\_%'`,
       );
-      await operator.query(`create database ${this.#database} owner ${ROLES[0]}`);
+      await operator.query(`create database ${this.#database} owner ${ROLES[0]} template ${this.#template}`);
       // Sessions take turns, so a lock holder cannot continue while another session waits. Lock waits must therefore
       // time out.
       await operator.query(`alter database ${this.#database} set lock_timeout = '12ms'`);
@@ -163,6 +168,22 @@ export class TwinServers {
     await this.detach();
     await this.#plain?.stop(10_000);
     await this.#command('down');
+  }
+
+  /** Creates a template with a large catalog on both sides, unless an earlier run has left one. */
+  async #createTemplate(tables: number): Promise<void> {
+    const template = `large_catalog_${tables}`;
+    const create = async (operator: pg.Client): Promise<void> => {
+      if ((await operator.query('select from pg_database where datname = $1', [template])).rowCount !== 0) return;
+      await operator.query('drop database if exists unfinished_template');
+      await operator.query('create database unfinished_template');
+      const client = await connect(operator.port, String(operator.password), 'unfinished_template');
+      for (let tenant = 0; tenant * TABLES_PER_TENANT < tables; tenant++) await client.query(buildTenantSql(tenant));
+      await client.end();
+      await operator.query(`alter database unfinished_template rename to ${template}`);
+    };
+    await Promise.all([this.#plainAdmin!, this.#adminClients[0]!].map(create));
+    this.#template = template;
   }
 
   #clusterEndpoint(port: number): TwinEndpoint {

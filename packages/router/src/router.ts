@@ -112,7 +112,12 @@ export class Router {
       statementSampler: statements,
       peers,
       onEvent,
-      databases: new DatabaseRegistry(options, parser, () => this.serverAddresses),
+      databases: new DatabaseRegistry(
+        options,
+        parser,
+        () => this.serverAddresses,
+        message => onEvent({ kind: 'warning', message }),
+      ),
       pools,
       lanes: new MultiplexedLaneManager(pools, options),
       parameterStatusCache: new ParameterStatusCache(),

@@ -5,12 +5,15 @@
 // then `transaction`, `catalog` and `classify`. Start reading at `SqlClassifier`.
 
 export { isParserSetting, isRoleSetting } from './builtins/parser-settings.ts';
+export { CATALOG_ACTIVITY_QUERY } from './catalog/catalog-fingerprint.ts';
+export { CatalogGraph } from './catalog/catalog-graph.ts';
+export { CatalogIndex } from './catalog/catalog-index.ts';
 export { CatalogSnapshot } from './catalog/catalog-snapshot.ts';
 export * from './catalog/database-facts.ts';
 export { NO_EFFECTS, type TransitiveEffects } from './catalog/dependency-closure.ts';
 export { LatestCatalogLookup } from './catalog/latest-facts.ts';
-export { CATALOG_FINGERPRINT_QUERY } from './catalog/queries.ts';
-export { type FunctionSourceAnalysisCache, readCatalog } from './catalog/read-catalog.ts';
+export { PREFER_SCANS_SQL } from './catalog/queries.ts';
+export { readCatalogChanges } from './catalog/read-catalog.ts';
 export * from './classify/classifier.ts';
 export * from './classify/statement-cache.ts';
 export { MAX_FINGERPRINT_BYTES } from './fingerprint/buffer.ts';
@@ -29,5 +32,6 @@ export type { SideEffectLevel } from './statement/side-effects.ts';
 export * from './syntax/encodings.ts';
 export * from './syntax/parser.ts';
 export * from './transaction/modes.ts';
+export * from './transaction/pending-ddl.ts';
 export * from './transaction/replayable.ts';
 export * from './transaction/state.ts';

@@ -341,7 +341,9 @@ primary ddl write | create extension pgcrypto
 primary ddl write | create type e as enum ('a', 'b')
 primary ddl write | create domain d as int check (value > 0)
 primary ddl write | create role r login password 'x'
-primary whole-database:d write | create database d
+primary whole-database:template1 write | create database d
+primary whole-database:t write | create database d template t
+primary whole-database:t write | create database d with template = 't'
 primary whole-database:d write | drop database if exists d
 primary whole-database:d write | alter database d rename to e
 primary whole-database:d write | alter database d set tablespace fast

@@ -36,8 +36,10 @@ export class PreparedInternalQuery {
       let error: Error | null = null;
       const onError = (fields: ErrorFields): void => void (error = toQueryError(fields));
       if (!isPrepared) {
+        // The statement exists once it is parsed, even if its first execution fails.
+        const onParsed = (ok: boolean): void => void (ok && this.#preparedConnections.add(connection));
         connection.writeBuffer.add(this.#parseMessage);
-        connection.expectResponse({ kind: 'parse', isInternal: true, onDone: null, rows: null, onError });
+        connection.expectResponse({ kind: 'parse', isInternal: true, onDone: onParsed, rows: null, onError });
       }
       connection.writeBuffer.add(this.#executeMessages);
       connection.expectResponse({ kind: 'bind', isInternal: true, onDone: null, rows: null, onError });
@@ -45,7 +47,6 @@ export class PreparedInternalQuery {
       const onDone = (): void => {
         error ??= closeReason.error;
         if (error !== null) return reject(error);
-        this.#preparedConnections.add(connection);
         resolve(rows);
       };
       connection.expectResponse({ kind: 'sync', isInternal: true, onDone, rows: null, onError });

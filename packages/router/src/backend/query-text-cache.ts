@@ -1,4 +1,4 @@
-// Caches the query texts of Parse messages for one database. Each entry holds the text's classification and the
+// Caches the query texts of Parse messages for one role. Each entry holds the text's classification and the
 // prepared statements that backends created from it. This lets clients share prepared statements, and lets the router
 // answer a repeated Parse without a round trip.
 
@@ -121,8 +121,8 @@ export interface CachedQueryText {
   /** Number of times that the text was received. */
   useCount: number;
   /**
-   * The value of the cache's epoch counter when `statements` and `parseResults` were filled. Both are discarded when
-   * {@link QueryTextCache.invalidateStatements} has advanced the counter.
+   * The value of `SchemaVersions.definiteChanges` when `statements` and `parseResults` were filled. Both are discarded
+   * when {@link invalidateStatements} has advanced the counter.
    */
   epoch: number;
   readonly statements: BackendPreparedStatement[];
@@ -139,7 +139,28 @@ export interface ParseCacheCounts {
   reused: number;
 }
 
-/** A bounded cache of one database's query texts, keyed by content. The least recently used texts are evicted first. */
+/** Counters that the caches of all roles in one database share. */
+export interface SchemaVersions {
+  /** Incremented whenever the database's schema may have changed. */
+  possibleChanges: number;
+  /** Incremented only when the schema has definitely changed. */
+  definiteChanges: number;
+}
+
+/**
+ * Call this when the schema has definitely changed. Statements already prepared on backends are no longer reused for
+ * later Parse messages.
+ *
+ * PostgreSQL reparses a prepared statement when an object that the statement uses changes. It does not reparse when a
+ * name in the statement comes to refer to something else, such as a new table earlier in the search path, a better
+ * overload, or a reassigned enum label.
+ */
+export function invalidateStatements(versions: SchemaVersions): void {
+  versions.possibleChanges += 1;
+  versions.definiteChanges += 1;
+}
+
+/** A bounded cache of one role's query texts, keyed by content. The least recently used texts are evicted first. */
 export class QueryTextCache {
   readonly #classifier: SqlClassifier;
   readonly #nextId: () => number;
@@ -149,10 +170,7 @@ export class QueryTextCache {
   #recentTexts = new Map<number, CachedQueryText>();
   #olderTexts = new Map<number, CachedQueryText>();
   #recentBytes = 0;
-  /** Incremented whenever the database's schema may have changed. */
-  #catalogVersion = 0;
-  /** Incremented only when the database's schema has definitely changed, unlike `#catalogVersion`. */
-  #epoch = 0;
+  readonly #versions: SchemaVersions;
 
   /**
    * @param isSharingDisabled Returns true if prepared statements must not be reused in this database. That is the case
@@ -164,7 +182,9 @@ export class QueryTextCache {
     nextId: () => number,
     counts: ParseCacheCounts = { sent: 0, reused: 0 },
     isSharingDisabled: () => boolean = () => false,
+    versions: SchemaVersions = { possibleChanges: 0, definiteChanges: 0 },
   ) {
+    this.#versions = versions;
     this.#classifier = classifier;
     this.#isSharingDisabled = isSharingDisabled;
     this.#nextId = nextId;
@@ -208,25 +228,12 @@ export class QueryTextCache {
 
   /** Call this when the schema may have changed. Earlier parse results are no longer assumed to be valid. */
   invalidateParseResults(): void {
-    this.#catalogVersion += 1;
-  }
-
-  /**
-   * Call this when the schema has definitely changed. Statements already prepared on backends are no longer reused for
-   * later Parse messages.
-   *
-   * PostgreSQL reparses a prepared statement when an object that the statement uses changes. It does not reparse when a
-   * name in the statement comes to refer to something else, such as a new table earlier in the search path, a better
-   * overload, or a reassigned enum label.
-   */
-  invalidateStatements(): void {
-    this.invalidateParseResults();
-    this.#epoch += 1;
+    this.#versions.possibleChanges += 1;
   }
 
   #discardOutdatedStatements(text: CachedQueryText): void {
-    if (text.epoch === this.#epoch) return;
-    text.epoch = this.#epoch;
+    if (text.epoch === this.#versions.definiteChanges) return;
+    text.epoch = this.#versions.definiteChanges;
     text.statements.length = 0;
     text.parseResults.clear();
   }
@@ -236,7 +243,7 @@ export class QueryTextCache {
    * sent, the result of that Parse is outdated.
    */
   get catalogVersion(): number {
-    return this.#catalogVersion;
+    return this.#versions.possibleChanges;
   }
 
   /** True if an existing prepared statement for the text behaves the same as a newly parsed one. */
@@ -251,7 +258,7 @@ export class QueryTextCache {
   findRecentParse(text: CachedQueryText, nameResolutionKey: string, nowMs: number): BackendPreparedStatement | null {
     const result = text.parseResults.get(nameResolutionKey);
     return result !== undefined &&
-      result.catalogVersion === this.#catalogVersion &&
+      result.catalogVersion === this.#versions.possibleChanges &&
       nowMs - result.atMs < PARSE_RESULT_TTL_MS
       ? result.statement
       : null;
@@ -358,7 +365,7 @@ export class QueryTextCache {
         ({ kind }) => kind === 'fetch-cursor' || kind === 'execute',
       ),
       useCount: 0,
-      epoch: this.#epoch,
+      epoch: this.#versions.definiteChanges,
       statements: [],
       parseResults: new Map(),
     };

@@ -1,17 +1,27 @@
-// Holds the per-database state that routing needs: the catalog cache, the SQL classifier and the query text cache.
+// Holds the state that routing needs for each database: the copy of its catalog and, for each role, the SQL classifier
+// and the query text cache. Roles do not share classifications, because a name can refer only to the schemas that a
+// role can use.
 
 import { type FunctionRoutingOverrides, SqlClassifier, type SqlParser } from '@understudy/core/sql';
 import type { BackendConnection } from '../backend/connection.ts';
 import { LoginRefused } from '../backend/login.ts';
-import { type ParseCacheCounts, QueryTextCache } from '../backend/query-text-cache.ts';
+import {
+  invalidateStatements,
+  type ParseCacheCounts,
+  QueryTextCache,
+  type SchemaVersions,
+} from '../backend/query-text-cache.ts';
 import type { ServerAddress } from '../backend/socket.ts';
 import type { RouterOptions } from '../options.ts';
 import { connectAsClientRole, connectAsRouterRole } from '../pool/internal-connection.ts';
 import type { ClientIdentity } from '../pool/pool-users.ts';
 import { CatalogCache } from './catalog-cache.ts';
+import { CatalogPoller } from './catalog-poller.ts';
 
 /** Maximum number of databases whose state is cached. */
 const MAX_DATABASES = 100;
+/** Maximum number of roles per database with caches of their own. Further roles share one set of caches. */
+const MAX_ROLES = 64;
 /** Maximum size of the set of two-phase transactions that changed the schema. The oldest are evicted first. */
 const MAX_PREPARED_TRANSACTIONS_WITH_DDL = 1_000;
 
@@ -19,11 +29,20 @@ function toFunctionOverrides({ functions }: Pick<RouterOptions, 'functions'>): F
   return { allow: new Set(functions.allow), deny: new Set(functions.deny) };
 }
 
-/** The router's cached state for one database. */
+/** The router's cached state for one role in one database. */
 export interface DatabaseCaches {
   readonly classifier: SqlClassifier;
   readonly queryTexts: QueryTextCache;
   readonly catalog: CatalogCache;
+  /** The number of sessions that hold these caches. The caches stay up to date while it is above zero. */
+  sessionCount: number;
+}
+
+interface Database {
+  readonly poller: CatalogPoller;
+  readonly schemaVersions: SchemaVersions;
+  /** The key of the shared caches is null. */
+  readonly cachesByRole: Map<string | null, DatabaseCaches>;
   /**
    * The client that logged in last. The catalog is read with this client's credentials if the router's own role may not
    * connect to the database.
@@ -36,9 +55,10 @@ export class DatabaseRegistry {
   readonly #options: RouterOptions;
   readonly #parser: SqlParser;
   readonly #getServers: () => readonly ServerAddress[];
+  readonly #warn: (message: string) => void;
   /** The functions that the options allow or deny. The classifiers hold this same object, so it is updated in place. */
   readonly #overrides: FunctionRoutingOverrides;
-  readonly #databases = new Map<string, DatabaseCaches>();
+  readonly #databases = new Map<string, Database>();
   /**
    * Names (GIDs) of two-phase transactions that changed the schema before PREPARE TRANSACTION. One set covers all
    * databases, because GIDs are cluster-wide.
@@ -51,7 +71,13 @@ export class DatabaseRegistry {
    */
   readonly parseCounts: ParseCacheCounts = { sent: 0, reused: 0 };
 
-  constructor(options: RouterOptions, parser: SqlParser, servers: () => readonly ServerAddress[]) {
+  constructor(
+    options: RouterOptions,
+    parser: SqlParser,
+    servers: () => readonly ServerAddress[],
+    warn: (message: string) => void,
+  ) {
+    this.#warn = warn;
     this.#options = options;
     this.#parser = parser;
     this.#getServers = servers;
@@ -64,12 +90,18 @@ export class DatabaseRegistry {
    */
   onOptionsChanged(): void {
     Object.assign(this.#overrides, toFunctionOverrides(this.#options));
-    for (const { classifier } of this.#databases.values()) classifier.invalidate();
+    for (const { cachesByRole } of this.#databases.values())
+      for (const { classifier } of cachesByRole.values()) classifier.invalidate();
   }
 
   /** Called when the topology has changed. */
   onTopology(): void {
-    for (const { catalog } of this.#databases.values()) catalog.onTopology();
+    for (const { poller } of this.#databases.values()) poller.onTopology();
+  }
+
+  /** The number of databases in use whose catalog cannot be read. */
+  get unreadableCount(): number {
+    return [...this.#databases.values()].filter(({ poller }) => poller.isUnreadable).length;
   }
 
   /**
@@ -77,41 +109,76 @@ export class DatabaseRegistry {
    * first use, creates the caches and starts loading the catalog.
    */
   get(name: string, lastClient: ClientIdentity): DatabaseCaches {
-    const existing = this.#databases.get(name);
-    if (existing !== undefined) {
-      existing.lastClient = lastClient;
-      return existing;
-    }
-    if (this.#databases.size >= MAX_DATABASES) {
-      const entries = [...this.#databases];
-      this.#evict((entries.find(([, { catalog }]) => !catalog.isInUse) ?? entries[0]!)[0]);
-    }
-    const catalog = new CatalogCache({
+    const database = this.#databases.get(name) ?? this.#addDatabase(name, lastClient);
+    database.lastClient = lastClient;
+    const { cachesByRole } = database;
+    const existing = cachesByRole.get(lastClient.user);
+    if (existing !== undefined) return existing;
+    for (const [role, { sessionCount }] of cachesByRole)
+      if (cachesByRole.size >= MAX_ROLES && sessionCount === 0 && role !== null) cachesByRole.delete(role);
+    if (cachesByRole.size < MAX_ROLES) return this.#addCaches(database, lastClient.user);
+    if (!cachesByRole.has(null))
+      this.#warn(
+        `More than ${MAX_ROLES} roles are connected to the database ${name}. The statements of further roles are routed as if they could use every schema.`,
+      );
+    return cachesByRole.get(null) ?? this.#addCaches(database, null);
+  }
+
+  #addDatabase(name: string, lastClient: ClientIdentity): Database {
+    if (this.#databases.size >= MAX_DATABASES) this.#evictDatabase();
+    const poller = new CatalogPoller({
       servers: this.#getServers,
       open: address => this.#openCatalogConnection(address, name, database),
       onUpdate: () => {
-        classifier.invalidate();
-        queryTexts.invalidateStatements();
+        invalidateStatements(database.schemaVersions);
+        for (const { catalog, classifier } of database.cachesByRole.values()) {
+          catalog.renewSnapshot();
+          classifier.invalidate();
+        }
       },
+      onReadability: failure =>
+        this.#warn(
+          failure === null
+            ? `The catalog of the database ${name} can be read again.`
+            : `The catalog of the database ${name} cannot be read, so all its statements run on the primary: ${failure.message}`,
+        ),
     });
+    const schemaVersions = { possibleChanges: 0, definiteChanges: 0 };
+    const database: Database = { poller, schemaVersions, cachesByRole: new Map(), lastClient };
+    this.#databases.set(name, database);
+    poller.recordUse([]);
+    return database;
+  }
+
+  #addCaches({ poller, schemaVersions, cachesByRole }: Database, role: string | null): DatabaseCaches {
+    const catalog = new CatalogCache(poller, role);
     const classifier = new SqlClassifier({ parser: this.#parser, facts: catalog.lookup, overrides: this.#overrides });
     const queryTexts = new QueryTextCache(
       classifier,
       () => ++this.#lastStatementId,
       this.parseCounts,
-      () => catalog.typesDependOnSearchPath || catalog.lookup.snapshot?.hasSessionDependentPlans === true,
+      () => poller.typesDependOnSearchPath || catalog.lookup.snapshot?.hasSessionDependentPlans === true,
+      schemaVersions,
     );
-    const database: DatabaseCaches = { classifier, queryTexts, catalog, lastClient };
-    this.#databases.set(name, database);
-    catalog.recordUse([]);
-    return database;
+    const caches = { classifier, queryTexts, catalog, sessionCount: 0 };
+    cachesByRole.set(role, caches);
+    return caches;
   }
 
-  /** Records a schema change. The database's statements run on the primary until its catalog has been reloaded. */
+  /** Records a schema change. The database's statements run on the primary until the change has been read. */
   onSchemaChange(name: string): void {
     const database = this.#databases.get(name);
-    database?.queryTexts.invalidateStatements();
-    database?.catalog.invalidate();
+    if (database === undefined) return;
+    invalidateStatements(database.schemaVersions);
+    database.poller.invalidate();
+  }
+
+  /**
+   * Returns false if, according to the catalog of the database `from`, the role may not drop, rename, move or copy the
+   * database `target`.
+   */
+  mayManageDatabase(from: string, role: string, target: string): boolean {
+    return this.#databases.get(from)?.poller.graph?.index.access.mayManageDatabase(role, target) ?? true;
   }
 
   /**
@@ -131,31 +198,38 @@ export class DatabaseRegistry {
     return this.#preparedTransactionsWithDdl.has(gid);
   }
 
-  /** Closes the catalog connections, because they would block dropping, renaming or copying a database. */
-  closeCatalogConnections(): void {
-    for (const { catalog } of this.#databases.values()) catalog.disconnect();
+  /** Closes a database's catalog connection, because it would block dropping, renaming or copying the database. */
+  closeCatalogConnection(name: string): void {
+    this.#databases.get(name)?.poller.disconnect();
   }
 
   stop(): void {
-    for (const { catalog } of this.#databases.values()) catalog.stop();
+    for (const { poller } of this.#databases.values()) poller.stop();
     this.#databases.clear();
   }
 
   /**
-   * Drops a database's caches. Sessions that still use the dropped caches no longer have a cached catalog, so their
-   * statements run on the primary.
+   * Drops the caches of one database, preferably one without sessions. Sessions that still hold the dropped caches no
+   * longer have a catalog, so their statements run on the primary.
    */
-  #evict(name: string): void {
-    const database = this.#databases.get(name);
+  #evictDatabase(): void {
+    const entries = [...this.#databases];
+    const hasSessions = ({ cachesByRole }: Database): boolean =>
+      [...cachesByRole.values()].some(({ sessionCount }) => sessionCount > 0);
+    const [name, database] =
+      entries.find(([, each]) => !hasSessions(each)) ?? entries.find(([, each]) => !each.poller.isInUse) ?? entries[0]!;
+    if (hasSessions(database))
+      this.#warn(
+        `Clients are connected to more than ${MAX_DATABASES} databases. Those now connected to ${name} use only the primary until they reconnect.`,
+      );
     this.#databases.delete(name);
-    database?.catalog.stop();
-    database?.classifier.invalidate();
+    database.poller.stop();
   }
 
   async #openCatalogConnection(
     address: ServerAddress,
     name: string,
-    { lastClient }: DatabaseCaches,
+    { lastClient }: Database,
   ): Promise<BackendConnection> {
     const { router } = this.#options;
     try {

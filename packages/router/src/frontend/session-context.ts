@@ -34,10 +34,10 @@ export type RouterPeerMessage =
    */
   | { readonly kind: 'prepared'; readonly name: string; readonly hasChangedCatalog: boolean }
   /**
-   * Idle connections must be closed, because a session is about to run a statement, such as DROP DATABASE, that fails
-   * if its target database has other connections.
+   * Idle connections to `database` must be closed, because a session is about to run a statement, such as DROP
+   * DATABASE, that fails if its target database has other connections.
    */
-  | { readonly kind: 'close-idle' };
+  | { readonly kind: 'close-idle'; readonly database: string };
 
 /** The services shared by all sessions of one router. */
 export interface SessionContext {

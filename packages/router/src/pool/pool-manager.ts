@@ -134,15 +134,15 @@ export class PoolManager {
   }
 
   /**
-   * Closes all idle connections, and marks the others to be closed when they return to their pool.
+   * Closes all idle connections to a database, and marks the others to be closed when they return to their pool.
    *
    * PostgreSQL drops, renames, moves or copies a database only if no other session is connected to it, and waits five
    * seconds for such sessions to leave (CountOtherDBBackends in procarray.c). The router's unused connections must not
    * block these statements. Busy connections are marked because some become unused a moment later, such as those shared
    * by multiplexed reads and those being cleaned after their client left.
    */
-  invalidateAllConnections(): void {
-    for (const pool of this.#pools.values()) pool.invalidateConnections();
+  invalidateConnectionsTo(database: string): void {
+    for (const pool of this.#pools.values()) if (pool.key.user.database === database) pool.invalidateConnections();
   }
 
   /** Connection counts of each pool, without user and database names. */

@@ -298,7 +298,7 @@ export function addSqlTextToRequest(request: ClientRequest, text: StatementCache
  * A request with this many executions counts as a batch. A batch may insert millions of rows, so its repeated SQL texts
  * are not all recorded.
  */
-const BATCH_THRESHOLD = 64;
+export const BATCH_THRESHOLD = 64;
 
 /**
  * Returns true if the request executed the same text recently, and nothing since then affected the session or the

@@ -29,6 +29,7 @@ import { createInFlightRequest, type InFlightRequest } from '../state/in-flight-
 import type { OpenTransaction } from '../state/open-transaction.ts';
 import { createStartupSettingsRestorer } from '../state/resets.ts';
 import { createPendingCommit, requestTransactionIdIfNeeded } from './commit-tracking.ts';
+import { makeWayForDatabaseCommands } from './database-commands.ts';
 import { describeDestinationReason } from './route.ts';
 import { getSetTransactionBeforeFirstQuery } from './transaction-modes.ts';
 
@@ -112,11 +113,7 @@ export class RequestSender {
       context.freshness.onReadStarted(connection.member);
       request.attempts += 1;
       recordRoute(request, { member: connection.member, reason });
-      if (request.statements.some(statement => statement.reason.code === 'whole-database')) {
-        context.pools.invalidateAllConnections();
-        context.databases.closeCatalogConnections();
-        context.peers.broadcast({ kind: 'close-idle' });
-      }
+      makeWayForDatabaseCommands(this.#components, request);
     }
     connection.leftovers = withUse(connection.leftovers, backends, state.settings.current.searchPathKey);
     if (

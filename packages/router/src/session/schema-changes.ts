@@ -1,16 +1,19 @@
-// Follows the DDL of one session, and reports it to the catalog caches of all workers when it takes effect.
+// Reports a session's DDL to the catalog caches of all workers when it commits. DDL that fails or is rolled back is not
+// reported, because a report sends the reads of all clients to the primary until the catalog has been checked.
 
-import type { Statement, TransactionControl } from '@understudy/core/sql';
+import { type DdlOutcome, mayChangeCatalog, PendingDdl, type Statement } from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
 import type { SessionComponents } from '../frontend/session-components.ts';
-import { isCommit } from '../requests/client-request.ts';
+import { BATCH_THRESHOLD, type ClientRequest, mayFetchFromPortalLater } from '../requests/client-request.ts';
 import type { InFlightRequest } from '../state/in-flight-request.ts';
+import { afterDatabaseCommand } from './database-commands.ts';
+
+const COMMITTED: DdlOutcome = { kind: 'committed' };
 
 /** Reports the schema changes of one session. */
 export class SchemaChangeTracker {
   readonly #components: SessionComponents;
-  /** True if the open transaction has run DDL. Other sessions see the change when the transaction commits. */
-  #transactionChangedCatalog = false;
+  readonly #pending = new PendingDdl();
 
   constructor(components: SessionComponents) {
     this.#components = components;
@@ -18,37 +21,62 @@ export class SchemaChangeTracker {
 
   /** Call this for each request that the primary has completed. `status` is the transaction status afterwards. */
   onCompleted(entry: InFlightRequest, status: TransactionStatus): void {
-    const { context, database } = this.#components;
-    const { request } = entry;
-    const changesCatalog = request.statements.some(mayChangeCatalog);
-    this.#transactionChangedCatalog ||= changesCatalog;
-    for (const statement of request.statements)
-      if (statement.kind === 'transaction') this.#trackTwoPhaseCommit(statement.control, entry);
-    if (this.#transactionChangedCatalog && (status === 'I' || request.statements.some(isCommit))) {
-      // Statements after the COMMIT may have run DDL in the next transaction.
-      this.#transactionChangedCatalog = status !== 'I' && changesCatalog;
-      context.databases.onSchemaChange(database);
-      context.peers.broadcast({ kind: 'definition-changed', database });
+    const { request, failed, statusBefore, commandCompleteCount } = entry;
+    if (failed && !hasOneResultPerStatement(request)) return this.#onFailedAtUnknownStatement(entry, status);
+    const completed = failed ? request.statements.slice(0, commandCompleteCount) : request.statements;
+    // `statusBefore` of a pipelined request assumes that its predecessors succeed, so this errs towards a commit.
+    for (const [i, statement] of completed.entries()) this.#onStatement(statement, i === 0 && statusBefore === 'E');
+    if (status !== 'I') return;
+    this.#report(this.#pending.endTransaction(!failed));
+    if (failed && mayHaveCommittedInDoBlock(request)) this.#report(COMMITTED);
+  }
+
+  #onStatement(statement: Statement, isAborted: boolean): void {
+    const { context } = this.#components;
+    this.#report(this.#pending.apply(statement, isAborted));
+    afterDatabaseCommand(context, statement);
+    if (statement.kind !== 'transaction' || statement.control.kind !== 'commit-prepared') return;
+    if (context.databases.preparedTransactionHasDdl(statement.control.name)) this.#report(COMMITTED);
+  }
+
+  /** Assumes that all DDL ran, that any transaction control committed it, and that it is also still pending. */
+  #onFailedAtUnknownStatement({ request, hasCompletedStatement }: InFlightRequest, status: TransactionStatus): void {
+    const { statements } = request;
+    const hasTransactionControl = hasCompletedStatement && statements.some(({ kind }) => kind === 'transaction');
+    if (hasTransactionControl || mayHaveCommittedInDoBlock(request)) {
+      for (const statement of statements) this.#onStatement(statement, false);
+      this.#report(this.#pending.endTransaction(true));
+      for (const statement of statements.filter(mayChangeCatalog)) this.#pending.apply(statement, false);
     }
+    if (status === 'I') this.#pending.endTransaction(false);
   }
 
-  /**
-   * Records whether a prepared transaction ran DDL. COMMIT PREPARED counts as a catalog change only in that case,
-   * because counting every COMMIT PREPARED would invalidate the catalog cache too often.
-   */
-  #trackTwoPhaseCommit(control: TransactionControl, { failed }: InFlightRequest): void {
-    const { databases, peers } = this.#components.context;
-    if (control.kind === 'commit-prepared')
-      this.#transactionChangedCatalog ||= databases.preparedTransactionHasDdl(control.name);
-    // The name of a prepared transaction can be reused. If PREPARE TRANSACTION failed, the name may still belong to an
-    // earlier transaction. Do not clear the record that the earlier transaction ran DDL.
-    if (control.kind !== 'prepare-transaction' || (failed && !this.#transactionChangedCatalog)) return;
-    if (databases.recordPreparedTransaction(control.name, this.#transactionChangedCatalog))
-      peers.broadcast({ kind: 'prepared', name: control.name, hasChangedCatalog: this.#transactionChangedCatalog });
+  #report(outcome: DdlOutcome): void {
+    if (outcome.kind === 'none') return;
+    const { context, database } = this.#components;
+    const { databases, peers } = context;
+    if (outcome.kind === 'committed') {
+      databases.onSchemaChange(database);
+      peers.broadcast({ kind: 'definition-changed', database });
+    } else if (databases.recordPreparedTransaction(outcome.name, outcome.hasDdl))
+      peers.broadcast({ kind: 'prepared', name: outcome.name, hasChangedCatalog: outcome.hasDdl });
   }
 }
 
-/** Returns true for DDL, and for DO blocks, because migrations often run DDL in them. */
-function mayChangeCatalog({ reason }: Statement): boolean {
-  return reason.code === 'ddl' || reason.code === 'do-block';
-}
+/**
+ * Returns true if the number of CommandComplete messages tells which statement failed. A large batch does not list its
+ * repeated statements, and a portal that is read in parts may never complete.
+ */
+const hasOneResultPerStatement = (request: ClientRequest): boolean =>
+  request.kind === 'query' ||
+  (request.executedTexts.length < BATCH_THRESHOLD &&
+    !request.runsUnknownSql &&
+    !request.isTruncated &&
+    !mayFetchFromPortalLater(request));
+
+/** Returns true if the request has a DO block that may have committed part of its work before it failed. */
+const mayHaveCommittedInDoBlock = ({ executedTexts }: ClientRequest): boolean =>
+  executedTexts.some(
+    ({ parsed, fingerprint }) =>
+      parsed.reason.code === 'do-block' && /commit|call/i.test(Buffer.from(fingerprint).toString('latin1')),
+  );

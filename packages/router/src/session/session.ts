@@ -88,13 +88,18 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   constructor({ context, socket, user, settings, routerSettings, token, onRoute, onEnd }: SessionOptions) {
     const { options, databases } = context;
     const { database } = user;
-    const { classifier, queryTexts, catalog } = databases.get(database, user.identity);
+    const caches = databases.get(database, user.identity);
+    const { classifier, queryTexts, catalog } = caches;
     const client = new ClientStream(socket);
     const state = new SessionState(routerSettings, new SessionSettings(settings, user.identity.user));
     const inFlight = new InFlightQueue(client, () => state.transactionHasWritten);
     this.#socket = socket;
     this.#token = token;
-    this.#onEnd = onEnd;
+    caches.sessionCount += 1;
+    this.#onEnd = () => {
+      caches.sessionCount -= 1;
+      onEnd();
+    };
     this.#components = {
       context,
       database,

@@ -1,5 +1,7 @@
-import { CATALOG_FINGERPRINT_QUERY } from '@understudy/core/sql';
+import { CatalogIndex, readCatalogChanges } from '@understudy/core/sql';
+import type pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { buildTenantSql } from '../../../../test/support/large-catalog.ts';
 import { eventually, sql } from '../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
@@ -31,10 +33,44 @@ beforeAll(async () => {
 
 afterAll(() => fixture?.close());
 
-const fingerprint = async (): Promise<unknown> =>
-  Object.values((await sql(fixture.primary, CATALOG_FINGERPRINT_QUERY))[0] ?? {})[0];
+/** Brings the index up to date, and returns what was read. */
+async function refresh(index: CatalogIndex, client: pg.Client) {
+  const types = { getTypeParser: () => (value: string) => value } as never;
+  const reader = readCatalogChanges(index);
+  let step = reader.next();
+  while (!step.done) {
+    const result = await client.query({ text: step.value, rowMode: 'array', types });
+    step = reader.next(result.rows?.[0]?.[0] ?? null);
+  }
+  if (step.value !== null) index.apply(step.value);
+  return step.value;
+}
 
-describe('the catalog fingerprint', () => {
+/** Returns everything that an index says about objects, in a form that does not depend on the order of loading. */
+function listContents(index: CatalogIndex): readonly string[] {
+  const { relations, functions, types, castTypes, operators, access, builtinCallers, foreignTables } = index;
+  const objects = [relations, functions, types, castTypes, operators].flatMap(table => [...table.values()]);
+  const sources = [...objects.flatMap(({ id }) => [id, `w${id.slice(1)}`]), ...index.globalEdgeSources];
+  return [
+    ...objects.map(object => `${access.getSchemaName(object.schema)} ${JSON.stringify(object)}`),
+    ...sources.flatMap(id => index.getDependencies(id).map(to => `${id} uses ${to}`)),
+    ...[...builtinCallers].flatMap(([name, ids]) => [...ids].map(id => `${id} calls ${name}`)),
+    ...foreignTables,
+    `rules: ${index.hasRules}`,
+  ].sort();
+}
+
+describe('reading the changes to the catalog', () => {
+  const index = new CatalogIndex();
+  let direct: pg.Client;
+
+  beforeAll(async () => {
+    direct = await connectDirectly(fixture);
+    // Put the objects that the changes create into another range of OIDs than the objects that they refer to.
+    await direct.query('SELECT count(lo_unlink(lo_create(0))) FROM generate_series(1, 1100)');
+    await refresh(index, direct);
+  });
+
   test.each([
     'CREATE OR REPLACE TRIGGER fired BEFORE INSERT ON t FOR EACH ROW EXECUTE FUNCTION two()',
     'ALTER TABLE parted ATTACH PARTITION part FOR VALUES IN (1)',
@@ -48,17 +84,35 @@ describe('the catalog fingerprint', () => {
     'ALTER DOMAIN positive RENAME TO above_zero',
     'CREATE SEQUENCE other.t',
     "ALTER TYPE mood RENAME VALUE 'good' TO 'fine'",
-  ])('changes with %s', async change => {
-    const before = await fingerprint();
-    await sql(fixture.primary, change);
-    expect(await fingerprint()).not.toBe(before);
+    'ALTER SCHEMA other RENAME TO another; ALTER SCHEMA another RENAME TO other',
+    'CREATE POLICY p ON loose USING (twice(i) > 0)',
+    "ALTER POLICY p ON loose USING (current_setting('a.b') = '')",
+    'DROP POLICY p ON loose',
+    'ALTER TABLE t ALTER j SET DEFAULT twice(1)',
+    'ALTER TABLE t ALTER j DROP DEFAULT',
+    'ALTER DOMAIN above_zero ADD CHECK (pg_try_advisory_lock(1))',
+    'CREATE TABLE child (i int REFERENCES t ON DELETE CASCADE)',
+    'DROP TABLE child',
+    'CREATE RULE r AS ON DELETE TO loose DO ALSO DELETE FROM part',
+    'DROP RULE r ON loose',
+    'ALTER EXTENSION plpgsql ADD FUNCTION twice',
+    'ALTER EXTENSION plpgsql DROP FUNCTION twice',
+    'CREATE OPERATOR @@@ (RIGHTARG = int, FUNCTION = twice)',
+    'CREATE CAST (mood AS label) WITH INOUT',
+    'ALTER TYPE mood RENAME TO temper',
+    'ALTER FUNCTION twice SECURITY DEFINER',
+    'DROP INDEX t_twice_idx',
+    'ALTER TABLE parted DETACH PARTITION part',
+  ])('detects %s, with the same result as a full load', async change => {
+    await direct.query(change);
+    expect(await refresh(index, direct)).not.toBeNull();
+    const fresh = new CatalogIndex();
+    await refresh(fresh, direct);
+    expect(listContents(index)).toEqual(listContents(fresh));
   });
 
-  test('does not change with routine application work', async () => {
+  test('finds no change after routine application work', async () => {
     const c = await connectDirectly(fixture);
-    // The first temporary table creates a temporary schema.
-    await c.query('CREATE TEMP TABLE first (i int)');
-    const before = await fingerprint();
     for (const statement of [
       'INSERT INTO t VALUES (1)',
       'VACUUM ANALYZE t',
@@ -68,7 +122,17 @@ describe('the catalog fingerprint', () => {
     ])
       await c.query(statement);
     await c.query('CREATE TEMP TABLE scratch (i int PRIMARY KEY CHECK (i > 0), j above_zero)');
-    expect(await fingerprint()).toBe(before);
+    expect(await refresh(index, direct)).toBeNull();
+  });
+
+  test('reads only the neighbors of a new table', async () => {
+    for (let tenant = 0; tenant < 8; tenant++) await direct.query(buildTenantSql(tenant));
+    const countRelations = async (): Promise<number | undefined> =>
+      (await refresh(index, direct))?.objects.flatMap(({ relations }) => relations).length;
+    expect(await countRelations()).toBeGreaterThanOrEqual(800);
+    await direct.query('CREATE TABLE one_more ()');
+    expect(await countRelations()).toBeLessThan(350);
+    expect([index.relations.named('one_more').length, index.relations.named('ledger_0').length]).toEqual([1, 8]);
   });
 });
 
@@ -167,6 +231,15 @@ test('a catalog that has changed but cannot be read is treated as stale', async 
     expect((await c.query("SELECT current_setting('work_mem') AS set, txid_current()")).rows).toMatchObject([
       { set: '7MB' },
     ]);
+    await eventually(async () => fixture.proxy.stats().unreadableCatalogs === 1, 'the proxy reports the catalog');
+    // The router cannot know the name of this setting, and must still keep it from the next client.
+    await sql(
+      fixture.primary,
+      "CREATE FUNCTION unseen() RETURNS text LANGUAGE sql AS $$ SELECT set_config('app.unseen', 'mine', false) $$",
+    );
+    await c.query('SELECT unseen()');
+    const next = await connectClient(fixture);
+    expect((await next.query("SELECT current_setting('app.unseen', true) AS seen")).rows[0].seen).not.toBe('mine');
   } finally {
     await sql(fixture.primary, 'GRANT SELECT ON pg_language TO PUBLIC');
   }
@@ -174,6 +247,7 @@ test('a catalog that has changed but cannot be read is treated as stale', async 
     async () => (await c.query('TABLE words')) && (await lastRoute(c)).startsWith('n2'),
     'the catalog snapshot is loaded',
   );
+  expect(fixture.proxy.stats().unreadableCatalogs).toBeUndefined();
 });
 
 test('a schema change that another session commits with COMMIT PREPARED takes effect immediately', async () => {

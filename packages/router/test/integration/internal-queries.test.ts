@@ -2,6 +2,7 @@ import { connectAsRouterRole, StatementRefused } from '@understudy/router';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { CREDENTIALS, createSandbox, type Sandbox, startPrimary } from '../../../../test/support/postgres-fixture.ts';
 import { testProxyOptions } from '../../../../test/support/proxy-fixture.ts';
+import { PreparedInternalQuery } from '../../src/backend/internal-query.ts';
 
 let sandbox: Sandbox;
 let port: number;
@@ -38,6 +39,15 @@ test('an internal query returns rows that are large enough to arrive in parts', 
   const sizes = [1, 200_000, 3_000_000, 2];
   const rows = await connection.query(`SELECT repeat('x', n), n FROM unnest(ARRAY[${sizes}]) n`);
   expect(rows.map(([text, n]) => [text?.length, Number(n)])).toEqual(sizes.map(n => [n, n]));
+  connection.end();
+});
+
+test('a prepared internal query can run again after its first run has failed', async () => {
+  const connection = await connect();
+  const query = new PreparedInternalQuery("SELECT current_setting('test.value')");
+  await expect(query.run(connection)).rejects.toThrow('test.value');
+  await connection.query("SET test.value = 'set'");
+  expect(await query.run(connection)).toEqual([['set']]);
   connection.end();
 });
 

@@ -48,6 +48,7 @@ const traffic = z.strictObject({
   waits: z.record(z.string(), histogram),
   holds: histogram,
   holdFailures: counts,
+  unreadableCatalogs: count.optional(),
 });
 
 const member = z.strictObject({

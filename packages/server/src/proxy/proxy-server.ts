@@ -192,6 +192,7 @@ export class ProxyServer {
       waits: Object.fromEntries(context?.freshness.waitHistograms ?? []),
       holds: this.#stats.holds,
       holdFailures: this.#stats.holdFailures,
+      unreadableCatalogs: context?.databases.unreadableCount || undefined,
       listening: components?.server.listening ? this.#address(components.server) : null,
     };
   }

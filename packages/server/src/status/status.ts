@@ -45,6 +45,7 @@ export function buildStatusDocument(inputs: StatusInputs): StatusDocument {
   const alarms = [
     ...storeAlarms(inputs),
     ...archiveAlarms(inputs),
+    ...routerAlarms(inputs),
     ...members.flatMap(({ id }) => memberAlarms(inputs, id)),
   ];
   const { outages = [] } = inputs.router;
@@ -113,6 +114,11 @@ function archiveAlarms({ archive, state }: StatusInputs): StatusDocument['alarms
   return archive?.alarm && member ? [{ member, code: archive.alarm, message: describeAlarm(archive.alarm) }] : [];
 }
 
+function routerAlarms({ router, state }: StatusInputs): StatusDocument['alarms'] {
+  const [member, code] = [state.rule?.primary, 'catalog-unreadable' satisfies AlarmCode];
+  return router.traffic?.unreadableCatalogs && member ? [{ member, code, message: describeAlarm(code) }] : [];
+}
+
 function formatArchiveAlarm({ archive }: StatusInputs): string {
   if (!archive?.alarm) return '';
   return ` ${archive.state === 'failing' ? 'WAL IS NOT ARCHIVED' : 'A RESTORE MAY FAIL'}: ${archive.why}.`;
@@ -120,7 +126,9 @@ function formatArchiveAlarm({ archive }: StatusInputs): string {
 
 /** Names the members' alarms if the rest of the summary gives no reason why the cluster is degraded. */
 function formatMemberAlarms(inputs: StatusInputs, ready: boolean): string {
-  const alarms = ready ? Object.keys(inputs.state.members).flatMap(id => memberAlarms(inputs, id)) : [];
+  const alarms = ready
+    ? [...routerAlarms(inputs), ...Object.keys(inputs.state.members).flatMap(id => memberAlarms(inputs, id))]
+    : [];
   return alarms.length === 0 ? '' : ` Alarms: ${alarms.map(({ member, code }) => `${code} on ${member}`).join(', ')}.`;
 }
 

@@ -128,6 +128,15 @@ describe('a healthy cluster', () => {
     });
   });
 
+  test('is degraded while a router cannot read a catalog', () => {
+    const { router } = statusOf({});
+    const traffic = { unreadableCatalogs: 1 } as NonNullable<typeof router.traffic>;
+    expect(statusOf({ router: { ...router, traffic } })).toMatchObject({
+      verdict: 'degraded',
+      summary: expect.stringContaining('Alarms: catalog-unreadable on n1.'),
+    });
+  });
+
   test('is degraded while one of several routers does not respond, and names it', () => {
     const routers = new RouterRegistry();
     const report = (from: string, outages?: readonly string[]): void => {

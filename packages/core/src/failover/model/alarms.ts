@@ -37,6 +37,7 @@ export type AlarmCode =
   | 'archive-failing'
   | 'archive-refused'
   | 'archive-unrestorable'
+  | 'catalog-unreadable'
   | ServerProblemAlarmCode;
 
 /** Alarms for problems that an agent finds on its own server. None of them triggers a failover. */
@@ -176,6 +177,12 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
       'The archive is not the past of this cluster, so nothing is written to it. This happens to a copy of a cluster, and to data that was put back from a snapshot.',
     remedy:
       'Give this cluster an archive of its own, with a new location in --backups-to or `backups.to`, or `none` for no archive. The data in the old archive stays available to `understudy up --from`.',
+  },
+  'catalog-unreadable': {
+    sentence:
+      'A router cannot read the catalog of a database. All statements in that database run on the primary, and settings that its functions change may be lost.',
+    remedy:
+      '`understudy events` names the database and the cause. The router needs a connection to the database, and SELECT on the tables of pg_catalog.',
   },
   'login-refused': {
     sentence:

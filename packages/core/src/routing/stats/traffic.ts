@@ -61,6 +61,8 @@ export interface RouterTraffic {
    * too many statements were already waiting.
    */
   readonly holdFailures: CountsByName;
+  /** Number of databases in use whose catalog cannot be read, summed over workers. Absent if there are none. */
+  readonly unreadableCatalogs?: number | undefined;
 }
 
 /** Sums the metrics of two routers. */
@@ -83,6 +85,7 @@ export function sumTrafficMetrics(a: RouterTraffic, b: RouterTraffic): RouterTra
     waits: mergeByKey(a.waits, b.waits, addHistograms),
     holds: addHistograms(a.holds, b.holds),
     holdFailures: sumCountsByName(a.holdFailures, b.holdFailures),
+    unreadableCatalogs: (a.unreadableCatalogs ?? 0) + (b.unreadableCatalogs ?? 0) || undefined,
   };
 }
 
@@ -113,11 +116,11 @@ export function mergePoolUsage(pools: readonly PoolUsage[]): readonly PoolUsage[
 }
 
 /**
- * Returns the metrics to keep for a router that has exited: its counters, with the gauges for lanes, pools and sessions
- * cleared.
+ * Returns the metrics to keep for a router that has exited: its counters, with the gauges cleared.
  */
 export function withTrafficGaugesCleared(traffic: RouterTraffic): RouterTraffic {
-  return { ...traffic, lanes: 0, pools: [], sessions: { active: 0, idle: 0, inTransaction: 0, pinned: 0 } };
+  const { unreadableCatalogs: _, ...rest } = traffic;
+  return { ...rest, lanes: 0, pools: [], sessions: { active: 0, idle: 0, inTransaction: 0, pinned: 0 } };
 }
 
 function mergeByKey<T>(

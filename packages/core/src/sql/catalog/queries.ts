@@ -1,66 +1,42 @@
-// The queries that read one database's catalog, from which a `CatalogSnapshot` (a cached summary of the catalog) is
-// built. Each query returns a single text value, usually JSON, and requires `search_path = pg_catalog`.
+// The queries that read the parts of one database's catalog (see catalog-fingerprint.ts). Each query returns a single
+// JSON value, never NULL, and requires `search_path = pg_catalog`.
 //
 // User-defined objects have OIDs from 16384 (FirstNormalObjectId in access/transam.h). pg_depend records dependencies
 // on system views (OIDs from 12000), but not on built-in functions.
 
-import { PARSER_SETTINGS } from '../builtins/parser-settings.ts';
+import { PRIMARY_ONLY_BUILTINS } from '../builtins/functions.ts';
 import { SERVER_SPECIFIC_SETTINGS } from '../builtins/server-settings.ts';
-import type { FunctionSourceAnalysis } from './function-source.ts';
+import type { OidSpan } from './catalog-fingerprint.ts';
+import { getBuiltinSideEffectLevel } from './function-source.ts';
 
 /**
- * Runs before the catalog queries. ANALYZE may not have run on the catalogs yet, and without statistics the planner
- * could choose slow nested loops.
+ * The planner settings for queries that scan whole catalogs. ANALYZE may not have run on the catalogs yet, and without
+ * statistics the planner could choose slow nested loops. Parallel workers would be taken from the application.
  */
-export const DISABLE_NESTED_LOOPS_SQL = 'SET enable_nestloop = off';
+export const PREFER_SCANS_SQL = 'SET LOCAL enable_nestloop = off; SET LOCAL max_parallel_workers_per_gather = 0';
+/** The planner settings for {@link buildObjectsQuery}, whose cost must not depend on the size of the catalog. */
+export const PREFER_INDEXES_SQL =
+  'SET LOCAL enable_nestloop = on; SET LOCAL enable_hashjoin = off; SET LOCAL enable_mergejoin = off; SET LOCAL enable_seqscan = off';
+
+/** Turns a query into a scalar subquery that returns its rows as a JSON array of arrays. */
+export const toJsonRows = (columns: string, from: string): string =>
+  `(SELECT coalesce(json_agg(json_build_array(${columns})), '[]') FROM ${from})`;
 
 /**
- * Returns a fingerprint of the user-defined catalog rows. The fingerprint changes whenever there is a change to
- * user-defined code, or to a dependency that leads to such code.
- *
- * For relations, the relevant columns are hashed instead of the row version (xmin), because every TRUNCATE creates a
- * new version of the pg_class row. Temporary tables are excluded: they change constantly, and a `CatalogSnapshot` never
- * lists them. The fingerprint also covers the settings that affect parsing, because after such a setting changes,
- * prepared statements still hold constants that were parsed under the old value.
+ * `composite` is a composite type. The other kinds except the empty string are relations whose contents differ between
+ * servers; `storage` is a table with an access method other than heap.
  */
-export const CATALOG_FINGERPRINT_QUERY: string = `SELECT concat_ws(' ',
-  (SELECT sum(xmin::text::int8) FROM pg_proc WHERE oid >= 16384),
-  (SELECT sum(xmin::text::int8) FROM pg_rewrite WHERE oid >= 16384),
-  (SELECT sum(xmin::text::int8) FROM pg_policy),
-  (SELECT sum(xmin::text::int8) FROM pg_operator WHERE oid >= 16384),
-  (SELECT sum(xmin::text::int8) FROM pg_cast WHERE oid >= 16384),
-  (SELECT sum(xmin::text::int8) FROM pg_constraint
-    WHERE oid >= 16384 AND contype IN ('c', 'f') AND conrelid NOT IN (SELECT oid FROM pg_class WHERE oid >= 16384 AND relpersistence = 't')),
-  (SELECT sum(xmin::text::int8) FROM pg_type WHERE oid >= 16384 AND (typdefaultbin IS NOT NULL OR typtype IN ('d', 'r', 'm', 'e'))),
-  (SELECT sum(hashtext(concat_ws(' ', oid, relnamespace, relpersistence, relam, relname))) FROM pg_class
-    WHERE oid >= 16384 AND relpersistence <> 't' AND relkind NOT IN ('i', 'I', 't')),
-  (SELECT sum(xmin::text::int8) FROM pg_depend
-    WHERE refclassid IN ('pg_proc'::regclass, 'pg_operator'::regclass, 'pg_type'::regclass) AND refobjid >= 16384 AND classid = 'pg_class'::regclass
-      AND objid NOT IN (SELECT oid FROM pg_class WHERE oid >= 16384 AND relpersistence = 't')),
-  (SELECT sum(xmin::text::int8) FROM pg_inherits),
-  (SELECT sum(xmin::text::int8) FROM pg_enum),
-  (SELECT sum(xmin::text::int8) FROM pg_trigger),
-  (SELECT sum(xmin::text::int8) FROM pg_event_trigger),
-  (SELECT sum(xmin::text::int8) FROM pg_namespace WHERE oid >= 16384),
-  (SELECT max(oid) FROM pg_attrdef), (SELECT max(oid) FROM pg_amproc), (SELECT max(oid) FROM pg_amop),
-  ${[...PARSER_SETTINGS].map(name => `current_setting('${name}')`).join(', ')})`;
+export type RelationKind = '' | 'composite' | 'sequence' | 'foreign' | 'unlogged' | 'storage';
 
-/**
- * The kind of a relation whose contents differ between servers, or an empty string for any other relation. `storage` is
- * a table with an access method other than heap.
- */
-export type NonReplicatedRelationKind = '' | 'sequence' | 'foreign' | 'unlogged' | 'storage';
+/** A relation that is not temporary. In all rows, `schema` is the schema's OID. */
+export type RelationRow = readonly [id: number, schema: number, name: string, kind: RelationKind];
 
-/** All relations of one kind in one schema. `names` is separated by U+0001. */
-export type RelationGroupRow = readonly [schema: string, kind: NonReplicatedRelationKind, names: string];
-
-export const RELATIONS_QUERY = `SELECT json_agg(json_build_array(schema, kind, names)) FROM (
-  SELECT n.nspname AS schema, k.kind, string_agg(c.relname, chr(1)) AS names
-  FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-    CROSS JOIN LATERAL (SELECT CASE WHEN c.relkind = 'S' THEN 'sequence' WHEN c.relkind = 'f' THEN 'foreign' WHEN c.relpersistence = 'u' THEN 'unlogged'
-      WHEN c.relam NOT IN (0, 2) THEN 'storage' ELSE '' END AS kind) k
-  WHERE c.relkind IN ('r', 'p', 'v', 'm', 'f', 'S') AND c.relpersistence <> 't' AND n.nspname <> 'pg_toast'
-  GROUP BY 1, 2) r`;
+const selectRelations = (inSpan: string): string =>
+  toJsonRows(
+    `oid::int8, relnamespace::int8, relname, CASE WHEN relkind = 'c' THEN 'composite' WHEN relkind = 'S' THEN 'sequence'
+      WHEN relkind = 'f' THEN 'foreign' WHEN relpersistence = 'u' THEN 'unlogged' WHEN relam NOT IN (0, 2) THEN 'storage' ELSE '' END`,
+    `pg_class WHERE oid ${inSpan} AND relkind IN ('r', 'p', 'v', 'm', 'f', 'S', 'c') AND relpersistence <> 't'`,
+  );
 
 /**
  * How a function is treated, based on its pg_proc row.
@@ -81,24 +57,28 @@ const SESSION_VARIABLE_PATTERN = '_SHARED|\\m(GD|SD|global|our)\\M|globalThis';
 
 /**
  * One function. `version` changes whenever the function does. `isCallableAsField` is true if the function can be called
- * with field notation (`row.name`).
+ * with field notation (`row.name`). `definer` is the OID of the owner of a SECURITY DEFINER function, and otherwise
+ * null.
  */
 export type FunctionRow = readonly [
   id: number,
-  schema: string,
+  schema: number,
   name: string,
   kind: FunctionKind,
   version: string,
   isCallableAsField: boolean,
   language: string,
   isImmutable: boolean,
+  definer: number | null,
 ];
 
 /**
  * Lists the user-defined functions and the volatile built-in functions. The built-ins are included because a new
  * PostgreSQL version may add functions that are missing from Understudy's own list.
  */
-export const FUNCTIONS_QUERY: string = `SELECT json_agg(json_build_array(p.oid::int8, n.nspname, p.proname,
+const selectFunctions = (inSpan: string): string =>
+  toJsonRows(
+    `p.oid::int8, p.pronamespace::int8, p.proname,
     CASE WHEN p.oid < 16384 THEN 'volatile'
       WHEN p.prokind = 'a' THEN 'trusted'
       WHEN e.objid IS NOT NULL AND p.provolatile = 'i' THEN 'trusted'
@@ -108,89 +88,87 @@ export const FUNCTIONS_QUERY: string = `SELECT json_agg(json_build_array(p.oid::
       WHEN l.lanname = 'internal' AND EXISTS (SELECT 1 FROM pg_proc own WHERE own.oid < 16384 AND own.prosrc = p.prosrc AND own.provolatile <> 'v') THEN 'trusted'
       WHEN l.lanname NOT IN ('c', 'internal') AND p.prosrc ~ '${SESSION_VARIABLE_PATTERN}' THEN 'session-variables'
       ELSE 'opaque' END,
-    p.xmin::text, p.pronargs > 0 AND p.pronargs - p.pronargdefaults <= 1 AND (t.typtype IN ('c', 'd', 'p') OR p.provariadic <> 0), l.lanname, p.provolatile = 'i'))
-  FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace JOIN pg_language l ON l.oid = p.prolang
-    LEFT JOIN pg_type t ON t.oid = p.proargtypes[0]
-    LEFT JOIN (SELECT DISTINCT objid FROM pg_depend WHERE classid = 'pg_proc'::regclass AND deptype = 'e') e ON e.objid = p.oid
-  WHERE p.oid >= 16384 OR (p.provolatile = 'v' AND p.prokind = 'f' AND p.prorettype <> 'trigger'::regtype)`;
+    p.xmin::text, p.pronargs > 0 AND p.pronargs - p.pronargdefaults <= 1 AND (t.typtype IN ('c', 'd', 'p') OR p.provariadic <> 0),
+    l.lanname, p.provolatile = 'i', CASE WHEN p.prosecdef THEN p.proowner::int8 END`,
+    `pg_proc p LEFT JOIN pg_language l ON l.oid = p.prolang LEFT JOIN pg_type t ON t.oid = p.proargtypes[0]
+    LEFT JOIN LATERAL (SELECT objid FROM pg_depend WHERE classid = 'pg_proc'::regclass AND objid = p.oid AND deptype = 'e' LIMIT 1) e ON true
+    WHERE p.oid ${inSpan} AND (p.oid >= 16384 OR (p.provolatile = 'v' AND p.prokind = 'f' AND p.prorettype <> 'trigger'::regtype))`,
+  );
 
-/** A function's source. `settings` holds its SET clauses as `name=value`. */
-export type FunctionSourceRow = readonly [id: number, source: string, settings: readonly string[] | null];
+/**
+ * A function's source, or null if that is longer than 50,000 characters. `settings` holds SET clauses as `name=value`.
+ */
+export type FunctionSourceRow = readonly [id: number, source: string | null, settings: readonly string[] | null];
 
-/** Builds the query for the sources of the given functions. Sources longer than 50,000 characters are omitted. */
-export const buildFunctionSourcesQuery = (
-  ids: readonly number[],
-): string => `SELECT json_agg(json_build_array(oid::int8, source, proconfig)) FROM (
-  SELECT oid, proconfig, CASE WHEN prosqlbody IS NULL THEN prosrc ELSE pg_get_function_sqlbody(oid) END AS source FROM pg_proc WHERE oid = ANY('{${ids.join()}}')) p
-  WHERE length(source) <= 50000`;
-
-/** A user-defined operator and the function that implements it. */
-export type OperatorRow = readonly [schema: string, name: string, functionId: number];
-
-export const OPERATORS_QUERY = `SELECT json_agg(json_build_array(n.nspname, o.oprname, o.oprcode::oid::int8))
-  FROM pg_operator o JOIN pg_namespace n ON n.oid = o.oprnamespace WHERE o.oid >= 16384`;
+/** Builds the query for the {@link FunctionSourceRow}s of the given functions. */
+export const buildFunctionSourcesQuery = (ids: readonly number[]): string =>
+  `SELECT ${toJsonRows(
+    'oid::int8, CASE WHEN length(source) <= 50000 THEN source END, proconfig',
+    `(SELECT oid, proconfig, CASE WHEN prosqlbody IS NULL THEN prosrc ELSE pg_get_function_sqlbody(oid) END AS source
+      FROM pg_proc WHERE oid = ANY('{${ids.join()}}') OFFSET 0) p`,
+  )}`;
 
 /**
  * A type that can run user-defined code in a cast or a comparison, such as a domain or a type with user-defined casts
  * or operators. Enums are listed too, so that an enum name that exists in several schemas is recognized as ambiguous.
  */
-export type TypeRow = readonly [id: number, schema: string, name: string];
+export type TypeRow = readonly [id: number, schema: number, name: string];
 
-export const TYPES_QUERY = `SELECT json_agg(json_build_array(t.oid::int8, n.nspname, t.typname)) FROM pg_type t JOIN pg_namespace n ON n.oid = t.typnamespace
-  WHERE (t.oid >= 16384 AND (t.typtype IN ('d', 'r', 'm', 'e') OR (t.typtype = 'b' AND t.typelem = 0)
-      OR t.typrelid IN (SELECT oid FROM pg_class WHERE relkind = 'c' AND oid >= 16384)))
-    OR t.oid IN (SELECT unnest(ARRAY[castsource, casttarget]) FROM pg_cast WHERE oid >= 16384)`;
+const selectTypes = (condition: string): string =>
+  toJsonRows('oid::int8, typnamespace::int8, typname', `pg_type WHERE ${condition}`);
 
 /**
- * A dependency edge. An endpoint is a letter and an OID: `r` for reading a relation, `w` for writing to it, `f` for a
- * function and `t` for a type. `*` alone stands for any statement and `d` for any DDL.
+ * A dependency edge. An endpoint is a letter and an OID: `r` for reading a relation, `w` for writing to it, `c` for
+ * writing to it through a foreign key's action, `f` for a function and `t` for a type. `*` alone stands for any
+ * statement and `d` for any DDL.
  */
 export type DependencyEdgeRow = readonly [from: string, to: string];
 
-const DEPENDENCIES_CTE = `WITH deps AS MATERIALIZED (
-    SELECT classid, objid, CASE refclassid WHEN 'pg_type'::regclass THEN 't' || refobjid WHEN 'pg_proc'::regclass THEN 'f' || refobjid
-        ELSE 'f' || (SELECT oprcode::oid FROM pg_operator WHERE oid = refobjid) END AS target
-      FROM pg_depend
-      WHERE refclassid IN ('pg_proc'::regclass, 'pg_operator'::regclass, 'pg_type'::regclass) AND refobjid >= 16384 AND deptype IN ('n', 'a')
-    UNION
-    SELECT classid, objid, 'r' || refobjid FROM pg_depend
-      WHERE classid IN ('pg_rewrite'::regclass, 'pg_policy'::regclass, 'pg_proc'::regclass) AND refclassid = 'pg_class'::regclass AND objid >= 16384 AND deptype = 'n')`;
+/**
+ * Lists the definitions that belong to the objects in a span: the endpoint that runs the definition, the definition's
+ * address in pg_depend, and its stored expressions. If `writer` is set, a write to that endpoint also writes to the
+ * relations that the definition uses.
+ */
+const listDefinitions = (inSpan: string): string => `
+  SELECT CASE WHEN ev_type = '1' AND relkind <> 'm' THEN 'r' ELSE 'w' END || ev_class AS node, r.tableoid AS class, r.oid AS id,
+      concat(ev_action::text, ev_qual::text) AS tree, CASE WHEN ev_type <> '1' OR relkind = 'v' THEN 'w' || ev_class END AS writer
+    FROM pg_rewrite r LEFT JOIN pg_class c ON c.oid = ev_class WHERE ev_class ${inSpan} AND r.oid::int8 >= 16384
+  UNION ALL SELECT 'r' || polrelid, tableoid, oid, concat(polqual::text, polwithcheck::text), NULL FROM pg_policy WHERE polrelid ${inSpan}
+  UNION ALL SELECT CASE attgenerated WHEN 'v' THEN 'r' ELSE 'w' END || adrelid, d.tableoid, d.oid, adbin::text, NULL
+    FROM pg_attrdef d LEFT JOIN pg_attribute ON attrelid = adrelid AND attnum = adnum WHERE adrelid ${inSpan}
+  UNION ALL SELECT 'w' || conrelid, tableoid, oid, conbin::text, NULL FROM pg_constraint WHERE conrelid ${inSpan} AND contype IN ('c', 'f', 'x')
+  UNION ALL SELECT 't' || contypid, tableoid, oid, conbin::text, NULL FROM pg_constraint WHERE contypid ${inSpan}
+  UNION ALL SELECT 'w' || tgrelid, tableoid, oid, tgqual::text, NULL FROM pg_trigger WHERE tgrelid ${inSpan}
+  UNION ALL SELECT 'w' || indrelid, 'pg_class'::regclass, indexrelid, NULL, NULL FROM pg_index WHERE indrelid ${inSpan}
+  UNION ALL SELECT 'r' || oid, tableoid, oid, NULL, NULL FROM pg_class WHERE oid ${inSpan} AND relkind NOT IN ('i', 'I', 't')
+  UNION ALL SELECT 't' || oid, tableoid, oid, typdefaultbin::text, NULL FROM pg_type WHERE oid ${inSpan} AND ${IS_STANDALONE_TYPE}
+  UNION ALL SELECT 'f' || oid, tableoid, oid, proargdefaults::text, NULL FROM pg_proc WHERE oid ${inSpan} AND oid >= 16384`;
 
-/** The queries that together return all {@link DependencyEdgeRow}s. */
-export const DEPENDENCY_QUERIES: readonly string[] = [
-  `${DEPENDENCIES_CTE} SELECT json_agg(json_build_array(node, target)) FROM (
-    SELECT DISTINCT CASE WHEN r.ev_type = '1' AND c.relkind <> 'm' THEN 'r' ELSE 'w' END || r.ev_class AS node, target
-      FROM deps JOIN pg_rewrite r ON r.oid = objid JOIN pg_class c ON c.oid = r.ev_class WHERE classid = 'pg_rewrite'::regclass
-    UNION ALL SELECT 'w' || r.ev_class, 'w' || substr(target, 2) FROM deps JOIN pg_rewrite r ON r.oid = objid JOIN pg_class c ON c.oid = r.ev_class
-      WHERE classid = 'pg_rewrite'::regclass AND target LIKE 'r%' AND (r.ev_type <> '1' OR c.relkind = 'v')
-    UNION ALL SELECT 'r' || p.polrelid, target FROM deps JOIN pg_policy p ON p.oid = objid WHERE classid = 'pg_policy'::regclass
-    UNION ALL SELECT CASE a.attgenerated WHEN 'v' THEN 'r' ELSE 'w' END || d.adrelid, target
-      FROM deps JOIN pg_attrdef d ON d.oid = objid JOIN pg_attribute a ON a.attrelid = d.adrelid AND a.attnum = d.adnum WHERE classid = 'pg_attrdef'::regclass
-    UNION ALL SELECT CASE c.contypid WHEN 0 THEN 'w' || c.conrelid ELSE 't' || c.contypid END, target
-      FROM deps JOIN pg_constraint c ON c.oid = objid WHERE classid = 'pg_constraint'::regclass
-    UNION ALL SELECT 'w' || t.tgrelid, target FROM deps JOIN pg_trigger t ON t.oid = objid WHERE classid = 'pg_trigger'::regclass
-    UNION ALL SELECT CASE WHEN i.indrelid IS NULL THEN 'r' || objid ELSE 'w' || i.indrelid END, target
-      FROM deps LEFT JOIN pg_index i ON i.indexrelid = objid WHERE classid = 'pg_class'::regclass
-    UNION ALL SELECT CASE classid WHEN 'pg_type'::regclass THEN 't' ELSE 'f' END || objid, target
-      FROM deps WHERE classid IN ('pg_type'::regclass, 'pg_proc'::regclass)) e WHERE node <> target`,
-  // Every table has a row type and every type has an array type. Only those that another object uses are included.
-  `WITH used AS MATERIALIZED (SELECT DISTINCT refobjid FROM pg_depend WHERE refclassid = 'pg_type'::regclass AND refobjid >= 16384 AND deptype = 'n')
-  SELECT json_agg(json_build_array(node, target)) FROM (
-    SELECT 't' || unnest(ARRAY[castsource, casttarget]) AS node, 'f' || castfunc AS target FROM pg_cast WHERE castfunc >= 16384
-    UNION ALL SELECT 'r' || typrelid, 'f' || castfunc FROM pg_cast JOIN pg_type t ON t.oid = castsource WHERE castfunc >= 16384 AND typrelid <> 0 AND castcontext <> 'e'
-    UNION ALL SELECT '*', 'f' || castfunc FROM pg_cast WHERE castfunc >= 16384 AND castsource < 16384 AND castcontext <> 'e'
-    UNION ALL SELECT '*', 'f' || p.oid FROM pg_amproc JOIN pg_proc p ON p.oid = amproc JOIN pg_language l ON l.oid = prolang
-      WHERE amproclefttype < 16384 AND lanname IN ('sql', 'plpgsql')
-    UNION ALL SELECT 't' || amproclefttype, 'f' || amproc::oid FROM pg_amproc WHERE oid >= 16384 AND amproc::oid >= 16384
-    UNION ALL SELECT 't' || amoplefttype, 'f' || o.oprcode::oid FROM pg_amop a JOIN pg_operator o ON o.oid = amopopr WHERE a.oid >= 16384 AND o.oprcode::oid >= 16384
-    UNION ALL SELECT 't' || oid, 'r' || typrelid FROM pg_type WHERE typrelid >= 16384
-      AND (typrelid IN (SELECT oid FROM pg_class WHERE relkind = 'c') OR oid IN (TABLE used) OR typarray IN (TABLE used))
-    UNION ALL SELECT 't' || a.oid, 't' || a.typelem FROM pg_type a JOIN pg_type e ON e.oid = a.typelem
-      WHERE a.oid >= 16384 AND (e.typtype IN ('d', 'r', 'm') OR a.oid IN (TABLE used)) AND a.typelem <> 0
-    UNION ALL SELECT unnest(ARRAY['r', 'w']) || inhparent, unnest(ARRAY['r', 'w']) || inhrelid FROM pg_inherits
-    UNION ALL SELECT 'w' || confrelid, 'w' || conrelid FROM pg_constraint WHERE contype = 'f' AND (confupdtype IN ('c', 'n', 'd') OR confdeltype IN ('c', 'n', 'd'))
-    UNION ALL SELECT 'd', 'f' || evtfoid FROM pg_event_trigger WHERE evtenabled <> 'D' AND evtevent <> 'login') e`,
-];
+/** Excludes the row types and array types that PostgreSQL creates along with other objects. */
+const IS_STANDALONE_TYPE = "oid >= 16384 AND typtype <> 'c' AND (typtype <> 'b' OR typelem = 0 OR typarray <> 0)";
+
+/**
+ * Lists the edges from the objects in a span. A use of an array type or a row type also counts as a use of the element
+ * type or the relation. A foreign key is found through its triggers, because pg_constraint has no index on `confrelid`.
+ */
+const selectDependencies = (inSpan: string): string =>
+  toJsonRows(
+    'node, target',
+    `(WITH uses AS MATERIALIZED (SELECT node, CASE WHEN is_relation THEN writer END AS writer, target FROM definitions, LATERAL (
+        SELECT unnest(CASE refclassid WHEN 'pg_class'::regclass THEN ARRAY['r' || refobjid] WHEN 'pg_proc'::regclass THEN ARRAY['f' || refobjid]
+          WHEN 'pg_operator'::regclass THEN ARRAY(SELECT 'f' || oprcode::oid FROM pg_operator WHERE oid = refobjid)
+          ELSE (SELECT ARRAY['t' || t.oid, 't' || e.oid, 'r' || nullif(coalesce(e.typrelid, t.typrelid), 0)]
+            FROM pg_type t LEFT JOIN pg_type e ON e.oid = t.typelem WHERE t.oid = refobjid) END) AS target, refclassid = 'pg_class'::regclass AS is_relation
+        FROM pg_depend WHERE classid = class AND objid = id AND CASE WHEN refclassid = 'pg_class'::regclass
+          THEN deptype = 'n' AND class IN ('pg_rewrite'::regclass, 'pg_policy'::regclass, 'pg_proc'::regclass)
+          ELSE refclassid IN ('pg_proc'::regclass, 'pg_operator'::regclass, 'pg_type'::regclass) AND refobjid >= 16384 AND deptype IN ('n', 'a') END) d)
+      SELECT node, target FROM uses
+      UNION SELECT writer, 'w' || substr(target, 2) FROM uses
+      UNION SELECT unnest(ARRAY['r', 'w']) || inhparent, unnest(ARRAY['r', 'w']) || inhrelid FROM pg_inherits WHERE inhparent ${inSpan}
+      UNION SELECT 'w' || tgrelid, (SELECT 'c' || conrelid FROM pg_constraint WHERE oid = tgconstraint AND confrelid = tgrelid
+          AND (confupdtype IN ('c', 'n', 'd') OR confdeltype IN ('c', 'n', 'd'))) FROM pg_trigger WHERE tgrelid ${inSpan}) e
+    WHERE node <> target`,
+  );
 
 /** Stands in for the function name in a {@link BuiltinCallRow} when a definition calls currval() or lastval(). */
 export const CURRVAL_CALL_MARKER = 'numbers drawn before';
@@ -210,52 +188,28 @@ export const CURRENT_TIME_CALL_MARKER = 'the time';
 export type BuiltinCallRow = readonly [from: string, name: string];
 
 /**
- * Finds built-in functions that implement a user-defined operator, cast, aggregate or function. The arguments of such
- * an indirect call are not visible, so they are treated as non-constant.
+ * Lists the {@link BuiltinCallRow}s of the relation `trees`, which has stored expressions. pg_depend has no rows for
+ * calls of built-in functions. In expressions that run only during a write, only functions with session side effects
+ * count, because a write runs on the primary anyway.
  */
-const INDIRECT_BUILTIN_CALLS_QUERY = `SELECT 'f' || oprcode::oid AS node, oprcode::oid::int8 AS builtin FROM pg_operator WHERE oid >= 16384
-      UNION ALL SELECT unnest(ARRAY['t' || castsource, 't' || casttarget]), castfunc::int8 FROM pg_cast WHERE oid >= 16384
-      UNION ALL SELECT '*', castfunc::int8 FROM pg_cast WHERE oid >= 16384 AND castsource < 16384 AND castcontext <> 'e'
-      UNION ALL SELECT 'f' || aggfnoid::oid, unnest(ARRAY[aggtransfn, aggfinalfn, aggmtransfn, aggmfinalfn]::oid[])::int8 FROM pg_aggregate WHERE aggfnoid::oid >= 16384
-      UNION ALL SELECT 'f' || p.oid, own.oid::int8 FROM pg_proc p JOIN pg_language l ON l.oid = p.prolang AND l.lanname = 'internal'
-        JOIN pg_proc own ON own.oid < 16384 AND own.prosrc = p.prosrc WHERE p.oid >= 16384`;
-
-/**
- * Builds the query that finds calls of built-in functions in stored expression trees. pg_depend has no rows for such
- * calls.
- * @param names The functions to look for, in addition to `pg_stat_*` and `pg_ls_*`.
- * @param namesWithSideEffects The subset of `names` with session side effects. In expressions that run only during a
- *   write, the query looks for this subset alone, because a write runs on the primary anyway.
- */
-export const buildBuiltinCallsQuery = (
-  names: readonly string[],
-  namesWithSideEffects: readonly string[],
-): string => `WITH wanted AS MATERIALIZED (
-    SELECT oid::text AS id, proname FROM pg_proc WHERE oid < 16384 AND (proname = ANY('{${names.join()}}') OR proname LIKE 'pg\\_stat\\_%' OR proname LIKE 'pg\\_ls\\_%')
-  ), trees AS (
-    SELECT CASE WHEN r.ev_type = '1' AND c.relkind <> 'm' THEN 'r' ELSE 'w' END || r.ev_class AS node, concat(ev_action::text, ev_qual::text) AS tree
-      FROM pg_rewrite r JOIN pg_class c ON c.oid = r.ev_class WHERE r.oid >= 16384
-    UNION ALL SELECT 'r' || polrelid, concat(polqual::text, polwithcheck::text) FROM pg_policy
-    UNION ALL SELECT 't' || contypid, conbin::text FROM pg_constraint WHERE conrelid = 0
-    UNION ALL SELECT 'f' || oid, proargdefaults::text FROM pg_proc WHERE oid >= 16384 AND proargdefaults IS NOT NULL
-    UNION ALL SELECT CASE a.attgenerated WHEN 'v' THEN 'r' ELSE 'w' END || adrelid, adbin::text
-      FROM pg_attrdef d JOIN pg_attribute a ON a.attrelid = adrelid AND a.attnum = adnum
-    UNION ALL SELECT 'w' || conrelid, conbin::text FROM pg_constraint WHERE conrelid <> 0 AND conbin IS NOT NULL
-    UNION ALL SELECT 'w' || tgrelid, tgqual::text FROM pg_trigger WHERE tgqual IS NOT NULL
-    UNION ALL SELECT 't' || oid, typdefaultbin::text FROM pg_type WHERE typdefaultbin IS NOT NULL
-    UNION ALL SELECT node, ':funcid ' || builtin || ' {' FROM (${INDIRECT_BUILTIN_CALLS_QUERY}) other_names WHERE builtin BETWEEN 1 AND 16383),
-  calls AS MATERIALIZED (SELECT node, split_part(part, ' ', 1) AS id, CASE WHEN left(part, 5) IN ('2077 ', '3294 ') THEN part END AS setting
-    FROM (SELECT node, unnest(string_to_array(tree, ':funcid ')) AS part FROM trees) parts)
-  SELECT json_agg(DISTINCT jsonb_build_array(node, name)) FROM (
-    SELECT node, proname::text AS name FROM calls JOIN wanted USING (id) WHERE node NOT LIKE 'w%' OR proname = ANY('{${namesWithSideEffects.join()}}')
-    UNION ALL SELECT node, 'FOR UPDATE' FROM trees WHERE node NOT LIKE 'w%' AND strpos(tree, ':hasForUpdate true ') > 0
-    UNION ALL SELECT node, 'cmin or cmax' FROM trees WHERE node NOT LIKE 'w%' AND tree ~ ':varattno -[35] '
-    UNION ALL SELECT node, 'current_setting' FROM calls WHERE id IN ('2077', '3294')
-    UNION ALL SELECT node, '${CURRVAL_CALL_MARKER}' FROM calls WHERE id IN ('1575', '2559')
-    UNION ALL SELECT node, '${STATEMENT_TIMESTAMP_CALL_MARKER}' FROM calls WHERE id = '2648'
-    UNION ALL SELECT node, '${CURRENT_TIME_CALL_MARKER}' FROM trees WHERE node NOT LIKE 'w%' AND tree ~ ':funcid (1299|2647|2648|2649|274|1386|2059) |SQLVALUEFUNCTION :op [0-8] '
-    UNION ALL SELECT node, 'the state of the server' FROM calls WHERE node NOT LIKE 'w%' AND id IN ('2077', '3294')
-      AND (split_part(setting, '{', 2) NOT LIKE 'CONST %' OR split_part(setting, '[', 2) ~ '^( [-0-9]+){4}(${[...SERVER_SPECIFIC_SETTINGS].map(toConstBytesPattern).join('|')})')) AS found`;
+const selectBuiltinCalls = (): string =>
+  toJsonRows(
+    'node, name',
+    `(WITH wanted AS MATERIALIZED (SELECT jsonb_object_agg(oid, proname) AS names FROM pg_proc
+      WHERE oid < 16384 AND (proname::text = ANY('{${PRIMARY_ONLY_BUILTINS.join()}}') OR proname LIKE 'pg\\_stat\\_%' OR proname LIKE 'pg\\_ls\\_%')),
+    calls AS MATERIALIZED (SELECT node, split_part(part, ' ', 1) AS id, CASE WHEN left(part, 5) IN ('2077 ', '3294 ') THEN part END AS setting
+      FROM (SELECT node, unnest((string_to_array(tree, ':funcid '))[2:]) AS part FROM trees) parts)
+    SELECT node, name FROM (SELECT node, (TABLE wanted) ->> id AS name FROM calls) named WHERE name IS NOT NULL
+      AND (node NOT LIKE 'w%' OR name = ANY('{${PRIMARY_ONLY_BUILTINS.filter(name => getBuiltinSideEffectLevel(name) !== 'nothing').join()}}'))
+    UNION SELECT node, 'FOR UPDATE' FROM trees WHERE node NOT LIKE 'w%' AND strpos(tree, ':hasForUpdate true ') > 0
+    UNION SELECT node, 'cmin or cmax' FROM trees WHERE node NOT LIKE 'w%' AND tree ~ ':varattno -[35] '
+    UNION SELECT node, 'current_setting' FROM calls WHERE id IN ('2077', '3294')
+    UNION SELECT node, '${CURRVAL_CALL_MARKER}' FROM calls WHERE id IN ('1575', '2559')
+    UNION SELECT node, '${STATEMENT_TIMESTAMP_CALL_MARKER}' FROM calls WHERE id = '2648'
+    UNION SELECT node, '${CURRENT_TIME_CALL_MARKER}' FROM trees WHERE node NOT LIKE 'w%' AND tree ~ ':funcid (1299|2647|2648|2649|274|1386|2059) |SQLVALUEFUNCTION :op [0-8] '
+    UNION SELECT node, 'the state of the server' FROM calls WHERE node NOT LIKE 'w%' AND id IN ('2077', '3294')
+      AND (split_part(setting, '{', 2) NOT LIKE 'CONST %' OR split_part(setting, '[', 2) ~ '^( [-0-9]+){4}(${[...SERVER_SPECIFIC_SETTINGS].map(toConstBytesPattern).join('|')})')) AS found`,
+  );
 
 /**
  * Returns a case-insensitive pattern for a text constant as pg_node_tree prints it: the byte values that follow the
@@ -264,26 +218,68 @@ export const buildBuiltinCallsQuery = (
 const toConstBytesPattern = (text: string): string =>
   ` ${[...text].map(char => `(${char.charCodeAt(0)}|${char.toUpperCase().charCodeAt(0)})`).join(' ')} \\]`;
 
-/** The qualified name of a relation that other rows refer to by OID. */
-export type RelationNameRow = readonly [id: number, schema: string, name: string];
+/**
+ * Turns calls of built-in functions that implement another object into expressions for {@link selectBuiltinCalls}. The
+ * arguments of such an indirect call are not visible, so they are treated as non-constant.
+ */
+const toCallTrees = (query: string): string =>
+  `SELECT node, ':funcid ' || builtin || ' {' AS tree FROM (${query}) indirect (node, builtin) WHERE builtin BETWEEN 1 AND 16383`;
 
-/** Builds the query for the qualified names of the given relations. */
-export const buildRelationNamesQuery = (
-  ids: readonly number[],
-): string => `SELECT json_agg(json_build_array(c.oid::int8, n.nspname, c.relname))
-  FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.oid = ANY('{${ids.join()}}')`;
-
-/** The results of all catalog queries. */
-export interface CatalogRows {
-  /** The result of {@link CATALOG_FINGERPRINT_QUERY}, which runs before the other queries. */
-  readonly fingerprint: string;
-  readonly relations: readonly RelationGroupRow[];
+/** The objects in a span of OIDs, and the edges and calls that start at them. */
+export interface ObjectRows {
+  readonly relations: readonly RelationRow[];
   readonly functions: readonly FunctionRow[];
-  readonly operators: readonly OperatorRow[];
   readonly types: readonly TypeRow[];
   readonly dependencies: readonly DependencyEdgeRow[];
   readonly builtinCalls: readonly BuiltinCallRow[];
-  readonly relationNames: readonly RelationNameRow[];
-  /** The analysis of each function's source, by OID. Sources that were too long are missing. */
-  readonly sourceFacts: ReadonlyMap<number, FunctionSourceAnalysis>;
 }
+
+/** Builds the query for the {@link ObjectRows} of a span. */
+export function buildObjectsQuery({ first, last }: OidSpan): string {
+  const inSpan = `BETWEEN '${first}'::oid AND '${last}'::oid`;
+  const indirectCalls = `SELECT 'f' || aggfnoid::oid, unnest(ARRAY[aggtransfn, aggfinalfn, aggmtransfn, aggmfinalfn]::oid[])
+      FROM pg_aggregate WHERE aggfnoid::oid ${inSpan} AND aggfnoid::oid >= 16384
+    UNION ALL SELECT 'f' || p.oid, unnest(ARRAY(SELECT oid FROM pg_proc WHERE oid < 16384 AND prosrc = p.prosrc))
+      FROM pg_proc p WHERE oid ${inSpan} AND oid >= 16384 AND prolang = (SELECT oid FROM pg_language WHERE lanname = 'internal')`;
+  return `WITH definitions AS MATERIALIZED (${listDefinitions(inSpan)}),
+    trees AS (SELECT node, tree FROM definitions WHERE tree IS NOT NULL UNION ALL ${toCallTrees(indirectCalls)})
+  SELECT json_build_object('relations', ${selectRelations(inSpan)}, 'functions', ${selectFunctions(inSpan)},
+    'types', ${selectTypes(`oid ${inSpan} AND ${IS_STANDALONE_TYPE}`)},
+    'dependencies', ${selectDependencies(inSpan)}, 'builtinCalls', ${selectBuiltinCalls()})`;
+}
+
+/** A user-defined operator and the function that implements it. */
+export type OperatorRow = readonly [functionId: number, schema: number, name: string];
+
+/** The definitions that belong to no single relation, function or type. */
+export interface GlobalRows {
+  readonly operators: readonly OperatorRow[];
+  /** The types that have user-defined casts. They may be built in, and may also occur in {@link ObjectRows}. */
+  readonly types: readonly TypeRow[];
+  readonly dependencies: readonly DependencyEdgeRow[];
+  readonly builtinCalls: readonly BuiltinCallRow[];
+  /** True if there is a user-defined rewrite rule (CREATE RULE), other than the SELECT rules of views. */
+  readonly hasRules: boolean;
+}
+
+const GLOBAL_INDIRECT_CALLS = `SELECT 'f' || oprcode::oid, oprcode::oid FROM pg_operator WHERE oid >= 16384
+  UNION ALL SELECT unnest(ARRAY['t' || castsource, 't' || casttarget]), castfunc FROM pg_cast WHERE oid >= 16384
+  UNION ALL SELECT '*', castfunc FROM pg_cast WHERE oid >= 16384 AND castsource < 16384 AND castcontext <> 'e'`;
+
+const GLOBAL_DEPENDENCIES = `(
+  SELECT 't' || unnest(ARRAY[castsource, casttarget]) AS node, 'f' || castfunc AS target FROM pg_cast WHERE castfunc >= 16384
+  UNION SELECT 'r' || typrelid, 'f' || castfunc FROM pg_cast JOIN pg_type t ON t.oid = castsource WHERE castfunc >= 16384 AND typrelid <> 0 AND castcontext <> 'e'
+  UNION SELECT '*', 'f' || castfunc FROM pg_cast WHERE castfunc >= 16384 AND castsource < 16384 AND castcontext <> 'e'
+  UNION SELECT '*', 'f' || p.oid FROM pg_amproc a JOIN pg_proc p ON p.oid = amproc JOIN pg_language l ON l.oid = prolang
+    WHERE a.oid >= 16384 AND amproclefttype < 16384 AND lanname IN ('sql', 'plpgsql')
+  UNION SELECT 't' || amproclefttype, 'f' || amproc::oid FROM pg_amproc WHERE oid >= 16384 AND amproc::oid >= 16384
+  UNION SELECT 't' || amoplefttype, 'f' || o.oprcode::oid FROM pg_amop a JOIN pg_operator o ON o.oid = amopopr WHERE a.oid >= 16384 AND o.oprcode::oid >= 16384
+  UNION SELECT 'd', 'f' || evtfoid FROM pg_event_trigger WHERE evtenabled <> 'D' AND evtevent <> 'login') e`;
+
+/** Builds the query for the {@link GlobalRows}. */
+export const buildGlobalQuery = (): string => `WITH trees AS (${toCallTrees(GLOBAL_INDIRECT_CALLS)})
+  SELECT json_build_object(
+    'operators', ${toJsonRows('oprcode::oid::int8, oprnamespace::int8, oprname', 'pg_operator WHERE oid >= 16384')},
+    'types', ${selectTypes('oid IN (SELECT unnest(ARRAY[castsource, casttarget]) FROM pg_cast WHERE oid >= 16384)')},
+    'dependencies', ${toJsonRows('node, target', GLOBAL_DEPENDENCIES)}, 'builtinCalls', ${selectBuiltinCalls()},
+    'hasRules', EXISTS (SELECT FROM pg_rewrite WHERE ev_type <> '1' AND oid >= 16384))`;

@@ -1,119 +1,111 @@
-// Reads a database's system catalog for SQL classification. The reader is a generator that yields queries, so that the
-// caller performs the I/O.
+// Reads the changes to a database's system catalog. The reader is a generator that yields queries, so that the caller
+// performs the I/O.
 
-import { getBuiltinCategory, PRIMARY_ONLY_BUILTINS } from '../builtins/functions.ts';
-import { analyzeFunctionSource, type FunctionSourceAnalysis, getBuiltinSideEffectLevel } from './function-source.ts';
+import { getBuiltinCategory } from '../builtins/functions.ts';
 import {
-  type BuiltinCallRow,
-  buildBuiltinCallsQuery,
-  buildFunctionSourcesQuery,
-  buildRelationNamesQuery,
+  ACCESS_PART,
+  BUILTIN_RANGE,
   CATALOG_FINGERPRINT_QUERY,
-  type CatalogRows,
-  DEPENDENCY_QUERIES,
-  type DependencyEdgeRow,
-  DISABLE_NESTED_LOOPS_SQL,
-  FUNCTIONS_QUERY,
+  FIRST_NORMAL_OID,
+  type FingerprintRow,
+  findChangedParts,
+  GLOBAL_PART,
+  planOidSpans,
+} from './catalog-fingerprint.ts';
+import type { CatalogChanges, CatalogIndex } from './catalog-index.ts';
+import { analyzeFunctionSource, type FunctionSourceAnalysis } from './function-source.ts';
+import {
+  buildFunctionSourcesQuery,
+  buildGlobalQuery,
+  buildObjectsQuery,
   type FunctionRow,
   type FunctionSourceRow,
-  OPERATORS_QUERY,
-  type OperatorRow,
-  RELATIONS_QUERY,
-  type RelationGroupRow,
-  type RelationNameRow,
-  TYPES_QUERY,
-  type TypeRow,
+  type GlobalRows,
+  type ObjectRows,
+  PREFER_INDEXES_SQL,
+  PREFER_SCANS_SQL,
 } from './queries.ts';
+import { ACCESS_QUERY, type AccessRows } from './role-access.ts';
 
-/** The lowest OID of an object that was created after initdb (FirstNormalObjectId in access/transam.h). */
-const FIRST_NORMAL_OBJECT_ID = 16384;
 /**
  * Number of function bodies fetched and analyzed per query. Small batches keep the analysis from blocking the event
  * loop for long.
  */
 const SOURCE_BATCH_SIZE = 50;
 
-const BUILTINS_WITH_SIDE_EFFECTS: readonly string[] = PRIMARY_ONLY_BUILTINS.filter(
-  name => getBuiltinSideEffectLevel(name) !== 'nothing',
-);
+type Reader<Result> = Generator<string, Result, string | null>;
 
 /**
- * The results of analyzing function bodies, keyed by the function's OID and version. The cache pays off because most
- * functions are unchanged when the catalog is read again.
- */
-export type FunctionSourceAnalysisCache = Map<string, FunctionSourceAnalysis>;
-
-/**
- * Yields the catalog queries one by one and returns the collected rows. The caller runs each query on a connection with
- * `search_path = pg_catalog` and passes the query's single result value to `next()`.
+ * Yields queries one by one, and returns how the catalog differs from `index`, or null if it does not. The caller runs
+ * the queries on one idle connection, and passes the first value of each result to `next()`, or null if there is none.
+ * All queries run in one transaction, so the result describes one moment.
  *
- * The analysis of an unchanged function is taken from `cache`. On return, `cache` holds entries only for the current
- * version of each function.
+ * Throws if a result is missing or malformed. The transaction is then still open, so close the connection.
+ *
+ * @param onFingerprint Called as soon as the fingerprint shows whether anything has changed.
  */
-export function* readCatalog(cache: FunctionSourceAnalysisCache): Generator<string, CatalogRows, string | null> {
-  yield DISABLE_NESTED_LOOPS_SQL;
-  const fingerprint = (yield CATALOG_FINGERPRINT_QUERY) ?? '';
-  const relations = parseRows<RelationGroupRow>(yield RELATIONS_QUERY);
-  const functions = parseRows<FunctionRow>(yield FUNCTIONS_QUERY).filter(
-    ([id, , name]) => id >= FIRST_NORMAL_OBJECT_ID || getBuiltinCategory(name) === null,
-  );
-  const operators = parseRows<OperatorRow>(yield OPERATORS_QUERY);
-  const types = parseRows<TypeRow>(yield TYPES_QUERY);
-  const dependencies: DependencyEdgeRow[] = [];
-  for (const query of DEPENDENCY_QUERIES)
-    for (const edge of parseRows<DependencyEdgeRow>(yield query)) dependencies.push(edge);
-  const builtinCalls = parseRows<BuiltinCallRow>(
-    yield buildBuiltinCallsQuery(PRIMARY_ONLY_BUILTINS, BUILTINS_WITH_SIDE_EFFECTS),
-  );
-  const relationIds = new Set(
-    [...dependencies.flat(), ...builtinCalls.map(([from]) => from)]
-      .filter(endpoint => /^[rw]/.test(endpoint))
-      .map(endpoint => Number(endpoint.slice(1))),
-  );
-  const relationNames =
-    relationIds.size === 0 ? [] : parseRows<RelationNameRow>(yield buildRelationNamesQuery([...relationIds]));
-  const functionAnalyses = yield* readAndAnalyzeFunctionSources(functions, cache);
-  return {
-    fingerprint,
-    relations,
-    functions,
-    operators,
-    types,
-    dependencies,
-    builtinCalls,
-    relationNames,
-    sourceFacts: functionAnalyses,
-  };
+export function* readCatalogChanges(
+  index: CatalogIndex,
+  onFingerprint?: (hasChanged: boolean) => void,
+): Reader<CatalogChanges | null> {
+  yield `BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SET LOCAL search_path = pg_catalog; ${PREFER_SCANS_SQL}`;
+  const changes = yield* readChangedParts(index, onFingerprint);
+  yield 'COMMIT';
+  return changes;
 }
 
-function* readAndAnalyzeFunctionSources(
-  functions: readonly FunctionRow[],
-  cache: FunctionSourceAnalysisCache,
-): Generator<string, ReadonlyMap<number, FunctionSourceAnalysis>, string | null> {
-  const sourceFunctionsById = new Map(
-    functions.filter(([, , , kind]) => kind === 'source').map(row => [row[0], row] as const),
-  );
-  const cacheKey = (id: number): string => `${id} ${sourceFunctionsById.get(id)?.[4]}`;
-  const analysesById = new Map<number, FunctionSourceAnalysis>();
-  const uncachedIds: number[] = [];
-  for (const id of sourceFunctionsById.keys()) {
-    const cached = cache.get(cacheKey(id));
-    if (cached === undefined) uncachedIds.push(id);
-    else analysesById.set(id, cached);
+function* readChangedParts(
+  index: CatalogIndex,
+  onFingerprint?: (hasChanged: boolean) => void,
+): Reader<CatalogChanges | null> {
+  const fingerprintRows = yield* query<readonly FingerprintRow[]>(CATALOG_FINGERPRINT_QUERY);
+  const fingerprint = new Map(fingerprintRows.map(([part, rowCount, hash]) => [part, { rowCount, hash }]));
+  if (![BUILTIN_RANGE, GLOBAL_PART, ACCESS_PART].every(part => fingerprint.has(part)))
+    throw new Error('the fingerprint of the catalog is incomplete');
+  const changedParts = findChangedParts(index.fingerprint, fingerprint);
+  onFingerprint?.(changedParts.size > 0);
+  if (changedParts.size === 0) return null;
+  const access = changedParts.has(ACCESS_PART) ? yield* query<AccessRows>(ACCESS_QUERY) : null;
+  const global = changedParts.has(GLOBAL_PART) ? yield* query<GlobalRows>(buildGlobalQuery()) : null;
+  yield PREFER_INDEXES_SQL;
+  const objects: ObjectRows[] = [];
+  const analyses = new Map<number, FunctionSourceAnalysis | null>();
+  for (const span of planOidSpans(fingerprint, changedParts)) {
+    const rows = yield* query<ObjectRows>(buildObjectsQuery(span));
+    const functions = rows.functions.filter(([id, , name]) => id >= FIRST_NORMAL_OID || !getBuiltinCategory(name));
+    objects.push({ ...rows, functions });
+    yield* analyzeFunctions(functions, index, analyses);
   }
-  for (let batchStart = 0; batchStart < uncachedIds.length; batchStart += SOURCE_BATCH_SIZE) {
-    for (const [id, source, settings] of parseRows<FunctionSourceRow>(
-      yield buildFunctionSourcesQuery(uncachedIds.slice(batchStart, batchStart + SOURCE_BATCH_SIZE)),
-    )) {
-      analysesById.set(
-        id,
-        analyzeFunctionSource(source, sourceFunctionsById.get(id)?.[6] === 'sql' ? 'sql' : 'plpgsql', settings ?? []),
-      );
+  return { fingerprint, changedParts, access, global, objects, analyses };
+}
+
+/** Adds the analysis of each function's source to `analyses`. Unchanged functions are taken from the index. */
+function* analyzeFunctions(
+  functions: readonly FunctionRow[],
+  index: CatalogIndex,
+  analyses: Map<number, FunctionSourceAnalysis | null>,
+): Reader<void> {
+  const changed: FunctionRow[] = [];
+  for (const row of functions) {
+    const [id, , , kind, version] = row;
+    if (kind !== 'source') continue;
+    const known = index.functions.get(`f${id}`);
+    if (known?.version === version && known.kind === kind) analyses.set(id, known.analysis);
+    else changed.push(row);
+  }
+  for (let start = 0; start < changed.length; start += SOURCE_BATCH_SIZE) {
+    const languages = new Map(changed.slice(start, start + SOURCE_BATCH_SIZE).map(row => [row[0], row[6]]));
+    const rows = yield* query<readonly FunctionSourceRow[]>(buildFunctionSourcesQuery([...languages.keys()]));
+    if (rows.length !== languages.size) throw new Error('the sources of some functions are missing');
+    for (const [id, source, settings] of rows) {
+      const language = languages.get(id) === 'sql' ? 'sql' : 'plpgsql';
+      analyses.set(id, source === null ? null : analyzeFunctionSource(source, language, settings ?? []));
     }
   }
-  cache.clear();
-  for (const [id, source] of analysesById) cache.set(cacheKey(id), source);
-  return analysesById;
 }
 
-const parseRows = <Row>(json: string | null): readonly Row[] => JSON.parse(json ?? '[]') as readonly Row[];
+function* query<Result>(sql: string): Reader<Result> {
+  const json = yield sql;
+  if (json === null) throw new Error('a catalog query returned no result');
+  return JSON.parse(json) as Result;
+}

@@ -495,6 +495,7 @@ function classifyUtilityByNodeType(type: string, fields: ParseNode): Statement {
     case 'ConstraintsSetStmt':
       return { kind: 'utility', reason: reason('session-state', 'constraints') };
     case 'CreatedbStmt':
+      return { kind: 'write', reason: reason('whole-database', getTemplateName(fields)) };
     case 'DropdbStmt':
       return { kind: 'write', reason: reason('whole-database', getTextField(fields, 'dbname')) };
     case 'AlterDatabaseStmt': {
@@ -526,6 +527,14 @@ function classifyUtilityByNodeType(type: string, fields: ParseNode): Statement {
       return { kind: 'write', reason: reason('ddl', fields['concurrent'] === true ? 'concurrently' : '') };
     }
   }
+}
+
+/** Returns the database that CREATE DATABASE copies. */
+function getTemplateName(fields: ParseNode): string {
+  const option = getListField(fields, 'options')
+    .map(each => (isRecord(each) ? getRecordField(each, 'DefElem') : null))
+    .find(each => each?.['defname'] === 'template');
+  return option?.['arg'] === undefined ? 'template1' : getArgumentText(option['arg']);
 }
 
 function classifyShow(name: string): Statement {

@@ -1,48 +1,39 @@
 import { beforeAll, describe, expect, it } from 'vitest';
 import { analyzeFunctionSource } from '../../../src/sql/catalog/function-source.ts';
-import type { CatalogRows } from '../../../src/sql/catalog/queries.ts';
 import {
-  CatalogSnapshot,
   describeClassificationReason,
   rewriteToAcceptOffset,
   SqlClassifier,
   type SqlParser,
 } from '../../../src/sql/index.ts';
 import { loadParser } from '../parser.ts';
+import { type SampleCatalog, snapshotOf } from './sample-catalog.ts';
 
 let parser: SqlParser;
 beforeAll(async () => {
   parser = await loadParser();
 });
 
-const EMPTY_CATALOG: CatalogRows = {
-  fingerprint: '',
-  relations: [],
-  functions: [],
-  operators: [],
-  types: [],
-  dependencies: [],
-  builtinCalls: [],
-  relationNames: [],
-  sourceFacts: new Map(),
-};
-
 const plpgsql = (source: string) => analyzeFunctionSource(source, 'plpgsql');
 
 /** The catalog of a sample shop database, with tables, views and functions. */
-const SHOP: CatalogRows = {
-  ...EMPTY_CATALOG,
+const SHOP: SampleCatalog = {
   relations: [
-    [
-      'shop',
-      '',
-      ['item', 'log', 'ticket', 'shelf', 'tenant_item', 'parted', 'counted', 'deep', 'locks'].join('\u0001'),
-    ],
-    ['shop', 'sequence', 'item_id_seq'],
-    ['shop', 'unlogged', 'cache'],
-    ['shop', 'foreign', 'elsewhere'],
-    ['other', '', 'cache'],
-    ['pg_catalog', '', 'pg_class\u0001pg_locks'],
+    [10, 'shop', 'ticket', ''],
+    [11, 'shop', 'tenant_item', ''],
+    [12, 'shop', 'item', ''],
+    [13, 'shop', 'parted', ''],
+    [14, 'shop', 'elsewhere', 'foreign'],
+    [15, 'shop', 'counted', ''],
+    [16, 'shop', 'item_id_seq', 'sequence'],
+    [17, 'shop', 'deep', ''],
+    [18, 'shop', 'locks', ''],
+    [19, 'pg_catalog', 'pg_locks', ''],
+    [20, 'shop', 'shelf', ''],
+    [40, 'shop', 'log', ''],
+    [41, 'shop', 'cache', 'unlogged'],
+    [42, 'other', 'cache', ''],
+    [43, 'pg_catalog', 'pg_class', ''],
   ],
   functions: [
     [1, 'shop', 'note', 'source', '1', false, 'sql', false],
@@ -55,21 +46,8 @@ const SHOP: CatalogRows = {
     [8, 'shop', 'reprice', 'source', '1', true, 'plpgsql', false],
     [9, 'shop', 'checked', 'source', '1', false, 'sql', false],
   ],
-  operators: [['shop', '@@@', 1]],
+  operators: [[1, 'shop', '@@@']],
   types: [[70, 'shop', 'code']],
-  relationNames: [
-    [10, 'shop', 'ticket'],
-    [11, 'shop', 'tenant_item'],
-    [12, 'shop', 'item'],
-    [13, 'shop', 'parted'],
-    [14, 'shop', 'elsewhere'],
-    [15, 'shop', 'counted'],
-    [16, 'shop', 'item_id_seq'],
-    [17, 'shop', 'deep'],
-    [18, 'shop', 'locks'],
-    [19, 'pg_catalog', 'pg_locks'],
-    [20, 'shop', 'shelf'],
-  ],
   dependencies: [
     ['r10', 'f1'],
     ['r11', 'f3'],
@@ -139,7 +117,7 @@ describe('the transitive effects of a statement', () => {
     ['copy tenant_item to stdout', 'relation-leads', 'shop.tenant_item → shop.tenant() → sets shop.tenant'],
     ['explain select * from ticket', 'explain-write', ''],
   ])('%s: %s %s', (sql, code, detail) => {
-    const { parsed } = new SqlClassifier({ parser, facts: new CatalogSnapshot(SHOP) }).classifyText(sql);
+    const { parsed } = new SqlClassifier({ parser, facts: snapshotOf(SHOP) }).classifyText(sql);
     expect(parsed.reason).toEqual({ code, detail });
     expect(parsed.destination).toBe(['read', 'read-catalog', 'copy-out'].includes(code) ? 'replica' : 'primary');
   });
@@ -165,9 +143,7 @@ describe('the transitive effects of a statement', () => {
     ['create index on item (a)', 'state'],
     ['in no grammar', 'state'],
   ])('%s has the side effect %s', (sql, leaves) => {
-    expect(new SqlClassifier({ parser, facts: new CatalogSnapshot(SHOP) }).classifyText(sql).parsed.sideEffects).toBe(
-      leaves,
-    );
+    expect(new SqlClassifier({ parser, facts: snapshotOf(SHOP) }).classifyText(sql).parsed.sideEffects).toBe(leaves);
   });
 
   it.each([
@@ -181,11 +157,10 @@ describe('the transitive effects of a statement', () => {
     ['copy (select * from offer) to stdout', true],
     ['select who()', false],
   ])('the result of %s depends on the time: %s', (sql, dependsOnTime) => {
-    const facts = new CatalogSnapshot({
+    const facts = snapshotOf({
       ...SHOP,
-      relations: [...SHOP.relations, ['shop', '', 'offer\u0001best_offer']],
+      relations: [...SHOP.relations, [21, 'shop', 'offer', ''], [22, 'shop', 'best_offer', '']],
       functions: [...SHOP.functions, [10, 'shop', 'is_due', 'source', '1', false, 'sql', false]],
-      relationNames: [...SHOP.relationNames, [21, 'shop', 'offer'], [22, 'shop', 'best_offer']],
       dependencies: [...SHOP.dependencies, ['r22', 'r21']],
       builtinCalls: [['r21', 'the time']],
       sourceFacts: new Map([
@@ -197,7 +172,7 @@ describe('the transitive effects of a statement', () => {
   });
 
   it('lists the custom settings that code sets', () => {
-    expect([...new CatalogSnapshot(SHOP).customSettingNames]).toEqual(['shop.tenant']);
+    expect([...snapshotOf(SHOP).customSettingNames]).toEqual(['shop.tenant']);
   });
 
   it('treats variables that outlive the call as an unknown side effect', () => {
@@ -205,7 +180,7 @@ describe('the transitive effects of a statement', () => {
       ...SHOP.functions,
       [30, 'shop', 'remember', 'session-variables', '1', false, 'plperl', false] as const,
     ];
-    const facts = new CatalogSnapshot({ ...SHOP, functions });
+    const facts = snapshotOf({ ...SHOP, functions });
     expect(new SqlClassifier({ parser, facts }).classifyText("select remember('me')").parsed.sideEffects).toBe(
       'unknown',
     );
@@ -221,11 +196,11 @@ describe('the transitive effects of a statement', () => {
   ])('detects session-dependent plans: %s, immutable: %s', (source, isImmutable, keepsPast) => {
     const functions = [[30, 'shop', 'f', 'source', '1', false, 'sql', isImmutable] as const];
     const catalog = { ...SHOP, functions, sourceFacts: new Map([[30, analyzeFunctionSource(source, 'sql')]]) };
-    expect(new CatalogSnapshot(catalog).hasSessionDependentPlans).toBe(keepsPast);
+    expect(snapshotOf(catalog).hasSessionDependentPlans).toBe(keepsPast);
   });
 
   it('applies implicit casts to every statement', () => {
-    const facts = new CatalogSnapshot({ ...SHOP, dependencies: [['*', 'f1']] });
+    const facts = snapshotOf({ ...SHOP, dependencies: [['*', 'f1']] });
     const { reason } = new SqlClassifier({ parser, facts }).classifyText('select 1').parsed;
     expect(describeClassificationReason(reason)).toBe(
       'may use a cast that leads to something only the primary can do: shop.note() → INSERT',
@@ -337,7 +312,7 @@ describe('code that sets a role for its transaction', () => {
   it('does not make the plans of the whole database session-dependent', () => {
     const functions = [[30, 'shop', 'f', 'source', '1', false, 'plpgsql', false] as const];
     const sourceFacts = new Map([[30, plpgsql("begin perform set_config('role', $1, true); end")]]);
-    expect(new CatalogSnapshot({ ...SHOP, functions, sourceFacts })).toMatchObject({
+    expect(snapshotOf({ ...SHOP, functions, sourceFacts })).toMatchObject({
       hasSessionDependentPlans: false,
       mayCacheUnshareablePlans: true,
     });

@@ -2,12 +2,14 @@
 
 import { EXIT_CODES, type ExitCode, type MemberId } from '@understudy/core/cluster';
 import {
+  CatalogGraph,
+  CatalogIndex,
   CatalogSnapshot,
   describeClassificationReason,
   LatestCatalogLookup,
   type ParsedQuery,
   type QueryDestination,
-  readCatalog,
+  readCatalogChanges,
   SqlClassifier,
 } from '@understudy/core/sql';
 import { loadSqlParser } from '@understudy/router';
@@ -74,11 +76,12 @@ async function loadCatalog(api: ApiClient, catalogLookup: LatestCatalogLookup, d
     client.on('error', () => undefined);
     await client.connect();
     try {
-      await client.query('BEGIN; SET LOCAL search_path = pg_catalog');
-      const catalogReader = readCatalog(new Map());
+      const index = new CatalogIndex();
+      const catalogReader = readCatalogChanges(index);
       let step = catalogReader.next();
       while (!step.done) step = catalogReader.next(await queryScalar(client, step.value));
-      catalogLookup.snapshot = new CatalogSnapshot(step.value);
+      if (step.value !== null) index.apply(step.value);
+      catalogLookup.snapshot = new CatalogSnapshot(new CatalogGraph(index), null);
     } finally {
       await client.end();
     }
@@ -90,8 +93,9 @@ async function loadCatalog(api: ApiClient, catalogLookup: LatestCatalogLookup, d
 /** Returns the first column of the first row. The value is left as text, because the catalog reader expects text. */
 async function queryScalar(client: pg.Client, text: string): Promise<string | null> {
   const types = { getTypeParser: () => (value: string) => value } as never;
-  const { rows } = await client.query<[string | null]>({ text, rowMode: 'array', types });
-  return rows[0]?.[0] ?? null;
+  const result = await client.query<[string | null]>({ text, rowMode: 'array', types });
+  // A text with several statements has an array of results.
+  return [result].flat().at(-1)?.rows[0]?.[0] ?? null;
 }
 
 export function explainRoute(parsed: ParsedQuery, status: StatusDocument): RouteExplanation {

@@ -53,8 +53,8 @@ export class WorkerPeerHandler implements PeerMessageHandler {
         this.#context.databases.recordPreparedTransaction(notification.name, notification.hasChangedCatalog);
         return;
       case 'close-idle':
-        this.#context.pools.invalidateAllConnections();
-        this.#context.databases.closeCatalogConnections();
+        this.#context.pools.invalidateConnectionsTo(notification.database);
+        this.#context.databases.closeCatalogConnection(notification.database);
         return;
       case 'login-failed':
         this.#acceptor.recordLoginFailureFromOtherWorker(notification.address, notification.user);

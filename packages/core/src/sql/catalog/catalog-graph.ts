@@ -1,0 +1,258 @@
+// The dependency graph of a database's objects, as the sessions of one role can use them.
+//
+// Besides the objects (see catalog-index.ts), the graph has a node for each name, which depends on the objects that the
+// name can refer to. PostgreSQL records no dependencies for most function bodies, so a function depends on the names in
+// its source. The search path belongs to the client, so a name can refer to any schema that the role can use.
+//
+// A node is evaluated for a role, because a SECURITY DEFINER function resolves names as its owner. The key of a node in
+// the closure is therefore the role's OID, a space and the node's ID.
+
+import type { CatalogFunction, CatalogIndex, NamedObject } from './catalog-index.ts';
+import { type CodeSummary, summarizeCode } from './code-summary.ts';
+import { DependencyClosure, type GraphNode, NO_EFFECTS, type TransitiveEffects } from './dependency-closure.ts';
+import {
+  type DirectEffects,
+  EffectFlag,
+  findWorstSideEffect,
+  getBuiltinEffects,
+  getDirectFunctionEffects,
+  getReadEffects,
+  getWriteEffects,
+  NO_DIRECT_EFFECTS,
+} from './direct-effects.ts';
+import type { FunctionSourceAnalysis } from './function-source.ts';
+import { isMutableItself } from './mislabeled-immutable.ts';
+import { UNRESTRICTED_ROLE } from './role-access.ts';
+
+/** The ID of a name's node is one of these letters followed by the name. */
+export const NameNode = { read: 'R', write: 'W', function: 'F', field: 'D', operator: 'O', type: 'T' } as const;
+/** Dynamic SQL may use any relation or call any function. */
+const ANY_RELATION = '#relations';
+const ANY_FUNCTION = '#functions';
+/** Depends on everything that the role's statements can use. */
+export const ANY_OBJECT = '#objects';
+const WILDCARDS: ReadonlySet<string> = new Set([ANY_RELATION, ANY_FUNCTION, ANY_OBJECT]);
+/**
+ * Following a wildcard visits the whole graph, and blocks the event loop meanwhile. Above this
+ * `CatalogIndex.graphSize`, a wildcard instead has the effects of all code in the database.
+ */
+const MAX_SIZE_FOR_WILDCARDS = 10_000;
+
+/** Maximum number of objects shown in a dependency path. The reason that ends the path does not count. */
+const MAX_PATH_STEPS = 4;
+
+const toKey = (role: number, id: string): string => `${role} ${id}`;
+function fromKey(key: string): readonly [role: number, id: string] {
+  const at = key.indexOf(' ');
+  return [Number(key.slice(0, at)), key.slice(at + 1)];
+}
+
+/** Returns the ID of writing to a relation, given the ID of reading it. */
+export const toWriteId = (id: string): string => `w${id.slice(1)}`;
+
+/** Computes and caches the effects of objects and names. A graph is valid until its index changes. */
+export class CatalogGraph {
+  readonly index: CatalogIndex;
+  readonly #effects = new DependencyClosure(key => this.#describe(...fromKey(key)));
+  readonly #mutability = new DependencyClosure(key => this.#describeMutability(...fromKey(key)));
+  readonly #schemaCounts = new Map<string, number>();
+  readonly #summaries = new Map<number, CodeSummary>();
+
+  constructor(index: CatalogIndex) {
+    this.index = index;
+  }
+
+  /** Returns the `EffectFlag`s of a node and of everything that it depends on. */
+  getFlags(role: number, id: string): number {
+    return this.#effects.getFlags(toKey(role, id));
+  }
+
+  getEffects(role: number, id: string): TransitiveEffects {
+    const flags = this.getFlags(role, id);
+    if (flags === 0) return NO_EFFECTS;
+    return {
+      primaryReason: flags & EffectFlag.needsPrimary ? this.#formatPath(toKey(role, id)) : null,
+      sideEffects: findWorstSideEffect(flag => (flags & flag) !== 0),
+      dependsOnTime: (flags & EffectFlag.dependsOnTime) !== 0,
+      ...((flags & EffectFlag.unloggedData) !== 0 && { usesUnloggedData: true }),
+    };
+  }
+
+  getSummary(role: number): CodeSummary {
+    const summary = this.#summaries.get(role) ?? summarizeCode(this.index, role, id => this.#getOwnFlags(role, id));
+    this.#summaries.set(role, summary);
+    return summary;
+  }
+
+  /** Returns the `EffectFlag`s of a node without those of its dependencies. */
+  #getOwnFlags(role: number, id: string): number {
+    let { flags } = this.#getDirectEffects(id);
+    if (flags & EffectFlag.unreadSource && this.index.unloggedTables.size > 0) flags |= EffectFlag.unloggedData;
+    const object = this.index.functions.get(id);
+    if (object?.kind !== 'source') return flags;
+    const runsAs = this.#getRoleInside(role, object);
+    const isMislabeled = object.isImmutable && this.#mutability.getFlags(toKey(runsAs, id)) !== 0;
+    const isAmbiguous = [...(object.analysis?.declaredNames ?? [])].some(name => this.#isAmbiguous(runsAs, name));
+    return (
+      flags |
+      (isMislabeled ? EffectFlag.sessionDependentPlans : 0) |
+      (isAmbiguous ? EffectFlag.ambiguousDeclarations : 0)
+    );
+  }
+
+  /** Returns those of the objects that an unqualified name can refer to. */
+  filterSearchable<T extends NamedObject>(role: number, objects: Iterable<T>): T[] {
+    return [...objects].filter(({ schema }) => this.index.access.canSearch(role, schema));
+  }
+
+  /**
+   * Yields the ID of every node that the words in a function's source may refer to. A function that needs the primary
+   * is assumed to write to every relation that its source names.
+   */
+  *findReferencedIds(source: FunctionSourceAnalysis): IterableIterator<string> {
+    const { relations, functions, operators } = this.index;
+    for (const word of source.identifiers) {
+      if (relations.named(word).length > 0) {
+        yield NameNode.read + word;
+        // The source analysis itself detects an UPDATE of pg_settings.
+        if (source.primaryReason !== null && word !== 'pg_settings') yield NameNode.write + word;
+      }
+      if (this.#findTypes(word).length > 0) yield NameNode.type + word;
+    }
+    for (const name of source.calledNames) if (functions.named(name).length > 0) yield NameNode.function + name;
+    for (const name of source.fieldNames) if (functions.named(name).length > 0) yield NameNode.field + name;
+    for (const name of source.operators) if (operators.named(name).length > 0) yield NameNode.operator + name;
+    if (source.mayRunDdl) yield 'd';
+    if (source.mayUseAnyRelation) yield ANY_RELATION;
+    if (source.mayCallAnyFunction) yield ANY_FUNCTION;
+  }
+
+  #describe(role: number, id: string): GraphNode {
+    if (WILDCARDS.has(id) && this.index.graphSize > MAX_SIZE_FOR_WILDCARDS) {
+      const { searchableFlags, otherFlags } = this.getSummary(role);
+      return { flags: searchableFlags | otherFlags | EffectFlag.needsPrimary, dependencies: [] };
+    }
+    const dependencies = this.#findDependencies(role, id).map(to => toKey(role, to));
+    const object = this.index.functions.get(id);
+    if (object !== undefined) {
+      const runsAs = this.#getRoleInside(role, object);
+      // The dependencies of a function include its argument defaults, which run as the caller, and those of an
+      // SQL-standard body, which run as the definer.
+      if (runsAs !== role) for (const to of this.index.getDependencies(id)) dependencies.push(toKey(runsAs, to));
+      if (object.analysis !== null)
+        for (const to of this.findReferencedIds(object.analysis)) dependencies.push(toKey(runsAs, to));
+    }
+    // The action of a foreign key runs as the owner of the referencing table (ri_triggers.c).
+    if (id.startsWith('c')) dependencies.push(toKey(UNRESTRICTED_ROLE, toWriteId(id)));
+    if (id === ANY_OBJECT)
+      for (const each of this.filterSearchable(role, this.index.functions.values()))
+        if (each.definer !== null && (each.analysis?.mayUseAnyRelation ?? true))
+          dependencies.push(toKey(this.#getRoleInside(role, each), ANY_OBJECT));
+    return { flags: this.#getOwnFlags(role, id), dependencies };
+  }
+
+  #findDependencies(role: number, id: string): readonly string[] {
+    const { relations, functions, operators, types, castTypes } = this.index;
+    const toIds = (objects: Iterable<NamedObject>): string[] =>
+      this.filterSearchable(role, objects).map(each => each.id);
+    if (id === ANY_FUNCTION) return toIds(functions.values());
+    if (id === ANY_RELATION)
+      return this.filterSearchable(role, relations.values())
+        .filter(({ schema }) => this.index.access.getSchemaName(schema) !== 'pg_catalog')
+        .flatMap(({ id: read, kind }) =>
+          [read, toWriteId(read)].filter(each => kind !== '' || this.index.getDependencies(each).length > 0),
+        );
+    if (id === ANY_OBJECT)
+      return [ANY_RELATION, ANY_FUNCTION, '*', 'd'].concat(
+        ...[types, castTypes, operators].map(all => toIds(all.values())),
+      );
+    const name = id.slice(1);
+    switch (id.charAt(0)) {
+      case NameNode.read:
+        return toIds(relations.named(name));
+      case NameNode.write:
+        return toIds(relations.named(name)).map(toWriteId);
+      case NameNode.function:
+        return toIds(functions.named(name));
+      case NameNode.field:
+        return toIds(functions.named(name).filter(({ isCallableAsField }) => isCallableAsField));
+      case NameNode.operator:
+        return toIds(operators.named(name));
+      case NameNode.type:
+        return toIds(this.#findTypes(name));
+      default:
+        return this.index.getDependencies(id);
+    }
+  }
+
+  #findTypes(name: string): readonly NamedObject[] {
+    const { types, castTypes } = this.index;
+    // PostgreSQL names the array type by prefixing an underscore.
+    const lists = [types.named(name), castTypes.named(name)];
+    if (name.startsWith('_')) lists.push(types.named(name.slice(1)), castTypes.named(name.slice(1)));
+    const found = lists.filter(list => list.length > 0);
+    return found.length > 1 ? found.flat() : (found[0] ?? []);
+  }
+
+  /** Returns true if the meaning of a relation or type name depends on the search path. */
+  #isAmbiguous(role: number, name: string): boolean {
+    return this.#countSchemas(role, NameNode.read + name) > 1 || this.#countSchemas(role, NameNode.type + name) > 1;
+  }
+
+  /** Returns the number of schemas in which the node of a relation or type name finds an object. */
+  #countSchemas(role: number, id: string): number {
+    const name = id.slice(1);
+    const objects = id.startsWith(NameNode.read) ? this.index.relations.named(name) : this.#findTypes(name);
+    if (objects.length === 0) return 0;
+    const key = toKey(role, id);
+    const count =
+      this.#schemaCounts.get(key) ?? new Set(this.filterSearchable(role, objects).map(({ schema }) => schema)).size;
+    this.#schemaCounts.set(key, count);
+    return count;
+  }
+
+  /** The graph of calls between functions, in which the only flag means "not immutable". */
+  #describeMutability(role: number, id: string): GraphNode {
+    const object = this.index.functions.get(id);
+    if (object === undefined)
+      return { flags: 0, dependencies: this.#findDependencies(role, id).map(to => toKey(role, to)) };
+    const runsAs = this.#getRoleInside(role, object);
+    const { calledNames = [], operators = [] } = object.analysis ?? {};
+    const isRelationName = (name: string): boolean => this.#countSchemas(runsAs, NameNode.read + name) > 0;
+    return {
+      flags: isMutableItself(object, isRelationName) ? 1 : 0,
+      dependencies: [
+        ...[...calledNames].map(name => toKey(runsAs, NameNode.function + name)),
+        ...[...operators].map(name => toKey(runsAs, NameNode.operator + name)),
+      ],
+    };
+  }
+
+  #getRoleInside(caller: number, { definer }: CatalogFunction): number {
+    return definer === null ? caller : this.index.access.resolveRole(definer);
+  }
+
+  #getDirectEffects(id: string): DirectEffects {
+    const { relations, functions, access } = this.index;
+    const letter = id.charAt(0);
+    if (letter === 'b') return getBuiltinEffects(id.slice(1));
+    const relation = letter === 'r' || letter === 'w' ? relations.get(`r${id.slice(1)}`) : undefined;
+    if (relation !== undefined)
+      return (letter === 'r' ? getReadEffects : getWriteEffects)(relation, access.getSchemaName(relation.schema));
+    const object = functions.get(id);
+    return object === undefined ? NO_DIRECT_EFFECTS : getDirectFunctionEffects(object);
+  }
+
+  #formatPath(key: string): string {
+    const ids = this.#effects.getPath(key).map(each => fromKey(each)[1]);
+    const steps: string[] = [];
+    for (const id of ids) {
+      const object = id.startsWith('t') ? undefined : this.index.findObject(id);
+      if (object === undefined || steps.length === MAX_PATH_STEPS) continue;
+      const schemaName = this.index.access.getSchemaName(object.schema) ?? 'pg_temp';
+      const step = `${schemaName}.${object.name}${id.startsWith('f') ? '()' : ''}`;
+      if (steps.at(-1) !== step) steps.push(step);
+    }
+    return [...steps, this.#getDirectEffects(ids.at(-1) ?? '').primaryReason ?? 'dynamic SQL'].join(' → ');
+  }
+}

@@ -1,0 +1,111 @@
+// Determines which schemas and databases the sessions of a role can use. The answers err towards "can": they include
+// every role that a session could switch to with SET ROLE.
+
+import { toJsonRows } from './queries.ts';
+
+/** The schemas, roles and databases. Roles are identified by OID, and the grantee 0 is PUBLIC. */
+export interface AccessRows {
+  /** All schemas except temporary ones, with the roles that own them or hold a privilege on them. */
+  readonly schemas: readonly (readonly [id: number, name: string, grantees: readonly number[]])[];
+  readonly roles: readonly (readonly [id: number, name: string, isSuperuser: boolean, mayCreateDatabases: boolean])[];
+  readonly memberships: readonly (readonly [member: number, role: number])[];
+  readonly databases: readonly (readonly [name: string, owner: number, isTemplate: boolean])[];
+}
+
+/** The OIDs of predefined roles, from pg_authid.dat. */
+const PG_DATABASE_OWNER = 6171;
+const PG_READ_ALL_DATA = 6181;
+const PG_WRITE_ALL_DATA = 6182;
+const PUBLIC = 0;
+
+/** Returns the {@link AccessRows} as JSON. */
+export const ACCESS_QUERY: string = `SELECT json_build_object(
+  'schemas', ${toJsonRows('oid::int8, nspname, ARRAY(SELECT grantee::int8 FROM aclexplode(nspacl)) || nspowner::int8', "pg_namespace WHERE nspname !~ '^pg_(toast|temp)'")},
+  'roles', ${toJsonRows('oid::int8, rolname, rolsuper, rolcreatedb', 'pg_roles')},
+  'memberships', ${toJsonRows(
+    'member::int8, roleid::int8',
+    `(SELECT member, roleid FROM pg_auth_members
+      UNION ALL SELECT datdba, ${PG_DATABASE_OWNER} FROM pg_database WHERE datname = current_database()) m`,
+  )},
+  'databases', ${toJsonRows('datname, datdba::int8, datistemplate', 'pg_database')})`;
+
+/** Stands for a role that can use every schema: a superuser, or a role that is not known yet. */
+export const UNRESTRICTED_ROLE = 0;
+
+/** Answers questions about the privileges of roles, as of one moment. */
+export class RoleAccess {
+  readonly #rows: AccessRows;
+  readonly #schemas: ReadonlyMap<number, AccessRows['schemas'][number]>;
+  readonly #roles: ReadonlyMap<number, AccessRows['roles'][number]>;
+  readonly #roleIdsByName: ReadonlyMap<string, number>;
+  readonly #parentsByMember = new Map<number, number[]>();
+  /** For each role that was asked about: itself, PUBLIC and all roles that it is a member of. */
+  readonly #granteesByRole = new Map<number, ReadonlySet<number>>();
+
+  constructor(rows: AccessRows) {
+    this.#rows = rows;
+    this.#schemas = new Map(rows.schemas.map(row => [row[0], row]));
+    this.#roles = new Map(rows.roles.map(row => [row[0], row]));
+    this.#roleIdsByName = new Map(rows.roles.map(([id, name]) => [name, id]));
+    for (const [member, role] of rows.memberships) {
+      const parents = this.#parentsByMember.get(member);
+      if (parents === undefined) this.#parentsByMember.set(member, [role]);
+      else parents.push(role);
+    }
+  }
+
+  /** Returns a schema's name, or null for a temporary schema. */
+  getSchemaName(schema: number): string | null {
+    return this.#schemas.get(schema)?.[1] ?? null;
+  }
+
+  /** Returns the OID of a role given by name or OID, or {@link UNRESTRICTED_ROLE} if it can use every schema. */
+  resolveRole(role: string | number | null): number {
+    const id = typeof role === 'string' ? this.#roleIdsByName.get(role) : role;
+    if (id === null || id === undefined || !this.#roles.has(id)) return UNRESTRICTED_ROLE;
+    const usesAllSchemas = (grantee: number): boolean =>
+      grantee === PG_READ_ALL_DATA || grantee === PG_WRITE_ALL_DATA || this.#roles.get(grantee)?.[2] === true;
+    return [...this.#getGrantees(id)].some(usesAllSchemas) ? UNRESTRICTED_ROLE : id;
+  }
+
+  /**
+   * Returns true if an unqualified name can refer to an object in the schema. `role` is a result of
+   * {@link resolveRole}. PostgreSQL drops schemas without the USAGE privilege from the search path, and always searches
+   * pg_catalog (recomputeNamespacePath in namespace.c).
+   *
+   * The result is false for temporary schemas. They are never searched for functions and operators, and a session with
+   * other temporary objects stays on its own backend.
+   */
+  canSearch(role: number, schema: number): boolean {
+    const row = this.#schemas.get(schema);
+    if (row === undefined) return false;
+    if (role === UNRESTRICTED_ROLE || row[1] === 'pg_catalog') return true;
+    const grantees = this.#getGrantees(role);
+    return row[2].some(grantee => grantees.has(grantee));
+  }
+
+  /**
+   * Returns false if the role certainly lacks the privileges to drop, rename, move or copy the database
+   * (dbcommands.c).
+   */
+  mayManageDatabase(roleName: string, database: string): boolean {
+    const id = this.#roleIdsByName.get(roleName);
+    const row = this.#rows.databases.find(([name]) => name === database);
+    if (id === undefined || row === undefined) return true;
+    const [, owner, isTemplate] = row;
+    return [...this.#getGrantees(id)].some(grantee => {
+      const [, , isSuperuser = false, mayCreateDatabases = false] = this.#roles.get(grantee) ?? [];
+      return grantee === owner || isSuperuser || (isTemplate && mayCreateDatabases);
+    });
+  }
+
+  #getGrantees(role: number): ReadonlySet<number> {
+    const known = this.#granteesByRole.get(role);
+    if (known !== undefined) return known;
+    const grantees = new Set([PUBLIC, role]);
+    // Set iteration visits elements added during the loop.
+    for (const member of grantees) for (const parent of this.#parentsByMember.get(member) ?? []) grantees.add(parent);
+    this.#granteesByRole.set(role, grantees);
+    return grantees;
+  }
+}

@@ -1,0 +1,63 @@
+// Follows a session's DDL through commits, rollbacks and savepoints, to find the moment at which other sessions see it.
+
+import type { Statement } from '../statement/parsed-query.ts';
+
+/** Beyond this number, the savepoints are forgotten. A rollback to a forgotten savepoint is assumed to undo no DDL. */
+const MAX_SAVEPOINTS = 1_000;
+
+/** Returns true for DDL, and for DO blocks, because migrations often run DDL in them. */
+export const mayChangeCatalog = ({ reason }: Statement): boolean => reason.code === 'ddl' || reason.code === 'do-block';
+
+/** How a statement made DDL visible: at once, or whenever the prepared transaction `name` is committed. */
+export type DdlOutcome =
+  | { readonly kind: 'none' }
+  | { readonly kind: 'committed' }
+  | { readonly kind: 'prepared'; readonly name: string; readonly hasDdl: boolean };
+
+const NONE: DdlOutcome = { kind: 'none' };
+
+/** Whether the open transaction of one session has run DDL that has not been rolled back. */
+export class PendingDdl {
+  #hasDdl = false;
+  readonly #savepoints: { readonly name: string; readonly hadDdl: boolean }[] = [];
+
+  /**
+   * Records a statement that the server has completed. `isAborted` is true if the transaction had failed before; COMMIT
+   * and PREPARE TRANSACTION then roll back.
+   */
+  apply(statement: Statement, isAborted: boolean): DdlOutcome {
+    this.#hasDdl ||= mayChangeCatalog(statement);
+    if (statement.kind !== 'transaction') return NONE;
+    const { control } = statement;
+    switch (control.kind) {
+      case 'commit':
+      case 'rollback':
+        return this.endTransaction(control.kind === 'commit' && !isAborted);
+      case 'prepare-transaction': {
+        const hasDdl = this.endTransaction(true).kind === 'committed';
+        return isAborted ? NONE : { kind: 'prepared', name: control.name, hasDdl };
+      }
+      case 'savepoint':
+        if (this.#savepoints.length === MAX_SAVEPOINTS) this.#savepoints.length = 0;
+        this.#savepoints.push({ name: control.name, hadDdl: this.#hasDdl });
+        return NONE;
+      case 'release':
+      case 'rollback-to': {
+        const index = this.#savepoints.findLastIndex(({ name }) => name === control.name);
+        if (control.kind === 'rollback-to') this.#hasDdl = this.#savepoints[index]?.hadDdl ?? this.#hasDdl;
+        this.#savepoints.length = Math.max(0, control.kind === 'release' ? index : index + 1);
+        return NONE;
+      }
+      default:
+        return NONE;
+    }
+  }
+
+  /** Records the end of the transaction. Call this directly if no statement ended it, as with autocommit. */
+  endTransaction(isCommitted: boolean): DdlOutcome {
+    const hadDdl = this.#hasDdl;
+    this.#hasDdl = false;
+    if (this.#savepoints.length > 0) this.#savepoints.length = 0;
+    return hadDdl && isCommitted ? { kind: 'committed' } : NONE;
+  }
+}

@@ -1,0 +1,377 @@
+// Keeps an in-memory copy of one database's catalog up to date. The SQL classifier uses the copy to find out whether a
+// statement can write through a function, view or other object.
+//
+// A loop polls a fingerprint of the catalog, at once if the router has seen DDL, and reads the parts that have changed.
+// The loop stops when the database is no longer used.
+
+import { performance } from 'node:perf_hooks';
+import { CATALOG_ACTIVITY_QUERY, CatalogGraph, CatalogIndex, readCatalogChanges } from '@understudy/core/sql';
+import type { BackendConnection } from '../backend/connection.ts';
+import { LoginRefused } from '../backend/login.ts';
+import type { ServerAddress } from '../backend/socket.ts';
+import { ResultTypeCheck } from './result-type-check.ts';
+
+/** Schema changes that bypass the router are detected within this interval. */
+const POLL_INTERVAL_MS = 1_000;
+/**
+ * The pause between polls is at least this many times the duration of a poll, which limits the load from a large
+ * catalog.
+ */
+const POLL_BACKOFF_FACTOR = 20;
+/** `mayFinishLoadingWithin` assumes that a poll can be up to this many times faster than the previous one. */
+const MAX_POLL_SPEEDUP = 3;
+/**
+ * When polls have failed for this long, the catalog counts as unreadable. A shorter outage, such as a failover, is not
+ * reported.
+ */
+const MAX_OUTAGE_MS = 3_000;
+/** Names that were not found are looked up again after this long. */
+const MISSING_NAMES_TTL_MS = 10_000;
+const MAX_MISSING_NAMES = 1_000;
+/** Polling stops when no client has used the database for this many polls. */
+const MAX_IDLE_POLLS = 60;
+/** The limit for each query. Loading a large catalog takes many queries. */
+const QUERY_TIMEOUT_MS = 30_000;
+
+const SERVER_REMOVED_ERROR = new Error('the server is no longer part of the cluster');
+
+export interface CatalogPollerOptions {
+  /** Returns the servers that can be queried, the primary first. */
+  readonly servers: () => readonly ServerAddress[];
+  readonly open: (address: ServerAddress) => Promise<BackendConnection>;
+  /** Called after the copy of the catalog has changed. */
+  readonly onUpdate: () => void;
+  /** Called with the cause when the catalog has become unreadable, and with null when it is readable again. */
+  readonly onReadability: (failure: Error | null) => void;
+}
+
+/**
+ * Copies the catalog of one database and detects catalog changes. While clients use the database, the poller holds an
+ * internal connection, preferably to the primary.
+ */
+export class CatalogPoller {
+  /** The copy of the catalog, or null if it has not been loaded. Each change replaces the graph. */
+  graph: CatalogGraph | null = null;
+  readonly #options: CatalogPollerOptions;
+  #index = new CatalogIndex();
+  readonly #resultTypes = new ResultTypeCheck();
+  /** The result of `CATALOG_ACTIVITY_QUERY` on the current connection before the last successful poll. */
+  #lastActivity: string | null = null;
+  /** Number of schema changes that this router has seen. Starts at 1, so that the first poll loads the catalog. */
+  #invalidations = 1;
+  /** Number of those schema changes that the copy reflects. */
+  #handledInvalidations = 0;
+  /** True if the catalog has not been polled recently, or if a detected change could not be loaded. */
+  #needsPoll = true;
+  /** Names that statements use but the copy lacks. The next poll looks them up. */
+  readonly #requestedNames = new Set<string>();
+  /** Names that have been looked up recently. If such a name is still not in the copy, no object has that name. */
+  readonly #lookedUpNames = new Set<string>();
+  #lookedUpNamesClearedAtMs = 0;
+  readonly #loadWaiters = new Set<() => void>();
+  #wasUsedSinceLastPoll = true;
+  #connection: BackendConnection | null = null;
+  #isPolling = false;
+  /**
+   * True if polling is suspended because of {@link disconnect} or because the database was dropped. The next statement
+   * in the database resumes polling.
+   */
+  #isPollingSuspended = false;
+  /** When polls began to fail, or null if the last one succeeded. Statements do not wait for a failing poller. */
+  #failingSinceMs: number | null = null;
+  #isUnreadable = false;
+  #stopped = false;
+  /** The duration of the fingerprint query, which every poll of a busy database runs. */
+  #scanDurationMs = 0;
+  /** The earliest start of the next poll. Polls on demand thereby use at most half of the connection's time. */
+  #nextPollAtMs = 0;
+  /** Ends the pause between two polls. */
+  #interruptSleep: (() => void) | null = null;
+
+  constructor(options: CatalogPollerOptions) {
+    this.#options = options;
+  }
+
+  /** True if the copy may not match the database's current catalog. */
+  get isStale(): boolean {
+    return this.#needsPoll || this.#handledInvalidations !== this.#invalidations;
+  }
+
+  /** True if clients use the database, but polls have been failing for a while. The copy is then stale. */
+  get isUnreadable(): boolean {
+    return this.#isUnreadable && this.#isPolling;
+  }
+
+  /** True if statements have run in the database recently. */
+  get isInUse(): boolean {
+    return this.#isPolling;
+  }
+
+  /**
+   * True if a rewrite rule (CREATE RULE) may turn a DML statement into several statements, each with its own result.
+   */
+  get mayHaveRules(): boolean {
+    return this.isStale || this.#index.hasRules;
+  }
+
+  /** True if prepared statements cannot be shared; see result-type-check.ts. */
+  get typesDependOnSearchPath(): boolean {
+    return this.#resultTypes.dependsOnSearchPath;
+  }
+
+  /**
+   * Records that a statement is about to run in the database, and starts polling if necessary. `unknownNames` are the
+   * names in the statement that the copy lacks.
+   *
+   * Returns true if waiting for the next load may help, because the copy is stale or these names are about to be
+   * looked up. Always returns false if the last poll failed.
+   */
+  recordUse(unknownNames: readonly string[]): boolean {
+    this.#wasUsedSinceLastPoll = true;
+    this.#isPollingSuspended = false;
+    if (!this.#isPolling && !this.#stopped) {
+      this.#needsPoll = true;
+      void this.#pollLoop();
+    }
+    const mayLoad = this.#failingSinceMs === null && !this.#stopped;
+    if (unknownNames.length === 0) return this.isStale && mayLoad;
+    const requested = unknownNames.filter(name => !this.#lookedUpNames.has(name));
+    for (const name of requested) if (this.#requestedNames.size < MAX_MISSING_NAMES) this.#requestedNames.add(name);
+    if (requested.length > 0) this.#interruptSleep?.();
+    return (this.isStale || requested.length > 0) && mayLoad;
+  }
+
+  /**
+   * Returns true if all the names have been looked up recently. The caller passes names
+   * that the copy lacks, so true means that they are temporary tables or typos.
+   */
+  areKnownMissing(names: readonly string[]): boolean {
+    return names.every(name => this.#lookedUpNames.has(name));
+  }
+
+  /**
+   * Closes the poller's connection and suspends polling, so that the connection does not block dropping, renaming or
+   * copying the database. The next statement in the database resumes polling.
+   */
+  disconnect(): void {
+    this.#isPollingSuspended = true;
+    this.#connection?.destroy(new Error('nobody may be connected to the database'));
+    this.#interruptSleep?.();
+  }
+
+  /** Drops the connection if its server has left the topology, since that server may never respond. */
+  onTopology(): void {
+    const { host, port } = this.#connection?.address ?? {};
+    if (!this.#options.servers().some(server => server.host === host && server.port === port))
+      this.#connection?.destroy(SERVER_REMOVED_ERROR);
+  }
+
+  /** True if a poll may finish within `ms`, judging by the duration of the previous one. */
+  mayFinishLoadingWithin(ms: number): boolean {
+    return this.#scanDurationMs <= MAX_POLL_SPEEDUP * ms;
+  }
+
+  /** Resolves when a poll has brought the copy up to date, when a poll fails, or after `timeoutMs`. */
+  waitForLoad(timeoutMs: number): Promise<void> {
+    // A stopped poller never loads again. Wait for the timeout anyway, so that a caller that retries in a loop does not
+    // starve the event loop.
+    if (this.#stopped) return new Promise(resolve => void setTimeout(resolve, timeoutMs).unref());
+    return new Promise(resolve => {
+      const done = (): void => {
+        clearTimeout(timer);
+        this.#loadWaiters.delete(done);
+        resolve();
+      };
+      const timer = setTimeout(done, timeoutMs);
+      this.#loadWaiters.add(done);
+    });
+  }
+
+  /** Records a schema change that a client made through the router, in this worker thread or another. */
+  invalidate(): void {
+    this.#invalidations += 1;
+    this.#interruptSleep?.();
+  }
+
+  stop(): void {
+    this.#stopped = true;
+    this.#interruptSleep?.();
+    this.#connection?.destroy(new Error('nobody asks for the database any more'));
+    this.#invalidations += 1;
+    this.graph = null;
+    this.#index = new CatalogIndex();
+    this.#options.onUpdate();
+    for (const done of this.#loadWaiters) done();
+  }
+
+  async #pollLoop(): Promise<void> {
+    this.#isPolling = true;
+    for (let idlePolls = 0; idlePolls < MAX_IDLE_POLLS && !this.#isPollingSuspended && !this.#stopped; idlePolls++) {
+      if (this.#wasUsedSinceLastPoll) idlePolls = 0;
+      this.#wasUsedSinceLastPoll = false;
+      try {
+        const connection = await this.#ensureConnection();
+        await this.#poll(connection);
+        this.#onPollSucceeded();
+        if (!this.#isPollUrgent) await this.#withTimeout(connection, this.#resultTypes.runIfDue(connection));
+      } catch (error) {
+        if (this.#connection?.closeReason.error === SERVER_REMOVED_ERROR) continue;
+        this.#onPollFailed(error as Error);
+      }
+      if (!this.#stopped) await this.#pause();
+    }
+    this.#connection?.end();
+    this.#connection = null;
+    this.#isPolling = false;
+  }
+
+  #onPollSucceeded(): void {
+    this.#failingSinceMs = null;
+    if (this.#isUnreadable) this.#options.onReadability(null);
+    this.#isUnreadable = false;
+    if (!this.#isPollUrgent) for (const done of this.#loadWaiters) done();
+  }
+
+  /** No server responds, or the role may not read the catalog. */
+  #onPollFailed(error: Error): void {
+    this.#connection?.destroy(error);
+    this.#connection = null;
+    for (const done of this.#loadWaiters) done();
+    const now = performance.now();
+    this.#failingSinceMs ??= now;
+    // The database was dropped, so stop polling. Test suites drop hundreds of databases, and each further attempt to
+    // connect would start a process on every server.
+    const isDropped = error instanceof LoginRefused && error.fields.code === '3D000';
+    if (isDropped && !this.#wasUsedSinceLastPoll) this.#isPollingSuspended = true;
+    if (isDropped || this.#isPollingSuspended || this.#stopped) this.#failingSinceMs = now;
+    if (this.#isUnreadable || now - this.#failingSinceMs < MAX_OUTAGE_MS) return;
+    this.#isUnreadable = true;
+    this.#needsPoll = true;
+    this.#options.onReadability(error);
+  }
+
+  async #ensureConnection(): Promise<BackendConnection> {
+    const existing = this.#connection;
+    if (existing !== null && !existing.isLost && this.#isOnPreferredServer(existing)) return existing;
+    existing?.end();
+    this.#connection = null;
+    const opened = await this.#openFirstAvailableServer();
+    if (this.#stopped || this.#isPollingSuspended) {
+      opened.end();
+      throw new Error('nobody asks for the database any more');
+    }
+    this.#connection = opened;
+    this.#lastActivity = null;
+    return opened;
+  }
+
+  #isOnPreferredServer({ address }: BackendConnection): boolean {
+    const first = this.#options.servers()[0];
+    return first !== undefined && first.host === address.host && first.port === address.port;
+  }
+
+  async #openFirstAvailableServer(): Promise<BackendConnection> {
+    let failure: unknown = new Error('there is no server');
+    for (const address of this.#options.servers()) {
+      try {
+        return await this.#options.open(address);
+      } catch (error) {
+        failure = error;
+      }
+    }
+    throw failure;
+  }
+
+  async #poll(connection: BackendConnection): Promise<void> {
+    const invalidations = this.#invalidations;
+    const beganAtMs = performance.now();
+    const requested = [...this.#requestedNames];
+    const activity = await this.#queryValue(connection, CATALOG_ACTIVITY_QUERY);
+    const hasChanged = (activity === null || activity !== this.#lastActivity) && (await this.#readChanges(connection));
+    // The fingerprint does not cover the types of columns, so any DDL counts here.
+    this.#resultTypes.isOutdated ||= hasChanged || invalidations !== this.#handledInvalidations;
+    await this.#withTimeout(connection, this.#resultTypes.runIfQuick(connection));
+    this.#lastActivity = activity;
+    this.#markLookedUp(requested, beganAtMs);
+    this.#handledInvalidations = invalidations;
+    this.#needsPoll = false;
+  }
+
+  /** Applies the changes to the catalog, all at once. Returns false if there were none. */
+  async #readChanges(connection: BackendConnection): Promise<boolean> {
+    const beganAtMs = performance.now();
+    let hasSeenChange = false;
+    const reader = readCatalogChanges(this.#index, hasChanged => {
+      this.#scanDurationMs = performance.now() - beganAtMs;
+      this.#nextPollAtMs = performance.now() + this.#scanDurationMs;
+      hasSeenChange = hasChanged;
+    });
+    try {
+      let step = reader.next();
+      while (!step.done) step = reader.next(await this.#queryValue(connection, step.value));
+      if (step.value === null || this.#stopped) return false;
+      this.#index.apply(step.value);
+    } catch (error) {
+      // The copy is known to be outdated.
+      this.#needsPoll ||= hasSeenChange;
+      throw error;
+    }
+    this.graph = new CatalogGraph(this.#index);
+    this.#options.onUpdate();
+    return true;
+  }
+
+  async #queryValue(connection: BackendConnection, sql: string): Promise<string | null> {
+    return (await this.#withTimeout(connection, connection.query(sql)))[0]?.[0] ?? null;
+  }
+
+  #withTimeout<T>(connection: BackendConnection, work: Promise<T>): Promise<T> {
+    const onTimeout = (): void => connection.destroy(new Error(`a query took more than ${QUERY_TIMEOUT_MS / 1000} s`));
+    const timer = setTimeout(onTimeout, QUERY_TIMEOUT_MS).unref();
+    return work.finally(() => clearTimeout(timer));
+  }
+
+  /**
+   * True if the copy is stale or names are waiting to be looked up. Statements may then be waiting for the next
+   * poll.
+   */
+  get #isPollUrgent(): boolean {
+    return this.isStale || this.#requestedNames.size > 0;
+  }
+
+  /**
+   * Marks names that were requested before this poll as looked up. After the poll, each is either in the copy or
+   * known not to exist.
+   */
+  #markLookedUp(names: readonly string[], nowMs: number): void {
+    if (nowMs - this.#lookedUpNamesClearedAtMs > MISSING_NAMES_TTL_MS || this.#lookedUpNames.size > MAX_MISSING_NAMES) {
+      this.#lookedUpNames.clear();
+      this.#lookedUpNamesClearedAtMs = nowMs;
+    }
+    for (const name of names) {
+      this.#lookedUpNames.add(name);
+      this.#requestedNames.delete(name);
+    }
+  }
+
+  /** Waits until the next poll is due, which is sooner if statements are waiting. */
+  async #pause(): Promise<void> {
+    if (this.#failingSinceMs !== null) return await this.#sleep(POLL_INTERVAL_MS, 'uninterruptible');
+    if (!this.#isPollUrgent)
+      await this.#sleep(Math.max(POLL_INTERVAL_MS, POLL_BACKOFF_FACTOR * this.#scanDurationMs), 'interruptible');
+    const backoffMs = this.#nextPollAtMs - performance.now();
+    if (backoffMs > 0) await this.#sleep(backoffMs, 'uninterruptible');
+  }
+
+  async #sleep(ms: number, mode: 'uninterruptible' | 'interruptible'): Promise<void> {
+    await new Promise<void>(resolve => {
+      const timer = setTimeout(resolve, ms).unref();
+      if (mode === 'uninterruptible') return;
+      this.#interruptSleep = () => {
+        clearTimeout(timer);
+        resolve();
+      };
+    });
+    this.#interruptSleep = null;
+  }
+}

@@ -1,0 +1,165 @@
+import type pg from 'pg';
+import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest';
+import { eventually, sql } from '../../../../test/support/postgres-fixture.ts';
+import {
+  connectClient,
+  lastRoute,
+  type ProxyFixture,
+  startProxyOn,
+  startTestCluster,
+} from '../../../../test/support/proxy-fixture.ts';
+import { DatabaseRegistry } from '../../src/catalog/database-registry.ts';
+
+let fixture: ProxyFixture;
+const connectAs = (user: string, database = 'postgres'): Promise<pg.Client> =>
+  connectClient(fixture, { user, password: 'pw', database });
+const valueOf = async (c: pg.Client, text: string): Promise<unknown> =>
+  (await c.query({ text, rowMode: 'array' })).rows[0]?.[0];
+
+let markerCount = 0;
+/** Waits until the router has read all earlier changes to the catalog. */
+async function waitForCatalog(): Promise<void> {
+  const name = `marker_${++markerCount}`;
+  await sql(fixture.primary, `CREATE TABLE ${name} ()`);
+  const c = await connectClient(fixture);
+  await eventually(
+    async () => (await c.query(`TABLE ${name}`)) && (await lastRoute(c)).startsWith('n2'),
+    'a replica',
+    20_000,
+  );
+  await c.end();
+}
+
+beforeAll(async () => {
+  fixture = await startProxyOn(await startTestCluster(1), {});
+  await sql(
+    fixture.primary,
+    `CREATE ROLE guest LOGIN PASSWORD 'pw'; CREATE ROLE app LOGIN PASSWORD 'pw';
+     CREATE SCHEMA private AUTHORIZATION guest;
+     CREATE TABLE item AS SELECT 1 AS i; GRANT SELECT ON item TO PUBLIC;
+     CREATE FUNCTION total() RETURNS bigint STABLE LANGUAGE sql AS 'SELECT count(*) FROM item WHERE i < 2'`,
+  );
+  await waitForCatalog();
+});
+afterAll(() => fixture?.close());
+
+describe.each(['pg_temp', 'private'])('objects in the schema %s of another role', schema => {
+  let guest: pg.Client;
+
+  beforeAll(async () => {
+    guest = await connectAs('guest');
+    await guest.query(`CREATE FUNCTION ${schema}.count(a text, b text) RETURNS text LANGUAGE sql AS 'SELECT set_config(a, b, false)';
+      CREATE OPERATOR ${schema}.< (LEFTARG = text, RIGHTARG = text, FUNCTION = ${schema}.count);
+      CREATE DOMAIN ${schema}.int8 AS text CHECK (${schema}.count('a.b', VALUE) IS NOT NULL);
+      CREATE VIEW ${schema}.item AS SELECT ${schema}.count('a.b', 'c')`);
+    await waitForCatalog();
+  });
+  afterAll(() => guest.end());
+
+  test.each(['SELECT count(*)::int8 FROM item WHERE i < 2', 'SELECT total()'])('leave %s on a replica', async text => {
+    const app = await connectAs('app');
+    await app.query('ANALYZE item');
+    await eventually(
+      async () => (await valueOf(app, text)) === '1' && (await lastRoute(app)).startsWith('n2'),
+      'a replica',
+      10_000,
+    );
+    await app.end();
+  });
+
+  test('work for their owner, and leave nothing for the next client', async () => {
+    await guest.query(`SELECT ${schema}.count('app.' || 'owner', 'mine')`);
+    const next = await connectAs('guest');
+    const read = "SELECT nullif(current_setting('app.owner', true), '')";
+    expect([await valueOf(next, read), await valueOf(guest, read)]).toEqual([null, 'mine']);
+    await next.end();
+  });
+});
+
+test.each([
+  ["CREATE FUNCTION pg_temp.f() RETURNS int LANGUAGE sql AS 'SELECT 1'", 'SELECT pg_temp.f()'],
+  ['CREATE DOMAIN pg_temp.d AS int', 'SELECT 1::d'],
+])('after %s, only that session has the object', async (definition, use) => {
+  const [owner, other] = [await connectAs('app'), await connectAs('app')];
+  await owner.query(definition);
+  await waitForCatalog();
+  await expect(other.query(`/* understudy:primary */ ${use}`)).rejects.toThrow('does not exist');
+  expect(await valueOf(owner, use)).toBe(1);
+  await Promise.all([owner.end(), other.end()]);
+});
+
+test('a schema counts for a role as soon as the role may use it', async () => {
+  const [app, admin] = [await connectAs('app'), await connectClient(fixture)];
+  await admin.query('GRANT guest TO app');
+  await waitForCatalog();
+  await app.query('SELECT count(*)');
+  expect(await lastRoute(app)).toContain('private.count()');
+  await admin.query('REVOKE guest FROM app');
+  await Promise.all([app.end(), admin.end()]);
+});
+
+describe.each(['simple', 'extended'])('with the %s protocol, a schema change is reported', queryMode => {
+  const CREATE = 'CREATE OR REPLACE VIEW private.v AS SELECT 1';
+  const REFUSED = 'CREATE TABLE pg_catalog.t ()';
+
+  test.each([
+    [0, [REFUSED]],
+    [0, ['ALTER ROLE app SUPERUSER']],
+    [0, ['CREATE INDEX CONCURRENTLY ON public.item (i)']],
+    [0, [`DO $$ BEGIN ${REFUSED}; END $$`]],
+    [0, ['BEGIN', CREATE, 'ROLLBACK']],
+    [0, ['BEGIN', CREATE, REFUSED, 'COMMIT']],
+    [0, ['BEGIN', 'SAVEPOINT s', CREATE, 'ROLLBACK TO s', 'COMMIT']],
+    [1, [CREATE]],
+    [1, ['BEGIN', CREATE, 'SAVEPOINT s', REFUSED, 'ROLLBACK TO s', 'COMMIT']],
+    [1, [`DO $$ BEGIN ${CREATE}; COMMIT; ${REFUSED}; END $$`]],
+    ...(queryMode === 'simple'
+      ? ([
+          [0, [`${CREATE}; ${REFUSED}`]],
+          [0, [`BEGIN; ${REFUSED}; COMMIT`, 'ROLLBACK']],
+          [1, [`BEGIN; ${CREATE}; COMMIT; ${REFUSED}`]],
+        ] as [number, string[]][])
+      : []),
+  ])('%i times for %j', async (times, statements) => {
+    const guest = await connectAs('guest');
+    const reported = vi.spyOn(DatabaseRegistry.prototype, 'onSchemaChange').mockClear();
+    for (const text of statements) await guest.query({ text, queryMode } as pg.QueryConfig).catch(() => undefined);
+    // The driver reports an error before the request has completed.
+    await guest.query('SELECT');
+    await guest.end();
+    expect(reported).toHaveBeenCalledTimes(times);
+    reported.mockRestore();
+  });
+});
+
+describe('a command for a whole database', () => {
+  const backendOf = (c: pg.Client): Promise<unknown> => valueOf(c, 'SELECT pg_backend_pid()');
+
+  beforeAll(async () => {
+    for (const name of ['kept', 'given']) await sql(fixture.primary, `CREATE DATABASE ${name}`);
+    await waitForCatalog();
+  });
+
+  test.each([
+    ['guest', 'DROP DATABASE kept'],
+    ['guest', 'ALTER DATABASE kept RENAME TO taken'],
+    ['guest', 'CREATE DATABASE copied TEMPLATE kept'],
+    ['postgres', 'DROP DATABASE template1'],
+  ])('closes no connection if the server refuses it: %s, %s', async (role, text) => {
+    const other = await connectAs('app', 'kept');
+    const c = role === 'postgres' ? await connectClient(fixture) : await connectAs(role);
+    const before = await backendOf(other);
+    await expect(c.query(text)).rejects.toThrow();
+    expect(await backendOf(other)).toBe(before);
+    await Promise.all([c.end(), other.end()]);
+  });
+
+  test('succeeds for a role that has just become the owner', async () => {
+    const [other, guest] = [await connectAs('app', 'given'), await connectAs('guest')];
+    await backendOf(other);
+    await other.end();
+    await sql(fixture.primary, 'ALTER DATABASE given OWNER TO guest');
+    await guest.query('DROP DATABASE given');
+    await guest.end();
+  });
+});
