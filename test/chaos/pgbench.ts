@@ -1,5 +1,5 @@
-// Runs pgbench against a cluster during repeated failovers, and checks that it sees no error and that every transaction
-// is applied exactly once.
+// Runs pgbench against a cluster during repeated failovers, and checks that every acknowledged transaction is applied
+// exactly once, and that nearly all interrupted ones continue.
 
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -14,6 +14,12 @@ export type PgbenchMode = (typeof PGBENCH_MODES)[number];
 
 const CLIENTS = 16;
 const SCALE = 5;
+/**
+ * While a killed primary's backends exit one after another, a row lock can pass to a second open transaction. Neither
+ * may continue, so some replays must be refused. This is their limit, as a share of the successful replays.
+ */
+const MAX_REFUSED_SHARE = 0.1;
+const REFUSED_REPLAY = /client (\d+) got an error .* could not continue on another server/;
 
 /**
  * pgbench's TPC-B transaction, extended with a unique ID so that missing and duplicated transactions can be detected.
@@ -51,7 +57,9 @@ export interface PgbenchRound {
   readonly faults: readonly Fault[];
   /** The number of transactions that pgbench saw commit. */
   readonly acknowledged: number;
-  /** pgbench's error lines. Empty if the round passed. */
+  /** The number of transactions that got 40001, because another one may have used their locks. */
+  readonly refused: number;
+  /** pgbench's other error lines. Empty if the round passed. */
   readonly errors: readonly string[];
   /** Missing transactions, as `client-number`. */
   readonly lost: readonly string[];
@@ -69,7 +77,7 @@ export interface PgbenchReport {
 
 /**
  * Runs pgbench with 16 clients while the primary is killed, lost, hung and switched over. It must notice nothing but
- * pauses.
+ * pauses and a few refused replays.
  */
 export async function runPgbench({
   seed,
@@ -88,7 +96,10 @@ export async function runPgbench({
     const rounds: PgbenchRound[] = [];
     for (const mode of modes)
       rounds.push(await runRound(cluster, mode, rounds.length, durationMs / modes.length, faults, onLine));
-    return { seed, rounds, retries: await readRetryCounts(cluster), clean: rounds.every(isClean) };
+    const retries = await readRetryCounts(cluster);
+    const refused = rounds.reduce((sum, round) => sum + round.refused, 0);
+    const clean = rounds.every(isClean) && refused <= MAX_REFUSED_SHARE * (retries['carried-over'] ?? 0);
+    return { seed, rounds, retries, clean };
   } finally {
     await cluster.destroy();
   }
@@ -121,7 +132,7 @@ async function runRound(
   const found = { mode, faults: injected, ...(await compare(cluster, round, outcome)) };
   for (const error of found.errors) onLine(`  ${error}`);
   onLine(
-    `${mode}: ${isClean(found) ? 'clean' : 'NOT CLEAN'}, ${found.acknowledged} transactions, ${injected.length} faults`,
+    `${mode}: ${isClean(found) ? 'clean' : 'NOT CLEAN'}, ${found.acknowledged} transactions, ${found.refused} refused, ${injected.length} faults`,
   );
   return found;
 }
@@ -132,6 +143,7 @@ function pgbench(cluster: TestCluster, mode: PgbenchMode, round: number, duratio
   const seconds = Math.round(durationMs / 1000);
   const args = [
     '-n',
+    '--verbose-errors',
     '-c',
     String(CLIENTS),
     '-j',
@@ -154,7 +166,9 @@ async function compare(
   { code, stdout, stderr }: ProcessResult,
 ): Promise<Omit<PgbenchRound, 'mode' | 'faults'>> {
   const acknowledged = Number(/actually processed: (\d+)/.exec(stdout)?.[1] ?? 0);
-  const errors = stderr.split('\n').filter(line => /error|detail|abort|fatal|lost/i.test(line));
+  const lines = stderr.split('\n');
+  const refusedClients = lines.flatMap(line => REFUSED_REPLAY.exec(line)?.[1] ?? []);
+  const errors = lines.filter(line => !REFUSED_REPLAY.test(line) && /error|detail|abort|fatal|lost/i.test(line));
   const doubled = await queryPrimary(
     cluster,
     `SELECT client || '-' || n AS name FROM pgbench_history WHERE round = ${round} GROUP BY client, n HAVING count(*) > 1`,
@@ -171,8 +185,15 @@ async function compare(
        (SELECT sum(bbalance) FROM pgbench_branches) AS b, (SELECT sum(delta) FROM pgbench_history) AS h`,
   );
   const names = (rows: readonly Record<string, unknown>[]): string[] => rows.map(row => String(row['name']));
+  // Each refusal explains one missing number of its client.
+  const missing = names(lost);
+  for (const client of refusedClients) {
+    const index = missing.findIndex(name => name.startsWith(`${client}-`));
+    if (index >= 0) missing.splice(index, 1);
+  }
   return {
     acknowledged,
+    refused: refusedClients.length,
     errors: [
       ...errors,
       ...(code === 0 ? [] : [`pgbench ended with ${code}`]),
@@ -180,7 +201,7 @@ async function compare(
       // acknowledged.
       ...(code === 0 && stored !== acknowledged ? [`${acknowledged} were acknowledged, and ${stored} are there`] : []),
     ],
-    lost: names(lost),
+    lost: missing,
     doubled: names(doubled),
     isBalanced: new Set(Object.values(sums ?? {})).size === 1,
   };

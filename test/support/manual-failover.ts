@@ -42,13 +42,14 @@ export async function waitForReplicaCatchUp(fixture: Pick<ProxyFixture, 'primary
 }
 
 /**
- * Promotes `next` to primary of term 2 and makes `other` follow it. `beforePublish` runs before the routers get the new
- * topology.
+ * Promotes `next` to primary of term 2 and makes `other` follow it. `beforeOpen` runs before any router may use the new
+ * primary. `beforePublish` runs after that, but before the fixture's router gets the new topology.
  */
 export async function failOverTo(
   fixture: ProxyFixture,
   next: TestMember,
   other: TestMember,
+  beforeOpen: () => Promise<unknown> = () => Promise.resolve(),
   beforePublish: () => Promise<unknown> = () => Promise.resolve(),
 ): Promise<Topology> {
   await next.server.stopReceivingWal(5_000);
@@ -66,10 +67,13 @@ export async function failOverTo(
     { host: '127.0.0.1', port: next.spec.settings.port, applicationName: `${other.id}_t2`, slotName: slot },
     60_000,
   );
+  await beforeOpen();
+  const [open] = await sql(next, 'SELECT pg_snapshot_xmax(pg_current_snapshot())::text AS xid');
   await beforePublish();
   const topology = {
     ...topologyWithPrimary(2, next, [other], timeline, [{ timeline: 1, endLsn: switchLsn }]),
     ...(xidBoundary === null ? {} : { xidBoundary }),
+    firstOpenXid: String(open?.['xid']),
   };
   fixture.topology.set(topology);
   return topology;

@@ -496,6 +496,12 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     allows: null,
   },
   {
+    what: 'Locks of a transaction that continues after a failover',
+    how: "Its locks are free from the loss until the replay. It gets 40001 if another transaction may have used them, with these exceptions, which give no error: DDL on a table that it has only read; a table lock that a client of another router takes and releases without writing; a row lock passed on while the old primary's processes exit. With `understudy.continuity = 'commits'`, no transaction continues.",
+    why: 'PostgreSQL keeps no record of a lock whose transaction has written nothing, or of the order in which backends exited.',
+    allows: null,
+  },
+  {
     what: 'A full disk',
     how: 'When the primary has less than 16 MB left and no other member has more, `INSERT`, `UPDATE`, `MERGE` and `COPY FROM` get 53100 (`No space left on device`), though a server might still find room for some of them.',
     why: 'A server that runs out of space for WAL shuts down, which stops reads too.',

@@ -25,6 +25,7 @@ import type { RouterCounters } from './stats/counters.ts';
 import { InterruptedWorkReporter } from './stats/interrupted-work.ts';
 import type { StatementSampler } from './stats/statement-sampler.ts';
 import { PrimaryStopDetector } from './topology/primary-stops.ts';
+import { ReplayGate } from './topology/replay-gate.ts';
 import type { RouterEvent, TopologySource } from './topology/source.ts';
 import { TopologyTracker } from './topology/topology-tracker.ts';
 
@@ -94,6 +95,9 @@ export class Router {
         onEvent(event);
       },
     );
+    const replayGate = new ReplayGate(topologyTracker, options, onEvent);
+    // A flush takes a transaction ID, which the check after a replay would take for another client's write.
+    positions.mayFlushWal = () => replayGate.opened === null;
     const pools = new PoolManager(options, (member, barrier) => freshness.waitUntilReplayed(member, barrier));
     this.poolUsers = new PoolUserRegistry(() => {
       // A login that was not seen before may depend on a recent change to the role on the primary, such as CREATE ROLE.
@@ -104,6 +108,7 @@ export class Router {
     this.context = {
       options,
       topologyTracker,
+      replayGate,
       positions,
       freshness,
       speculativeReads: new SpeculativeReads(positions),
@@ -175,6 +180,7 @@ export class Router {
     this.#longReadMonitor.stop();
     this.#primaryStops.stop();
     topologyTracker.stop();
+    this.context.replayGate.stop();
     positions.stop();
     databases.stop();
     lanes.stop();
@@ -183,6 +189,7 @@ export class Router {
 
   #applyTopology(): void {
     const { topologyTracker, positions, pools, lanes, databases } = this.context;
+    this.context.replayGate.onTopology();
     databases.onTopology();
     positions.onTopology(topologyTracker.topology);
     pools.onTopology(topologyTracker.topology);

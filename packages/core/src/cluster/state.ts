@@ -137,6 +137,8 @@ export interface ClusterState {
   readonly restarting?: Readonly<Record<MemberId, number>> | undefined;
   /** Present from the old primary's shutdown in a switchover until the next term is established. */
   readonly slotHandover?: SlotHandover | undefined;
+  /** The last crashed primary that was restarted in place. Stored before that restart. */
+  readonly crashRestart?: CrashRestart | undefined;
   /** Set while an operator has paused automatic failover. `atMs` is when the pause began. */
   readonly paused: { readonly atMs: number } | null;
   /** Present once an operator has run `understudy release`, which takes the cluster out of Understudy's management. */
@@ -249,6 +251,11 @@ export interface MemberReport {
    */
   readonly xidBoundary?: string | null;
   /**
+   * On a promoted primary: a transaction ID (xid8, in decimal) above those of the agent's own work after the promotion,
+   * read before routers could use the server. Null or absent if unknown.
+   */
+  readonly firstOpenXid?: string | null;
+  /**
    * Set if this server exited while it was the primary, and was then restarted as the primary. Null or absent
    * otherwise, or if unknown.
    */
@@ -309,6 +316,13 @@ export interface PrimaryRestart {
   readonly before: number;
   /** The lowest transaction ID (xid8, in decimal) that the server had no record of after the restart. */
   readonly xidBoundary: string;
+}
+
+/** Identifies a crash of a primary. Every start of a server writes a checkpoint, so no two crashes are equal. */
+export interface CrashRestart {
+  readonly timeline: number;
+  /** The position of the crashed server's last checkpoint, as text. */
+  readonly checkpointLsn: string;
 }
 
 /** A problem that an agent found on its server. */

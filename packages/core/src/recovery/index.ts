@@ -1,5 +1,9 @@
-// Decides what happens to a session and its work after a server was lost.
+// Recovery policy: how a session's requests and its open transaction continue after the connection to their server was
+// lost. This code performs no I/O; the router package gathers the facts and acts on the decisions.
 
+export { decideRecovery } from './decide-recovery.ts';
+export type * from './decisions.ts';
+export type * from './facts.ts';
 export {
   type BackendPinReason,
   type CatalogFinding,

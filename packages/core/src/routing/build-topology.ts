@@ -51,6 +51,8 @@ export function buildTopology(
     ...(isPrimaryDiskFull(report) ? { isFull: true } : {}),
     ...(state.history.at(-1)?.trigger === 'primary-lost' ? { isFormerLost: true } : {}),
     ...(report?.xidBoundary ? { xidBoundary: report.xidBoundary } : {}),
+    ...(report?.firstOpenXid ? { firstOpenXid: report.firstOpenXid } : {}),
+    ...(state.crashRestart ? { crashRestart: state.crashRestart } : {}),
     ...(report?.restart ? { restart: report.restart } : {}),
     ...(primaryServer?.kind === 'primary' && typeof report?.startedAtMs === 'number'
       ? { startedAtMs: report.startedAtMs }

@@ -2,7 +2,7 @@
 // history. The topology is built from the cluster state or, for an externally managed cluster, by querying the servers.
 
 import type { MemberId } from '../cluster/member.ts';
-import type { PrimaryRestart } from '../cluster/state.ts';
+import type { CrashRestart, PrimaryRestart } from '../cluster/state.ts';
 
 /** A PostgreSQL server that the router may connect to. */
 export interface RoutableServer {
@@ -85,6 +85,13 @@ export interface Topology {
    * unknown.
    */
   readonly xidBoundary?: string;
+  /**
+   * Set if the primary was promoted: no transaction that a router began on it has a lower ID (xid8, in decimal). Absent
+   * if unknown.
+   */
+  readonly firstOpenXid?: string;
+  /** The last time that a crashed primary was restarted in place, in this or an earlier term. */
+  readonly crashRestart?: CrashRestart;
   /**
    * Set if the primary restarted during this term. `restart.before` is the start time of the postmaster that exited.
    */

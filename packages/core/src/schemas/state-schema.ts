@@ -155,6 +155,7 @@ const schema = z.looseObject({
       files: z.record(z.string().regex(SLOT_FILE_PATH), z.string()),
     })
     .optional(),
+  crashRestart: z.looseObject({ timeline: term, checkpointLsn: lsnText }).optional(),
   paused: z.looseObject({ atMs: z.number() }).nullable(),
   released: z.looseObject({ atMs: z.number(), done: z.array(memberId) }).optional(),
   durability: z.looseObject({

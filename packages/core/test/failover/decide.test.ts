@@ -34,6 +34,7 @@ const stopped = (crashed: boolean, timeline = 4): ServerReport => ({
   checkpointLsn: 990n,
   crashed,
 });
+const STORED_RESTART = { crashRestart: { timeline: 4, checkpointLsn: '0/3DE' } };
 const ELECTION = { proposal: { term: 8, by: 'n2', trigger: 'primary-lost', atMs: 0, noticedMs: 0 } } as const;
 const vote = (id: string, change: Parameters<typeof replica>[0] = {}): MemberReport =>
   report(id, replica(change), { promisedTerm: 8 });
@@ -195,7 +196,10 @@ describe('a full disk', () => {
       each.id === 'n1' ? { ...each, server: stopped(true) } : each,
     );
     const repair = { attempts: 9, lastAttemptAtMs: 0, failureCause: 'environment' } as const;
-    expect(kinds({ self: 'n1', reports, local: { repair } })).toEqual(['start-primary', 'alarm primary-disk-full']);
+    expect(kinds({ self: 'n1', reports, state: STORED_RESTART, local: { repair } })).toEqual([
+      'start-primary',
+      'alarm primary-disk-full',
+    ]);
   });
 
   it('prevents a replica from being cloned and from taking over', () => {
@@ -488,10 +492,20 @@ describe('the winner', () => {
 describe('a primary that stopped', () => {
   it('restarts in the same term when no replica can take over', () => {
     const reports = healthyReports({ n1: stopped(true) });
-    expect(actions({ self: 'n1', reports, silentMs: { n2: 9000, n3: 9000 } })).toEqual([
+    expect(actions({ self: 'n1', reports, state: STORED_RESTART, silentMs: { n2: 9000, n3: 9000 } })).toEqual([
       { kind: 'start-primary', term: 7, synchronousNames: 'ANY 1 (n2_t7, n3_t7)' },
     ]);
   });
+
+  it.each([{}, { crashRestart: { timeline: 4, checkpointLsn: '0/1' } }])(
+    'stores each crash before it restarts (%j)',
+    state => {
+      const reports = healthyReports({ n1: stopped(true) });
+      expect(actions({ self: 'n1', reports, state, silentMs: { n2: 9000, n3: 9000 } })).toMatchObject([
+        { kind: 'change-store', nextState: STORED_RESTART },
+      ]);
+    },
+  );
 
   it('restarts in the same term after a clean shutdown', () => {
     expect(kinds({ self: 'n1', reports: healthyReports({ n1: stopped(false) }) })).toEqual(['start-primary']);

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { planCommitStatusCheck, XidBoundaryHistory } from '../../src/routing/index.ts';
+import { planCommitStatusCheck, type Topology, XidBoundaryHistory } from '../../src/routing/index.ts';
 import { topologyWithTimelines } from './timeline-fixtures.ts';
 
 test('a commit is classified by the boundary of the first failover after it', () => {
@@ -61,4 +61,37 @@ test('after a restart without a boundary, the status from the next primary is no
     'rolled-back',
     'query-status',
   ]);
+});
+
+test('a restart of which only the cluster state tells makes the status of earlier commits unknown', () => {
+  const crashRestart = { timeline: 1, checkpointLsn: '0/10' };
+  const next = { ...topologyWithTimelines([1, 2], '700'), firstOpenXid: '703', crashRestart };
+  const resolveAfter = (before: object, startedAtMs: number) => {
+    const boundaries = new XidBoundaryHistory();
+    boundaries.record({ ...topologyWithTimelines([1]), startedAtMs, ...before });
+    boundaries.record(next);
+    const commit = { xid: '600', term: 1, timeline: 1, serverRun: { startedAtMs, statsResetAtMs: 0 } };
+    return [
+      planCommitStatusCheck(commit, next, boundaries).kind,
+      boundaries.findFirstXidAfter({ term: 1, startedAtMs }, next),
+    ];
+  };
+  expect(resolveAfter({}, 20)).toEqual(['unknown', null]);
+  // The same record was already there when the commit was sent.
+  expect(resolveAfter({ crashRestart }, 30)).toEqual(['query-status', '703']);
+});
+
+test('the first ID after a lost run is that of the run that followed it', () => {
+  const boundaries = new XidBoundaryHistory();
+  const findAfter = (topology: Topology, startedAtMs = 20) => {
+    boundaries.record(topology);
+    return boundaries.findFirstXidAfter({ term: 1, startedAtMs }, topology);
+  };
+  expect(findAfter({ ...topologyWithTimelines([1]), firstOpenXid: '500', startedAtMs: 20 })).toBeNull();
+  const restart = { before: 20, xidBoundary: '600' };
+  expect(findAfter({ ...topologyWithTimelines([1]), restart, startedAtMs: 30 })).toBe('600');
+  // The router has not seen timeline 2.
+  expect(findAfter({ ...topologyWithTimelines([1, 2, 3]), firstOpenXid: '900' }, 30)).toBeNull();
+  expect(findAfter({ ...topologyWithTimelines([1, 4]), firstOpenXid: '700' }, 30)).toBe('700');
+  expect(findAfter({ ...topologyWithTimelines([1, 4, 5]), firstOpenXid: '800' }, 30)).toBe('700');
 });

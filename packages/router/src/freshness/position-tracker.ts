@@ -66,6 +66,8 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   readonly probeCountsByMethod: PrimaryProberOwner['probeCountsByMethod'] = { asked: 0, proven: 0 };
   /** Returns the pooled connections to a server. `IdlePrimaryDetector` uses them. */
   readonly connectionsTo: PrimaryProberOwner['connectionsTo'];
+  /** Returns false while waiting reads must not make the primary flush its WAL. */
+  mayFlushWal = (): boolean => true;
   #view: RouterView;
   #primaryProber: PrimaryProber | null = null;
   readonly #pollers = new Map<MemberId, ReplicaPoller>();
@@ -224,7 +226,7 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   // ---- Callbacks of the prober and the pollers
 
   get lowestAwaitedLsn(): bigint | null {
-    return this.#stopped ? null : this.waiters.lowestAwaitedLsn;
+    return this.#stopped || !this.mayFlushWal() ? null : this.waiters.lowestAwaitedLsn;
   }
 
   onProbeResult(probeId: number, position: TimelinePosition): void {

@@ -128,6 +128,8 @@ export class LocalResponder {
    * never fails.
    */
   fail(request: ClientRequest, failure: RouterFailure): void {
+    // The client is not waiting for a response, so its next request gets the error.
+    if (request.recovery.kind === 'replay-trigger') return this.#state.abandonTransaction(failure);
     const { status } = this.#state;
     const endKind =
       status !== 'I' && request.complete && request.sentMessageCount === 0 ? getCommitOrRollback(request) : null;

@@ -12,6 +12,7 @@ import type { PoolManager } from '../pool/pool-manager.ts';
 import type { LocalStatementResult } from '../requests/local-response.ts';
 import type { RouterCounters } from '../stats/counters.ts';
 import type { StatementSampler } from '../stats/statement-sampler.ts';
+import type { ReplayGate } from '../topology/replay-gate.ts';
 import type { RouterEvent } from '../topology/source.ts';
 import type { TopologyTracker } from '../topology/topology-tracker.ts';
 import type { ParameterStatusCache } from './parameter-status.ts';
@@ -43,6 +44,7 @@ export type RouterPeerMessage =
 export interface SessionContext {
   readonly options: RouterOptions;
   readonly topologyTracker: TopologyTracker;
+  readonly replayGate: ReplayGate;
   readonly positions: PositionTracker;
   readonly freshness: FreshnessTracker;
   readonly speculativeReads: SpeculativeReads;

@@ -14,6 +14,7 @@
 // standbys have the earlier commit too.
 
 import { performance } from 'node:perf_hooks';
+import type { CommitStatus } from '@understudy/core/recovery';
 import {
   type InDoubtCommit,
   planCommitStatusCheck,
@@ -25,13 +26,8 @@ import { requestAddressAndServerRunId } from '../backend/transaction-id.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import type { LostCommit } from '../requests/pending-commit.ts';
 
-export type CommitStatus =
-  | { readonly kind: 'committed' | 'rolled-back' }
-  /** `reason` is a human-readable explanation. */
-  | { readonly kind: 'unknown'; readonly reason: string };
-
 const COMMITTED: CommitStatus = { kind: 'committed' };
-export const ROLLED_BACK_STATUS: CommitStatus = { kind: 'rolled-back' };
+const ROLLED_BACK_STATUS: CommitStatus = { kind: 'rolled-back' };
 const unknownStatus = (reason: string): CommitStatus => ({ kind: 'unknown', reason });
 
 /**
@@ -44,10 +40,11 @@ export async function resolveCommitStatus(
   deadlineAtMs: number,
 ): Promise<CommitStatus> {
   const { xid } = commit;
-  // A transaction without an ID had written nothing, so it can be reported as committed. The exception is a WITH HOLD
-  // cursor, whose query runs during the commit and may write.
-  if (xid === null)
-    return commit.mayWriteAtCommit ? unknownStatus('a cursor WITH HOLD may have written at the commit') : COMMITTED;
+  // A transaction without an ID had written nothing. The exception is a WITH HOLD cursor, whose query runs during the
+  // commit and may write.
+  if (xid === null && commit.mayWriteAtCommit)
+    return unknownStatus('a cursor WITH HOLD may have written at the commit');
+  if (xid === null) return { kind: 'empty' };
   for (;;) {
     if (backends.hasEnded) return unknownStatus('its client is gone');
     const { topology } = context.topologyTracker;

@@ -9,40 +9,27 @@
 // Two adjustments avoid needless mismatches. First, INSERTs reuse their original sequence values. Second, at READ
 // COMMITTED, plain reads before the first write are skipped, because each had its own snapshot.
 //
-// Before a replay, the caller must check that the transaction had no effects outside the database.
+// `decideRecovery` decides whether a transaction is replayed, and whether equal responses suffice to continue it.
 
-import { isTransactionIndependentRead, type SqlClassifier, type Statement } from '@understudy/core/sql';
+import { isTransactionIndependentRead, type Statement } from '@understudy/core/sql';
 import { BackendMessageType } from '@understudy/wire';
 import type { BackendConnection, BackendConnectionOwner } from '../backend/connection.ts';
 import type { ResponseProgress } from '../backend/pending-responses.ts';
-import {
-  type ClientRequest,
-  isReplayable,
-  mayFetchFromPortalLater,
-  mayWrite,
-  reclassifyRequest,
-} from '../requests/client-request.ts';
+import { type ClientRequest, mayFetchFromPortalLater, mayWrite } from '../requests/client-request.ts';
 import { type SendContext, sendRequest } from '../requests/send-request.ts';
 import type { OpenTransaction, RecordedRequest } from '../state/open-transaction.ts';
 import { addErrorToDigest, ResponseDigest } from '../state/response-digest.ts';
-import { rewriteInsertsToReuseSequenceValues } from '../state/sequence-values.ts';
+import {
+  advanceSequencesPast,
+  type RewrittenInsert,
+  rewriteInsertsToReuseSequenceValues,
+} from '../state/sequence-values.ts';
 
 const FAILING_QUERY = `SELECT 'this transaction had failed on another server'::pg_catalog.int4`;
 
 /** Puts the connection's open transaction into the failed state, unless it has already failed. */
 export async function forceTransactionIntoFailedState(connection: BackendConnection): Promise<void> {
   if (connection.status !== 'E') await connection.query(FAILING_QUERY).catch(() => undefined);
-}
-
-/** Returns true if, according to the current catalog, none of the requests has effects that survive a rollback. */
-export function areAllRequestsReplayable(
-  recorded: readonly Pick<RecordedRequest, 'request'>[],
-  classifier: SqlClassifier,
-): boolean {
-  return recorded.every(({ request }) => {
-    reclassifyRequest(request, classifier);
-    return isReplayable(request);
-  });
 }
 
 /** Result of replaying a transaction on another server. */
@@ -59,7 +46,7 @@ export type ReplayOutcome =
  * because a partly replayed transaction may be open on it.
  *
  * @param sequenceMode whether inserted rows reuse the sequence values that the client has seen
- * @param purpose `end` if a read-only transaction is replayed only so that the client can commit it or roll it back.
+ * @param purpose `end` if a transaction that wrote nothing is replayed only so that the client can end it.
  *   The transaction's plain reads are then skipped.
  */
 export async function replayTransaction(
@@ -70,7 +57,7 @@ export async function replayTransaction(
   purpose: 'continue' | 'end' = 'continue',
 ): Promise<ReplayOutcome> {
   let { recordedRequests } = transaction;
-  let rewritten: ReadonlyMap<RecordedRequest, ClientRequest> = new Map();
+  let rewritten: ReadonlyMap<RecordedRequest, RewrittenInsert> = new Map();
   try {
     if (sequenceMode === 'reuse') rewritten = await rewriteInsertsToReuseSequenceValues(recordedRequests, connection);
     transaction.hasReusedSequenceValues = rewritten.size > 0;
@@ -93,15 +80,28 @@ export async function replayTransaction(
     return { kind: 'lost', cause: error as Error };
   }
   if (recordedRequests.length === 0) return { kind: 'same' };
-  const requests = recordedRequests.map(recordedRequest => rewritten.get(recordedRequest) ?? recordedRequest.request);
+  const requests = recordedRequests.map(recordedRequest => (rewritten.get(recordedRequest) ?? recordedRequest).request);
   // If the first request contains the BEGIN, send that request alone. Otherwise, if it failed before opening the
   // transaction, the requests pipelined behind it would run in autocommit mode.
   const lastForcedBatchStart = transaction.modes === null ? 1 : 0;
+  const firstRewritten = recordedRequests.findIndex(recordedRequest => rewritten.has(recordedRequest));
   const batchStarts = recordedRequests.flatMap(({ ranInFailedTransaction }, i) =>
-    i <= lastForcedBatchStart || ranInFailedTransaction ? [i] : [],
+    i <= lastForcedBatchStart || i === firstRewritten || ranInFailedTransaction ? [i] : [],
   );
+  // The sequences are advanced inside the transaction, because a transaction of their own would look like another
+  // client's write to the check that follows the replay.
+  const advanceSequencesAt = firstRewritten < 0 ? -1 : Math.max(firstRewritten, lastForcedBatchStart);
+  const differsAt = (index: number): ReplayOutcome => ({
+    kind: 'differs',
+    index: transaction.recordedRequests.indexOf(recordedRequests[index] as RecordedRequest),
+  });
+  const cannotAdvanceSequences = async (position: number): Promise<boolean> =>
+    position === advanceSequencesAt &&
+    !(await advanceSequencesPast(rewritten.values(), connection)) &&
+    !connection.isLost;
   for (const [i, batchStart] of batchStarts.entries()) {
     const batchEnd = batchStarts[i + 1];
+    if (await cannotAdvanceSequences(batchStart)) return differsAt(firstRewritten);
     if (recordedRequests[batchStart]?.ranInFailedTransaction && !connection.isLost)
       await forceTransactionIntoFailedState(connection);
     if (connection.isLost) break;
@@ -111,13 +111,10 @@ export async function replayTransaction(
       connection,
       sendContext,
     );
-    if (outcome.kind === 'differs')
-      return {
-        kind: 'differs',
-        index: transaction.recordedRequests.indexOf(recordedRequests[batchStart + outcome.index] as RecordedRequest),
-      };
+    if (outcome.kind === 'differs') return differsAt(batchStart + outcome.index);
     if (outcome.kind === 'lost') return outcome;
   }
+  if (await cannotAdvanceSequences(recordedRequests.length)) return differsAt(firstRewritten);
   return connection.isLost ? { kind: 'lost', cause: new Error('the connection was lost') } : { kind: 'same' };
 }
 

@@ -3,6 +3,7 @@
 
 import type { ReadBarrier } from '@understudy/core/routing';
 import {
+  getSoleTransactionControl,
   getTransactionEndCommand,
   isQueryReplayable,
   predictStatusAfterStatements,
@@ -17,8 +18,7 @@ import {
 } from '@understudy/core/sql';
 import { FrontendMessageType, frontend, type TransactionStatus } from '@understudy/wire';
 import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
-import type { ServerAddress } from '../backend/socket.ts';
-import type { LostCommit } from './pending-commit.ts';
+import { NO_RECOVERY, type RequestRecovery } from './request-recovery.ts';
 import type { StatementNameChange } from './statement-names.ts';
 
 /** One client message, as a range of the chunk in which it arrived. */
@@ -114,36 +114,12 @@ export interface ClientRequest {
   /** Number of failed attempts to get a connection for the request. */
   connectFailures: number;
   /**
-   * The server on which the request's connection was last lost, and the time of the first loss in that failure
-   * (monotonic clock).
-   */
-  lastConnectionLoss: { readonly member: string; readonly atMs: number } | null;
-  /**
    * The request must not use a lane (a connection that multiplexes the reads of many sessions). Set after an attempt to
    * use a lane did not succeed.
    */
   needsDedicatedConnection: boolean;
-  /**
-   * Set if the connection closed without an error message while the request was running, which suggests that the
-   * request crashed the server. `primaryTerm` is the primary's election term at that time, or null if the server was a
-   * replica.
-   */
-  crashSuspicion: { readonly server: ServerAddress; readonly atMs: number; readonly primaryTerm: number | null } | null;
-  /**
-   * Set if the server was lost before it confirmed the request's commit. The router must find out whether the commit
-   * succeeded before it does anything else with the request.
-   */
-  lostCommit: LostCommit | null;
-  /**
-   * The request looks like a read, and was in flight when the primary was lost. Before a retry, the catalog must
-   * confirm that the request writes nothing.
-   */
-  isUnverifiedRead: boolean;
-  /**
-   * The request begins a transaction, and was in flight when the primary was lost. Before a retry, the router must
-   * check that the transaction had no effects outside the database.
-   */
-  isUnverifiedBegin: boolean;
+  /** Whether the request was lost with a connection, and what remains to be decided about it. */
+  recovery: RequestRecovery;
   /**
    * Given one of the request's statements, returns the SQL commands that the router itself runs right after that
    * statement. Null if the request needs no such commands.
@@ -212,12 +188,8 @@ export function createRequest(kind: ClientRequest['kind'], arrivedAtMs: number):
     queuedBytes: 0,
     attempts: 0,
     connectFailures: 0,
-    lastConnectionLoss: null,
     needsDedicatedConnection: false,
-    crashSuspicion: null,
-    lostCommit: null,
-    isUnverifiedRead: false,
-    isUnverifiedBegin: false,
+    recovery: NO_RECOVERY,
     internalCommands: null,
     inTransaction: false,
     mustReparse: false,
@@ -242,23 +214,6 @@ export function onlyPreparesStatements({ messages, sentMessageCount }: ClientReq
         type === FrontendMessageType.parse || (type === FrontendMessageType.describe && !targetsPortal),
     )
   );
-}
-
-/**
- * When a server fails, each of its connections is lost separately, so a retry may hit another dead connection. Losses
- * on the same server within this time count as one failure.
- */
-const SAME_FAILURE_WINDOW_MS = 1000;
-
-/**
- * Records that the request's connection was lost. A repeated loss in the same server failure does not count as an
- * attempt. Attempts are limited because a request that is running each time a server fails may be causing the failures.
- */
-export function recordRequestConnectionLoss(request: ClientRequest, member: string, nowMs: number): void {
-  const { lastConnectionLoss } = request;
-  if (lastConnectionLoss?.member === member && nowMs - lastConnectionLoss.atMs < SAME_FAILURE_WINDOW_MS)
-    request.attempts -= 1;
-  else request.lastConnectionLoss = { member, atMs: nowMs };
 }
 
 /** Marks the unsent messages of a failed request as skipped, and reverts their changes to statement names. */
@@ -548,6 +503,12 @@ export function opensTransaction(request: ClientRequest): boolean {
 /** Returns true for COMMIT, with or without AND CHAIN. */
 export function isCommit(statement: Statement): boolean {
   return statement.kind === 'transaction' && statement.control.kind === 'commit';
+}
+
+/** Returns true if the request is complete and consists of just a COMMIT without AND CHAIN. */
+export function isPlainCommit(request: ClientRequest): boolean {
+  const control = getSoleTransactionControl(request);
+  return request.complete && !request.runsUnknownSql && control?.kind === 'commit' && !control.chain;
 }
 
 /**

@@ -31,6 +31,4 @@ export interface LostCommit extends PendingCommit {
    * Identifies the run of the server that received the commit, so that the router can detect a later restart or crash.
    */
   readonly serverRun: ServerRunId | null;
-  /** True if the transaction is already known to have rolled back. */
-  readonly isRolledBack: boolean;
 }

@@ -46,7 +46,7 @@ export function createPendingCommit(
     !control.chain
   ) {
     const mayWriteAtCommit = state.pins.has('cursors with hold');
-    return state.transactionHasWritten
+    return state.transactionMayHaveWritten
       ? { xid: state.transaction?.id ?? undefined, idQueryTiming: 'before-commit', term, timeline, mayWriteAtCommit }
       : null;
   }

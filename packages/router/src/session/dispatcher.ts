@@ -80,20 +80,8 @@ export class RequestDispatcher {
       reclassifyRequest(request, classifier);
       request.mustReparse ||= state.mustReparse(performance.now());
     }
-    if (request.crashSuspicion !== null)
-      return inFlight.size > 0
-        ? 'blocked'
-        : this.#waiter.blockOn(this.#recovery.failIfCausedCrash(request, request.crashSuspicion));
-    if (request.lostCommit !== null)
-      return inFlight.size > 0
-        ? 'blocked'
-        : this.#waiter.blockOn(this.#recovery.resolveLostCommit(request, request.lostCommit));
-    if (request.isUnverifiedRead)
-      return inFlight.size > 0 ? 'blocked' : this.#waiter.blockOn(this.#recovery.failIfLostReadMayHaveWritten(request));
-    if (request.isUnverifiedBegin)
-      return inFlight.size > 0
-        ? 'blocked'
-        : this.#waiter.blockOn(this.#recovery.failIfLostTransactionNotRetryable(request));
+    const recoveryResult = this.#recovery.intercept(request);
+    if (recoveryResult !== null) return recoveryResult;
     const previous = inFlight.last;
     if (request.sentMessageCount === 0) {
       if (previous?.connection.pendingResponses.needsInputToFinishCopy === true)

@@ -18,7 +18,8 @@ import type { MultiplexedLaneRead, MultiplexedReadListener, ReadEvictionReason }
 import { describeLaneForCheckout } from '../lanes/lane-checkout.ts';
 import { canMultiplex, type MultiplexedLaneOpenResult, recordStatementRunStats } from '../lanes/lane-manager.ts';
 import type { ServerRole } from '../pool/open-connection.ts';
-import { type ClientRequest, recordRequestConnectionLoss } from '../requests/client-request.ts';
+import type { ClientRequest } from '../requests/client-request.ts';
+import { recordLostAttempt } from '../requests/request-recovery.ts';
 import { mayCacheClientSpecificPlans } from '../requests/send-request.ts';
 import { describeRequestForCheckout, describeSessionForCheckout } from '../state/checkout-facts.ts';
 import { toStatementSample } from '../state/in-flight-request.ts';
@@ -209,7 +210,7 @@ export class MultiplexedReader implements MultiplexedReadListener {
     stats.countRetry(`lane-${reason}`);
     if (reason === 'lost') {
       freshness.onReadFailed(from.member, 'started');
-      recordRequestConnectionLoss(read.request, from.member, performance.now());
+      recordLostAttempt(read.request, from.member, performance.now());
     } else {
       freshness.onReadAbandoned(from.member);
       read.request.attempts -= 1;

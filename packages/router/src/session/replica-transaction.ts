@@ -127,7 +127,7 @@ export class ReplicaTransactionDispatcher {
     transaction.connection = null;
     request.primaryReason ??= reason;
     context.stats.countRetry('moved');
-    this.#outcomeHandler.rollBackAbandonedTransaction(from);
+    this.#outcomeHandler.auditor.rollBackAbandonedTransaction(from);
     return 'blocked';
   }
 

@@ -19,6 +19,7 @@ import type { RouteListener, SessionComponents, SessionLoop } from '../frontend/
 import type { SessionContext } from '../frontend/session-context.ts';
 import { getInitialParameterStatus } from '../frontend/session-startup.ts';
 import type { PoolUser } from '../pool/pool-users.ts';
+import { isRollbackWaitingForReplay, mustRetakeLocks, queueReplayTrigger } from '../recovery/replay-trigger.ts';
 import { SessionLossHandler } from '../recovery/session-loss-handler.ts';
 import { type ClientMessage, type ClientRequest, retainCopyDataForReplay } from '../requests/client-request.ts';
 import { RequestQueue } from '../requests/request-queue.ts';
@@ -209,6 +210,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     );
     this.#requestCount += 1;
     this.#components.queue.enqueue(request);
+    if (isRollbackWaitingForReplay(this.#components)) this.#waiter.cancel();
     this.processQueue();
   }
 
@@ -287,6 +289,8 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
       this.#failOnUnexpectedError(error);
     }
     this.#isProcessingQueue = false;
+    const { context, state } = this.#components;
+    if (!mustRetakeLocks(state)) context.replayGate.leave(state);
     this.#releaseIdleConnections();
     this.#updateBackpressure();
   }
@@ -300,7 +304,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   /** Dispatches the first queued request. Returns true if the loop in {@link processQueue} should continue. */
   #dispatchHead(): boolean {
     const { queue } = this.#components;
-    const request = queue.head;
+    const request = queue.head ?? queueReplayTrigger(this.#components);
     // Start no new request while the client is not reading its responses.
     if (
       request === undefined ||
@@ -345,7 +349,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     const connectionToRollBack = [replica, primary].find(
       connection => connection !== null && connection.status !== 'I' && state.transaction?.connection !== connection,
     );
-    if (connectionToRollBack) return this.#outcomeHandler.rollBackAbandonedTransaction(connectionToRollBack);
+    if (connectionToRollBack) return this.#outcomeHandler.auditor.rollBackAbandonedTransaction(connectionToRollBack);
     if (replica !== null && replica.isIdle) backends.release(replica);
     if (primary !== null && primary.isIdle && !state.hasBackendTransaction && !this.#keepOrDiscardPrimary(primary))
       backends.release(primary);
@@ -443,7 +447,11 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     const { state, inFlight } = this.#components;
     if (this.#lossHandler.delaysSwitchover) return true;
     const hasOpenTransaction = state.hasBackendTransaction && !state.isTransactionOnReplica;
-    return hasOpenTransaction || this.#outcomeHandler.isAuditingPrimary || inFlight.head?.connection.role === 'primary';
+    return (
+      hasOpenTransaction ||
+      this.#outcomeHandler.auditor.isAuditingPrimary ||
+      inFlight.head?.connection.role === 'primary'
+    );
   }
 
   get components(): SessionComponents {
@@ -542,6 +550,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     this.#socket.resume();
     this.#socket.setTimeout(LINGER_MS, () => this.#socket.destroy());
     this.#components.backends.end(this.#components.state);
+    this.#components.context.replayGate.leave(this.#components.state);
     this.#onEnd();
   }
 

@@ -1,6 +1,7 @@
 // Records a client's open transaction: its modes, its requests and a digest of each response. With this record the
 // transaction can be replayed on another server after a failover, or when it must leave a replica.
 
+import type { LostServerRun } from '@understudy/core/routing';
 import {
   buildBeginStatements,
   isEndOfTransaction,
@@ -59,6 +60,7 @@ export class OpenTransaction {
    */
   readonly inheritedModes: TransactionModes | null;
   #connection: BackendConnection | null = null;
+  #lostOn: LostServerRun | null = null;
   #hasBeenOnPrimary = false;
   #hasRunQuery = false;
   #isolationOverride: TransactionModes['isolation'] = null;
@@ -102,6 +104,17 @@ export class OpenTransaction {
     }
     this.#connection = connection;
     this.#hasBeenOnPrimary ||= connection?.role === 'primary';
+    if (connection !== null) this.#lostOn = null;
+  }
+
+  /** The server on which the transaction was lost. Null if it was not lost, or has been replayed since. */
+  get lostOn(): LostServerRun | null {
+    return this.#lostOn;
+  }
+
+  markLost(run: LostServerRun): void {
+    this.connection = null;
+    this.#lostOn = run;
   }
 
   /** True if the transaction has run on a primary, where it may have had non-transactional effects. */

@@ -45,6 +45,13 @@ export function mayReturnSequenceValues({
   );
 }
 
+/** An INSERT that uses the sequence values that the client has seen. */
+export interface RewrittenInsert {
+  readonly request: ClientRequest;
+  /** The highest value that it uses of each sequence. */
+  readonly sequences: readonly { readonly name: string; readonly highestValue: bigint }[];
+}
+
 /**
  * Returns rewritten INSERT requests that reuse the sequence values the client has seen. The connection must be idle.
  * Requests that cannot be rewritten are absent from the map and are replayed unchanged. Throws if the connection is
@@ -53,8 +60,8 @@ export function mayReturnSequenceValues({
 export async function rewriteInsertsToReuseSequenceValues(
   recordedRequests: readonly RecordedRequest[],
   connection: BackendConnection,
-): Promise<ReadonlyMap<RecordedRequest, ClientRequest>> {
-  const rewritten = new Map<RecordedRequest, ClientRequest>();
+): Promise<ReadonlyMap<RecordedRequest, RewrittenInsert>> {
+  const rewritten = new Map<RecordedRequest, RewrittenInsert>();
   // The INSERTs are described (with a Describe message) before the replayed transaction begins. If the transaction
   // changed the search path or the role, a table name could resolve to the wrong table at this point, so rewrite
   // nothing.
@@ -62,8 +69,8 @@ export async function rewriteInsertsToReuseSequenceValues(
   for (const recordedRequest of recordedRequests) {
     if (recordedRequest.returnedRows.length === 0) continue;
     try {
-      const request = await rewriteInsert(recordedRequest, connection);
-      if (request !== null) rewritten.set(recordedRequest, request);
+      const insert = await rewriteInsert(recordedRequest, connection);
+      if (insert !== null) rewritten.set(recordedRequest, insert);
     } catch (error) {
       if (!(error instanceof StatementRefused)) throw error;
     }
@@ -74,65 +81,55 @@ export async function rewriteInsertsToReuseSequenceValues(
 async function rewriteInsert(
   { request, returnedRows }: RecordedRequest,
   connection: BackendConnection,
-): Promise<ClientRequest | null> {
+): Promise<RewrittenInsert | null> {
   const text = getParseBody(request);
   if (text === null) return null;
   const columns = await describeColumns(text, connection);
   const table = columns.find(column => column.table !== 0)?.table;
   if (table === undefined) return null;
   const generated: { name: string; values: string[] }[] = [];
+  const sequences: RewrittenInsert['sequences'][number][] = [];
   for (const [attribute, name, sequence] of await connection.query(buildSequenceColumnsQuery(table))) {
     const columnIndex = columns.findIndex(column => column.table === table && column.attribute === Number(attribute));
     if (columnIndex < 0 || name == null || sequence == null) continue;
     const values = returnedRows.map(row => readIntegerColumn(row, columnIndex));
     if (values.includes(null)) return null;
-    if (!(await reserveSequenceValues(values as string[], sequence, connection))) return null;
+    const highestValue = (values as string[]).map(BigInt).reduce((max, value) => (value > max ? value : max));
+    sequences.push({ name: sequence, highestValue });
     generated.push({ name, values: values as string[] });
   }
   const sql =
     generated.length === 0
       ? null
       : rewriteInsertWithGeneratedValues(text.textAndParameterTypes.subarray(0, text.textBytes - 1), generated);
-  return sql === null
-    ? null
-    : withStatementText(
-        request,
-        Buffer.concat([sql, text.textAndParameterTypes.subarray(text.textBytes - 1)]),
-        sql.length + 1,
-      );
+  if (sql === null) return null;
+  const parseBody = Buffer.concat([sql, text.textAndParameterTypes.subarray(text.textBytes - 1)]);
+  return { request: withStatementText(request, parseBody, sql.length + 1), sequences };
 }
 
 /**
- * Advances the sequence so that it cannot hand out `values` to another session, and returns true if that succeeded.
- * Usually the sequence is already past these values. If the new primary never received the sequence's latest position,
- * this function calls nextval() until the sequence reaches the highest of `values`.
- *
- * An advisory lock serializes the sessions that call this function. An earlier session may advance the sequence past a
- * later session's values. That is safe, because the earlier session discards the values that it did not need.
+ * Advances the sequences so that they cannot hand out the reused values again, and returns true if that succeeded.
+ * Usually a sequence is already past these values. If the new primary never received the sequence's latest position,
+ * nextval() is called until it reaches the highest of them. The check after the replay rules out that another
+ * transaction has drawn one of the values in the meantime.
  */
-async function reserveSequenceValues(
-  values: readonly string[],
-  sequence: string,
+export async function advanceSequencesPast(
+  inserts: Iterable<RewrittenInsert>,
   connection: BackendConnection,
 ): Promise<boolean> {
-  const neededValues = values.map(BigInt);
-  const highest = neededValues.reduce((max, value) => (value > max ? value : max));
-  const name = `${quoteAsciiLiteral(sequence)}::pg_catalog.regclass`;
-  const rows = await connection.query(
-    `WITH RECURSIVE turn AS MATERIALIZED (SELECT pg_catalog.pg_advisory_xact_lock(${ADVISORY_LOCK_KEY}, ${name}::pg_catalog.oid::pg_catalog.int4)),
-      drawn(value) AS (SELECT pg_catalog.nextval(${name}) FROM turn
-        UNION ALL SELECT pg_catalog.nextval(${name}) FROM drawn WHERE value OPERATOR(pg_catalog.<) ${highest})
-      SELECT value FROM drawn LIMIT ${MAX_NEXTVAL_CALLS}`,
-  );
-  const generatedValues = new Set(rows.map(([value]) => BigInt(value ?? 0)));
-  const [first = 0n] = generatedValues;
-  return neededValues.every(value => value < first || generatedValues.has(value));
+  for (const { name, highestValue } of [...inserts].flatMap(({ sequences }) => sequences)) {
+    const nextval = `pg_catalog.nextval(${quoteAsciiLiteral(name)}::pg_catalog.regclass)`;
+    const sql = `WITH RECURSIVE drawn(value) AS (
+        SELECT ${nextval} UNION ALL SELECT ${nextval} FROM drawn WHERE value OPERATOR(pg_catalog.<) ${highestValue})
+      SELECT value FROM drawn LIMIT ${MAX_NEXTVAL_CALLS}`;
+    const last = (await connection.query(sql).catch(() => [])).at(-1)?.[0];
+    if (last == null || BigInt(last) < highestValue) return false;
+  }
+  return true;
 }
 
 /** Maximum number of nextval() calls made to advance a sequence to the values that the client has seen. */
 const MAX_NEXTVAL_CALLS = 1_000;
-/** First key of the advisory lock: `usdy` in ASCII, which applications are unlikely to use. */
-const ADVISORY_LOCK_KEY = 0x75_73_64_79;
 
 /**
  * Builds the query for the columns of a table that have a single-column unique index. Each row also names the sequence

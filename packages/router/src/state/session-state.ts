@@ -126,8 +126,8 @@ export class SessionState {
   #lostTransaction: 'unreported' | 'reported' | null = null;
   /** The modes that the next transaction gets if the client ends the lost one with AND CHAIN. */
   #modesAfterLostTransaction: TransactionModes = UNSPECIFIED_TRANSACTION_MODES;
-  /** Human-readable reason why the lost transaction was not replayed. */
-  #noReplayReason = '';
+  /** The error that reports the lost transaction, until the client has received it. */
+  #lostTransactionFailure: RouterFailure | null = null;
   /**
    * The requests that changed settings since the last read-back. Null if running them again might give other values.
    */
@@ -140,6 +140,16 @@ export class SessionState {
 
   get routerSettings(): RouterSettings {
     return this.routerSettingScopes.current;
+  }
+
+  /** False only if the open transaction has certainly neither written nor taken a lock that a read does not take. */
+  get transactionMayHaveWritten(): boolean {
+    return this.transactionHasWritten || this.#mayHaveWrittenUndetected;
+  }
+
+  /** False only if a commit of the open transaction would change neither data nor session state. */
+  get transactionMayHaveChanges(): boolean {
+    return this.transactionMayHaveWritten || this.settings.needsReadBack || this.pins.needsAudit;
   }
 
   recordPossibleDdl(nowMs: number): void {
@@ -414,10 +424,16 @@ export class SessionState {
    * is not replayed.
    */
   recordConnectionLost(lostConnection: BackendConnection, hadInFlight: boolean, reason: string = ''): void {
-    this.#noReplayReason = reason;
     if (lostConnection.role === 'primary') this.recordBackendStateLost();
     else this.#isReplicaConnectionDirty = false;
-    if (!hadInFlight && this.transaction?.connection === lostConnection) this.#lostTransaction = 'unreported';
+    if (!hadInFlight && this.transaction?.connection === lostConnection)
+      this.abandonTransaction(primaryLostRollbackError(reason));
+  }
+
+  /** Gives up the open transaction of an idle client. The client's next request fails, unless it is a ROLLBACK. */
+  abandonTransaction(failure: RouterFailure): void {
+    if (this.#lostTransaction !== 'unreported') this.#lostTransactionFailure = failure;
+    this.#lostTransaction = 'unreported';
   }
 
   get #loss(): SessionLoss {
@@ -548,7 +564,7 @@ export class SessionState {
       return { failure: null, status: this.status };
     }
     return {
-      failure: wasReported ? inFailedTransactionError() : primaryLostRollbackError(this.#noReplayReason),
+      failure: wasReported ? inFailedTransactionError() : this.#lostTransactionFailure,
       status: this.status,
     };
   }

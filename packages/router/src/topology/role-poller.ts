@@ -96,7 +96,8 @@ export class ServerRolePoller implements BackendConnectionOwner {
       // Keep the highest timeline seen on this connection. A running server only moves to newer timelines, but a
       // replica that is not streaming may report an older one.
       this.#timeline = Math.max(this.#timeline, parsed.timeline);
-      return { role: parsed.role, timeline: this.#timeline, systemIdentifier: this.#systemIdentifier };
+      const { role, nextXid } = parsed;
+      return { role, nextXid, timeline: this.#timeline, systemIdentifier: this.#systemIdentifier };
     } finally {
       clearTimeout(timer);
     }

@@ -310,7 +310,7 @@ describe('an open transaction whose primary is lost', () => {
     await fixture.primary.server.fence();
     const topology = await failOverTo(fixture, n2, n3, async () => {
       const other = await connect(n2);
-      await other.query('begin; lock table t');
+      await other.query('begin; lock table t in share mode');
     });
     const outcome = runStatements(c, ['insert into t values (8)', 'commit']);
     await eventually(
@@ -381,7 +381,7 @@ describe('an open transaction whose primary is lost', () => {
     let other: pg.Client | null = null;
     await failOverTo(fixture, n2, n3, async () => {
       other = await connect(n2);
-      await other.query('begin; lock table post');
+      await other.query('begin; lock table post in share mode');
     });
     const committed = Promise.all(clients.map(c => c.query('COMMIT')));
     const waiting = "SELECT 1 AS one FROM pg_stat_activity WHERE wait_event_type = 'Lock'";

@@ -13,8 +13,8 @@ import {
   mayWriteDespiteClassification,
   predictTransactionStatus,
   reclassifyRequest,
-  recordRequestConnectionLoss,
 } from '../../src/requests/client-request.ts';
+import { recordLostAttempt } from '../../src/requests/request-recovery.ts';
 import { requestFromSql } from '../requests.ts';
 
 describe('the kind of server that a request needs', () => {
@@ -154,7 +154,7 @@ describe('connection losses of a request', () => {
     const request = requestFromSql('select 1');
     for (const [member, atMs] of losses) {
       request.attempts += 1;
-      recordRequestConnectionLoss(request, member, atMs);
+      recordLostAttempt(request, member, atMs);
     }
     return request.attempts;
   }

@@ -211,6 +211,8 @@ export const topologyResponseSchema: z.ZodType<types.TopologyResponse> = z.stric
     isFormerLost: z.literal(true).optional(),
     startedAtMs: count.optional(),
     xidBoundary: z.string().optional(),
+    firstOpenXid: z.string().optional(),
+    crashRestart: z.strictObject({ timeline: count, checkpointLsn: z.string() }).optional(),
     restart: z.strictObject({ before: count, xidBoundary: z.string() }).optional(),
     primary: z.discriminatedUnion('kind', [
       z.strictObject({ kind: z.literal('open'), server: routableServer }),

@@ -80,4 +80,5 @@ export {
   type ServerProcessStats,
 } from './os/process-stats.ts';
 export { hasOpenFilesUnder, listServerProcesses } from './os/processes.ts';
+export { raceTimeout } from './os/wait.ts';
 export { rewindServer } from './rewind/rewind.ts';

@@ -13,6 +13,7 @@ import type { AgentView } from '../model/view.ts';
 import {
   canReplacePrimary,
   createDecision,
+  createStateChangeDecision,
   getLocalMemberReport,
   getWalEndIfNoUpstream,
   hasRepairBackoffElapsed,
@@ -160,6 +161,8 @@ function handleStoppedPrimary(
     view.local.promisedTerm !== rule.term
   )
     return alarms;
+  const announcement = server.crashed ? announceCrashRestart(view, server) : null;
+  if (announcement !== null) return [announcement, ...alarms];
   const standbyNames = formatSynchronousStandbyNames(rule, rule.term);
   const startDecision = createDecision(
     { kind: 'start-primary', term: rule.term, synchronousNames: standbyNames },
@@ -167,6 +170,22 @@ function handleStoppedPrimary(
     { term: rule.term, crashed: server.crashed, attempts },
   );
   return [startDecision, ...alarms];
+}
+
+/**
+ * Returns the decision to store the coming restart of a crashed primary, or null if the restart may begin. The server
+ * will assign the IDs of lost transactions again. If it is then replaced before its agent has reported anything, only
+ * this record keeps a router from taking another transaction's commit for a lost one.
+ */
+function announceCrashRestart(
+  { state, self }: AgentView,
+  { timeline, checkpointLsn }: Extract<ServerReport, { kind: 'stopped' }>,
+): AgentDecision | null {
+  const crashRestart = { timeline, checkpointLsn: formatLsn(checkpointLsn) };
+  const isStored =
+    state.crashRestart?.timeline === timeline && state.crashRestart.checkpointLsn === crashRestart.checkpointLsn;
+  if (isStored || Object.keys(state.members).every(id => id === self)) return null;
+  return createStateChangeDecision({ ...state, crashRestart }, 'The crashed primary is about to be restarted.');
 }
 
 /** Adds the stopped primary's logical slots to the view's state, so that the proposal of the next term stores them. */

@@ -9,6 +9,8 @@ export interface ServerRoleReport {
   readonly timeline: number;
   /** The system identifier from pg_control, or null if the server does not report it. */
   readonly systemIdentifier: string | null;
+  /** The lowest transaction ID (xid8, in decimal) of which the server has no record, if it reports that. */
+  readonly nextXid?: string | undefined;
 }
 
 /** A configured server and its latest report. `report` is null if the server is unreachable. */

@@ -10,6 +10,8 @@ import { inferTopology, type ServerRoleReport, TOPOLOGY_BEFORE_DISCOVERY } from 
  */
 export class TopologyDiscovery {
   readonly #reports: Map<string, ServerRoleReport | null> = new Map();
+  /** Each server's next transaction ID when it was last seen as a replica. After a promotion it assigns none below. */
+  readonly #nextXidAsReplica: Map<string, string> = new Map();
   #addresses: readonly Address[];
   #topology: Topology = TOPOLOGY_BEFORE_DISCOVERY;
 
@@ -24,6 +26,7 @@ export class TopologyDiscovery {
   /** Records a server's report, or null if the server is unreachable. Returns true if the topology changed. */
   recordReport(id: string, report: ServerRoleReport | null): boolean {
     this.#reports.set(id, report);
+    if (report?.role === 'replica' && report.nextXid !== undefined) this.#nextXidAsReplica.set(id, report.nextXid);
     return this.#updateTopology();
   }
 
@@ -31,7 +34,8 @@ export class TopologyDiscovery {
   setAddresses(addresses: readonly Address[]): boolean {
     this.#addresses = addresses;
     const ids = new Set(addresses.map(formatAddress));
-    for (const id of this.#reports.keys()) if (!ids.has(id)) this.#reports.delete(id);
+    for (const byId of [this.#reports, this.#nextXidAsReplica])
+      for (const id of byId.keys()) if (!ids.has(id)) byId.delete(id);
     return this.#updateTopology();
   }
 
@@ -40,7 +44,10 @@ export class TopologyDiscovery {
       const id = formatAddress(address);
       return { id, ...address, report: this.#reports.get(id) ?? null };
     });
-    const topology = inferTopology(servers, this.#topology);
+    const inferred = inferTopology(servers, this.#topology);
+    const { primary } = inferred;
+    const firstOpenXid = primary.kind === 'open' ? this.#nextXidAsReplica.get(primary.server.id) : undefined;
+    const topology = firstOpenXid === undefined ? inferred : { ...inferred, firstOpenXid };
     if (getTopologyComparisonKey(topology) === getTopologyComparisonKey(this.#topology)) return false;
     this.#topology = topology;
     return true;

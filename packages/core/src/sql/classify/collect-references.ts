@@ -99,7 +99,8 @@ export function collectReferences(root: unknown): StatementReferences {
       const children: unknown[] = [];
       for (const field in node) {
         const value = node[field];
-        if (typeof value !== 'object' || value === null) continue;
+        // The names in FOR UPDATE OF refer to entries of the FROM clause, and may be aliases.
+        if (typeof value !== 'object' || value === null || field === 'lockedRels') continue;
         if (isRecord(value)) visitNode(references, field, value);
         children.push(value);
       }

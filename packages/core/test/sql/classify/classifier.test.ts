@@ -36,6 +36,14 @@ describe('SqlClassifier', () => {
     expect(classifier.stats).toEqual({ size: 1, hits: 2, misses: 1 });
   });
 
+  it('does not take an alias in FOR UPDATE OF for a relation', () => {
+    const classifier = new SqlClassifier({
+      parser,
+      facts: { ...EMPTY_CATALOG_LOOKUP, getRelationEffects: () => null },
+    });
+    expect(classifier.classifyText('select * from jobs j for update of j').parsed.unknownRelations).toEqual(['jobs']);
+  });
+
   it('sends queries to the primary if the parser fails or they are too long', () => {
     const broken = new SqlClassifier({
       parser: {

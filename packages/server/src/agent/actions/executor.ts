@@ -16,6 +16,7 @@ import {
   initializeDataDirectory,
   isDiskFullError,
   PostgresError,
+  raceTimeout,
   type ServerStartRole,
   sourceServerEndpoint,
   type Upstream,
@@ -32,6 +33,11 @@ const SETTINGS_TIMEOUT_MS = 3000;
 /** Timeout for handing the server back to the operator (`understudy release`). */
 const RELEASE_TIMEOUT_MS = 30_000;
 const PROMOTE_TIMEOUT_MS = 10_000;
+/**
+ * How long a promotion waits for the sequences to be advanced. After that the work continues in the background, and
+ * routers replay no transaction that has written.
+ */
+const ADVANCE_SEQUENCES_WAIT_MS = 500;
 const ADVANCE_SLOTS_TIMEOUT_MS = 1000;
 const CHECKPOINT_TIMEOUT_MS = 300_000;
 /** A failed action is retried with exponential backoff between these bounds. */
@@ -384,12 +390,10 @@ export class ActionExecutor {
     if (currentNames.kind !== 'blocked') await server.setSynchronousNames({ kind: 'blocked' }, SETTINGS_TIMEOUT_MS);
     promotionMarker.write(term);
     const promoted = server.promote(timeline, PROMOTE_TIMEOUT_MS);
-    // In the background, advance the sequences past the values that the old primary may have handed out.
-    server
-      .advanceSequences(promoted, PROMOTE_TIMEOUT_MS)
-      .catch((error: Error) =>
-        this.#context.log(`sequences could not skip numbers after the promotion: ${error.message}`),
-      );
+    const firstOpenXid = server.advanceSequences(promoted, PROMOTE_TIMEOUT_MS).catch((error: Error) => {
+      this.#context.log(`sequences could not skip numbers after the promotion: ${error.message}`);
+      return null;
+    });
     try {
       // The slots are advanced first, because a consumer cannot use a slot while it is being advanced. A failure only
       // means that a consumer receives some changes twice.
@@ -404,6 +408,7 @@ export class ActionExecutor {
         server.setSynchronousNamesNoWait(parseSynchronousStandbyNames(synchronousNames)),
       ]);
       localState.xidBoundary = xidBoundary;
+      localState.firstOpenXid = await raceTimeout(firstOpenXid, ADVANCE_SEQUENCES_WAIT_MS);
     } catch (error) {
       await server.fence();
       promotionMarker.remove();

@@ -187,6 +187,7 @@ export class LocalAgentStateTracker {
   resetPostmasterState(): void {
     this.#startupBarrier = null;
     this.xidBoundary = null;
+    this.firstOpenXid = null;
     this.#appliedSynchronousNames = null;
     this.#usableManagedSlotNames = null;
     this.#slots = [];
@@ -217,6 +218,9 @@ export class LocalAgentStateTracker {
    * to determine whether transactions of the previous primary committed. See `MemberReport.xidBoundary`.
    */
   xidBoundary: string | null = null;
+
+  /** See `MemberReport.firstOpenXid`. */
+  firstOpenXid: string | null = null;
 
   /** Returns the time since the last message from the current term's primary. */
   primarySilentMs(nowMs: number): number {

@@ -35,7 +35,7 @@ const REPLAY_IDLE_SQL = `SELECT 1 AS yes FROM ${STAT_ACTIVITY_SQL}
  * This must be a separate statement that runs after REPLAY_IDLE_SQL. In a combined statement the snapshot would be
  * taken first, and could miss a commit that was replayed before the startup process became idle.
  */
-const XID_BOUNDARY_SQL = 'SELECT pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::text AS xid';
+export const XID_BOUNDARY_SQL = 'SELECT pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::text AS xid';
 /**
  * How long a promotion waits for replay to finish in order to read the boundary. The wait costs little, because the
  * promotion would have to replay the remaining WAL anyway.

@@ -2,6 +2,7 @@
 
 import { type Endpoint, withConnection } from '../client/connection.ts';
 import { AGENT_DATABASE } from '../client/credentials.ts';
+import { XID_BOUNDARY_SQL } from './promote.ts';
 
 /**
  * At most this many databases are processed. Each database needs a new connection during the failover, and processing
@@ -37,14 +38,13 @@ const ADVANCE_SQL = `SET synchronous_commit = off;
  * interrupted transactions with the values obtained from the old primary, so the same value would be used twice.
  *
  * The connections are opened without waiting for `promotion`, so that the sequences can be advanced as soon as it
- * resolves. Throws connection errors.
+ * resolves. Returns the first transaction ID (xid8, in decimal) above those of this work. Throws connection errors.
  */
 export async function advanceSequences(
   endpoint: Endpoint,
   promotion: Promise<unknown>,
   timeoutMs: number,
-): Promise<void> {
-  const [rows = []] = await withConnection(endpoint, { timeoutMs }, connection => connection.query(DATABASES_SQL));
+): Promise<string | null> {
   const advance = async (database: string | null): Promise<void> => {
     if (database === null) return;
     await withConnection({ ...endpoint, database }, { timeoutMs }, async connection => {
@@ -52,5 +52,9 @@ export async function advanceSequences(
       await connection.query(ADVANCE_SQL);
     });
   };
-  await Promise.all(rows.map(({ name = null }) => advance(name)));
+  return await withConnection(endpoint, { timeoutMs }, async connection => {
+    const [databases = []] = await connection.query(DATABASES_SQL);
+    await Promise.all([promotion, ...databases.map(({ name = null }) => advance(name))]);
+    return (await connection.query(XID_BOUNDARY_SQL))[0]?.[0]?.['xid'] ?? null;
+  });
 }

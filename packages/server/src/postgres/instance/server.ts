@@ -437,8 +437,8 @@ export class PostgresServer {
   /**
    * As soon as `promotion` resolves, advances the sequences past the values that the old primary may have handed out.
    */
-  async advanceSequences(promotion: Promise<unknown>, timeoutMs: number): Promise<void> {
-    await advanceSequences(this.endpoint, promotion, timeoutMs);
+  async advanceSequences(promotion: Promise<unknown>, timeoutMs: number): Promise<string | null> {
+    return await advanceSequences(this.endpoint, promotion, timeoutMs);
   }
 
   /**

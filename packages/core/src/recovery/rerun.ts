@@ -1,0 +1,18 @@
+// The conditions under which work that ran on a lost primary may run again. Every stage of a recovery applies them.
+
+import type { RecoveryFailure } from './decisions.ts';
+import type { SessionFacts } from './facts.ts';
+
+export const OUT_OF_ATTEMPTS = 'it was lost with several servers';
+
+/** Returns why the session's work may not run again after it was rolled back, or null if it may. */
+export function findReasonNotToRerun({ continuity, lostState, replayDisabledReason }: SessionFacts): string | null {
+  if (continuity !== 'on') return `understudy.continuity is ${continuity}`;
+  return lostState === null ? replayDisabledReason : `the session lost ${lostState} with the server`;
+}
+
+export const fail = (error: RecoveryFailure['error'], reason: string = ''): RecoveryFailure => ({
+  kind: 'fail',
+  error,
+  reason,
+});

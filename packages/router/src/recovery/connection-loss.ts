@@ -1,0 +1,156 @@
+// The first stage of a recovery: describes a lost connection to `decideRecovery`, and acts on the decision. Requests
+// that can continue go back into the session's queue, where `SessionRecovery` takes over.
+
+import { performance } from 'node:perf_hooks';
+import {
+  type ConnectionLossFacts,
+  decideRecovery,
+  type RecoveryFailure,
+  type RequestDoubt,
+  type Retry,
+} from '@understudy/core/recovery';
+import type { BackendConnection } from '../backend/connection.ts';
+import { SessionEnded } from '../backend/errors.ts';
+import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
+import { type ClientRequest, isCommit } from '../requests/client-request.ts';
+import type { LostCommit } from '../requests/pending-commit.ts';
+import { recordLostAttempt } from '../requests/request-recovery.ts';
+import type { InFlightRequest } from '../state/in-flight-request.ts';
+import { describeLostRequests } from './describe-requests.ts';
+import { toRouterFailure } from './failures.ts';
+import { markTransactionLost } from './replay-trigger.ts';
+
+/** A lost connection, with the work that was on it. */
+export interface ConnectionLoss {
+  readonly from: BackendConnection;
+  readonly lost: readonly InFlightRequest[];
+  /** Earlier requests whose responses had already been discarded for a retry. */
+  readonly retrying: readonly ClientRequest[];
+  readonly cause: Error;
+  /** True if a finished transaction changed settings that had not been read back from the backend. */
+  readonly hasLostSettings: boolean;
+  /** The open transaction's requests that may have changed session state. */
+  readonly unauditedRequests: readonly ClientRequest[];
+}
+
+/** Queues the lost requests again or fails them, and keeps or drops the open transaction. May end the session. */
+export function recoverFromConnectionLoss(
+  components: SessionComponents,
+  loop: SessionLoop,
+  loss: ConnectionLoss,
+): void {
+  const { context, state } = components;
+  const { from, lost } = loss;
+  const facts = describeLoss(components, loss);
+  const decision = decideRecovery(facts);
+  if (decision.kind === 'disconnect') {
+    for (let i = 0; i < lost.length; i++) context.freshness.onReadAbandoned(from.member);
+    return loop.end();
+  }
+  for (const { request } of lost) {
+    context.freshness.onReadFailed(from.member, 'started');
+    recordLostAttempt(request, from.member, performance.now());
+  }
+  const transaction = state.transaction?.connection === from ? state.transaction : null;
+  switch (decision.kind) {
+    case 'replay':
+      if (transaction !== null) state.pins.revertUncommittedChannels();
+      if (lost.length > 0) context.stats.countRetry('lost');
+      return requeueWithDoubts(components, loss, decision.doubts);
+    case 'check-commit-status':
+      state.recordConnectionLost(from, true);
+      if (transaction !== null) transaction.unauditedRequests = [...loss.unauditedRequests];
+      return requeueWithDoubts(components, loss, decision.doubts);
+    case 'abandon':
+      if (transaction !== null) {
+        if (lost.some(({ request }) => request.statements.some(isCommit))) state.pins.recordTransactionEnd('unknown');
+        state.pins.revertUncommittedChannels();
+        context.stats.countRetry('given-up');
+      }
+      state.recordConnectionLost(from, lost.length > 0, decision.reason);
+      if (lost.length > 0) retryOrFail(components, loss, decision.requests);
+      return;
+    default:
+      decision satisfies never;
+  }
+}
+
+function describeLoss(
+  { state }: SessionComponents,
+  { from, lost, cause, hasLostSettings }: ConnectionLoss,
+): ConnectionLossFacts {
+  const { transaction, pins } = state;
+  const lostPins = from.role === 'primary' && pins.hasPinsOtherThanListen ? pins.description : null;
+  const lostTransaction = state.transactionMayHaveChanges ? 'lost' : 'lost-unchanged';
+  return {
+    stage: 'connection',
+    server: from.role,
+    cause: cause.message,
+    wasTerminated: cause instanceof SessionEnded,
+    receivedAllOutput: from.closeReason.receivedAllOutput,
+    isMidRow: from.isMidRow && lost[0]?.responseStarted === true,
+    session: {
+      continuity: state.routerSettings.continuity,
+      lostState: lostPins ?? (hasLostSettings ? 'settings' : null),
+      replayDisabledReason: transaction?.replayDisabledReason ?? null,
+    },
+    transaction: transaction === null ? 'none' : transaction.connection === from ? lostTransaction : 'elsewhere',
+    requests: describeLostRequests(lost, state.transactionMayHaveWritten),
+  };
+}
+
+function requeueWithDoubts(components: SessionComponents, loss: ConnectionLoss, doubts: readonly RequestDoubt[]): void {
+  const { from, lost, retrying } = loss;
+  if (components.state.transaction?.connection === from) markTransactionLost(components, from);
+  lost.forEach((entry, i) => markForRecovery(entry, doubts[i] ?? 'none', i === 0));
+  components.queue.requeue([...retrying, ...lost.map(({ request }) => request)]);
+}
+
+function retryOrFail(
+  { context, state, queue, responder }: SessionComponents,
+  { lost, retrying }: ConnectionLoss,
+  decisions: readonly (Retry | RecoveryFailure)[],
+): void {
+  const toRetry = [...retrying];
+  lost.forEach((entry, i) => {
+    const { request, replacementError, statusAfter } = entry;
+    const decision = decisions[i] as Retry | RecoveryFailure;
+    if (decision.kind === 'fail')
+      return responder.sendError(
+        request,
+        replacementError ?? toRouterFailure(decision),
+        statusAfter === 'I' ? 'I' : 'E',
+      );
+    markForRecovery(entry, 'none', i === 0);
+    toRetry.push(request);
+  });
+  state.markFailureReported(state.status);
+  if (toRetry.length === 0) return;
+  context.stats.countRetry('lost');
+  queue.requeue(toRetry);
+}
+
+/** `wasRunning` is true for the first request in flight. The backend had not started the later ones. */
+function markForRecovery(entry: InFlightRequest, doubt: RequestDoubt, wasRunning: boolean): void {
+  const { request, connection } = entry;
+  if (request.recovery.kind !== 'retrying') return;
+  const { address: server, role, term, closeReason } = connection;
+  request.recovery = {
+    kind: 'in-doubt',
+    loss: request.recovery.loss,
+    doubt: doubt === 'commit' ? { kind: doubt, commit: toLostCommit(entry) } : { kind: doubt },
+    silentClose:
+      wasRunning && closeReason.closedWithoutMessage
+        ? { server, atMs: performance.now(), primaryTerm: role === 'primary' ? term : null }
+        : null,
+  };
+}
+
+function toLostCommit({ connection, commit, withheldMessages, withheldCommandComplete }: InFlightRequest): LostCommit {
+  if (commit?.xid === undefined) throw new Error('the status of a commit without a transaction ID cannot be checked');
+  const response =
+    commit.idQueryTiming === 'after-statement'
+      ? [...(withheldMessages ?? []), ...(withheldCommandComplete === null ? [] : [withheldCommandComplete])]
+      : null;
+  return { ...commit, xid: commit.xid, response, serverRun: connection.serverRunId };
+}

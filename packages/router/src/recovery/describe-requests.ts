@@ -1,0 +1,69 @@
+// Reduces the requests that were in flight on a lost connection to the plain facts that `decideRecovery` needs.
+
+import type { LostRequestFacts } from '@understudy/core/recovery';
+import { isEndOfTransaction } from '@understudy/core/sql';
+import { MAX_REQUEST_ATTEMPTS } from '../frontend/in-flight-queue.ts';
+import {
+  type ClientRequest,
+  getUnresolvedCatalogNames,
+  isPlainCommit,
+  isReplayable,
+  isSyntacticallyRead,
+  mayCommit,
+  mayCommitInternally,
+  mayHaveExternalEffects,
+  mayWrite,
+  mayWriteDespiteClassification,
+  opensTransaction,
+} from '../requests/client-request.ts';
+import type { InFlightRequest } from '../state/in-flight-request.ts';
+
+/** `transactionMayHaveWritten` refers to the requests of the open transaction that had completed. */
+export function describeLostRequests(
+  lost: readonly InFlightRequest[],
+  transactionMayHaveWritten: boolean,
+): readonly LostRequestFacts[] {
+  let mayHaveWritten = transactionMayHaveWritten;
+  return lost.map(entry => {
+    const { request, statusBefore, statusAfter, responseStarted, isSplit, commit } = entry;
+    // PREPARE TRANSACTION has a lasting effect even if the transaction has written nothing.
+    mayHaveWritten ||=
+      mayWrite(request) ||
+      mayWriteDespiteClassification(request) ||
+      request.statements.some(({ reason }) => reason.code === 'two-phase-commit');
+    return {
+      statusBefore,
+      statusAfter,
+      control: describeControl(request),
+      isComplete: request.complete,
+      isSplit,
+      isOutOfAttempts: request.attempts >= MAX_REQUEST_ATTEMPTS,
+      isReplicaRead: request.kind !== 'function' && request.destination === 'replica' && request.complete,
+      doubtfulRead: describeDoubtfulRead(request),
+      mayCommit: mayCommit(request, statusBefore, statusBefore !== 'I' && mayHaveWritten),
+      mayHaveExternalEffects: mayHaveExternalEffects(request),
+      isUndoneByAbort: isUndoneByAbort(entry),
+      transactionId: commit === null ? 'not-requested' : commit.xid === undefined ? 'requested' : 'received',
+      responseStarted,
+      error: entry.willRetry ? 'discarded' : entry.abortedByFatal ? 'fatal' : entry.failed ? 'error' : 'none',
+    };
+  });
+}
+
+function describeControl(request: ClientRequest): LostRequestFacts['control'] {
+  if (isPlainCommit(request)) return 'commit';
+  if (request.statements.some(isEndOfTransaction)) return 'end';
+  return opensTransaction(request) ? 'begin' : 'none';
+}
+
+function describeDoubtfulRead(request: ClientRequest): LostRequestFacts['doubtfulRead'] {
+  if (!isSyntacticallyRead(request)) return null;
+  if (getUnresolvedCatalogNames(request).length > 0) return 'unknown-names';
+  return request.usedStaleCatalog ? 'stale-catalog' : null;
+}
+
+const isUndoneByAbort = ({ request, hasCompletedStatement }: InFlightRequest): boolean =>
+  !hasCompletedStatement &&
+  !mayCommitInternally(request) &&
+  request.statements.every(({ kind }) => kind === 'read' || kind === 'write' || kind === 'transaction') &&
+  isReplayable(request);

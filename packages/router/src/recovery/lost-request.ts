@@ -1,0 +1,126 @@
+// The second stage of a recovery: makes the checks that `decideRecovery` asks for about one lost request, and then
+// completes the request, fails it or leaves it in the queue for a retry.
+
+import { decideRecovery, type RequestRecoveryDecision, type RequestRecoveryFacts } from '@understudy/core/recovery';
+import { backend } from '@understudy/wire';
+import { didBackendCrash } from '../backend/crash-detection.ts';
+import { MAX_REQUEST_ATTEMPTS } from '../frontend/in-flight-queue.ts';
+import type { RequestWaiter } from '../frontend/request-waiter.ts';
+import type { SessionComponents } from '../frontend/session-components.ts';
+import type { ClientRequest } from '../requests/client-request.ts';
+import { commandTagResult } from '../requests/local-response.ts';
+import type { LostCommit } from '../requests/pending-commit.ts';
+import type { RequestInDoubt } from '../requests/request-recovery.ts';
+import { resolveCommitStatus } from './commit-status.ts';
+import { findExternalEffect, getRecoveryDeadlineMs } from './external-effects.ts';
+import { toRouterFailure } from './failures.ts';
+import { lostRequestMayHaveWritten, mayHaveChangedSessionState } from './lost-session-state.ts';
+
+type Findings = RequestRecoveryFacts['findings'];
+type Check = Extract<RequestRecoveryDecision, { kind: 'check' }>;
+
+/** Recovers the request at the head of the session's queue. Call this only while nothing is in flight. */
+export async function recoverLostRequest(
+  components: SessionComponents,
+  waiter: RequestWaiter,
+  request: ClientRequest,
+  recovery: RequestInDoubt,
+): Promise<void> {
+  const { context, state, queue } = components;
+  const { doubt, loss } = recovery;
+  const findings: Findings = {};
+  const decide = (): RequestRecoveryDecision => decideRecovery(describe(components, request, recovery, findings));
+  let decision = decide();
+  for (; decision.kind === 'check'; decision = decide())
+    Object.assign(findings, await check(components, request, recovery, decision));
+  if (queue.head !== request) return;
+  if (decision.kind === 'committed' && doubt.kind === 'commit') return acknowledge(components, request, doubt.commit);
+  request.recovery = { kind: 'retrying', loss };
+  if (doubt.kind === 'commit' || doubt.kind === 'rolled-back') {
+    const isUnknown = decision.kind === 'fail' && decision.error === 'outcome-unknown';
+    context.stats.countRetry(isUnknown ? 'commit-unknown' : 'commit-rolled-back');
+    if (isUnknown) state.pins.recordTransactionEnd('unknown');
+    revertUncommittedChannels(components);
+  }
+  if (decision.kind !== 'fail') return;
+  if (doubt.kind === 'begin') context.stats.countRetry('given-up');
+  waiter.fail(request, toRouterFailure(decision));
+}
+
+function describe(
+  { state, catalog }: SessionComponents,
+  { attempts }: ClientRequest,
+  { doubt, silentClose }: RequestInDoubt,
+  findings: Findings,
+): RequestRecoveryFacts {
+  return {
+    stage: 'request',
+    session: {
+      continuity: state.routerSettings.continuity,
+      lostState: state.hasUnresolvedLoss ? 'state' : null,
+      replayDisabledReason: state.transaction?.replayDisabledReason ?? null,
+    },
+    doubt: doubt.kind,
+    mayHaveCrashedBackend: silentClose !== null,
+    isOutOfAttempts: attempts >= MAX_REQUEST_ATTEMPTS,
+    mayHaveForeignTables: catalog.lookup.snapshot?.hasForeignTables !== false,
+    findings,
+  };
+}
+
+async function check(
+  components: SessionComponents,
+  request: ClientRequest,
+  { doubt, silentClose }: RequestInDoubt,
+  { subject }: Check,
+): Promise<Findings> {
+  const deadlineAtMs = getRecoveryDeadlineMs(components, request);
+  switch (subject) {
+    case 'crashedBackend':
+      return { crashedBackend: silentClose !== null && (await didCrash(components, silentClose)) };
+    case 'commitStatus':
+      if (doubt.kind !== 'commit') throw new Error('the request has no commit to check');
+      return { commitStatus: await resolveCommitStatus(doubt.commit, components, deadlineAtMs) };
+    case 'externalEffect':
+      return { externalEffect: await findExternalEffect(components, request, deadlineAtMs) };
+    case 'mayHaveWritten':
+      return { mayHaveWritten: await lostRequestMayHaveWritten(request, components) };
+  }
+}
+
+function didCrash(
+  { context: { topologyTracker } }: SessionComponents,
+  { server, atMs, primaryTerm }: NonNullable<RequestInDoubt['silentClose']>,
+): Promise<boolean> {
+  const isPrimaryReplaced = (): boolean => {
+    const { term, primary } = topologyTracker.topology;
+    return primaryTerm !== null && term > primaryTerm && primary.kind === 'open';
+  };
+  return didBackendCrash(server, atMs, isPrimaryReplaced);
+}
+
+/** Sends the client the response that the lost server would have sent for its commit. */
+async function acknowledge(components: SessionComponents, request: ClientRequest, commit: LostCommit): Promise<void> {
+  const { context, state, client, responder, queue } = components;
+  const requests = [...(state.transaction?.unauditedRequests ?? []), request];
+  const mayHaveChangedState = await mayHaveChangedSessionState(requests, components);
+  context.stats.countRetry('commit-committed');
+  context.freshness.recordCommit(state.consistencyState);
+  state.applyResolvedCommit(request, mayHaveChangedState);
+  revertUncommittedChannels(components);
+  if (commit.response === null) responder.sendResults(request, [commandTagResult('COMMIT')]);
+  else for (const message of [...commit.response, backend.READY_FOR_QUERY.I]) client.add(message);
+  queue.markDispatched(request);
+}
+
+/**
+ * Reverts the LISTEN and UNLISTEN commands that did not commit. If there were any, closes the connection that was used
+ * to query the commit status, because that connection listens on the wrong channels.
+ */
+function revertUncommittedChannels({ state, backends }: SessionComponents): void {
+  const { primary } = backends;
+  if (!state.pins.revertUncommittedChannels() || primary === null) return;
+  backends.detach(primary);
+  primary.owner = null;
+  primary.destroy(new Error('it listens on other channels than its session'));
+}

@@ -1,0 +1,219 @@
+// The third stage of a recovery: continues a transaction that is open on no server by replaying it, or ends it, as
+// `decideRecovery` decides. A read-only transaction that leaves its replica for the primary takes the same path.
+
+import {
+  decideRecovery,
+  type RecoveryFailure,
+  type ReplayResult,
+  type TransactionRecoveryDecision,
+  type TransactionRecoveryFacts,
+} from '@understudy/core/recovery';
+import { isEndOfTransaction, UNSPECIFIED_TRANSACTION_MODES } from '@understudy/core/sql';
+import type { BackendConnection } from '../backend/connection.ts';
+import { primaryLostRollbackError, transactionReplayFailedError } from '../errors.ts';
+import { MAX_REQUEST_ATTEMPTS } from '../frontend/in-flight-queue.ts';
+import type { RequestWaiter } from '../frontend/request-waiter.ts';
+import type { SessionComponents } from '../frontend/session-components.ts';
+import {
+  type ClientRequest,
+  getCommitOrRollback,
+  isPlainCommit,
+  referencedStatements,
+} from '../requests/client-request.ts';
+import { OpenTransaction } from '../state/open-transaction.ts';
+import { formatStatementFingerprint } from '../stats/statement-sampler.ts';
+import { awaitCatalog, findExternalEffect, getRecoveryDeadlineMs } from './external-effects.ts';
+import { toRouterFailure } from './failures.ts';
+import { forceTransactionIntoFailedState, replayTransaction } from './replay.ts';
+import { readLocksAfterReplay } from './replay-locks.ts';
+import { isRollbackWaitingForReplay, mustRetakeLocks } from './replay-trigger.ts';
+
+type Findings = TransactionRecoveryFacts['findings'];
+
+/** Recovers the open transaction of one session. */
+export class TransactionRecovery {
+  readonly #components: SessionComponents;
+  readonly #waiter: RequestWaiter;
+
+  constructor(components: SessionComponents, waiter: RequestWaiter) {
+    this.#components = components;
+    this.#waiter = waiter;
+  }
+
+  /**
+   * Makes the decisions that need no server. Returns true if the request has been failed. If the request ends the
+   * transaction and no replay is needed, prepares the session so that the router itself answers the request.
+   */
+  decideWithoutServer(request: ClientRequest, transaction: OpenTransaction): boolean {
+    const { state, responder } = this.#components;
+    const isRollback = request.complete && getCommitOrRollback(request) === 'rollback';
+    const decision = this.#decide(
+      transaction,
+      isRollback ? 'rollback' : isPlainCommit(request) ? 'commit' : 'other',
+      {},
+    );
+    if (decision.kind === 'fail') {
+      this.#countFailure(decision);
+      responder.fail(request, toRouterFailure(decision));
+      return true;
+    }
+    if (decision.kind !== 'end') return false;
+    if (decision.outcome === 'commit')
+      state.transaction = new OpenTransaction(UNSPECIFIED_TRANSACTION_MODES, transaction.hints);
+    else if (state.status === 'E') state.markFailureReported('E');
+    else if (!state.isDeferredTransactionControl(request))
+      state.abandonTransaction(primaryLostRollbackError('its client rolled it back'));
+    return false;
+  }
+
+  /**
+   * Replays the transaction on `connection`, and either continues it there or fails the request. If the connection is
+   * lost meanwhile, the request stays queued until it reaches `MAX_REQUEST_ATTEMPTS` connection failures.
+   */
+  async replayOnConnection(
+    request: ClientRequest,
+    transaction: OpenTransaction,
+    connection: BackendConnection,
+  ): Promise<void> {
+    const components = this.#components;
+    const deadlineAtMs = getRecoveryDeadlineMs(components, request);
+    if (transaction.recordedRequests.some(({ returnedRows }) => returnedRows.length > 0))
+      await awaitCatalog(components, deadlineAtMs);
+    let findings: Findings = {};
+    // If the session ends during a wait, its connection returns to the pool and may belong to another client.
+    while (!components.backends.hasEnded && !isRollbackWaitingForReplay(components)) {
+      const decision = this.#decide(transaction, 'other', findings);
+      if (connection.isLost && findings.replay?.kind !== 'failed') return;
+      switch (decision.kind) {
+        case 'check':
+          findings =
+            decision.subject === 'locks'
+              ? { ...findings, locks: await readLocksAfterReplay(components.context, transaction, connection) }
+              : { ...findings, externalEffect: await findExternalEffect(components, request, deadlineAtMs) };
+          break;
+        case 'replay': {
+          const replay = await this.#replay(request, transaction, connection);
+          if (replay === null) return;
+          findings = { ...findings, replay };
+          break;
+        }
+        case 'resume':
+          return this.#resume(transaction, connection);
+        case 'fail':
+          if (findings.replay !== undefined) this.#discardReplay(connection);
+          this.#countFailure(decision);
+          return this.#waiter.fail(request, toRouterFailure(decision));
+        case 'end':
+          throw new Error('only a COMMIT or ROLLBACK can end a transaction');
+      }
+    }
+    if (findings.replay !== undefined && !components.backends.hasEnded) this.#discardReplay(connection);
+  }
+
+  #decide(
+    transaction: OpenTransaction,
+    nextRequest: TransactionRecoveryFacts['nextRequest'],
+    findings: Findings,
+  ): TransactionRecoveryDecision {
+    const { state } = this.#components;
+    return decideRecovery({
+      stage: 'transaction',
+      session: {
+        continuity: state.routerSettings.continuity,
+        lostState: null,
+        replayDisabledReason: transaction.replayDisabledReason,
+      },
+      nextRequest,
+      hasFailed: state.status === 'E',
+      hasBeenOnPrimary: transaction.hasBeenOnPrimary,
+      mayHaveChanges: state.transactionMayHaveChanges,
+      mayHaveHeldLocks: mustRetakeLocks(state),
+      findings,
+    });
+  }
+
+  /** Returns null if the connection was lost, and the replay should be tried again on another. */
+  async #replay(
+    request: ClientRequest,
+    transaction: OpenTransaction,
+    connection: BackendConnection,
+  ): Promise<ReplayResult | null> {
+    const { context, sendContext, state, catalog } = this.#components;
+    // Reusing the original sequence values is safe only if no function in the database calls currval() or lastval().
+    // Such a function would get a value that differs from the one in the replayed row.
+    const sequenceMode = catalog.lookup.snapshot?.readsSequenceState === false ? 'reuse' : 'regenerate';
+    const [first] = referencedStatements(request);
+    const onlyEndsTransaction =
+      !state.transactionMayHaveWritten &&
+      first !== undefined &&
+      request.statements[0] === first &&
+      isEndOfTransaction(first);
+    if (mustRetakeLocks(state))
+      context.replayGate.replays.set(connection.cancelKey?.processId ?? 0, () => this.#giveUp(transaction, connection));
+    const purpose = onlyEndsTransaction ? 'end' : 'continue';
+    const outcome = await this.#waiter.awaitOrInterruptOnCancel(
+      replayTransaction(transaction, connection, sendContext, sequenceMode, purpose),
+      () => this.#interruptIfRolledBack(connection),
+    );
+    switch (outcome.kind) {
+      case 'same':
+        // The statement that had failed the original transaction may have been a read that the replay skipped.
+        if (state.status === 'E') await forceTransactionIntoFailedState(connection);
+        return outcome;
+      case 'differs': {
+        const text = transaction.recordedRequests[outcome.index]?.request.texts[0];
+        const statement = text ? `: ${formatStatementFingerprint(text.fingerprint)}` : '';
+        return { kind: 'failed', reason: `statement ${outcome.index + 1} has another answer there${statement}` };
+      }
+      case 'lost':
+        request.connectFailures += 1;
+        return request.connectFailures < MAX_REQUEST_ATTEMPTS
+          ? null
+          : { kind: 'failed', reason: outcome.cause.message };
+    }
+  }
+
+  /** The backend is cancelled as well, because it does not notice a closed connection while it waits for a lock. */
+  #interruptIfRolledBack(connection: BackendConnection): void {
+    if (!isRollbackWaitingForReplay(this.#components)) return;
+    void connection.cancel(this.#components.context.options.connectTimeoutMs);
+    connection.destroy(new Error('the client has rolled back the transaction'));
+  }
+
+  /** Rolls back a replayed transaction before its client has used it, because another replay needs one of its locks. */
+  #giveUp(transaction: OpenTransaction, connection: BackendConnection): void {
+    const { state } = this.#components;
+    if (state.transaction !== transaction || transaction.connection !== connection) return;
+    const reason = 'the lost primary had granted one of its locks to another transaction too';
+    transaction.disableReplay(reason);
+    state.abandonTransaction(transactionReplayFailedError(reason));
+    connection.destroy(new Error(reason));
+  }
+
+  #resume(transaction: OpenTransaction, connection: BackendConnection): void {
+    const { context, state, backends } = this.#components;
+    transaction.connection = connection;
+    for (const effect of transaction.recordedRequests.flatMap(recorded => recorded.request.effects))
+      if (effect.kind === 'listen' || effect.kind === 'unlisten') state.pins.applyEffect(effect);
+    connection.updateLeftovers({ sequenceOwner: transaction.hasReusedSequenceValues ? null : backends });
+    context.stats.countRetry('carried-over');
+  }
+
+  /**
+   * Closes the connection of a failed replay once the other replays have finished. A transaction that ended earlier
+   * would look to them like another client's write.
+   */
+  #discardReplay(connection: BackendConnection): void {
+    const { context, backends } = this.#components;
+    backends.detach(connection);
+    connection.owner = null;
+    const close = (): void => connection.destroy(new Error('the replay of a transaction has failed'));
+    const { opened } = context.replayGate;
+    if (opened === null) close();
+    else void opened.then(close);
+  }
+
+  #countFailure({ error }: RecoveryFailure): void {
+    this.#components.context.stats.countRetry(error === 'replay-failed' ? 'differs' : 'given-up');
+  }
+}

@@ -1,0 +1,59 @@
+// Starts the replay of a transaction that held locks as soon as there is a primary, without waiting for the client's
+// next request. Such a transaction can continue only if it takes its locks again before any other transaction writes.
+
+import { performance } from 'node:perf_hooks';
+import { FrontendMessageType, frontend } from '@understudy/wire';
+import type { BackendConnection } from '../backend/connection.ts';
+import type { SessionComponents } from '../frontend/session-components.ts';
+import { type ClientRequest, createRequest, getCommitOrRollback } from '../requests/client-request.ts';
+import type { SessionState } from '../state/session-state.ts';
+
+/** Records that the open transaction has lost this connection and is kept for a replay. */
+export function markTransactionLost({ context, state }: SessionComponents, from: BackendConnection): void {
+  const run = { term: from.term, startedAtMs: from.serverRunId?.startedAtMs ?? null };
+  state.transaction?.markLost(run);
+  if (mustRetakeLocks(state)) context.replayGate.join(state, run);
+}
+
+/** Returns true if the open transaction was lost, may have held locks, and has been neither replayed nor given up. */
+export function mustRetakeLocks(state: SessionState): boolean {
+  const { transaction } = state;
+  return (
+    transaction !== null &&
+    transaction.lostOn !== null &&
+    transaction.recordedRequests.length > 0 &&
+    state.transactionMayHaveWritten &&
+    !state.hasUnresolvedLoss
+  );
+}
+
+/**
+ * Call this when the session's queue is empty. If a replay is due, queues an empty request and returns it. That request
+ * is routed and gets a connection like a client's, which starts the replay.
+ */
+export function queueReplayTrigger({ state, queue }: SessionComponents): ClientRequest | undefined {
+  if (!mustRetakeLocks(state)) return undefined;
+  const request = createRequest('query', performance.now());
+  const chunk = frontend.encodeQuery('');
+  const type = FrontendMessageType.query;
+  request.messages.push({
+    type,
+    chunk,
+    start: 0,
+    end: chunk.length,
+    statement: null,
+    targetsPortal: false,
+    nameChange: null,
+  });
+  request.primaryReason = 'in a transaction';
+  request.recovery = { kind: 'replay-trigger' };
+  queue.enqueue(request);
+  return request;
+}
+
+/** Returns true if the client's next request is a ROLLBACK, and is waiting only for a replay that the router began. */
+export function isRollbackWaitingForReplay({ queue }: SessionComponents): boolean {
+  const { head, last } = queue;
+  if (head?.recovery.kind !== 'replay-trigger' || queue.size !== 2) return false;
+  return last !== undefined && last.complete && getCommitOrRollback(last) === 'rollback';
+}

@@ -1,0 +1,63 @@
+// The recovery state of a request: whether it was lost with a connection, and what must be found out before it runs
+// again.
+
+import type { RequestDoubt } from '@understudy/core/recovery';
+import type { ServerAddress } from '../backend/socket.ts';
+import type { LostCommit } from './pending-commit.ts';
+
+/** The server on which a request was last lost, and the time of the first loss in that failure (monotonic clock). */
+interface LastLoss {
+  readonly member: string;
+  readonly atMs: number;
+}
+
+/** A request that was lost, and that needs a decision before it is completed or sent again. */
+export interface RequestInDoubt {
+  readonly kind: 'in-doubt';
+  readonly loss: LastLoss;
+  readonly doubt:
+    | { readonly kind: Exclude<RequestDoubt, 'commit'> }
+    | { readonly kind: 'commit'; readonly commit: LostCommit };
+  /**
+   * Set if the connection closed without an error message while the request was running, which suggests that the
+   * request crashed the server. `primaryTerm` is null if the server was a replica.
+   */
+  readonly silentClose: {
+    readonly server: ServerAddress;
+    readonly atMs: number;
+    readonly primaryTerm: number | null;
+  } | null;
+}
+
+export type RequestRecovery =
+  | { readonly kind: 'none' }
+  | RequestInDoubt
+  /** The request was lost, and may be sent again. */
+  | { readonly kind: 'retrying'; readonly loss: LastLoss }
+  /**
+   * The router has queued this empty request itself, so that the lost transaction of an idle client is replayed. The
+   * request is never sent or answered.
+   */
+  | { readonly kind: 'replay-trigger' };
+
+export const NO_RECOVERY: RequestRecovery = { kind: 'none' };
+
+/**
+ * When a server fails, each of its connections is lost separately, so a retry may hit another dead connection. Losses
+ * on the same server within this time count as one failure.
+ */
+const SAME_FAILURE_WINDOW_MS = 1000;
+
+/**
+ * Records that the request's connection was lost. A repeated loss in the same server failure does not count as an
+ * attempt. Attempts are limited because a request that is running each time a server fails may be causing the failures.
+ */
+export function recordLostAttempt(
+  request: { attempts: number; recovery: RequestRecovery },
+  member: string,
+  nowMs: number,
+): void {
+  const previous = request.recovery.kind === 'retrying' ? request.recovery.loss : null;
+  if (previous?.member === member && nowMs - previous.atMs < SAME_FAILURE_WINDOW_MS) request.attempts -= 1;
+  else request.recovery = { kind: 'retrying', loss: { member, atMs: nowMs } };
+}

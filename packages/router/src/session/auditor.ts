@@ -1,0 +1,168 @@
+// Audits a session's backend after a transaction that may have changed session state. An audit queries the session's
+// settings and its pins (state such as temporary tables that ties the session to the backend).
+
+import type { BackendConnection } from '../backend/connection.ts';
+import { StatementRefused } from '../backend/errors.ts';
+import type { RequestWaiter } from '../frontend/request-waiter.ts';
+import { auditSessionSettings, auditSessionState, readBackSessionSettings } from '../frontend/session-backends.ts';
+import type { SessionComponents } from '../frontend/session-components.ts';
+import type { ServerRole } from '../pool/open-connection.ts';
+import type { ConnectionLoss } from '../recovery/connection-loss.ts';
+import { type ClientRequest, getUnresolvedCatalogNames } from '../requests/client-request.ts';
+import { MAX_UNAUDITED_REQUESTS } from '../state/session-loss.ts';
+
+/** Tracks which of a session's requests still need an audit, and runs the audits. */
+export class SessionAuditor {
+  readonly #components: SessionComponents;
+  readonly #waiter: RequestWaiter;
+  /** True while the primary is being queried for the session state that a finished transaction left. */
+  isAuditingPrimary = false;
+  /** True if code that ran on a replica may have changed session settings on the replica's connection. */
+  #replicaNeedsAudit = false;
+  /** Requests that may have changed session state since the last audit. */
+  #unauditedRequests: ClientRequest[] = [];
+  /**
+   * Number of leading entries in `#unauditedRequests` that belong to finished transactions whose connection has not
+   * been audited yet.
+   */
+  #finishedUnauditedCount = 0;
+  /**
+   * True if a finished transaction may have changed settings and the new values have not been read back yet. Reading
+   * back is postponed while further requests are in flight on the backend.
+   */
+  #needsSettingsReadBack = false;
+
+  constructor(components: SessionComponents, waiter: RequestWaiter) {
+    this.#components = components;
+    this.#waiter = waiter;
+  }
+
+  get hasPostponedReadBack(): boolean {
+    return this.#needsSettingsReadBack;
+  }
+
+  /** Records a completed request whose code may have changed session state. */
+  addUnaudited(request: ClientRequest, server: ServerRole): void {
+    this.#replicaNeedsAudit ||= server === 'replica';
+    if (this.#unauditedRequests.length < MAX_UNAUDITED_REQUESTS) this.#unauditedRequests.push(request);
+  }
+
+  /** Call this when a transaction has ended, but its connection is still in use and cannot be audited yet. */
+  postponeAudit(): void {
+    this.#needsSettingsReadBack ||=
+      this.#components.state.settings.needsReadBack || this.#unauditedRequests.some(hasReliableClassification);
+    this.#finishedUnauditedCount = this.#unauditedRequests.length;
+  }
+
+  /**
+   * Records in the session which postponed audits can no longer run. `wasBusy` is true if the lost connection had
+   * requests in flight or the open transaction.
+   */
+  onConnectionLost(wasBusy: boolean): Pick<ConnectionLoss, 'hasLostSettings' | 'unauditedRequests'> {
+    const { state } = this.#components;
+    const hasLostSettings = wasBusy && this.#needsSettingsReadBack;
+    if (hasLostSettings) {
+      this.#needsSettingsReadBack = false;
+      state.recordSettingsLost();
+    } else if (wasBusy)
+      state.recordUnauditedRequests(
+        this.#unauditedRequests.splice(0, this.#finishedUnauditedCount),
+        this.#unauditedRequests,
+      );
+    if (wasBusy) this.#finishedUnauditedCount = 0;
+    return { hasLostSettings, unauditedRequests: this.#unauditedRequests };
+  }
+
+  /** Call this when a transaction has ended and nothing is in flight on its connection. */
+  afterTransaction(connection: BackendConnection): void {
+    this.#needsSettingsReadBack = false;
+    if (connection.role === 'primary') this.#afterPrimaryTransaction(connection);
+    else this.#afterReplicaTransaction(connection);
+    this.#unauditedRequests.length = 0;
+    this.#finishedUnauditedCount = 0;
+  }
+
+  /**
+   * Audits the primary if the finished transaction may have changed session state. The session's request queue is
+   * blocked until the audit has ended.
+   */
+  #afterPrimaryTransaction(primary: BackendConnection): void {
+    const { state } = this.#components;
+    primary.statementCache.onTransactionEnd();
+    if (state.pins.needsAudit || state.settings.needsReadBack) this.#waiter.blockOn(this.#auditPrimary(primary));
+  }
+
+  async #auditPrimary(primary: BackendConnection): Promise<void> {
+    const { state, backends, catalog } = this.#components;
+    this.isAuditingPrimary = true;
+    try {
+      await this.#runAudit(() =>
+        state.pins.needsAudit
+          ? auditSessionState(primary, state, backends.user, catalog.customSettingNames)
+          : readBackSessionSettings(primary, state),
+      );
+    } finally {
+      this.isAuditingPrimary = false;
+    }
+  }
+
+  /**
+   * Runs a query for the session state that a transaction left. If the server refuses the query, the session is pinned,
+   * because its settings are unknown. If the connection is lost, records what the query was meant to find out.
+   */
+  async #runAudit(query: () => Promise<unknown>): Promise<void> {
+    const { state } = this.#components;
+    const unaudited = this.#unauditedRequests;
+    this.#unauditedRequests = [];
+    this.#finishedUnauditedCount = 0;
+    this.#needsSettingsReadBack = false;
+    const { needsReadBack } = state.settings;
+    try {
+      await query();
+    } catch (error) {
+      if (error instanceof StatementRefused) return state.pins.add('settings that cannot be known');
+      state.recordUnauditedRequests(unaudited);
+      if (needsReadBack) state.recordReadBackLost();
+    }
+  }
+
+  /**
+   * Rolls back the transaction that is open on this connection. On the primary, an audit follows. Used when the session
+   * gives up the connection in the middle of a transaction, for example to move the transaction from a replica to the
+   * primary.
+   */
+  rollBackAbandonedTransaction(connection: BackendConnection): void {
+    connection.statementCache.onTransactionEnd();
+    const work = connection
+      .query('ROLLBACK')
+      .then(() => (connection.role === 'primary' ? this.#auditPrimary(connection) : undefined));
+    this.#waiter.blockOn(work.catch((error: unknown) => connection.destroy(error as Error)));
+  }
+
+  /**
+   * After a read-only transaction on a replica, reads back any session settings that the transaction may have changed.
+   * Then closes the connection if it may hold settings that the router does not track.
+   */
+  #afterReplicaTransaction(replica: BackendConnection): void {
+    const { state, backends, catalog } = this.#components;
+    const { settings } = state;
+    replica.statementCache.onTransactionEnd();
+    const closeIfSettingsUntracked = (): void => {
+      if (replica.leftovers.mayHaveUntrackedSettings)
+        replica.destroy(new Error('a read-only transaction left state on its connection'));
+    };
+    const needsAudit = this.#replicaNeedsAudit;
+    this.#replicaNeedsAudit = false;
+    if (!needsAudit && !settings.needsReadBack) return closeIfSettingsUntracked();
+    const audit = this.#runAudit(() =>
+      needsAudit
+        ? auditSessionSettings(replica, state, backends.user, catalog.customSettingNames)
+        : readBackSessionSettings(replica, state),
+    );
+    this.#waiter.blockOn(audit.then(closeIfSettingsUntracked));
+  }
+}
+
+/** Returns true if the request was classified with an up-to-date catalog cache that had every name in the request. */
+const hasReliableClassification = (request: ClientRequest): boolean =>
+  !request.usedStaleCatalog && getUnresolvedCatalogNames(request).length === 0;

@@ -1,0 +1,138 @@
+import { Socket } from 'node:net';
+import type pg from 'pg';
+import { describe, expect, test } from 'vitest';
+import { failOverTo, waitForReplicaCatchUp } from '../../../../test/support/manual-failover.ts';
+import { connect, eventually, sql } from '../../../../test/support/postgres-fixture.ts';
+import { connectClient, toRoutableServer } from '../../../../test/support/proxy-fixture.ts';
+import {
+  fixture,
+  killPrimaryAndFailOver,
+  n2,
+  n3,
+  useFailoverFixture,
+  waitForCatalog,
+} from './support/failover-fixture.ts';
+import { runStatements } from './support/statement-results.ts';
+
+useFailoverFixture();
+
+const COMMITTED = 'COMMIT [] I';
+const NOT_CONTINUED = expect.stringMatching(/^40001 .* I$/);
+const LOCK_WAITS = "SELECT FROM pg_stat_activity WHERE wait_event_type = 'Lock'";
+
+async function setUp(text: string): Promise<void> {
+  await sql(fixture.primary, text);
+  await waitForReplicaCatchUp(fixture);
+}
+
+/** Returns a new client that has run these statements in an open transaction. */
+async function openTransaction(...texts: string[]): Promise<pg.Client> {
+  const c = await connectClient(fixture);
+  await waitForCatalog(c);
+  for (const text of ['begin', ...texts]) await c.query(text);
+  return c;
+}
+
+const commit = async (c: pg.Client): Promise<string | undefined> => (await runStatements(c, ['commit']))[0];
+
+/** Fails over. `work` runs on the new primary after it has opened, but before this router knows, as another's would. */
+async function failOverBehindOtherRouter(work: () => Promise<unknown>): Promise<void> {
+  await fixture.primary.server.fence();
+  await failOverTo(fixture, n2, n3, undefined, work);
+}
+
+describe('a transaction that held locks on the lost primary', () => {
+  test('does not continue with an advisory or table lock, however it took the lock, and the others do', async () => {
+    await setUp(`INSERT INTO t VALUES (1); CREATE TABLE a (); CREATE TABLE b (); CREATE TABLE guarded (i int);
+      CREATE FUNCTION locks_b() RETURNS void LANGUAGE plpgsql AS 'BEGIN LOCK b IN SHARE MODE; END';
+      CREATE FUNCTION guard() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_advisory_xact_lock(2); RETURN NEW; END';
+      CREATE TRIGGER guard BEFORE INSERT ON guarded FOR EACH ROW EXECUTE FUNCTION guard()`);
+    const holders = [
+      await openTransaction('select pg_advisory_xact_lock(1)'),
+      await openTransaction('lock a in exclusive mode'),
+      await openTransaction('select locks_b()'),
+      await openTransaction('insert into guarded values (1)'),
+    ];
+    const rowHolder = await openTransaction('select from t as alias where i = 1 for update of alias');
+    await killPrimaryAndFailOver();
+    for (const c of holders) expect(await commit(c)).toMatch(/^(40001|57P01) .* I$/);
+    expect(await commit(rowHolder)).toBe(COMMITTED);
+  });
+
+  test('takes its row lock again before a waiting client of its router gets it', async () => {
+    await setUp("INSERT INTO post (title) VALUES ('')");
+    const append = (text: string): string => `update post set title = title || '${text}'`;
+    const holder = await openTransaction(append('holder '));
+    const waiter = runStatements(await connectClient(fixture), [`!${append('waiter')}`]);
+    await eventually(async () => (await sql(fixture.primary, LOCK_WAITS)).length, 'the second client waits');
+    await killPrimaryAndFailOver();
+    await eventually(async () => (await sql(n2, LOCK_WAITS)).length, 'the second client waits again');
+    expect([await commit(holder), await waiter]).toEqual([COMMITTED, ['UPDATE [] I']]);
+    expect(await sql(n2, 'SELECT title FROM post')).toEqual([{ title: 'holder waiter' }]);
+  });
+
+  test.each(['COMMIT', 'ROLLBACK'])('does not continue after another locked its row and ran %s', async end => {
+    await setUp('INSERT INTO t VALUES (1)');
+    const holder = await openTransaction('update t set i = i');
+    const reader = await openTransaction('select from t');
+    await failOverBehindOtherRouter(() => sql(n2, `BEGIN; SELECT FROM t FOR UPDATE; ${end}`));
+    expect(await commit(holder)).toEqual(NOT_CONTINUED);
+    expect(await runStatements(reader, ['insert into t values (2)', 'commit'])).toEqual(['INSERT [] T', COMMITTED]);
+  });
+
+  test('does not continue if the old primary had passed its row lock on to another open transaction', async () => {
+    await setUp('INSERT INTO t VALUES (1)');
+    const [first, second] = [await openTransaction('update t set i = i'), await openTransaction('select from t')];
+    const server = toRoutableServer(fixture.primary);
+    const draining = { kind: 'draining', server, drainUntilMs: Number.POSITIVE_INFINITY } as const;
+    fixture.topology.set({ ...fixture.topology.current(), primary: draining });
+    const [holder] = await sql(
+      fixture.primary,
+      'SELECT client_port FROM pg_stat_activity WHERE backend_xid IS NOT NULL',
+    );
+    const handles = (process as unknown as { _getActiveHandles(): unknown[] })._getActiveHandles();
+    (handles.find(each => each instanceof Socket && each.localPort === holder?.['client_port']) as Socket).destroy();
+    await second.query('update t set i = i');
+    await killPrimaryAndFailOver();
+    expect(await Promise.all([commit(first), commit(second)])).toEqual([NOT_CONTINUED, NOT_CONTINUED]);
+  });
+
+  test.each([
+    ['committed', 'INSERT INTO post DEFAULT VALUES; DELETE FROM post'],
+    ['open', "BEGIN; SELECT nextval('post_id_seq')"],
+  ])('does not keep an ID that another transaction (%s) has drawn again', async (_, draw) => {
+    for (const replica of fixture.replicas) await replica.server.stopReceivingWal(5_000);
+    const c = await connectClient(fixture);
+    await runStatements(c, ['begin', 'insert into post default values returning id']);
+    await failOverBehindOtherRouter(async () => (await connect(n2)).query(draw));
+    expect(await commit(c)).toEqual(NOT_CONTINUED);
+  });
+
+  test('can be rolled back while its replay waits for a lock, and does not hold up other writes for long', async () => {
+    await setUp('INSERT INTO t VALUES (1)');
+    const c = await openTransaction('update t set i = i');
+    await failOverBehindOtherRouter(async () => (await connect(n2)).query('BEGIN; UPDATE t SET i = i'));
+    await eventually(async () => (await sql(n2, LOCK_WAITS)).length, 'the replay waits');
+    await (await connectClient(fixture)).query('insert into post default values');
+    expect(await runStatements(c, ['rollback', 'insert into t values (2)'])).toEqual(['ROLLBACK [] I', 'INSERT [] I']);
+    await eventually(async () => (await sql(n2, LOCK_WAITS)).length === 0, 'the replay has ended');
+  });
+});
+
+test('a ROLLBACK, and the COMMIT of a transaction that only read, need no primary', async () => {
+  const writer = await openTransaction('insert into t values (1)');
+  const idle = await openTransaction('select now() from t');
+  const unrecorded = await openTransaction("select repeat('x', 5000000)");
+  const committing = await openTransaction('select 1 as committing');
+  const [backend] = await sql(
+    fixture.primary,
+    "SELECT pid FROM pg_stat_activity WHERE query = 'select 1 as committing'",
+  );
+  process.kill(Number(backend?.['pid']), 'SIGSTOP');
+  const inFlight = commit(committing);
+  await idle.query('select 1');
+  await fixture.primary.server.fence();
+  fixture.topology.set({ ...fixture.topology.current(), primary: { kind: 'absent', reason: 'n1 is down' } });
+  expect([await inFlight, await commit(idle), await commit(unrecorded)]).toEqual([COMMITTED, COMMITTED, COMMITTED]);
+  expect(await runStatements(writer, ['rollback'])).toEqual(['ROLLBACK [] I']);
+});
