@@ -17,6 +17,7 @@ const DECISIONS: Readonly<Record<string, { readonly sources: string[]; readonly 
     sources: ['packages/router/src/session/route.ts', 'packages/core/src/routing/choose-server.ts'],
     tests: ['packages/router/test/session/route.test.ts', 'packages/core/test/routing/choose-server.test.ts'],
   },
+  recovery: { sources: ['packages/core/src/recovery/*.ts'], tests: ['packages/core/test/recovery/*.test.ts'] },
 };
 
 const root = new URL('../..', import.meta.url).pathname;

@@ -31,7 +31,8 @@ export function countAndPublishRoute(
   router.countsByReason.set(reason, (router.countsByReason.get(reason) ?? 0) + 1);
   if (!server) return null;
   const { host, port } = server;
-  const waitedMs = request.replicaWaitStartMs === 0 ? 0 : performance.now() - request.replicaWaitStartMs;
+  const waitedMs =
+    request.progress.replicaWaitStartMs === 0 ? 0 : performance.now() - request.progress.replicaWaitStartMs;
   const info: RouteInfo = {
     role,
     server: member,
@@ -40,7 +41,7 @@ export function countAndPublishRoute(
     reason,
     because: reasonText,
     waitedMs,
-    attempt: request.attempts,
+    attempt: request.progress.attempts,
     text,
   };
   if (routeChannel.hasSubscribers) routeChannel.publish(info);

@@ -25,6 +25,7 @@ import { commitNotReplicatedError } from '../errors.ts';
 import { type ClientRequest, mayCommitInternally } from '../requests/client-request.ts';
 import { markForReparse, RESULT_TYPE_CHANGED_FRAME } from '../requests/prepare.ts';
 import { isReplicaSpecificError } from '../requests/replica-errors.ts';
+import { setSkipped } from '../requests/request-state.ts';
 import {
   type InFlightRequest,
   isPreResultMessage,
@@ -199,7 +200,7 @@ export class InFlightQueue implements BackendConnectionOwner {
       from.destroy(new ProtocolError('an answer that no statement waits for'));
       return;
     }
-    if (entry.request.resultTypeChanged && progress !== 'ready') {
+    if (entry.request.progress.resultTypeChanged && progress !== 'ready') {
       // The backend would return a result whose columns differ from those described to the client.
       if (!entry.failed) this.#onError(entry, RESULT_TYPE_CHANGED_FRAME, 0, RESULT_TYPE_CHANGED_FRAME.length);
       return;
@@ -283,7 +284,7 @@ export class InFlightQueue implements BackendConnectionOwner {
     if (fields.severity === 'PANIC') return;
     entry.failed = true;
     if (entry.willRetry || entry.replacementError !== null) return;
-    const mayRetry = entry.withheldMessages !== null && entry.request.attempts < MAX_REQUEST_ATTEMPTS;
+    const mayRetry = entry.withheldMessages !== null && entry.request.progress.attempts < MAX_REQUEST_ATTEMPTS;
     const isOutsideTransaction =
       entry.statusBefore === 'I' && (entry.connection.role === 'replica' || this.#entries.size === 1);
     if (mayRetry && isOutsideTransaction && !mayHaveStartedExecuting(entry) && markForReparse(entry.request)) {
@@ -291,7 +292,7 @@ export class InFlightQueue implements BackendConnectionOwner {
       return;
     }
     if (entry.connection.role === 'replica' && mayRetry && isReplicaSpecificError(fields)) {
-      entry.request.mustReparse = true;
+      entry.request.progress.mustReparse = true;
       this.#observer.onReplicaRefusal(entry, fields);
       this.#markForRetry();
       return;
@@ -378,7 +379,7 @@ export class InFlightQueue implements BackendConnectionOwner {
     if (entry.replacementError !== null) this.#client.add(entry.replacementError.toErrorResponse());
     const resetSettings = this.#observer.getSettingsResetByRequest(entry);
     if (resetSettings.size > 0) this.#client.sendResetParameters(new Set(resetSettings.keys()));
-    if (entry.request.endsInFlush) entry.request.skipped = entry.failed || entry.replacementError !== null;
+    if (entry.request.endsInFlush) setSkipped(entry.request, entry.failed || entry.replacementError !== null);
     else {
       if (connection.status === 'I') this.#client.flushNotifications();
       this.#client.addRange(chunk, start, end);

@@ -9,7 +9,7 @@ import type { ReportedParameters } from '../backend/reported-parameters.ts';
 import { RouterFailure } from '../errors.ts';
 import {
   type ClientRequest,
-  createRequest,
+  clearRequest,
   getCommitOrRollback,
   skipUnsentMessages,
 } from '../requests/client-request.ts';
@@ -19,6 +19,7 @@ import {
   isImmediateResult,
   type LocalStatementResult,
 } from '../requests/local-response.ts';
+import { isSkipped, setSkipped } from '../requests/request-state.ts';
 import type { SessionState } from '../state/session-state.ts';
 import type { ClientStream } from './client-stream.ts';
 import { runRouterCommands } from './router-commands.ts';
@@ -53,11 +54,11 @@ export class LocalResponder {
    * - null, in which case the caller calls this method again
    */
   respond(request: ClientRequest): Promise<readonly LocalStatementResult[] | RouterFailure | null> | null {
-    if (request.skipped) {
+    if (isSkipped(request)) {
       // The rest of a failed request is skipped up to its Sync.
       this.#sendReadyForQuery(request, this.#state.status);
       skipUnsentMessages(request);
-      request.sentMessageCount = request.messages.length;
+      request.progress.sentMessageCount = request.messages.length;
       return null;
     }
     // Handle BEGIN before reporting lost session state. Drivers do not wait for the response to BEGIN, so if BEGIN
@@ -87,9 +88,8 @@ export class LocalResponder {
     for (const { statement } of request.messages) if (statement !== null) statement.state = 'accepted';
     // If the request has no Sync yet, its remaining messages may be meant for a backend. Reset the request, so that
     // those messages are routed as a new request.
-    if (!request.complete)
-      Object.assign(request, createRequest(request.kind, request.arrivedAtMs), { queuedBytes: request.queuedBytes });
-    request.sentMessageCount = request.messages.length;
+    if (!request.complete) clearRequest(request);
+    request.progress.sentMessageCount = request.messages.length;
   }
 
   /**
@@ -99,7 +99,7 @@ export class LocalResponder {
    */
   async abortBackendTransaction(request: ClientRequest): Promise<void> {
     const connection = this.#state.transaction?.connection;
-    if (connection?.status === 'T' && request.sentMessageCount === 0)
+    if (connection?.status === 'T' && request.progress.sentMessageCount === 0)
       await connection.query(INVALID_SQL).catch(() => undefined);
   }
 
@@ -114,7 +114,7 @@ export class LocalResponder {
     if (
       connection?.status !== 'E' ||
       connection.isLost ||
-      request.sentMessageCount > 0 ||
+      request.progress.sentMessageCount > 0 ||
       getCommitOrRollback(request) !== null
     )
       return this.fail(request, failure);
@@ -129,10 +129,12 @@ export class LocalResponder {
    */
   fail(request: ClientRequest, failure: RouterFailure): void {
     // The client is not waiting for a response, so its next request gets the error.
-    if (request.recovery.kind === 'replay-trigger') return this.#state.abandonTransaction(failure);
+    if (request.state.kind === 'replay-trigger') return this.#state.abandonTransaction(failure);
     const { status } = this.#state;
     const endKind =
-      status !== 'I' && request.complete && request.sentMessageCount === 0 ? getCommitOrRollback(request) : null;
+      status !== 'I' && request.complete && request.progress.sentMessageCount === 0
+        ? getCommitOrRollback(request)
+        : null;
     this.#state.markRequestRejected(request);
     if (endKind === 'rollback' || (endKind === 'commit' && status === 'E')) return void this.respond(request);
     if (endKind === 'commit') this.#state.markFailureReported('I');
@@ -153,9 +155,9 @@ export class LocalResponder {
     this.#client.add(failure.toErrorResponse());
     if (backendParameters !== null) this.#client.syncParameters(backendParameters);
     this.#sendReadyForQuery(request, status);
-    request.skipped = !request.complete || request.endsInFlush;
+    setSkipped(request, !request.complete || request.endsInFlush);
     skipUnsentMessages(request);
-    request.sentMessageCount = request.messages.length;
+    request.progress.sentMessageCount = request.messages.length;
   }
 
   #sendReadyForQuery({ complete, endsInFlush }: ClientRequest, status: TransactionStatus): void {

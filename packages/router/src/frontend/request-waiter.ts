@@ -50,8 +50,8 @@ export class RequestWaiter {
         responder.failStatement(head, new RouterFailure(error.fields));
         return queue.markDispatched(head);
       }
-      head.connectFailures += 1;
-      if (head.connectFailures >= MAX_REQUEST_ATTEMPTS)
+      head.progress.connectFailures += 1;
+      if (head.progress.connectFailures >= MAX_REQUEST_ATTEMPTS)
         this.fail(head, noServerAvailableError((error as Error).message));
     };
     void work.catch(onFailure).finally(() => {
@@ -114,7 +114,7 @@ export class RequestWaiter {
       stats.holdFailures.full += 1;
       return this.fail(request, tooManyWaitingForPrimaryError());
     }
-    if (request.primaryWaitStartMs === 0) request.primaryWaitStartMs = performance.now();
+    if (request.progress.primaryWaitStartMs === 0) request.progress.primaryWaitStartMs = performance.now();
     const topologyWait = topologyTracker.waitForNextTopology(Math.min(remainingMs, maxWaitMs));
     await this.awaitOrFailOnCancel(request, topologyWait.finished, topologyWait.cancel);
   }

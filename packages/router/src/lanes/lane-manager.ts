@@ -117,8 +117,8 @@ const TIMEOUT_SETTINGS = ['statement_timeout', 'transaction_timeout'] as const;
 export function canMultiplex(request: ClientRequest, settings: SettingValueMap): boolean {
   if (
     !request.complete ||
-    request.needsDedicatedConnection ||
-    request.sentMessageCount > 0 ||
+    request.progress.needsDedicatedConnection ||
+    request.progress.sentMessageCount > 0 ||
     request.bytes > MAX_REQUEST_BYTES ||
     request.messages.length > MAX_REQUEST_MESSAGES
   )

@@ -247,7 +247,7 @@ export class MultiplexedLane implements BackendConnectionOwner {
     if (this.#reads.size === 0) this.emptySinceMs = now;
     const { listener } = read;
     read.listener = null;
-    const refusal = read.request.resultTypeChanged ? RESULT_TYPE_CHANGED_ERROR : read.replicaError;
+    const refusal = read.request.progress.resultTypeChanged ? RESULT_TYPE_CHANGED_ERROR : read.replicaError;
     if (listener !== null && refusal !== null) listener.onLaneRefusal(read, this.connection, refusal);
     else if (listener !== null) listener.onLaneResponse(read, this.connection, serviceMs);
     if (this.#reads.size === 0) this.#onEmpty(this);

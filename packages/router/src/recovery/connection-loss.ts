@@ -14,7 +14,7 @@ import { SessionEnded } from '../backend/errors.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
 import { type ClientRequest, isCommit } from '../requests/client-request.ts';
 import type { LostCommit } from '../requests/pending-commit.ts';
-import { recordLostAttempt } from '../requests/request-recovery.ts';
+import { recordLostAttempt } from '../requests/request-state.ts';
 import type { InFlightRequest } from '../state/in-flight-request.ts';
 import { describeLostRequests } from './describe-requests.ts';
 import { toRouterFailure } from './failures.ts';
@@ -133,11 +133,11 @@ function retryOrFail(
 /** `wasRunning` is true for the first request in flight. The backend had not started the later ones. */
 function markForRecovery(entry: InFlightRequest, doubt: RequestDoubt, wasRunning: boolean): void {
   const { request, connection } = entry;
-  if (request.recovery.kind !== 'retrying') return;
+  if (request.state.kind !== 'retrying') return;
   const { address: server, role, term, closeReason } = connection;
-  request.recovery = {
+  request.state = {
     kind: 'in-doubt',
-    loss: request.recovery.loss,
+    loss: request.state.loss,
     doubt: doubt === 'commit' ? { kind: doubt, commit: toLostCommit(entry) } : { kind: doubt },
     silentClose:
       wasRunning && closeReason.closedWithoutMessage

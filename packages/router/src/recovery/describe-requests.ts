@@ -37,7 +37,7 @@ export function describeLostRequests(
       control: describeControl(request),
       isComplete: request.complete,
       isSplit,
-      isOutOfAttempts: request.attempts >= MAX_REQUEST_ATTEMPTS,
+      isOutOfAttempts: request.progress.attempts >= MAX_REQUEST_ATTEMPTS,
       isReplicaRead: request.kind !== 'function' && request.destination === 'replica' && request.complete,
       doubtfulRead: describeDoubtfulRead(request),
       mayCommit: mayCommit(request, statusBefore, statusBefore !== 'I' && mayHaveWritten),
@@ -59,7 +59,7 @@ function describeControl(request: ClientRequest): LostRequestFacts['control'] {
 function describeDoubtfulRead(request: ClientRequest): LostRequestFacts['doubtfulRead'] {
   if (!isSyntacticallyRead(request)) return null;
   if (getUnresolvedCatalogNames(request).length > 0) return 'unknown-names';
-  return request.usedStaleCatalog ? 'stale-catalog' : null;
+  return request.progress.usedStaleCatalog ? 'stale-catalog' : null;
 }
 
 const isUndoneByAbort = ({ request, hasCompletedStatement }: InFlightRequest): boolean =>

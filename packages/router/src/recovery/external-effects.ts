@@ -23,11 +23,12 @@ export async function findExternalEffect(
 ): Promise<string | null> {
   const requests = (state.transaction?.recordedRequests ?? []).map(({ request }) => request);
   for (const queued of queue) {
-    if (queued !== head && !queued.inTransaction) break;
-    if (queued.attempts > 0) requests.push(queued);
+    if (queued !== head && !queued.progress.inTransaction) break;
+    if (queued.progress.attempts > 0) requests.push(queued);
   }
   // The cached catalog may lack DDL that the server had already applied when the requests ran.
-  const usedStaleCatalog = catalog.lookup.snapshot !== null && requests.some(request => request.usedStaleCatalog);
+  const usedStaleCatalog =
+    catalog.lookup.snapshot !== null && requests.some(request => request.progress.usedStaleCatalog);
   for (;;) {
     for (const request of requests) reclassifyRequest(request, classifier);
     if (requests.every(isReplayable) && !(usedStaleCatalog && catalog.isStale)) return null;

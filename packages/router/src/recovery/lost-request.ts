@@ -10,7 +10,7 @@ import type { SessionComponents } from '../frontend/session-components.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
 import { commandTagResult } from '../requests/local-response.ts';
 import type { LostCommit } from '../requests/pending-commit.ts';
-import type { RequestInDoubt } from '../requests/request-recovery.ts';
+import type { RequestInDoubt } from '../requests/request-state.ts';
 import { resolveCommitStatus } from './commit-status.ts';
 import { findExternalEffect, getRecoveryDeadlineMs } from './external-effects.ts';
 import { toRouterFailure } from './failures.ts';
@@ -35,7 +35,7 @@ export async function recoverLostRequest(
     Object.assign(findings, await check(components, request, recovery, decision));
   if (queue.head !== request) return;
   if (decision.kind === 'committed' && doubt.kind === 'commit') return acknowledge(components, request, doubt.commit);
-  request.recovery = { kind: 'retrying', loss };
+  request.state = { kind: 'retrying', loss };
   if (doubt.kind === 'commit' || doubt.kind === 'rolled-back') {
     const isUnknown = decision.kind === 'fail' && decision.error === 'outcome-unknown';
     context.stats.countRetry(isUnknown ? 'commit-unknown' : 'commit-rolled-back');
@@ -49,7 +49,7 @@ export async function recoverLostRequest(
 
 function describe(
   { state, catalog }: SessionComponents,
-  { attempts }: ClientRequest,
+  { progress: { attempts } }: ClientRequest,
   { doubt, silentClose }: RequestInDoubt,
   findings: Findings,
 ): RequestRecoveryFacts {

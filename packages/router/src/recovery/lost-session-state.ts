@@ -54,7 +54,7 @@ async function anyMatchesWithCurrentCatalog(
   for (;;) {
     for (const request of requests) {
       reclassifyRequest(request, classifier);
-      request.usedStaleCatalog = catalog.isStale;
+      request.progress.usedStaleCatalog = catalog.isStale;
     }
     const matches = requests.filter(predicate);
     if (matches.length === 0) return false;

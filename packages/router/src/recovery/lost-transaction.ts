@@ -166,8 +166,8 @@ export class TransactionRecovery {
         return { kind: 'failed', reason: `statement ${outcome.index + 1} has another answer there${statement}` };
       }
       case 'lost':
-        request.connectFailures += 1;
-        return request.connectFailures < MAX_REQUEST_ATTEMPTS
+        request.progress.connectFailures += 1;
+        return request.progress.connectFailures < MAX_REQUEST_ATTEMPTS
           ? null
           : { kind: 'failed', reason: outcome.cause.message };
     }

@@ -45,8 +45,8 @@ export function queueReplayTrigger({ state, queue }: SessionComponents): ClientR
     targetsPortal: false,
     nameChange: null,
   });
-  request.primaryReason = 'in a transaction';
-  request.recovery = { kind: 'replay-trigger' };
+  request.progress.primaryReason = 'in a transaction';
+  request.state = { kind: 'replay-trigger' };
   queue.enqueue(request);
   return request;
 }
@@ -54,6 +54,6 @@ export function queueReplayTrigger({ state, queue }: SessionComponents): ClientR
 /** Returns true if the client's next request is a ROLLBACK, and is waiting only for a replay that the router began. */
 export function isRollbackWaitingForReplay({ queue }: SessionComponents): boolean {
   const { head, last } = queue;
-  if (head?.recovery.kind !== 'replay-trigger' || queue.size !== 2) return false;
+  if (head?.state.kind !== 'replay-trigger' || queue.size !== 2) return false;
   return last !== undefined && last.complete && getCommitOrRollback(last) === 'rollback';
 }

@@ -157,7 +157,7 @@ function replayBatch(
     });
     // Pipeline all requests. If any response differs, the whole transaction is rolled back anyway.
     for (const request of requests) {
-      request.sentMessageCount = 0;
+      request.progress.sentMessageCount = 0;
       sendRequest(request, connection, sendContext);
     }
     connection.writeBuffer.flush();

@@ -102,7 +102,7 @@ export class SessionLossHandler {
   #gatherFacts(loss: SessionLoss): LostSessionFacts {
     const { state, queue, inFlight } = this.#components;
     const unanswered = [...[...inFlight].map(({ request }) => request), ...queue].filter(
-      ({ attempts }) => attempts > 0,
+      ({ progress }) => progress.attempts > 0,
     );
     const canRepeatSettings = loss.settingRequests !== null && state.status === 'I' && unanswered.length === 0;
     let { status } = state;

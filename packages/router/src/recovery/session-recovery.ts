@@ -5,6 +5,7 @@ import type { BackendConnection } from '../backend/connection.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
+import { isSkipped } from '../requests/request-state.ts';
 import type { OpenTransaction } from '../state/open-transaction.ts';
 import { recoverLostRequest } from './lost-request.ts';
 import { TransactionRecovery } from './lost-transaction.ts';
@@ -25,14 +26,14 @@ export class SessionRecovery {
   /** Returns null if the request can be routed, `blocked` if it must wait, and `dispatched` if it is finished. */
   intercept(request: ClientRequest): 'dispatched' | 'blocked' | null {
     const { context, state, queue, inFlight } = this.#components;
-    const { recovery } = request;
+    const recovery = request.state;
     if (recovery.kind === 'in-doubt')
       return inFlight.size > 0
         ? 'blocked'
         : this.#waiter.blockOn(recoverLostRequest(this.#components, this.#waiter, request, recovery));
     // A request of the client starts the replay just as well.
     if (recovery.kind === 'replay-trigger' && (queue.size > 1 || !mustRetakeLocks(state))) return 'dispatched';
-    if (request.sentMessageCount > 0 || request.skipped) return null;
+    if (request.progress.sentMessageCount > 0 || isSkipped(request)) return null;
     const { transaction } = state;
     const isTransactionLost = transaction !== null && transaction.lostOn !== null && !state.hasUnresolvedLoss;
     if (isTransactionLost && this.#transactionRecovery.decideWithoutServer(request, transaction)) return 'dispatched';

@@ -1,7 +1,6 @@
 // Defines `ClientRequest`, the unit in which the router queues, routes and retries a client's work, and the predicates
 // that describe what a request may do.
 
-import type { ReadBarrier } from '@understudy/core/routing';
 import {
   getSoleTransactionControl,
   getTransactionEndCommand,
@@ -18,7 +17,8 @@ import {
 } from '@understudy/core/sql';
 import { FrontendMessageType, frontend, type TransactionStatus } from '@understudy/wire';
 import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
-import { NO_RECOVERY, type RequestRecovery } from './request-recovery.ts';
+import { createRequestProgress, type RequestProgress } from './request-progress.ts';
+import { READY, type RequestState } from './request-state.ts';
 import type { StatementNameChange } from './statement-names.ts';
 
 /** One client message, as a range of the chunk in which it arrived. */
@@ -46,7 +46,21 @@ export interface ClientMessage {
  * Flush. The messages up to the Flush become a request of their own if they only prepare statements, or if the session
  * is in a transaction on a replica.
  */
-export interface ClientRequest {
+export interface ClientRequest extends Immutable<RequestContent> {
+  state: RequestState;
+  readonly progress: RequestProgress;
+}
+
+/** A request whose content can be changed. Only the code that reads or classifies a client's messages has this view. */
+export type RequestBuilder = RequestContent & Pick<ClientRequest, 'state' | 'progress'>;
+
+/** Gives the functions of this file access to a request's content. */
+const edit = (request: ClientRequest): RequestBuilder => request as RequestBuilder;
+
+type Immutable<T> = { readonly [K in keyof T]: T[K] extends (infer E)[] ? readonly E[] : T[K] };
+
+/** The messages that the client has sent, and their classification. */
+interface RequestContent {
   readonly kind: 'query' | 'extended' | 'function';
   readonly messages: ClientMessage[];
   /** The size of the request's messages in bytes, including COPY data. */
@@ -58,13 +72,6 @@ export interface ClientRequest {
    * ReadyForQuery, because the client's own Sync is still to come.
    */
   endsInFlush: boolean;
-  /**
-   * The request that holds the preceding messages, if they were split off at a Flush. Reset to null once the outcome of
-   * that request is known.
-   */
-  previousPart: ClientRequest | null;
-  /** Number of messages already sent to a backend. */
-  sentMessageCount: number;
   /**
    * The classified SQL texts that the request refers to, in order, whether it executes them or only prepares them. One
    * text may contain several statements.
@@ -85,92 +92,19 @@ export interface ClientRequest {
   destination: QueryDestination;
   /** The request executes a portal whose SQL text the router does not know, or is a fast-path function call. */
   runsUnknownSql: boolean;
-  /** Why the request must go to the primary from now on. Null if a replica is still allowed. */
-  primaryReason: string | null;
   /** Arrival time on the monotonic clock. The limit on waiting for a primary (`holdTimeoutMs`) counts from here. */
   readonly arrivedAtMs: number;
-  /** The request has failed, and its remaining messages are skipped up to the Sync. */
-  skipped: boolean;
-  /**
-   * The read barrier, which defines the commits that a read must see. Null until the request is first routed as a read.
-   */
-  barrier: ReadBarrier | null;
-  /**
-   * The length of `messages` when `barrier` was last reset. A request that is sent in parts uses it to detect new
-   * messages, which need a new barrier.
-   */
-  barrierMessageCount: number;
-  /** When the request began to wait for a fresh replica, on the monotonic clock. 0 before that. */
-  replicaWaitStartMs: number;
-  /** When the request began to wait for a primary. 0 if it is not waiting. */
-  primaryWaitStartMs: number;
-  /** Bytes of this request that count toward the size of the session's queue. */
-  queuedBytes: number;
-  /**
-   * Number of times that the request was sent to a server. If one server failure causes several lost attempts, they
-   * count as one.
-   */
-  attempts: number;
-  /** Number of failed attempts to get a connection for the request. */
-  connectFailures: number;
-  /**
-   * The request must not use a lane (a connection that multiplexes the reads of many sessions). Set after an attempt to
-   * use a lane did not succeed.
-   */
-  needsDedicatedConnection: boolean;
-  /** Whether the request was lost with a connection, and what remains to be decided about it. */
-  recovery: RequestRecovery;
-  /**
-   * Given one of the request's statements, returns the SQL commands that the router itself runs right after that
-   * statement. Null if the request needs no such commands.
-   */
-  internalCommands: ((statement: Statement) => readonly string[]) | null;
-  /** The request was sent inside a transaction, where a failed statement cannot be retried. */
-  inTransaction: boolean;
-  /**
-   * The backend must parse the SQL texts even if it already has them prepared, because their meaning may have just
-   * changed.
-   */
-  mustReparse: boolean;
-  /**
-   * On the backend that received the request, one of the statements has result columns that differ from those described
-   * to the client.
-   */
-  resultTypeChanged: boolean;
-  /**
-   * The first prepared statement that can no longer run as described to the client, with its error. Determined just
-   * before the request is sent.
-   */
-  invalidStatement: {
-    readonly statement: ClientPreparedStatement;
-    readonly error: Buffer;
-    readonly connection: object;
-  } | null;
-  /**
-   * The request ran while the catalog cache was stale, so its classification is unreliable and it may have had any
-   * effect.
-   */
-  usedStaleCatalog: boolean;
-  /** The request has already waited once for the catalog, and does not wait again. */
-  hasWaitedForCatalog: boolean;
   /** The request cannot be replayed, because COPY data or part of a long batch was discarded after it was sent. */
   isTruncated: boolean;
-  /**
-   * The request is DDL, and has already waited once while the router protected the reads running on replicas. The
-   * router protects those reads by taking their locks on the primary.
-   */
-  hasWaitedForReplicaReads: boolean;
 }
 
-export function createRequest(kind: ClientRequest['kind'], arrivedAtMs: number): ClientRequest {
+export function createRequest(kind: ClientRequest['kind'], arrivedAtMs: number): RequestBuilder {
   return {
     kind,
     messages: [],
     bytes: 0,
     complete: kind !== 'extended',
     endsInFlush: false,
-    previousPart: null,
-    sentMessageCount: 0,
     texts: [],
     executedTexts: [],
     classifierGeneration: -1,
@@ -178,27 +112,10 @@ export function createRequest(kind: ClientRequest['kind'], arrivedAtMs: number):
     effects: [],
     destination: 'session',
     runsUnknownSql: false,
-    primaryReason: null,
     arrivedAtMs,
-    skipped: false,
-    barrier: null,
-    barrierMessageCount: 0,
-    replicaWaitStartMs: 0,
-    primaryWaitStartMs: 0,
-    queuedBytes: 0,
-    attempts: 0,
-    connectFailures: 0,
-    needsDedicatedConnection: false,
-    recovery: NO_RECOVERY,
-    internalCommands: null,
-    inTransaction: false,
-    mustReparse: false,
-    resultTypeChanged: false,
-    invalidStatement: null,
-    usedStaleCatalog: false,
-    hasWaitedForCatalog: false,
     isTruncated: false,
-    hasWaitedForReplicaReads: false,
+    state: READY,
+    progress: createRequestProgress(),
   };
 }
 
@@ -206,7 +123,7 @@ export function createRequest(kind: ClientRequest['kind'], arrivedAtMs: number):
  * Returns true if the request so far contains only Parse and statement Describe messages, and none has been sent.
  * Statements can be prepared again on any backend, so the later messages that execute them may go to another server.
  */
-export function onlyPreparesStatements({ messages, sentMessageCount }: ClientRequest): boolean {
+export function onlyPreparesStatements({ messages, progress: { sentMessageCount } }: ClientRequest): boolean {
   return (
     sentMessageCount === 0 &&
     messages.every(
@@ -217,7 +134,7 @@ export function onlyPreparesStatements({ messages, sentMessageCount }: ClientReq
 }
 
 /** Marks the unsent messages of a failed request as skipped, and reverts their changes to statement names. */
-export function skipUnsentMessages({ messages, sentMessageCount }: ClientRequest): void {
+export function skipUnsentMessages({ messages, progress: { sentMessageCount } }: ClientRequest): void {
   for (const { type, statement, nameChange } of messages.slice(sentMessageCount)) {
     if (type === FrontendMessageType.parse && statement?.state === 'pending') statement.state = 'refused';
     nameChange?.reportOutcome(false, 0);
@@ -235,7 +152,7 @@ export function stricterDestination(a: QueryDestination, b: QueryDestination): Q
  * Adds a classified SQL text to the request, and updates the request's destination. `isExecuted` is false if the text
  * is only prepared. In a large batch, a text that was executed recently is not added again.
  */
-export function addSqlTextToRequest(request: ClientRequest, text: StatementCacheEntry, isExecuted: boolean): void {
+export function addSqlTextToRequest(request: RequestBuilder, text: StatementCacheEntry, isExecuted: boolean): void {
   const parsed = text.parsed;
   if (request.executedTexts.length >= BATCH_THRESHOLD && wasRecentlyExecuted(request, text)) return;
   if (!request.runsUnknownSql)
@@ -274,13 +191,46 @@ function wasRecentlyExecuted({ executedTexts }: ClientRequest, text: StatementCa
  */
 export function freeSentMessagesOfOversizedBatch(request: ClientRequest): void {
   if (request.bytes <= MAX_RETAINED_BYTES) return;
-  request.messages.splice(1, request.sentMessageCount - 1);
-  request.sentMessageCount = 1;
-  request.isTruncated = true;
+  edit(request).messages.splice(1, request.progress.sentMessageCount - 1);
+  edit(request).isTruncated = true;
+  request.progress.sentMessageCount = 1;
+}
+
+/** Removes the messages that were sent, so that the rest can go to another server as a request of its own. */
+export function removeSentMessages(request: ClientRequest): void {
+  for (const { start, end } of edit(request).messages.splice(0, request.progress.sentMessageCount))
+    edit(request).bytes -= end - start;
+  request.progress.sentMessageCount = 0;
+}
+
+/** Empties a request whose messages the router has answered, so that its remaining messages are routed afresh. */
+export function clearRequest(request: ClientRequest): void {
+  const { queuedBytes } = request.progress;
+  Object.assign(request, createRequest(request.kind, request.arrivedAtMs));
+  request.progress.queuedBytes = queuedBytes;
+}
+
+/** Appends a message that the client has sent, and returns the request. */
+export function appendMessage<Request extends ClientRequest>(request: Request, message: ClientMessage): Request {
+  edit(request).messages.push(message);
+  edit(request).bytes += message.end - message.start;
+  return request;
+}
+
+/** Makes the next {@link reclassifyRequest} classify the request again, because more is known about its texts. */
+export function invalidateClassification(request: ClientRequest): void {
+  edit(request).classifierGeneration = -1;
+}
+
+/** Records that a replica refused the request as a write. */
+export function classifyAsWrite(request: ClientRequest): void {
+  edit(request).destination = 'primary';
+  invalidateClassification(request);
 }
 
 /** Classifies the request again if the catalog has changed since its SQL texts were classified. */
-export function reclassifyRequest(request: ClientRequest, classifier: SqlClassifier): void {
+export function reclassifyRequest(clientRequest: ClientRequest, classifier: SqlClassifier): void {
+  const request = edit(clientRequest);
   if (request.classifierGeneration === classifier.generation || request.texts.length === 0) return;
   const [texts, executedTexts] = [request.texts.splice(0), request.executedTexts.splice(0)];
   request.statements.length = 0;
@@ -315,7 +265,7 @@ export const isDeallocateAllEffect = (effect: SessionEffect): boolean =>
  * wait for it.
  */
 export function mayWriteDespiteClassification(request: ClientRequest): boolean {
-  if (request.usedStaleCatalog) return true;
+  if (request.progress.usedStaleCatalog) return true;
   return request.texts.some(
     text =>
       text.parsed.reason.code === 'hint-replica' ||
@@ -367,7 +317,7 @@ export function runsUserCode({ reason }: Statement): boolean {
  */
 export function getSideEffectsOfCalledCode(request: ClientRequest): SideEffectLevel {
   if (request.texts.some(text => text.parsed.sideEffects === 'unknown')) return 'unknown';
-  const runsUnseenCode = request.kind === 'function' || request.runsUnknownSql || request.usedStaleCatalog;
+  const runsUnseenCode = request.kind === 'function' || request.runsUnknownSql || request.progress.usedStaleCatalog;
   return runsUnseenCode || request.texts.some(text => text.parsed.sideEffects === 'state') ? 'state' : 'nothing';
 }
 
@@ -515,13 +465,14 @@ export function isPlainCommit(request: ClientRequest): boolean {
  * Retains a message of a running COPY for replay. Marks the request as truncated instead if it exceeds
  * `MAX_RETAINED_BYTES`, or is not a simple Query with a single statement.
  */
-export function retainCopyDataForReplay(request: ClientRequest, message: ClientMessage): void {
+export function retainCopyDataForReplay(clientRequest: ClientRequest, message: ClientMessage): void {
+  const request = edit(clientRequest);
   request.bytes += message.end - message.start;
   request.isTruncated ||=
     request.kind !== 'query' || request.statements.length !== 1 || request.bytes > MAX_RETAINED_BYTES;
   if (!request.isTruncated) request.messages.push(message);
   else if (request.kind === 'query') request.messages.length = 1;
-  request.sentMessageCount = request.messages.length;
+  request.progress.sentMessageCount = request.messages.length;
 }
 
 const MAX_RETAINED_BYTES = 1024 * 1024;

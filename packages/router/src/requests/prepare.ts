@@ -96,7 +96,7 @@ export function sendParse(
   if (
     canUseSharedCache &&
     statement.clientName === '' &&
-    !request.mustReparse &&
+    !request.progress.mustReparse &&
     !connection.appliedSettings.receivesLogMessages
   ) {
     const recentParse = textCache.findRecentParse(text, connection.nameResolutionKey, atMs);
@@ -173,7 +173,7 @@ export function sendParse(
  * Parse result, because the result columns may turn out to have changed.
  */
 function canRetryTransparently(request: ClientRequest): boolean {
-  return request.complete && !request.inTransaction;
+  return request.complete && !request.progress.inTransaction;
 }
 
 /**
@@ -183,13 +183,13 @@ function canRetryTransparently(request: ClientRequest): boolean {
  */
 export function markForReparse(request: ClientRequest): boolean {
   if (
-    request.mustReparse ||
+    request.progress.mustReparse ||
     !request.messages.some(
       ({ type, statement }) => type === FrontendMessageType.parse && statement?.parsedFromCache === true,
     )
   )
     return false;
-  request.mustReparse = true;
+  request.progress.mustReparse = true;
   return true;
 }
 
@@ -253,7 +253,7 @@ function ensurePreparedWithName(
   const backendStatement = resolveBackendStatement(statement, connection, textCache);
   if (connection.statementCache.has(backendStatement)) return backendStatement;
   prepareOnBackend(backendStatement, INTERNAL_PARSE_RESPONSE, connection, outcome => {
-    if (outcome === 'mismatched') request.resultTypeChanged = true;
+    if (outcome === 'mismatched') request.progress.resultTypeChanged = true;
   });
   return backendStatement;
 }
@@ -365,7 +365,7 @@ export function sendParseForDeallocate(
  * unchanged.
  */
 export function findStatementsNeedingColumnCheck(
-  { messages, invalidStatement }: ClientRequest,
+  { messages, progress: { invalidStatement } }: ClientRequest,
   connection: BackendConnection,
 ): readonly ClientPreparedStatement[] {
   if (invalidStatement?.connection === connection) return NO_STATEMENTS;
@@ -397,7 +397,7 @@ export async function prepareAndFindInvalidStatement(
   statements: readonly ClientPreparedStatement[],
   connection: BackendConnection,
   textCache: QueryTextCache,
-): Promise<ClientRequest['invalidStatement']> {
+): Promise<ClientRequest['progress']['invalidStatement']> {
   let rejection = null as ErrorFields | null;
   let firstInvalid = null as { readonly statement: ClientPreparedStatement; readonly outcome: PrepareOutcome } | null;
   const parseResponse = { ...INTERNAL_PARSE_RESPONSE, onError: (fields: ErrorFields) => (rejection = fields) };

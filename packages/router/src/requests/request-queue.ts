@@ -53,14 +53,14 @@ export class RequestQueue {
   /** Puts requests back at the front of the queue for a retry. */
   requeue(requests: readonly ClientRequest[]): void {
     for (const request of requests) {
-      request.sentMessageCount = 0;
+      request.progress.sentMessageCount = 0;
       this.#setQueuedBytes(request, request.bytes);
     }
     this.#requests.unshiftAll(requests);
   }
 
   #setQueuedBytes(request: ClientRequest, bytes: number): void {
-    this.#bytes += bytes - request.queuedBytes;
-    request.queuedBytes = bytes;
+    this.#bytes += bytes - request.progress.queuedBytes;
+    request.progress.queuedBytes = bytes;
   }
 }

@@ -8,12 +8,14 @@ import type { CachedQueryText, QueryTextCache } from '../backend/query-text-cach
 import { messageTooLargeError, tooManyPreparedStatementsError } from '../errors.ts';
 import {
   addSqlTextToRequest,
+  appendMessage,
   type ClientMessage,
   type ClientRequest,
   containsDeallocateAll,
   createRequest,
   isDeallocateAllEffect,
   onlyPreparesStatements,
+  type RequestBuilder,
 } from './client-request.ts';
 import { REFUSED_MESSAGE_TYPE } from './prepare.ts';
 import { PreparedStatementNames, type StatementNameChange } from './statement-names.ts';
@@ -86,12 +88,12 @@ export class RequestReader implements FrameHandler {
   readonly #maxPartBytes: number;
   readonly #statementNames = new PreparedStatementNames();
   readonly #portals = new Map<string, ClientPreparedStatement | null>();
-  #openRequest: ClientRequest | null = null;
+  #openRequest: RequestBuilder | null = null;
   /**
    * The request that continues a replica transaction after the latest split at a Flush. Null if that split did not
    * leave a replica transaction open.
    */
-  #replicaContinuation: ClientRequest | null = null;
+  #replicaContinuation: RequestBuilder | null = null;
   /** Number of messages received since the current part reached `#maxPartBytes`. Zero while it is below that size. */
   #messagesPastPartLimit = 0;
   #deferredMessages: DeferredMessage[] = [];
@@ -196,7 +198,7 @@ export class RequestReader implements FrameHandler {
    */
   #handleCopy(clientMessage: ClientMessage): void {
     const request = this.#openRequest;
-    if (request !== null && request.sentMessageCount < request.messages.length)
+    if (request !== null && request.progress.sentMessageCount < request.messages.length)
       this.#addMessage(request, clientMessage);
     else this.#receiver.onCopy(clientMessage);
   }
@@ -260,7 +262,7 @@ export class RequestReader implements FrameHandler {
    * Appends a Query or FunctionCall message, which ends a request without a Sync, and dispatches the request. Any
    * extended-protocol messages since the last Sync belong to the same transaction.
    */
-  #completeWithoutSync(request: ClientRequest, clientMessage: ClientMessage, sql: StatementCacheEntry | null): void {
+  #completeWithoutSync(request: RequestBuilder, clientMessage: ClientMessage, sql: StatementCacheEntry | null): void {
     this.#openRequest = null;
     request.complete = true;
     if (sql === null) markRunsUnknownSql(request);
@@ -272,7 +274,7 @@ export class RequestReader implements FrameHandler {
   #applyDeallocations(
     sql: StatementCacheEntry,
     target: ClientPreparedStatement | null,
-    request: ClientRequest,
+    request: RequestBuilder,
   ): StatementNameChange | null {
     if (target !== null) return this.#statementNames.remove([target.clientName], request);
     if (!containsDeallocateAll(sql)) return null;
@@ -342,7 +344,7 @@ export class RequestReader implements FrameHandler {
     name: string,
     text: CachedQueryText,
     deallocatedStatementName: string | null,
-    request: ClientRequest,
+    request: RequestBuilder,
   ): { readonly statement: ClientPreparedStatement; readonly change: StatementNameChange | null } {
     const existing = name === '' ? null : this.#statementNames.get(name);
     const statement: ClientPreparedStatement = {
@@ -420,7 +422,7 @@ export class RequestReader implements FrameHandler {
     // In a replica transaction, split the request at each Flush. The router can then check for each part whether the
     // replica is fresh enough and is able to run the part.
     const canSplitOnReplica =
-      request.sentMessageCount === 0 &&
+      request.progress.sentMessageCount === 0 &&
       (request === this.#replicaContinuation || this.#receiver.isInReplicaTransaction(request)) &&
       canInsertSync(request);
     // Also split a request that only prepares statements, but only if the Flush is the last message in the received
@@ -428,7 +430,10 @@ export class RequestReader implements FrameHandler {
     if (canSplitOnReplica || (onlyPreparesStatements(request) && end === chunk.length)) {
       request.endsInFlush = true;
       request.complete = true;
-      this.#openRequest = { ...createRequest('extended', this.#receiver.nowMs()), previousPart: request };
+      this.#openRequest = {
+        ...createRequest('extended', this.#receiver.nowMs()),
+        state: { kind: 'after-part', previousPart: request },
+      };
       this.#replicaContinuation =
         canSplitOnReplica && !request.statements.some(isEndOfTransaction) ? this.#openRequest : null;
     }
@@ -439,12 +444,12 @@ export class RequestReader implements FrameHandler {
    * Adds a prepared statement's text to the request. The text is reclassified first, because the catalog may have
    * changed since it was prepared.
    */
-  #addPreparedText(request: ClientRequest, { classification }: ClientPreparedStatement, isExecuted: boolean): void {
+  #addPreparedText(request: RequestBuilder, { classification }: ClientPreparedStatement, isExecuted: boolean): void {
     this.#classifier.reclassifyIfStale(classification);
     addSqlTextToRequest(request, classification, isExecuted);
   }
 
-  #getOrCreateOpenRequest(kind: ClientRequest['kind'] = 'extended'): ClientRequest {
+  #getOrCreateOpenRequest(kind: RequestBuilder['kind'] = 'extended'): RequestBuilder {
     if (this.#openRequest === null) {
       if (this.#statementNames.pendingCount > 0 && this.#receiver.areEarlierRequestsDone(null))
         this.#statementNames.confirmPending(null);
@@ -454,7 +459,7 @@ export class RequestReader implements FrameHandler {
     return this.#openRequest;
   }
 
-  #addMessage(request: ClientRequest, message: ClientMessage): void {
+  #addMessage(request: RequestBuilder, message: ClientMessage): void {
     const fullParts = Math.floor(request.bytes / this.#maxPartBytes);
     appendMessage(request, message);
     if (this.#messagesPastPartLimit === 0 && request.bytes < (fullParts + 1) * this.#maxPartBytes) return;
@@ -472,7 +477,7 @@ export class RequestReader implements FrameHandler {
  * outcome. Returns false during a COPY, because the backend would ignore the Sync. Also returns false if further
  * messages follow the statement that ends the transaction.
  */
-function canInsertSync({ statements, messages }: ClientRequest): boolean {
+function canInsertSync({ statements, messages }: RequestBuilder): boolean {
   if (statements.some(({ reason }) => reason.code === 'copy-in')) return false;
   const endIndex = statements.findIndex(isEndOfTransaction);
   return endIndex < 0 || (endIndex === statements.length - 1 && messages.at(-1)?.type === FrontendMessageType.execute);
@@ -488,7 +493,7 @@ function getDeallocatedName({ parsed }: StatementCacheEntry): string | null {
 }
 
 /** Marks a request as running something whose text the router has not seen, and routes the request to the primary. */
-function markRunsUnknownSql(request: ClientRequest): void {
+function markRunsUnknownSql(request: RequestBuilder): void {
   request.runsUnknownSql = true;
   request.destination = 'primary';
 }
@@ -502,10 +507,4 @@ function createMessage(
   nameChange: StatementNameChange | null = null,
 ): ClientMessage {
   return { type, chunk, start, end, statement, targetsPortal: false, nameChange };
-}
-
-function appendMessage(request: ClientRequest, message: ClientMessage): ClientRequest {
-  request.messages.push(message);
-  request.bytes += message.end - message.start;
-  return request;
 }

@@ -60,23 +60,23 @@ export function sendRequest(
   beforeSync: (() => void) | null = null,
 ): void {
   closeEvictedStatements(connection, context.maxServerStatements);
-  if (request.sentMessageCount === 0) request.resultTypeChanged = false;
-  if (request.invalidStatement?.connection !== connection) request.invalidStatement = null;
+  if (request.progress.sentMessageCount === 0) request.progress.resultTypeChanged = false;
+  if (request.progress.invalidStatement?.connection !== connection) request.progress.invalidStatement = null;
   updateConnectionFlags(request, connection);
   if (mayCacheClientSpecificPlans(request, context.catalogLookup)) connection.updateLeftovers({ hasStalePlans: true });
   if (getSideEffectsOfCalledCode(request) !== 'nothing') connection.statementCache.forgetXidQuery();
   const target: RequestOnConnection = { request, connection, textCache: context.textCache };
   if (beforeSync !== null && request.kind === 'query') {
     sendAsExtended(request.messages[0] as ClientMessage, connection, beforeSync);
-    request.sentMessageCount = 1;
+    request.progress.sentMessageCount = 1;
     return;
   }
-  for (let i = request.sentMessageCount; i < request.messages.length; i++) {
+  for (let i = request.progress.sentMessageCount; i < request.messages.length; i++) {
     if (beforeSync !== null && i === request.messages.length - 1) beforeSync();
     sendMessage(request.messages[i] as ClientMessage, target);
   }
-  request.sentMessageCount = request.messages.length;
-  request.invalidStatement = null;
+  request.progress.sentMessageCount = request.messages.length;
+  request.progress.invalidStatement = null;
   // After DEALLOCATE ALL or DISCARD ALL, forget the backend's prepared statements as soon as the command is sent.
   // Requests pipelined behind the command will then prepare their statements again.
   if (request.effects.length > 0 && request.texts.some(containsDeallocateAll)) connection.statementCache.forgetAll();
@@ -216,8 +216,8 @@ function sendExecute(message: ClientMessage, target: RequestOnConnection): void 
   // DEALLOCATE ALL drops the backend's statements, so later messages of the same request must prepare their statements
   // again.
   if (statement !== null && containsDeallocateAll(statement.classification)) connection.statementCache.forgetAll();
-  if (request.internalCommands === null || statement === null) return;
-  for (const command of statement.classification.parsed.statements.flatMap(request.internalCommands))
+  if (request.progress.internalCommands === null || statement === null) return;
+  for (const command of statement.classification.parsed.statements.flatMap(request.progress.internalCommands))
     sendInternalExtendedCommand(command, connection);
 }
 
@@ -303,12 +303,12 @@ function sendQuery(message: ClientMessage, target: RequestOnConnection): void {
   connection.statementCache.dropUnnamed();
   connection.statementCache.endSyncGroup();
   const expected = withNameChangeCallback(SHARED_PENDING_RESPONSE_BY_KIND.query, message);
-  if (request.internalCommands !== null) {
+  if (request.progress.internalCommands !== null) {
     // A Query is always the last message of its request, so the Query's text is the last of `executedTexts`. No
     // internal command is added after a lone DISCARD, because PostgreSQL rejects DISCARD ALL in a Query with several
     // statements.
     const { statements = [], effects = [] } = request.executedTexts.at(-1)?.parsed ?? {};
-    const commands = statements.map(request.internalCommands);
+    const commands = statements.map(request.progress.internalCommands);
     const isLoneDiscard = statements.length === 1 && effects[0]?.kind === 'discard';
     if (commands.some(({ length }) => length > 0) && !isLoneDiscard)
       return sendQueryWithInternalCommands(message, commands, expected, connection);
@@ -359,8 +359,8 @@ function sendBind(message: ClientMessage, target: RequestOnConnection): void {
     sendRenamedBind(message, escapeReservedStatementName(name), connection);
     return;
   }
-  if (statement === target.request.invalidStatement?.statement)
-    return sendFailingParse(target.request.invalidStatement.error, connection);
+  if (statement === target.request.progress.invalidStatement?.statement)
+    return sendFailingParse(target.request.progress.invalidStatement.error, connection);
   const name = ensurePrepared(statement, target);
   if (name === statement.clientName) forwardUnchanged(message, connection, SHARED_PENDING_RESPONSE_BY_KIND.bind);
   else sendRenamedBind(message, name, connection);
@@ -378,8 +378,8 @@ function sendDescribe(message: ClientMessage, target: RequestOnConnection): void
   const { connection } = target;
   if (message.targetsPortal) return forwardUnchanged(message, connection, SHARED_PENDING_RESPONSE_BY_KIND.describe);
   if (isMissingStatement(statement)) return sendDescribeOrCloseOfMissingStatement(message, connection);
-  if (statement === target.request.invalidStatement?.statement)
-    return sendFailingParse(target.request.invalidStatement.error, connection);
+  if (statement === target.request.progress.invalidStatement?.statement)
+    return sendFailingParse(target.request.progress.invalidStatement.error, connection);
   connection.writeBuffer.add(frontend.encodeDescribe({ kind: 'statement', name: ensurePrepared(statement, target) }));
   connection.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND.describe);
 }

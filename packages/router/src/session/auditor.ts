@@ -165,4 +165,4 @@ export class SessionAuditor {
 
 /** Returns true if the request was classified with an up-to-date catalog cache that had every name in the request. */
 const hasReliableClassification = (request: ClientRequest): boolean =>
-  !request.usedStaleCatalog && getUnresolvedCatalogNames(request).length === 0;
+  !request.progress.usedStaleCatalog && getUnresolvedCatalogNames(request).length === 0;

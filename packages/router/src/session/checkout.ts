@@ -109,7 +109,7 @@ export class SessionCheckout {
    */
   #onReplicaRefusedSettings(request: ClientRequest, connection: BackendConnection, error: Error): void {
     const { state } = this.#components;
-    request.primaryReason = `${connection.member} does not take the session's settings: ${error.message}`;
+    request.progress.primaryReason = `${connection.member} does not take the session's settings: ${error.message}`;
     if (connection.appliedSettings === SettingValueMap.EMPTY) state.settingsRejectedByReplicas = state.settings.current;
     else connection.destroy(error);
   }

@@ -19,6 +19,7 @@ import {
   isSyntacticallyRead,
   reclassifyRequest,
 } from '../requests/client-request.ts';
+import { isSkipped, READY } from '../requests/request-state.ts';
 import { SessionCheckout } from './checkout.ts';
 import type { MultiplexedReader } from './multiplexed-read.ts';
 import type { RequestOutcomeHandler } from './outcome-handler.ts';
@@ -70,24 +71,23 @@ export class RequestDispatcher {
 
   dispatch(request: ClientRequest): DispatchResult {
     const { classifier, state, inFlight, backends } = this.#components;
-    if (request.previousPart !== null) {
+    if (request.state.kind === 'after-part') {
       if (inFlight.size > 0) return 'blocked';
-      request.skipped = request.previousPart.skipped;
-      request.previousPart = null;
+      request.state = isSkipped(request.state.previousPart) ? request.state.previousPart.state : READY;
     }
-    if (request.sentMessageCount === 0) {
+    if (request.progress.sentMessageCount === 0) {
       state.settings.preserveLoginDefaults(backends.user.defaults.overrides);
       reclassifyRequest(request, classifier);
-      request.mustReparse ||= state.mustReparse(performance.now());
+      request.progress.mustReparse ||= state.mustReparse(performance.now());
     }
     const recoveryResult = this.#recovery.intercept(request);
     if (recoveryResult !== null) return recoveryResult;
     const previous = inFlight.last;
-    if (request.sentMessageCount === 0) {
+    if (request.progress.sentMessageCount === 0) {
       if (previous?.connection.pendingResponses.needsInputToFinishCopy === true)
         return this.#sender.send(request, previous.connection, 'behind a COPY');
       if (this.#pipelineGate.mustWait(request, previous, state.settings)) return 'blocked';
-      const catalogWait = request.skipped ? null : this.#loadCatalogNamesAndWaitIfRead(request);
+      const catalogWait = isSkipped(request) ? null : this.#loadCatalogNamesAndWaitIfRead(request);
       if (catalogWait !== null) return this.#waiter.blockOnCancellable(request, catalogWait);
       if (previous === undefined) this.#checkout.switchLoginSettingsIfRequestMayReset(request);
       else if (!this.#checkout.canPipeline(request, previous.connection, previous.statusAfter)) return 'blocked';
@@ -123,7 +123,7 @@ export class RequestDispatcher {
         return 'blocked';
       case 'delay':
         // The read must see only the commits from before it arrived, so its barrier precedes the delay.
-        request.barrier ??= this.#components.context.freshness.createBarrier();
+        request.progress.barrier ??= this.#components.context.freshness.createBarrier();
         return this.#waiter.blockOnCancellable(request, sleep(route.ms));
       case 'continue':
         return this.#replicaTransaction.dispatchContinuation(request);
@@ -158,16 +158,16 @@ export class RequestDispatcher {
     const { context, catalog, inFlight } = this.#components;
     const names = getUnresolvedCatalogNames(request);
     const isLoading = catalog.recordUse(names);
-    request.usedStaleCatalog = catalog.isStale;
+    request.progress.usedStaleCatalog = catalog.isStale;
     if (
       !isLoading ||
-      request.hasWaitedForCatalog ||
+      request.progress.hasWaitedForCatalog ||
       inFlight.size > 0 ||
       this.#transactionConnection !== null ||
       !isSyntacticallyRead(request)
     )
       return null;
-    request.hasWaitedForCatalog = true;
+    request.progress.hasWaitedForCatalog = true;
     const { freshWaitMs } = context.options;
     return catalog.mayFinishLoadingWithin(freshWaitMs) ? catalog.waitForLoad(freshWaitMs) : null;
   }
@@ -178,9 +178,13 @@ export class RequestDispatcher {
    */
   #protectReplicaReadsFromDdl(request: ClientRequest): Promise<void> | null {
     const { context, inFlight } = this.#components;
-    if (request.hasWaitedForReplicaReads || inFlight.size > 0 || !request.statements.some(isDdlMaintenanceOrLock))
+    if (
+      request.progress.hasWaitedForReplicaReads ||
+      inFlight.size > 0 ||
+      !request.statements.some(isDdlMaintenanceOrLock)
+    )
       return null;
-    request.hasWaitedForReplicaReads = true;
+    request.progress.hasWaitedForReplicaReads = true;
     return context.longReads.protectReadsFromDdl();
   }
 

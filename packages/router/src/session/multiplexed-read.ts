@@ -19,7 +19,7 @@ import { describeLaneForCheckout } from '../lanes/lane-checkout.ts';
 import { canMultiplex, type MultiplexedLaneOpenResult, recordStatementRunStats } from '../lanes/lane-manager.ts';
 import type { ServerRole } from '../pool/open-connection.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
-import { recordLostAttempt } from '../requests/request-recovery.ts';
+import { recordLostAttempt } from '../requests/request-state.ts';
 import { mayCacheClientSpecificPlans } from '../requests/send-request.ts';
 import { describeRequestForCheckout, describeSessionForCheckout } from '../state/checkout-facts.ts';
 import { toStatementSample } from '../state/in-flight-request.ts';
@@ -111,7 +111,7 @@ export class MultiplexedReader implements MultiplexedReadListener {
     this.#speculativeRead = speculativeRead;
     if (speculativeRead !== null) context.speculativeReads.requestValidationProbe(speculativeRead);
     context.freshness.onReadStarted(server.id);
-    request.attempts += 1;
+    request.progress.attempts += 1;
     recordRoute(request, { member: server.id, reason });
     return 'sent';
   }
@@ -128,10 +128,10 @@ export class MultiplexedReader implements MultiplexedReadListener {
     });
     const outcome = await this.#waiter.awaitOrFailOnCancel(request, Promise.race([opening, cancelled]), cancel);
     if (outcome === 'open') return;
-    request.needsDedicatedConnection = true;
+    request.progress.needsDedicatedConnection = true;
     if (outcome !== 'failed') return;
     this.#components.context.freshness.onReadFailed(server.id, 'not-started');
-    request.connectFailures += 1;
+    request.progress.connectFailures += 1;
   }
 
   /**
@@ -167,7 +167,7 @@ export class MultiplexedReader implements MultiplexedReadListener {
    */
   #retryStaleRead(read: MultiplexedLaneRead, from: BackendConnection): void {
     this.#components.context.freshness.onReadAbandoned(from.member);
-    read.request.attempts -= 1;
+    read.request.progress.attempts -= 1;
     this.#requeue(read);
   }
 
@@ -213,7 +213,7 @@ export class MultiplexedReader implements MultiplexedReadListener {
       recordLostAttempt(read.request, from.member, performance.now());
     } else {
       freshness.onReadAbandoned(from.member);
-      read.request.attempts -= 1;
+      read.request.progress.attempts -= 1;
     }
     const [text] = read.request.texts;
     if (reason === 'too-large' && text !== undefined)
@@ -222,7 +222,7 @@ export class MultiplexedReader implements MultiplexedReadListener {
   }
 
   #retryOnDedicatedConnection(read: MultiplexedLaneRead): void {
-    read.request.needsDedicatedConnection = true;
+    read.request.progress.needsDedicatedConnection = true;
     this.#requeue(read);
   }
 

@@ -16,6 +16,7 @@ import { recoverFromConnectionLoss } from '../recovery/connection-loss.ts';
 import {
   type ClientRequest,
   getSideEffectsOfCalledCode,
+  invalidateClassification,
   isCommit,
   isOnlySetOrShow,
   mayWrite,
@@ -126,17 +127,13 @@ export class RequestOutcomeHandler implements InFlightObserver {
     if (mayWrite(request)) stats.writes += 1;
     else recordDurationAndResponseSize(entry, durationMs);
     this.#schemaChanges.onCompleted(entry, status);
-    if (sideEffects !== 'nothing') this.#addUnaudited(request);
+    if (sideEffects !== 'nothing') this.auditor.addUnaudited(request, 'primary');
     if (sideEffects !== 'nothing' || request.statements.some(runsUserCode)) {
       state.recordPossibleDdl(performance.now());
       sendContext.textCache.invalidateParseResults();
     }
     if (state.applyPrimaryCompletion(entry, status, sideEffects)) freshness.recordCommit(state.consistencyState);
     else if (status === 'I' && !isOnlySetOrShow(request)) freshness.recordPrimaryRead(state.consistencyState);
-  }
-
-  #addUnaudited(request: ClientRequest): void {
-    this.auditor.addUnaudited(request, 'primary');
   }
 
   onReadyForQueryForwarded({ connection, request }: InFlightRequest, status: TransactionStatus): void {
@@ -166,8 +163,8 @@ export class RequestOutcomeHandler implements InFlightObserver {
     // Only the first request failed, so this attempt does not count against the later requests. The later requests are
     // classified again, because they may use a statement that the failure has revealed to be a write.
     for (const laterRequest of requests.slice(1)) {
-      laterRequest.attempts -= 1;
-      laterRequest.classifierGeneration = -1;
+      laterRequest.progress.attempts -= 1;
+      invalidateClassification(laterRequest);
     }
     queue.requeue(requests);
     if (this.#needsNewConnection) backends.releaseAndRequireNewConnection(from);
@@ -224,7 +221,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     // functions may have changed the settings again. The backend's ParameterStatus is then correct, and must be
     // forwarded.
     const forwardsParameterStatus =
-      entry.request.internalCommands !== null &&
+      entry.request.progress.internalCommands !== null &&
       entry.request.executedTexts.some(text => text.parsed.sideEffects !== 'nothing');
     return findSettingResetsStillInEffect(
       entry.request,

@@ -57,36 +57,41 @@ export class ReadDispatcher {
     const { context, state, backends, inFlight } = this.#components;
     const { freshness } = context;
     const { routerSettings, consistencyState, settings } = state;
-    request.barrier ??= freshness.createBarrier();
+    request.progress.barrier ??= freshness.createBarrier();
     const last = inFlight.last;
     if (last !== undefined) {
       const canPipeline =
         last.connection.role === 'replica' &&
         !last.isSplit &&
         last.connection.appliedSettings.equals(settings.current) &&
-        freshness.canPipelineOn(last.connection.member, level, request.barrier, consistencyState);
+        freshness.canPipelineOn(last.connection.member, level, request.progress.barrier, consistencyState);
       if (canPipeline) return this.#sender.send(request, last.connection, describeRouteReason('fresh-replica'));
       const isBarrierPending =
-        level.kind === 'strong' && last.connection.role === 'replica' && freshness.isBarrierPending(request.barrier);
-      return isBarrierPending ? this.#waiter.blockOn(freshness.waitForBarrier(request.barrier)) : 'blocked';
+        level.kind === 'strong' &&
+        last.connection.role === 'replica' &&
+        freshness.isBarrierPending(request.progress.barrier);
+      return isBarrierPending ? this.#waiter.blockOn(freshness.waitForBarrier(request.progress.barrier)) : 'blocked';
     }
     const { replica } = backends;
-    if (replica !== null && freshness.canPipelineOn(replica.member, level, request.barrier, consistencyState)) {
+    if (
+      replica !== null &&
+      freshness.canPipelineOn(replica.member, level, request.progress.barrier, consistencyState)
+    ) {
       return this.#sendOnReplicaConnection(request, replica, describeRouteReason('fresh-replica'));
     }
     if (replica !== null) backends.release(replica);
     const now = performance.now();
-    if (request.replicaWaitStartMs === 0) request.replicaWaitStartMs = now;
+    if (request.progress.replicaWaitStartMs === 0) request.progress.replicaWaitStartMs = now;
     const canUseLane = this.#multiplexedReader.canSend(request);
     const batchReplicaId = canUseLane ? context.lanes.getBatchServer(backends.user, settings.current) : null;
     const routeQuery = {
       preference: routerSettings.route,
       level,
-      waitedMs: now - request.replicaWaitStartMs,
+      waitedMs: now - request.progress.replicaWaitStartMs,
       batchReplicaId,
     };
     const speculation = canUseLane
-      ? context.speculativeReads.plan(routeQuery, request.barrier, consistencyState)
+      ? context.speculativeReads.plan(routeQuery, request.progress.barrier, consistencyState)
       : null;
     if (speculation !== null) {
       const sendResult = this.#multiplexedReader.send(
@@ -99,7 +104,10 @@ export class ReadDispatcher {
       if (sendResult === 'sent') return 'dispatched';
       if (sendResult !== 'no-capacity') return this.#waiter.blockOn(sendResult);
     }
-    return this.#applyRouteDecision(request, freshness.routeRead(routeQuery, request.barrier, consistencyState));
+    return this.#applyRouteDecision(
+      request,
+      freshness.routeRead(routeQuery, request.progress.barrier, consistencyState),
+    );
   }
 
   #applyRouteDecision(request: ClientRequest, decision: RouteDecision): DispatchResult {
@@ -173,13 +181,14 @@ export class ReadDispatcher {
     try {
       await this.#waiter.waitForConnection(request, server, 'replica', term);
     } catch (error) {
-      if (error instanceof ReplicaLacksRoleChangesError) request.primaryReason = error.message;
+      if (error instanceof ReplicaLacksRoleChangesError) request.progress.primaryReason = error.message;
       if (error instanceof CheckoutSuperseded) return;
       if (error instanceof RouterFailure) return this.#waiter.fail(request, error);
       this.#components.context.freshness.onReadFailed(server.id, 'not-started');
-      request.connectFailures += 1;
-      const shouldGiveUp = request.connectFailures >= MAX_REQUEST_ATTEMPTS || error instanceof LoginRefused;
-      if (shouldGiveUp) request.primaryReason = `${server.id} could not be connected to: ${(error as Error).message}`;
+      request.progress.connectFailures += 1;
+      const shouldGiveUp = request.progress.connectFailures >= MAX_REQUEST_ATTEMPTS || error instanceof LoginRefused;
+      if (shouldGiveUp)
+        request.progress.primaryReason = `${server.id} could not be connected to: ${(error as Error).message}`;
     }
   }
 }

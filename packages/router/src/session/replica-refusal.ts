@@ -4,7 +4,7 @@
 import type { ErrorFields } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
-import type { ClientRequest } from '../requests/client-request.ts';
+import { type ClientRequest, classifyAsWrite } from '../requests/client-request.ts';
 
 const ROUTINE_FIELD = 0x52;
 /** The routines that report "cannot use serializable mode in a hot standby" (predicate.c, and guc.c for variable.c). */
@@ -24,12 +24,10 @@ export function rerouteAfterReplicaRefusal(
   cause: ErrorFields,
 ): void {
   context.stats.countRetry(cause.code);
-  request.primaryReason = `${from.member} refused it: ${cause.message}`;
+  request.progress.primaryReason = `${from.member} refused it: ${cause.message}`;
   if (cause.code === '25006') {
     for (const text of request.texts) classifier.recordReadOnlyError(text);
-    request.destination = 'primary';
-    // Force reclassification before the retry, so that the request counts as a possible write.
-    request.classifierGeneration = -1;
+    classifyAsWrite(request);
   }
   if (cause.code === '0A000' && SERIALIZABLE_REFUSAL_ROUTINES.has(cause.others?.get(ROUTINE_FIELD) ?? ''))
     state.settingsRejectedByReplicas = state.settings.current;

@@ -73,11 +73,15 @@ export class ReplicaTransactionDispatcher {
     if (
       !isOnReplica ||
       entry.failed ||
-      !request.messages.slice(request.sentMessageCount).some(({ type }) => type === FrontendMessageType.bind)
+      !request.messages.slice(request.progress.sentMessageCount).some(({ type }) => type === FrontendMessageType.bind)
     )
       return this.#sender.sendContinuation(request);
-    if (request.barrierMessageCount !== request.messages.length)
-      Object.assign(request, { barrierMessageCount: request.messages.length, barrier: null, replicaWaitStartMs: 0 });
+    if (request.progress.barrierMessageCount !== request.messages.length)
+      Object.assign(request.progress, {
+        barrierMessageCount: request.messages.length,
+        barrier: null,
+        replicaWaitStartMs: 0,
+      });
     if (entry.statusBefore !== 'I') return this.#continueInTransaction(request, entry);
     if (request.destination !== 'replica' || this.#isReplicaFreshEnough(request, entry.connection))
       return this.#sender.sendContinuation(request);
@@ -125,7 +129,7 @@ export class ReplicaTransactionDispatcher {
       return 'dispatched';
     }
     transaction.connection = null;
-    request.primaryReason ??= reason;
+    request.progress.primaryReason ??= reason;
     context.stats.countRetry('moved');
     this.#outcomeHandler.auditor.rollBackAbandonedTransaction(from);
     return 'blocked';
@@ -146,11 +150,11 @@ export class ReplicaTransactionDispatcher {
   #isReplicaFreshEnough(request: ClientRequest, connection: BackendConnection): boolean {
     const { context, state } = this.#components;
     if (getStandbyClusterSource(context.topologyTracker.topology) !== null) return true;
-    request.barrier ??= context.freshness.createBarrier();
+    request.progress.barrier ??= context.freshness.createBarrier();
     return context.freshness.canPipelineOn(
       connection.member,
       state.consistencyLevelFor(request),
-      request.barrier,
+      request.progress.barrier,
       state.consistencyState,
     );
   }
@@ -162,11 +166,11 @@ export class ReplicaTransactionDispatcher {
    */
   #waitForWalReplay(request: ClientRequest, timeoutMs: number): DispatchResult | null {
     const now = performance.now();
-    if (request.replicaWaitStartMs === 0) request.replicaWaitStartMs = now;
-    if (request.barrier === null || now - request.replicaWaitStartMs >= timeoutMs) return null;
+    if (request.progress.replicaWaitStartMs === 0) request.progress.replicaWaitStartMs = now;
+    if (request.progress.barrier === null || now - request.progress.replicaWaitStartMs >= timeoutMs) return null;
     return this.#waiter.blockOnCancellable(
       request,
-      this.#components.context.freshness.waitForProbeOrReplay(request.barrier),
+      this.#components.context.freshness.waitForProbeOrReplay(request.progress.barrier),
     );
   }
 }

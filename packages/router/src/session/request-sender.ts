@@ -21,9 +21,11 @@ import {
   mayWriteDespiteClassification,
   mustRunBeforeFirstSnapshot,
   predictTransactionStatus,
+  removeSentMessages,
 } from '../requests/client-request.ts';
 import type { PendingCommit } from '../requests/pending-commit.ts';
 import { findStatementsNeedingColumnCheck, prepareAndFindInvalidStatement } from '../requests/prepare.ts';
+import { isSkipped, setSkipped } from '../requests/request-state.ts';
 import { sendRequest } from '../requests/send-request.ts';
 import { createInFlightRequest, type InFlightRequest } from '../state/in-flight-request.ts';
 import type { OpenTransaction } from '../state/open-transaction.ts';
@@ -64,7 +66,9 @@ export class RequestSender {
    */
   needsReplay(request: ClientRequest): boolean {
     const { transaction } = this.#components.state;
-    return transaction?.connection === null && (transaction.recordedRequests.length > 0 || request.attempts > 0);
+    return (
+      transaction?.connection === null && (transaction.recordedRequests.length > 0 || request.progress.attempts > 0)
+    );
   }
 
   /**
@@ -74,7 +78,7 @@ export class RequestSender {
   send(request: ClientRequest, connection: BackendConnection, reason: string): DispatchResult {
     const { context, sendContext, recordRoute, state, backends, inFlight } = this.#components;
     let commit: PendingCommit | null = null;
-    if (request.sentMessageCount === 0) {
+    if (request.progress.sentMessageCount === 0) {
       const { transaction } = state;
       const isTransactionWithoutBackend = transaction?.connection === null;
       if (isTransactionWithoutBackend && this.needsReplay(request))
@@ -97,7 +101,7 @@ export class RequestSender {
         }
       }
       if (isTransactionWithoutBackend) beginTransactionOn(transaction, connection);
-      request.inTransaction = statusBefore !== 'I';
+      request.progress.inTransaction = statusBefore !== 'I';
       this.recordPrimaryWaitTime(request);
       const isRetryable =
         statusBefore === 'I'
@@ -111,7 +115,7 @@ export class RequestSender {
         requestTransactionIdIfNeeded(this.#components, request, connection, commit);
       inFlight.push(createInFlightRequest(request, connection, statusBefore, retry, performance.now(), reason, commit));
       context.freshness.onReadStarted(connection.member);
-      request.attempts += 1;
+      request.progress.attempts += 1;
       recordRoute(request, { member: connection.member, reason });
       makeWayForDatabaseCommands(this.#components, request);
     }
@@ -126,7 +130,7 @@ export class RequestSender {
       state.unloggedData.record(request, this.#components.classifier, this.#components.catalog);
     backends.countRequest();
     if (!backends.usesLoginSettings(state.settings.startupSettings))
-      request.internalCommands = createStartupSettingsRestorer(
+      request.progress.internalCommands = createStartupSettingsRestorer(
         request,
         this.predictedStatus,
         state.settings.startupSettings,
@@ -156,11 +160,11 @@ export class RequestSender {
     try {
       const setTransactionSql = getSetTransactionBeforeFirstQuery(request, state);
       if (setTransactionSql !== null && setTransactionSql !== '') await connection.query(setTransactionSql);
-      request.invalidStatement = await this.#waiter.awaitOrInterruptOnCancel(
+      request.progress.invalidStatement = await this.#waiter.awaitOrInterruptOnCancel(
         prepareAndFindInvalidStatement(statements, connection, sendContext.textCache),
         () => void connection.cancel(context.options.connectTimeoutMs),
       );
-      if (request.invalidStatement !== null)
+      if (request.progress.invalidStatement !== null)
         state.transaction?.disableReplay('a statement of it could not be prepared');
     } catch (error) {
       if (connection.isLost) return;
@@ -174,9 +178,9 @@ export class RequestSender {
 
   /** Records how long the request waited for a primary. Does nothing if the request did not wait. */
   recordPrimaryWaitTime(request: ClientRequest): void {
-    if (request.primaryWaitStartMs === 0) return;
-    recordDuration(this.#components.context.stats.holds, performance.now() - request.primaryWaitStartMs);
-    request.primaryWaitStartMs = 0;
+    if (request.progress.primaryWaitStartMs === 0) return;
+    recordDuration(this.#components.context.stats.holds, performance.now() - request.progress.primaryWaitStartMs);
+    request.progress.primaryWaitStartMs = 0;
   }
 
   /** Sends further messages of a request that has already started on a backend. */
@@ -202,17 +206,15 @@ export class RequestSender {
    */
   splitRequest(request: ClientRequest, entry: InFlightRequest, reason: string): DispatchResult {
     entry.isSplit = true;
-    for (const message of request.messages.splice(0, request.sentMessageCount))
-      request.bytes -= message.end - message.start;
-    request.sentMessageCount = 0;
-    request.primaryReason = reason;
+    removeSentMessages(request);
+    request.progress.primaryReason = reason;
     const onDone = (ok: boolean): void => {
       if (this.#loop.ended) return;
       this.#components.inFlight.dropHead();
       this.#components.context.freshness.onReadAbandoned(entry.connection.member);
       if (entry.connection.isMidRow) return this.#loop.end();
-      request.skipped = entry.failed && !entry.connection.closeReason.fatalError;
-      if (!ok && !request.skipped) this.#waiter.fail(request, readInterruptedError());
+      setSkipped(request, entry.failed && !entry.connection.closeReason.fatalError);
+      if (!ok && !isSkipped(request)) this.#waiter.fail(request, readInterruptedError());
       this.#loop.processQueue();
       this.#loop.flushClient();
     };

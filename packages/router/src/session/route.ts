@@ -21,6 +21,7 @@ import {
   isSyntacticallyRead,
   referencedStatements,
 } from '../requests/client-request.ts';
+import { isSkipped } from '../requests/request-state.ts';
 import type { SessionState } from '../state/session-state.ts';
 
 /** Where a request goes next. */
@@ -81,8 +82,12 @@ export const IDLE_ROUTE_CONTEXT: RouteContext = {
 /** Returns the next step for a request. The checks are in order of precedence. */
 export function decideRoute(request: ClientRequest, state: SessionState, context: RouteContext): Route {
   const { hasInFlight, status, transactionServerRole } = context;
-  if (request.sentMessageCount > 0 && !request.skipped) return { kind: 'continue' };
-  if (request.skipped || state.hasUnresolvedLoss || request.texts.some(text => text.parsed.destination === 'router')) {
+  if (request.progress.sentMessageCount > 0 && !isSkipped(request)) return { kind: 'continue' };
+  if (
+    isSkipped(request) ||
+    state.hasUnresolvedLoss ||
+    request.texts.some(text => text.parsed.destination === 'router')
+  ) {
     return { kind: hasInFlight ? 'await' : 'router' };
   }
   // BEGIN is deferred: a transaction starts on a backend only with its first statement, because that statement
@@ -124,7 +129,7 @@ function routeOutsideTransaction(request: ClientRequest, state: SessionState, co
 
 /** Returns why neither the request's text nor the replicas' freshness matter for its route, or null if they do. */
 function findReasonToUsePrimary(request: ClientRequest, state: SessionState): string | null {
-  if (request.primaryReason !== null) return request.primaryReason;
+  if (request.progress.primaryReason !== null) return request.progress.primaryReason;
   if (state.routerSettings.route === 'primary') return FORCED_PRIMARY_ROUTE_DESCRIPTION;
   const settings = state.settings.current;
   if (state.settingsRejectedByReplicas === settings) return 'replicas do not take the settings of the session';
@@ -136,7 +141,7 @@ function findReasonToUsePrimary(request: ClientRequest, state: SessionState): st
 
 /** Routes a request that a replica could run, and that no transaction binds to a server. */
 function routeRead(request: ClientRequest, state: SessionState, context: RouteContext): Route {
-  if (request.usedStaleCatalog && context.clusterMode !== 'standby')
+  if (request.progress.usedStaleCatalog && context.clusterMode !== 'standby')
     return { kind: 'primary', reason: 'the definitions of the database have just changed' };
   const level = state.consistencyLevelFor(request);
   // On a replica whose clock is behind, a condition such as `created_at <= now()` would miss rows.
@@ -158,7 +163,7 @@ function routeInTransaction(request: ClientRequest, state: SessionState, context
   const canRunOnReplica =
     clusterMode === 'standby' ||
     willBeRejected ||
-    (request.primaryReason === null && !mayGetStuckOnReplica && canRunInReplicaTransaction(request));
+    (request.progress.primaryReason === null && !mayGetStuckOnReplica && canRunInReplicaTransaction(request));
   if (transactionServerRole === 'replica') {
     // Move a transaction that is open on a replica but may not run there. This happens when AND CHAIN starts it from a
     // read-only transaction, and the new transaction is not read-only.

@@ -21,7 +21,12 @@ import { getInitialParameterStatus } from '../frontend/session-startup.ts';
 import type { PoolUser } from '../pool/pool-users.ts';
 import { isRollbackWaitingForReplay, mustRetakeLocks, queueReplayTrigger } from '../recovery/replay-trigger.ts';
 import { SessionLossHandler } from '../recovery/session-loss-handler.ts';
-import { type ClientMessage, type ClientRequest, retainCopyDataForReplay } from '../requests/client-request.ts';
+import {
+  appendMessage,
+  type ClientMessage,
+  type ClientRequest,
+  retainCopyDataForReplay,
+} from '../requests/client-request.ts';
 import { RequestQueue } from '../requests/request-queue.ts';
 import { RequestReader, type RequestReceiver } from '../requests/request-reader.ts';
 import type { RouterSettings } from '../state/router-settings.ts';
@@ -218,12 +223,10 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     const { queue, inFlight } = this.#components;
     const queued = queue.last;
     const entry = inFlight.last;
-    if (queued !== undefined && queued.sentMessageCount === 0) {
+    if (queued !== undefined && queued.progress.sentMessageCount === 0) {
       // The COPY statement is still queued, so append the data to its request. The data is then sent right behind the
       // statement.
-      queued.messages.push(message);
-      queued.bytes += message.end - message.start;
-      queue.enqueue(queued);
+      queue.enqueue(appendMessage(queued, message));
     } else if (entry !== undefined && !entry.connection.isLost) {
       if (message.type !== FrontendMessageType.copyData) entry.connection.pendingResponses.recordCopyEnd();
       entry.connection.writeBuffer.addRange(message.chunk, message.start, message.end);
@@ -309,10 +312,11 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     if (
       request === undefined ||
       this.#multiplexedReader.isInFlight ||
-      (request.sentMessageCount === 0 && this.#socket.writableNeedDrain)
+      (request.progress.sentMessageCount === 0 && this.#socket.writableNeedDrain)
     )
       return false;
-    if (request.messages.length === 0 || (request.sentMessageCount === 0 && this.#mustYieldConnection())) return false;
+    if (request.messages.length === 0 || (request.progress.sentMessageCount === 0 && this.#mustYieldConnection()))
+      return false;
     const { lostConnectionCount } = this.#outcomeHandler;
     if (this.#dispatcher.dispatch(request) === 'blocked')
       return lostConnectionCount !== this.#outcomeHandler.lostConnectionCount;

@@ -149,7 +149,8 @@ export function findSettingsPossiblyAtServerDefault(
   const { request } = inFlight;
   const sideEffects = getSideEffectsOfCalledCode(request);
   const applied = getAppliedSessionEffects(inFlight);
-  const resets = request.internalCommands === null ? findStartupSettingResets(applied, startupSettings) : NO_RESETS;
+  const resets =
+    request.progress.internalCommands === null ? findStartupSettingResets(applied, startupSettings) : NO_RESETS;
   const resetsAny = sideEffects === 'unknown' || namesResetByFunctions?.has('all') === true;
   // The classifier reports only custom settings among the effects of a DO block, so assume that the block may have
   // reset the role or the session user.
@@ -197,8 +198,8 @@ const PER_PROCESS_SETTINGS: ReadonlySet<string> = new Set(['application_name']);
 
 /**
  * Returns a function that takes a statement and, if it is a RESET, returns the SET commands that restore the client's
- * startup settings. The caller uses the function as {@link ClientRequest.internalCommands}. `statusAfter` is the
- * transaction status after the request.
+ * startup settings. The caller uses the function as {@link ClientRequest.progress.internalCommands}. `statusAfter` is
+ * the transaction status after the request.
  *
  * Returns null if nothing in the transaction runs after a RESET. In that case the router corrects the settings before
  * the backend's next request.
@@ -207,7 +208,7 @@ export function createStartupSettingsRestorer(
   request: ClientRequest,
   statusAfter: TransactionStatus,
   startupSettings: SettingValueMap,
-): ClientRequest['internalCommands'] {
+): ClientRequest['progress']['internalCommands'] {
   if (request.effects.length === 0 || (statusAfter === 'I' && !mayContinueAfterReset(request, startupSettings)))
     return null;
   return statement => {

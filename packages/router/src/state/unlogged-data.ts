@@ -21,7 +21,11 @@ export class UnloggedDataTracker {
   }
 
   /** Records a request that is being sent to the primary. */
-  record({ executedTexts, usedStaleCatalog }: ClientRequest, classifier: SqlClassifier, catalog: CatalogCache): void {
+  record(
+    { executedTexts, progress: { usedStaleCatalog } }: ClientRequest,
+    classifier: SqlClassifier,
+    catalog: CatalogCache,
+  ): void {
     if (this.#unverifiedTexts !== null && !catalog.isStale) this.verify(classifier, catalog);
     for (const text of executedTexts) {
       const { unloggedData, reason, statements } = text.parsed;

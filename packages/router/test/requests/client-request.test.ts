@@ -14,7 +14,7 @@ import {
   predictTransactionStatus,
   reclassifyRequest,
 } from '../../src/requests/client-request.ts';
-import { recordLostAttempt } from '../../src/requests/request-recovery.ts';
+import { recordLostAttempt } from '../../src/requests/request-state.ts';
 import { requestFromSql } from '../requests.ts';
 
 describe('the kind of server that a request needs', () => {
@@ -68,7 +68,7 @@ describe('a request whose catalog has changed since it arrived', () => {
   it('may have written or changed the session if the catalog was stale', () => {
     const request = requestFromSql('select 1');
     expect([mayWriteDespiteClassification(request), getSideEffectsOfCalledCode(request)]).toEqual([false, 'nothing']);
-    request.usedStaleCatalog = true;
+    request.progress.usedStaleCatalog = true;
     expect([mayWriteDespiteClassification(request), getSideEffectsOfCalledCode(request)]).toEqual([true, 'state']);
   });
 });
@@ -153,10 +153,10 @@ describe('connection losses of a request', () => {
   function attempts(...losses: readonly (readonly [member: string, atMs: number])[]): number {
     const request = requestFromSql('select 1');
     for (const [member, atMs] of losses) {
-      request.attempts += 1;
+      request.progress.attempts += 1;
       recordLostAttempt(request, member, atMs);
     }
-    return request.attempts;
+    return request.progress.attempts;
   }
 
   it('count once per server failure, however many connections were lost', () => {

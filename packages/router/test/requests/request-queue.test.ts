@@ -16,6 +16,6 @@ describe('RequestQueue', () => {
     queue.markDispatched(open);
     expect([queue.size, queue.bytes]).toEqual([0, 0]);
     queue.requeue([open]);
-    expect([queue.size, queue.bytes, open.sentMessageCount]).toEqual([1, 150, 0]);
+    expect([queue.size, queue.bytes, open.progress.sentMessageCount]).toEqual([1, 150, 0]);
   });
 });

@@ -4,6 +4,7 @@ import { describe, expect, it, test } from 'vitest';
 import type { BackendConnection } from '../../src/backend/connection.ts';
 import { SettingValueMap } from '../../src/backend/settings-set.ts';
 import type { ClientRequest } from '../../src/requests/client-request.ts';
+import { setSkipped } from '../../src/requests/request-state.ts';
 import { decideRoute, IDLE_ROUTE_CONTEXT, type Route, type RouteContext } from '../../src/session/route.ts';
 import { SessionSettings } from '../../src/state/session-settings.ts';
 import { SessionState } from '../../src/state/session-state.ts';
@@ -71,19 +72,26 @@ const primary = (reason: string): Route => ({ kind: 'primary', reason: expect.st
 const move = (reason: string): Route => ({ kind: 'move', reason: expect.stringContaining(reason) });
 const busy = { hasInFlight: true };
 const change = (fields: object) => (request: ClientRequest) => Object.assign(request, fields);
+const progress = (fields: Partial<ClientRequest['progress']>) => (request: ClientRequest) =>
+  Object.assign(request.progress, fields);
 const incomplete = change({ complete: false });
-const refused = change({ primaryReason: 'n2 refused it' });
-const stale = change({ usedStaleCatalog: true });
+const refused = progress({ primaryReason: 'n2 refused it' });
+const stale = progress({ usedStaleCatalog: true });
 const loseTransaction = (state: SessionState) => state.markFailureReported('E');
 
 table('a request that needs no choice of server', {}, [
   [
     'stays on the backend that has its first messages',
     READ,
-    { request: change({ sentMessageCount: 1 }) },
+    { request: progress({ sentMessageCount: 1 }) },
     { kind: 'continue' },
   ],
-  ['is skipped after an error', READ, { request: change({ sentMessageCount: 1, skipped: true }) }, ROUTER],
+  [
+    'is skipped after an error',
+    READ,
+    { request: request => [progress({ sentMessageCount: 1 })(request), setSkipped(request, true)] },
+    ROUTER,
+  ],
   ['is answered by the router after a lost transaction', READ, { session: loseTransaction }, ROUTER],
   ["is one of the router's commands", 'SHOW understudy.stats', {}, ROUTER],
   ["includes one of the router's commands", [READ, 'SHOW understudy.stats'], {}, ROUTER],

@@ -1,5 +1,4 @@
-// The recovery state of a request: whether it was lost with a connection, and what must be found out before it runs
-// again.
+// The state of a request, which determines what the dispatcher does with it next.
 
 import type { RequestDoubt } from '@understudy/core/recovery';
 import type { ServerAddress } from '../backend/socket.ts';
@@ -29,8 +28,13 @@ export interface RequestInDoubt {
   } | null;
 }
 
-export type RequestRecovery =
-  | { readonly kind: 'none' }
+export type RequestState =
+  /** The request can be routed, or continued on the backend that has its first messages. */
+  | { readonly kind: 'ready' }
+  /** The preceding messages were split off at a Flush. If they fail, this request is skipped. */
+  | { readonly kind: 'after-part'; readonly previousPart: { readonly state: RequestState } }
+  /** The request has failed, and its remaining messages are skipped up to the Sync. */
+  | { readonly kind: 'skipped' }
   | RequestInDoubt
   /** The request was lost, and may be sent again. */
   | { readonly kind: 'retrying'; readonly loss: LastLoss }
@@ -40,7 +44,16 @@ export type RequestRecovery =
    */
   | { readonly kind: 'replay-trigger' };
 
-export const NO_RECOVERY: RequestRecovery = { kind: 'none' };
+export const READY: RequestState = { kind: 'ready' };
+const SKIPPED: RequestState = { kind: 'skipped' };
+
+export const isSkipped = ({ state }: { readonly state: RequestState }): boolean => state.kind === 'skipped';
+
+/** Records whether the request's remaining messages must be skipped. */
+export function setSkipped(request: { state: RequestState }, skips: boolean): void {
+  if (skips) request.state = SKIPPED;
+  else if (isSkipped(request)) request.state = READY;
+}
 
 /**
  * When a server fails, each of its connections is lost separately, so a retry may hit another dead connection. Losses
@@ -53,11 +66,11 @@ const SAME_FAILURE_WINDOW_MS = 1000;
  * attempt. Attempts are limited because a request that is running each time a server fails may be causing the failures.
  */
 export function recordLostAttempt(
-  request: { attempts: number; recovery: RequestRecovery },
+  request: { state: RequestState; readonly progress: { attempts: number } },
   member: string,
   nowMs: number,
 ): void {
-  const previous = request.recovery.kind === 'retrying' ? request.recovery.loss : null;
-  if (previous?.member === member && nowMs - previous.atMs < SAME_FAILURE_WINDOW_MS) request.attempts -= 1;
-  else request.recovery = { kind: 'retrying', loss: { member, atMs: nowMs } };
+  const previous = request.state.kind === 'retrying' ? request.state.loss : null;
+  if (previous?.member === member && nowMs - previous.atMs < SAME_FAILURE_WINDOW_MS) request.progress.attempts -= 1;
+  else if (!isSkipped(request)) request.state = { kind: 'retrying', loss: { member, atMs: nowMs } };
 }
