@@ -58,10 +58,25 @@ function replaceSection(name: string, marker: string, lines: readonly string[]):
 
 /** Returns the table of differences from plain PostgreSQL that the differential test allows or never exercises. */
 function differences(): readonly string[] {
-  return table(
-    ['What', 'Through the router', 'Why'],
-    MAY_DIFFER.map(({ what, how, why }) => [what, how, why]),
-  );
+  const section = (title: string, entries: typeof MAY_DIFFER): readonly string[] => [
+    `### ${title} (${entries.length})`,
+    '',
+    ...table(
+      ['What', 'Through the router', 'Why'],
+      entries.map(({ what, how, why }) => [what, how, why]),
+    ),
+  ];
+  return [
+    ...section(
+      'Another result, setting or lock, without an error',
+      MAY_DIFFER.filter(({ isSilent }) => isSilent),
+    ),
+    '',
+    ...section(
+      'Errors, diagnostics and limits',
+      MAY_DIFFER.filter(({ isSilent }) => !isSilent),
+    ),
+  ];
 }
 
 function errorsPage(): string {

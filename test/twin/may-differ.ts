@@ -7,6 +7,10 @@ export interface AllowedDifference {
   readonly what: string;
   readonly how: string;
   readonly why: string;
+  /**
+   * Set if a query's result, a setting or a lock can differ without an error. Diagnostics and statistics do not count.
+   */
+  readonly isSilent?: true;
   /** Null if the differential test never produces this difference. */
   readonly allows: ((observed: ObservedDifference) => boolean) | null;
 }
@@ -118,12 +122,14 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     what: '`currval()`, `lastval()`',
     how: "A client sees its own value as long as it keeps its server connection. With few clients, it nearly always does. If another client has taken the connection, the call fails with 55000, `not yet defined in this session`. Only the first clients in a pool to call these functions may get another client's value, if they wrote without generating one themselves. So may a call that is sent in one message or group with a `SET TRANSACTION` that says `DEFERRABLE` or `SNAPSHOT`, or that is not the first statement there. `RETURNING` always works.",
     why: 'The server keeps these values per connection, and offers no way to restore them.',
+    isSilent: true,
     allows: null,
   },
   {
     what: '`%TYPE` and `%ROWTYPE` of a table that is named without its schema',
     how: "After a change of search path or role inside a transaction, or in a session that holds its connection, a PL/pgSQL variable may have the type that another client's path gave it. Values are converted without an error. Name the schema, or use `record`.",
     why: 'PL/pgSQL looks the type up once for each connection, and the client cannot be given another one then.',
+    isSilent: true,
     allows: null,
   },
   {
@@ -166,6 +172,7 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     what: '`ALTER ROLE … SET` and connected clients',
     how: 'Clients keep the defaults they logged in with, as on a server. For superuser-only settings, they get the new defaults with a new server connection. `pg_settings.source` may show `session` for an old default.',
     why: 'A server connection gets its defaults at login. The router applies the old defaults to connections opened later.',
+    isSilent: true,
     allows: observed => (observed.altered ?? []).length > 0 && isSameExceptSettingSources(observed),
   },
   {
@@ -199,12 +206,6 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     allows: null,
   },
   {
-    what: 'Parameters whose domain type is given only by OID in the protocol',
-    how: "The router does not analyze the domain's check constraints. If they call code, write the type in the query (`$1::positive`).",
-    why: 'The router relies on the query text and the definitions it refers to.',
-    allows: null,
-  },
-  {
     what: 'PREPARE and the protocol',
     how: 'SQL-level and protocol-level prepared statements have separate names. Use EXECUTE for statements created with PREPARE, and Bind for protocol-level ones. A `DEALLOCATE` of a protocol-level statement must be alone in its query string.',
     why: 'Protocol-level statements follow the client to each server, under names that the router assigns.',
@@ -214,18 +215,21 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     what: '`RESET` that the router cannot see',
     how: "After `set_config(name, NULL, …)` in a query, a RESET in dynamic SQL, or one in code that is run by a session that holds its connection, the rest of the transaction sees the server's default instead of the client's startup value. After a RESET in a transaction or before other statements, the router sets the startup value again: a search path is then formatted as SET formats it, and in a transaction a setting that the current role may not change fails with 42501. If `ALTER ROLE … SET` ran after login, a RESET may apply the new default.",
     why: 'Startup parameters are applied to a connection that is already logged in, so the server treats them as changes.',
+    isSilent: true,
     allows: null,
   },
   {
     what: '`set_config` with a computed value or a parameter that is NULL',
     how: "A custom setting from the client's startup parameters becomes '', and a role from them becomes `none`. A server goes back to the startup value. Write `NULL` in the text, or use `RESET`.",
     why: 'The server does not tell such a reset from an empty value, and the router reads only the text.',
+    isSilent: true,
     allows: null,
   },
   {
     what: 'DDL in a database that has code with unknown effects on the session',
     how: 'If any function or default in the database sets the random seed or a setting whose name the router cannot determine, a client that runs DDL keeps its server connection, and may be disconnected if that connection ends. If the client logged in with the startup parameter `role`, and ran `SET ROLE NONE` while it already had a transaction or other state on a connection, DDL undoes that: the client has its startup role again.',
     why: 'The router assumes that DDL may run any code of the database, and cannot tell `SET ROLE NONE` from a reset by that code.',
+    isSilent: true,
     allows: null,
   },
   {
@@ -238,6 +242,7 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     what: 'Characters beyond ASCII when `client_encoding` is not UTF-8',
     how: "A custom setting with such characters in its name may be lost when the client moves to another connection. A reported value that has them, such as the user's name at login, may arrive in the server's encoding. A statement that was prepared before `client_encoding` changed may be read in the new encoding.",
     why: 'The router does not convert between encodings, and sets the encoding on a connection that is already logged in.',
+    isSilent: true,
     allows: null,
   },
   {
@@ -262,6 +267,7 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     what: 'Constants in prepared statements',
     how: "A constant such as `'2020-01-01'::timestamptz` is interpreted with the settings in effect when the statement runs. These may differ from the settings at its first use.",
     why: 'The statement may be parsed again on another server. PostgreSQL itself does this after a schema change.',
+    isSilent: true,
     allows: null,
   },
   {
@@ -295,12 +301,14 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     what: 'Locks and reads',
     how: 'A read on a replica does not wait for locks held on the primary, and does not block `ALTER TABLE` there.',
     why: 'A replica knows about locks only through the WAL. The read sees the data from before the locking transaction, as if it had run earlier.',
+    isSilent: true,
     allows: ({ plain, router }) => hasError(plain, '55P03') && !hasError(router, '55P03'),
   },
   {
     what: 'When a transaction begins',
     how: 'BEGIN is sent to a server with the first statement that follows it. `now()` returns the time of that statement. A client that receives log messages gets none for BEGIN.',
     why: 'Only then does the router know which server the transaction needs. This also saves a round trip.',
+    isSilent: true,
     allows: ({ plain, router }) =>
       router.some(line => ANSWERED_BY_ROUTER.test(line)) &&
       (plain.filter(line => !isLog(line)).join() === router.join() ||
@@ -370,18 +378,21 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     what: 'Schema changes that bypass the router, or are made by a function or procedure',
     how: 'They are detected within about a second. If checking the catalogue takes more than 50 ms, they are detected within 20 times the duration of the check. Until then, a read that now causes a write may go to a replica. The replica rejects it, and it runs on the primary. Such a read may also take a lock or change a setting on the replica. Statements that use new relations or functions run on the primary until the router knows them.',
     why: 'The router checks the catalogue periodically, not for every statement.',
+    isSilent: true,
     allows: null,
   },
   {
     what: 'Parameters after a schema change that bypasses the router',
     how: 'For a tenth of a second, an unnamed statement may be interpreted as before the change. Its parameters keep the old types, and a name refers to the old table.',
     why: 'This saves parsing the same query thousands of times a second. If it causes an error outside a transaction, the query is parsed again and the client sees no error.',
+    isSilent: true,
     allows: null,
   },
   {
     what: 'Settings changed by dynamic SQL in a function',
     how: "`EXECUTE` of a string that does not start with a constant may change a custom setting (one with a dot in its name). If no string in the function mentions `SET` or `set_config`, the client loses that setting when it moves to another connection. If a function, or `set_config` with a parameter for the name, sets one for its transaction only, `current_setting(name, true)` may later return '' instead of NULL, or NULL instead of '', for any client; without `true`, the error 42704 takes the place of NULL. So it may after `ALTER ROLE … SET` has named one.",
     why: 'PostgreSQL does not list custom settings anywhere.',
+    isSilent: true,
     allows: ({ plain, router, step, setup, altered = [] }) =>
       step.includes('current_setting(') &&
       (/set_config\('\w+¤\.\w+', '\w*', true\)/.test(setup) || altered.some(name => name.includes('.'))) &&
@@ -391,6 +402,7 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     what: 'The statement after a write with `RETURNING` that was executed with a row limit',
     how: 'It may see the rows that were written, where a server hides them from a statement that was prepared earlier.',
     why: 'On a server any Parse makes them visible (findings/rows-behind-a-row-limit.sh), and the router may have to prepare the statement again.',
+    isSilent: true,
     allows: ({ plain, router, step }) => {
       const upToLimit = plain.indexOf('s') + 1;
       const rest = (lines: readonly string[]): string =>
@@ -404,9 +416,9 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     },
   },
   {
-    what: 'Read-only transactions on replicas',
-    how: 'Session locks that a function takes in one end with the transaction.',
-    why: 'The connection to the replica is not kept for the client.',
+    what: 'A session lock that a function takes on a replica, under the hint `understudy:replica` or in a standby cluster',
+    how: 'The session is closed with 0A000 when the transaction ends.',
+    why: 'A lock on one replica excludes no other client.',
     allows: null,
   },
   {
@@ -421,12 +433,14 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     what: 'Describe of a prepared statement before the first query of a `REPEATABLE READ` transaction',
     how: 'The transaction may take its snapshot at the Describe instead of at the first query, and so miss commits made between the two.',
     why: 'The statement may have to be prepared on this connection first, and a Parse takes the snapshot.',
+    isSilent: true,
     allows: null,
   },
   {
     what: 'The snapshot of a `REPEATABLE READ` transaction that moves',
     how: 'It continues with a newer snapshot, in which all its earlier results are the same. It sees one consistent state, but that may include commits made after its first query, without an error. If the moment of the snapshot matters, set `understudy.route` to `primary`.',
     why: 'A snapshot cannot be taken to another server.',
+    isSilent: true,
     allows: ({ plain, router, hasNewSnapshot = false }) => hasNewSnapshot && withoutRows(plain) === withoutRows(router),
   },
   {
@@ -491,7 +505,7 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: 'Failover',
-    how: 'An open transaction either continues on the next primary or fails with an error. The connection stays open, whereas a server would close it.',
+    how: 'An open transaction either continues on the next primary or fails with an error. The connection stays open, whereas a server would close it, unless the session has [lost something](failover.md#sessions-that-are-closed).',
     why: 'The client has lost a transaction at most, not its server.',
     allows: null,
   },
@@ -499,6 +513,7 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     what: 'Locks of a transaction that continues after a failover',
     how: "Its locks are free from the loss until the replay. It gets 40001 if another transaction may have used them, with these exceptions, which give no error: DDL on a table that it has only read; a table lock that a client of another router takes and releases without writing; a row lock passed on while the old primary's processes exit. With `understudy.continuity = 'commits'`, no transaction continues.",
     why: 'PostgreSQL keeps no record of a lock whose transaction has written nothing, or of the order in which backends exited.',
+    isSilent: true,
     allows: null,
   },
   {

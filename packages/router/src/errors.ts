@@ -189,6 +189,13 @@ export const sessionStateLostError = (
     ...(code === '08007' && { detail: 'The outcome of the last transaction is unknown.' }),
     hint: 'Connect again.',
   });
+export const sessionLockOnReplicaError = (): RouterFailure =>
+  new RouterFailure({
+    severity: 'FATAL',
+    code: '0A000',
+    message: 'terminating connection because it took an advisory lock on a replica, where it excludes no other client',
+    hint: 'Take the lock on the primary, without the hint understudy:replica.',
+  });
 /** The backend that ran the statement crashed. The statement is not retried, because it may have caused the crash. */
 export const backendCrashedError = (): RouterFailure =>
   error(

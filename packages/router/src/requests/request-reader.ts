@@ -59,6 +59,8 @@ export interface RequestReceiver {
    * settings.
    */
   canScanSql(chunk: Buffer, start: number, end: number): boolean;
+  /** Returns true unless it is known that no user-defined type has code with side effects on the session. */
+  mayTypesHaveSideEffects(): boolean;
   /** Called when deferred messages may have become processable for a reason other than a completed request. */
   onMayResume(): void;
   nowMs(): number;
@@ -373,6 +375,9 @@ export class RequestReader implements FrameHandler {
     if (this.#portals.size > MAX_PORTALS) this.#portals.delete(this.#portals.keys().next().value as string);
     const request = this.#getOrCreateOpenRequest();
     if (statement !== null) this.#addPreparedText(request, statement, false);
+    // Bind runs the checks of a parameter's domain, which the text does not show if the client gave only its OID.
+    if (statement !== null && hasUserDefinedParameterType(statement.text) && this.#receiver.mayTypesHaveSideEffects())
+      markRunsUnknownSql(request);
     this.#addMessage(request, createMessage(FrontendMessageType.bind, chunk, start, end, statement));
     return true;
   }
@@ -490,6 +495,16 @@ function canInsertSync({ statements, messages }: RequestBuilder): boolean {
 function getDeallocatedName({ parsed }: StatementCacheEntry): string | null {
   const effect = parsed.statements.length === 1 ? parsed.effects[0] : undefined;
   return effect?.kind === 'deallocate' ? effect.name : null;
+}
+
+/** Lower OIDs belong to built-in objects (FirstNormalObjectId in transam.h). */
+const FIRST_USER_OID = 16_384;
+
+function hasUserDefinedParameterType({ textAndParameterTypes: bytes, textBytes }: CachedQueryText): boolean {
+  // The OIDs follow their 16-bit count.
+  for (let at = textBytes + 2; at + 4 <= bytes.length; at += 4)
+    if (bytes.readUInt32BE(at) >= FIRST_USER_OID) return true;
+  return false;
 }
 
 /** Marks a request as running something whose text the router has not seen, and routes the request to the primary. */

@@ -3,9 +3,10 @@
 
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
+import { sessionLockOnReplicaError } from '../errors.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import { auditSessionSettings, auditSessionState, readBackSessionSettings } from '../frontend/session-backends.ts';
-import type { SessionComponents } from '../frontend/session-components.ts';
+import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
 import type { ServerRole } from '../pool/open-connection.ts';
 import type { ConnectionLoss } from '../recovery/connection-loss.ts';
 import { type ClientRequest, getUnresolvedCatalogNames } from '../requests/client-request.ts';
@@ -15,6 +16,7 @@ import { MAX_UNAUDITED_REQUESTS } from '../state/session-loss.ts';
 export class SessionAuditor {
   readonly #components: SessionComponents;
   readonly #waiter: RequestWaiter;
+  readonly #loop: SessionLoop;
   /** True while the primary is being queried for the session state that a finished transaction left. */
   isAuditingPrimary = false;
   /** True if code that ran on a replica may have changed session settings on the replica's connection. */
@@ -32,9 +34,10 @@ export class SessionAuditor {
    */
   #needsSettingsReadBack = false;
 
-  constructor(components: SessionComponents, waiter: RequestWaiter) {
+  constructor(components: SessionComponents, waiter: RequestWaiter, loop: SessionLoop) {
     this.#components = components;
     this.#waiter = waiter;
+    this.#loop = loop;
   }
 
   get hasPostponedReadBack(): boolean {
@@ -141,7 +144,8 @@ export class SessionAuditor {
 
   /**
    * After a read-only transaction on a replica, reads back any session settings that the transaction may have changed.
-   * Then closes the connection if it may hold settings that the router does not track.
+   * Then closes the connection if it may hold settings that the router does not track. A session lock on a replica
+   * excludes no other client, so a session that has taken one is closed.
    */
   #afterReplicaTransaction(replica: BackendConnection): void {
     const { state, backends, catalog } = this.#components;
@@ -154,11 +158,11 @@ export class SessionAuditor {
     const needsAudit = this.#replicaNeedsAudit;
     this.#replicaNeedsAudit = false;
     if (!needsAudit && !settings.needsReadBack) return closeIfSettingsUntracked();
-    const audit = this.#runAudit(() =>
-      needsAudit
-        ? auditSessionSettings(replica, state, backends.user, catalog.customSettingNames)
-        : readBackSessionSettings(replica, state),
-    );
+    const audit = this.#runAudit(async () => {
+      if (!needsAudit) return await readBackSessionSettings(replica, state);
+      const { pins } = await auditSessionSettings(replica, state, backends.user, catalog.customSettingNames);
+      if (pins.includes('advisory locks')) this.#loop.fail(sessionLockOnReplicaError());
+    });
     this.#waiter.blockOn(audit.then(closeIfSettingsUntracked));
   }
 }

@@ -54,7 +54,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
 
   constructor(components: SessionComponents, waiter: RequestWaiter, loop: SessionLoop) {
     this.#components = components;
-    this.auditor = new SessionAuditor(components, waiter);
+    this.auditor = new SessionAuditor(components, waiter, loop);
     this.#loop = loop;
     this.#schemaChanges = new SchemaChangeTracker(components);
   }

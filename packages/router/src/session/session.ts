@@ -219,6 +219,10 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     this.processQueue();
   }
 
+  mayTypesHaveSideEffects(): boolean {
+    return this.#components.catalog.lookup.snapshot?.hasTypesWithSideEffects ?? true;
+  }
+
   onCopy(message: ClientMessage): void {
     const { queue, inFlight } = this.#components;
     const queued = queue.last;

@@ -68,6 +68,18 @@ describe('clients that share a few backends are isolated from each other', () =>
     });
   };
 
+  test('a domain that a parameter names only by OID takes its lock on the primary, for its own client', async () => {
+    const [observer] = (await connectClients(1)) as [pg.Client];
+    await observer.query('CREATE DOMAIN locking AS int CHECK (pg_try_advisory_lock(VALUE))');
+    const oid = Number(await queryValue(observer, "SELECT oid FROM pg_type WHERE typname = 'locking'"));
+    const holder = await wire();
+    const isOnReplica = async () => (await roundTrip(holder, encodeQuery('SELECT pg_is_in_recovery()')))[0] === 't';
+    await eventually(isOnReplica, 'the catalog');
+    await roundTrip(holder, encodeParse('', 'SELECT $1', [oid]), encodeBind('', '', ['77']), encodeExecute(), SYNC);
+    expect(await queryValue(observer, 'SELECT pg_try_advisory_lock(77)')).toBe(false);
+    await observer.query('DROP DOMAIN locking');
+  });
+
   describe('settings', () => {
     const NAMES = [
       'work_mem',

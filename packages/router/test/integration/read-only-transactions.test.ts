@@ -44,6 +44,16 @@ describe('a read-only transaction', () => {
     }
   });
 
+  test('ends the session if a hinted function takes a session lock on the replica', async () => {
+    const client = await connectClient(fixture);
+    const closed = new Promise<Error>(resolve => client.on('error', resolve));
+    await client.query('CREATE FUNCTION take() RETURNS bool LANGUAGE sql AS $$ SELECT pg_try_advisory_lock(7) $$');
+    await eventually(async () => (await servingMember(client, 'BEGIN READ ONLY', 'TABLE t')) === 'n2', 'the catalog');
+    for (const text of ['BEGIN READ ONLY', '/* understudy:replica */ SELECT take()', 'COMMIT'])
+      await client.query(text);
+    expect(await closed).toMatchObject({ severity: 'FATAL', message: expect.stringContaining('lock on a replica') });
+  });
+
   test('keeps its snapshot at repeatable read', async () => {
     const [writer, reader] = await Promise.all([connectClient(fixture), connectClient(fixture)]);
     await reader.query('BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY');

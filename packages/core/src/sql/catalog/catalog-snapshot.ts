@@ -36,6 +36,7 @@ export class CatalogSnapshot implements CatalogLookup {
   readonly #role: number;
   #summary: CodeSummary | null = null;
   #reachableFlags: number | null = null;
+  #hasTypesWithSideEffects: boolean | null = null;
 
   /** @param roleName The role that the sessions logged in as. Null stands for any role. */
   constructor(graph: CatalogGraph, roleName: string | null) {
@@ -131,6 +132,14 @@ export class CatalogSnapshot implements CatalogLookup {
   /** True if code may take a session-level advisory lock. */
   get mayTakeSessionLocks(): boolean {
     return this.#has(EffectFlag.sessionLocks);
+  }
+
+  /** True if converting a value to some type may leave session state, as through the check of a domain. */
+  get hasTypesWithSideEffects(): boolean {
+    this.#hasTypesWithSideEffects ??=
+      this.worstSideEffect !== 'nothing' &&
+      [...this.#graph.index.types.values()].some(({ id }) => this.#getEffects(id).sideEffects !== 'nothing');
+    return this.#hasTypesWithSideEffects;
   }
 
   getFunctionEffects({ schema, name }: FunctionCall): TransitiveEffects | null {
