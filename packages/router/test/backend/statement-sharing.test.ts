@@ -23,6 +23,7 @@ function requestOf(...messages: readonly Buffer[]): ClientRequest {
     },
     onCopy: () => undefined,
     consumeLoneSync: () => false,
+    mayTypesHaveSideEffects: () => false,
     areEarlierRequestsDone: () => true,
     isInReplicaTransaction: () => false,
     onTerminate: () => undefined,

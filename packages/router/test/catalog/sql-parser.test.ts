@@ -86,6 +86,7 @@ test.each([
       onCopy: () => undefined,
       onTerminate: () => undefined,
       consumeLoneSync: () => false,
+      mayTypesHaveSideEffects: () => false,
       areEarlierRequestsDone: () => true,
       isInReplicaTransaction: () => false,
       canScanSql: () => true,
