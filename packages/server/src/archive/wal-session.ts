@@ -2,7 +2,8 @@
 //
 // To find that time, this module periodically takes a sample: first the server's clock, then its flush LSN. Every
 // commit that was acknowledged by the sampled time lies before the sampled LSN. Once the archive has reached that LSN,
-// the sampled time is therefore a safe recovery target, and is reported as part of the archived position.
+// the sampled time is therefore a safe recovery target, and is reported as part of the archived position. A clean
+// shutdown gives a last sample, so that the archive of a stopped cluster reaches the time of the shutdown.
 //
 // After a failover, streaming resumes at the point where the timeline histories of the archive and the new primary
 // diverge, and continues through each later timeline switch.
@@ -126,7 +127,7 @@ async function archiveTimeline(
   const signal = AbortSignal.any([options.signal, stopSampling.signal]);
   const sampling = sampleAndFlush(options, samples, flushAndReport, signal);
   try {
-    return await Promise.race([streamUntilTimelineEnds(options, writer, signal), sampling]);
+    return await Promise.race([streamUntilTimelineEnds(options, writer, samples, signal), sampling]);
   } finally {
     stopSampling.abort();
     await sampling.catch(() => undefined);
@@ -159,6 +160,7 @@ class ClockAndLsnSamples {
 async function streamUntilTimelineEnds(
   { endpoint }: ArchiveWalOptions,
   writer: WalArchiveWriter,
+  samples: ClockAndLsnSamples,
   signal: AbortSignal,
 ): Promise<{ timeline: number; lsn: Lsn }> {
   const { timeline } = writer;
@@ -166,7 +168,7 @@ async function streamUntilTimelineEnds(
     const end = await withConnection(
       endpoint,
       { timeoutMs: null, applicationName: 'understudy_archive', signal },
-      connection => streamWal(connection, { timeline, lsn: writer.receivedLsn }, writer),
+      connection => streamWal(connection, { timeline, lsn: writer.receivedLsn }, writer, end => samples.add(end)),
     ).catch((error: Error) => {
       throw isWalRemovedError(error) ? new ArchiveError('archive-gap', error.message, { cause: error }) : error;
     });

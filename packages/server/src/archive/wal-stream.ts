@@ -30,6 +30,8 @@ const POSTGRES_EPOCH_MS = 946_684_800_000;
  * shutdown. Because of this early confirmation, the stream must not use a replication slot: the slot would advance past
  * WAL that is not archived yet.
  *
+ * @param onShutdown Called if the server has shut down cleanly and sent all its WAL, with the end of that WAL and the
+ *   server's clock (Unix milliseconds) when it sent that end.
  * @throws `query-failed` if the server no longer has the WAL, and the errors of `withConnection` if the connection
  *   ends.
  */
@@ -37,6 +39,7 @@ export async function streamWal(
   connection: Connection,
   from: { readonly timeline: number; readonly lsn: Lsn },
   sink: WalSink,
+  onShutdown: (end: { readonly atMs: number; readonly lsn: Lsn }) => void,
 ): Promise<WalStreamOutcome> {
   const protocol = connection.client.connection as pg.Connection & {
     sendCopyFromChunk(chunk: Buffer): void;
@@ -50,6 +53,7 @@ export async function streamWal(
     return await new Promise<WalStreamOutcome>((resolve, reject) => {
       let timelineEnd: WalStreamOutcome | null = null;
       let isFull = false;
+      let sentAtMs = 0;
       protocol.on('replicationStart', () => {
         timer = setInterval(sendStatus, STATUS_INTERVAL_MS);
       });
@@ -65,6 +69,7 @@ export async function streamWal(
           const data = chunk.subarray(25);
           sink.write(startLsn, data);
           receivedLsn = startLsn + BigInt(data.length);
+          sentAtMs = Number(chunk.readBigInt64BE(17) / 1000n) + POSTGRES_EPOCH_MS;
         } catch (error) {
           isFull = true;
           reject(error);
@@ -72,6 +77,10 @@ export async function streamWal(
         if (sink.hasCapacity) return;
         isFull = true;
         resolve({ kind: 'full' });
+      });
+      // A walsender sends this tag only after the shutdown checkpoint (WalSndDone in walsender.c).
+      protocol.on('commandComplete', ({ text }: { readonly text: string }) => {
+        if (text === 'COPY 0' && !isFull && sentAtMs > 0) onShutdown({ atMs: sentAtMs, lsn: receivedLsn });
       });
       protocol.on('copyDone', () => protocol.endCopyFrom());
       const query = new pg.Query<Record<string, string>>(

@@ -80,6 +80,16 @@ describe('a bucket, and a server that was copied before the end of the archive',
     expect(await sql(restored, 'TABLE t')).toEqual([{ who: 'original' }]);
   });
 
+  test('reaches the time of a clean shutdown', async () => {
+    const archiver = new TestArchiver(sandbox, storage, original);
+    await archiver.catchUp();
+    const beforeShutdownMs = Date.now();
+    await original.server.stop(20_000);
+    await archiver.stop();
+    await start(original);
+    expect(archiver.status?.newestAtMs).toBeGreaterThanOrEqual(beforeShutdownMs);
+  });
+
   test('a running archiver notices another writer, and reports the WAL that was lost meanwhile', async () => {
     const archiver = new TestArchiver(sandbox, storage, original);
     try {
