@@ -12,7 +12,7 @@ import {
 import type { BackendConnection } from '../backend/connection.ts';
 import { SessionEnded } from '../backend/errors.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
-import { type ClientRequest, isCommit } from '../requests/client-request.ts';
+import { type ClientRequest, isCommit, mayWrite, reclassifyRequest } from '../requests/client-request.ts';
 import type { LostCommit } from '../requests/pending-commit.ts';
 import { recordLostAttempt } from '../requests/request-state.ts';
 import type { InFlightRequest } from '../state/in-flight-request.ts';
@@ -41,6 +41,7 @@ export function recoverFromConnectionLoss(
 ): void {
   const { context, state } = components;
   const { from, lost } = loss;
+  if (state.transaction?.connection === from) findUnnoticedWrites(components);
   const facts = describeLoss(components, loss);
   const decision = decideRecovery(facts);
   if (decision.kind === 'disconnect') {
@@ -72,6 +73,18 @@ export function recoverFromConnectionLoss(
       return;
     default:
       decision satisfies never;
+  }
+}
+
+/**
+ * A read may have run just after a schema change that bypassed the router and turned the read into a write. The COMMIT
+ * of its transaction must then not succeed without a server.
+ */
+function findUnnoticedWrites({ state, classifier }: SessionComponents): void {
+  if (state.transactionHasWritten || state.isTransactionOnReplica) return;
+  for (const { request } of state.transaction?.recordedRequests ?? []) {
+    reclassifyRequest(request, classifier);
+    state.transactionHasWritten ||= mayWrite(request);
   }
 }
 

@@ -265,6 +265,8 @@ export class SessionState {
     const committed =
       (this.transactionHasWritten || this.#mayHaveWrittenUndetected) &&
       (status === 'I' || request.statements.some(isCommit));
+    // A request that failed may not have reached its COMMIT, and the client can still roll back to a savepoint.
+    if (inFlight.failed && status !== 'I') return committed;
     // Statements after the COMMIT may have written in the next transaction.
     this.transactionHasWritten = status !== 'I' && mayWrite(request);
     this.#mayHaveWrittenUndetected = status !== 'I' && mayWriteDespiteClassification(request);

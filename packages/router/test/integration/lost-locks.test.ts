@@ -5,12 +5,14 @@ import { failOverTo, waitForReplicaCatchUp } from '../../../../test/support/manu
 import { connect, eventually, sql } from '../../../../test/support/postgres-fixture.ts';
 import { connectClient, toRoutableServer } from '../../../../test/support/proxy-fixture.ts';
 import {
+  blockCatalogRefresh,
   fixture,
   killPrimaryAndFailOver,
   n2,
   n3,
   useFailoverFixture,
   waitForCatalog,
+  waitForCatalogRefresh,
 } from './support/failover-fixture.ts';
 import { runStatements } from './support/statement-results.ts';
 
@@ -135,4 +137,24 @@ test('a ROLLBACK, and the COMMIT of a transaction that only read, need no primar
   fixture.topology.set({ ...fixture.topology.current(), primary: { kind: 'absent', reason: 'n1 is down' } });
   expect([await inFlight, await commit(idle), await commit(unrecorded)]).toEqual([COMMITTED, COMMITTED, COMMITTED]);
   expect(await runStatements(writer, ['rollback'])).toEqual(['ROLLBACK [] I']);
+});
+
+test('a write is remembered when a later request fails before its COMMIT', async () => {
+  const c = await openTransaction('insert into t values (1)');
+  await runStatements(c, ['savepoint s; select 1 / 0; commit', 'rollback to s']);
+  await killPrimaryAndFailOver();
+  expect(await commit(c)).toMatch(/^57P01 .* I$/);
+});
+
+test('a read counts as a write if the router has since learned that its function writes', async () => {
+  await setUp('CREATE FUNCTION f() RETURNS int LANGUAGE sql AS $$ SELECT 1 $$');
+  const c = await openTransaction();
+  const resumeCatalogRefresh = await blockCatalogRefresh();
+  await setUp('CREATE OR REPLACE FUNCTION f() RETURNS int LANGUAGE sql AS $$ INSERT INTO t VALUES (1) RETURNING i $$');
+  await c.query('select f()');
+  resumeCatalogRefresh();
+  await waitForCatalogRefresh();
+  await killPrimaryAndFailOver();
+  expect(await commit(c)).toBe(COMMITTED);
+  expect(await sql(n2, 'SELECT i FROM t WHERE i = 1')).toEqual([{ i: 1 }]);
 });

@@ -7,6 +7,7 @@ import { ClusterTemplate } from '../../../../../test/support/cluster-template.ts
 import { failOverTo } from '../../../../../test/support/manual-failover.ts';
 import { eventually, sql, type TestMember } from '../../../../../test/support/postgres-fixture.ts';
 import {
+  connectClient,
   lastRoute,
   type ProxyFixture,
   startProxyOn,
@@ -70,9 +71,9 @@ export async function waitForCatalog(c: pg.Client): Promise<void> {
 
 /**
  * Suspends the backend that serves the router's catalog queries, so that the router gets no more catalog updates from
- * this primary.
+ * this primary. Returns a function that resumes the backend.
  */
-export async function blockCatalogRefresh(): Promise<void> {
+export async function blockCatalogRefresh(): Promise<() => void> {
   const findCatalogBackend =
     "SELECT pid FROM pg_stat_activity WHERE usename = 'understudy_router' AND datname = 'postgres' AND state = 'idle'";
   const { pid } = await eventually(
@@ -80,6 +81,17 @@ export async function blockCatalogRefresh(): Promise<void> {
     'its connection is idle',
   );
   process.kill(Number(pid), 'SIGSTOP');
+  return () => void process.kill(Number(pid), 'SIGCONT');
+}
+
+/** Waits until the router has read the catalog again. It creates a table for that purpose, so call it only once. */
+export async function waitForCatalogRefresh(): Promise<void> {
+  await sql(fixture.primary, 'CREATE TABLE refreshed ()');
+  const c = await connectClient(fixture);
+  await eventually(async () => {
+    await c.query('table refreshed');
+    return !(await lastRoute(c)).startsWith(fixture.primary.id);
+  }, 'the router knows the new table');
 }
 
 /** Shortens the wait for a fresh replica. Use it before a read that no replica will be fresh enough to serve. */
