@@ -79,7 +79,7 @@ export class SessionLossHandler {
    */
   onPrimaryDraining(): void {
     const { state, classifier, catalog } = this.#components;
-    state.unloggedData.verify(classifier, catalog);
+    state.unloggedData.verify(classifier, catalog, state.transactionHasWritten);
     if (state.unloggedData.finding !== 'yes') return;
     catalog.invalidate();
     catalog.recordUse([]);
@@ -129,7 +129,7 @@ export class SessionLossHandler {
     const deadlineAtMs = performance.now() + context.options.holdTimeoutMs;
     while (loss.statefulCodeFinding === 'unverified') await this.#verifyStatefulCode(loss);
     while (!loss.ranStatefulCode && !this.#loop.ended) {
-      for (const tracker of loss.unloggedData) tracker.verify(classifier, catalog);
+      for (const tracker of loss.unloggedData) tracker.verify(classifier, catalog, false);
       if (loss.unloggedDataFinding !== 'unverified') break;
       if (performance.now() > deadlineAtMs) for (const tracker of loss.unloggedData) tracker.assumeUsed();
       else await catalog.waitForLoad(CATALOG_POLL_MS);

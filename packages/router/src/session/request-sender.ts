@@ -76,7 +76,7 @@ export class RequestSender {
    * `blocked` if a replay or a validation must finish first.
    */
   send(request: ClientRequest, connection: BackendConnection, reason: string): DispatchResult {
-    const { context, sendContext, recordRoute, state, backends, inFlight } = this.#components;
+    const { context, sendContext, recordRoute, state, backends, inFlight, classifier, catalog } = this.#components;
     let commit: PendingCommit | null = null;
     if (request.progress.sentMessageCount === 0) {
       const { transaction } = state;
@@ -127,7 +127,7 @@ export class RequestSender {
     )
       connection.updateLeftovers({ sequenceOwner: backends });
     if (connection.role === 'primary')
-      state.unloggedData.record(request, this.#components.classifier, this.#components.catalog);
+      state.unloggedData.record(request, classifier, catalog, state.transactionHasWritten);
     backends.countRequest();
     if (!backends.usesLoginSettings(state.settings.startupSettings))
       request.progress.internalCommands = createStartupSettingsRestorer(

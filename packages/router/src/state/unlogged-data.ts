@@ -9,10 +9,17 @@ import type { ClientRequest } from '../requests/client-request.ts';
 /** A session with more unverified SQL texts than this is assumed to have used unlogged data. */
 const MAX_UNVERIFIED_TEXTS = 256;
 
+/** Returns true for a text whose relations are unknown, for example because it was too long for the parser. */
+const isUnparsed = ({ fingerprint, parsed }: StatementCacheEntry): boolean =>
+  fingerprint.length === 0 && parsed.statements.length > 0;
+
 /** The use of unlogged data by one session. */
 export class UnloggedDataTracker {
   #isUsed = false;
-  /** Texts that ran while the cached catalog was stale or lacked their names, as after CREATE UNLOGGED TABLE. */
+  /**
+   * Texts that were not parsed, or that ran while the cached catalog was stale or lacked their names, as after CREATE
+   * UNLOGGED TABLE.
+   */
   #unverifiedTexts: Set<StatementCacheEntry> | null = null;
 
   get finding(): CatalogFinding {
@@ -20,19 +27,20 @@ export class UnloggedDataTracker {
     return this.#unverifiedTexts === null ? 'no' : 'unverified';
   }
 
-  /** Records a request that is being sent to the primary. */
+  /** Records a request that is being sent to the primary. See {@link verify} for `hasUncommittedWrites`. */
   record(
     { executedTexts, progress: { usedStaleCatalog } }: ClientRequest,
     classifier: SqlClassifier,
     catalog: CatalogCache,
+    hasUncommittedWrites: boolean,
   ): void {
-    if (this.#unverifiedTexts !== null && !catalog.isStale) this.verify(classifier, catalog);
+    if (this.#unverifiedTexts !== null && !catalog.isStale) this.verify(classifier, catalog, hasUncommittedWrites);
     for (const text of executedTexts) {
       const { unloggedData, reason, statements } = text.parsed;
       this.#isUsed ||= unloggedData.isUsed;
       if (this.#isUsed) return;
       const isOnlyDdl = reason.code === 'ddl' && statements.length === 1;
-      if (unloggedData.unknownNames.length === 0 && (!usedStaleCatalog || isOnlyDdl)) continue;
+      if (unloggedData.unknownNames.length === 0 && !isUnparsed(text) && (!usedStaleCatalog || isOnlyDdl)) continue;
       this.#unverifiedTexts ??= new Set();
       this.#unverifiedTexts.add(text);
       this.#isUsed ||= this.#unverifiedTexts.size > MAX_UNVERIFIED_TEXTS;
@@ -43,14 +51,18 @@ export class UnloggedDataTracker {
     this.#isUsed = true;
   }
 
-  /** Classifies the unverified texts again, and asks the catalog cache for the names that it still lacks. */
-  verify(classifier: SqlClassifier, catalog: CatalogCache): void {
+  /**
+   * Classifies the unverified texts again, and asks the catalog cache for the names that it still lacks. If the session
+   * `hasUncommittedWrites`, a missing name stays unverified, because the open transaction may have created the object.
+   */
+  verify(classifier: SqlClassifier, catalog: CatalogCache, hasUncommittedWrites: boolean): void {
     const texts = this.#unverifiedTexts;
     if (texts === null) return;
     for (const text of texts) {
       classifier.reclassifyIfStale(text);
       const { isUsed, unknownNames } = text.parsed.unloggedData;
-      this.#isUsed ||= isUsed;
+      this.#isUsed ||= isUsed || (isUnparsed(text) && catalog.lookup.snapshot?.hasUnloggedTables === true);
+      if (hasUncommittedWrites && unknownNames.length > 0) continue;
       catalog.recordUse(unknownNames);
       if (!catalog.isStale && catalog.areKnownMissing(unknownNames)) texts.delete(text);
     }

@@ -17,6 +17,7 @@ import {
   n3,
   useFailoverFixture,
   waitForCatalog,
+  waitForCatalogRefresh,
 } from './support/failover-fixture.ts';
 import { runStatements } from './support/statement-results.ts';
 
@@ -47,6 +48,16 @@ async function whenClosed(c: pg.Client): Promise<string> {
   const [{ severity, code, message }] = (await once(c, 'error')) as [pg.DatabaseError];
   return `${severity} ${code} ${message.split(': ')[1]}`;
 }
+
+/** Returns `open` if the client can still run a statement. Otherwise returns the result of {@link whenClosed}. */
+const probe = (c: pg.Client, closed: Promise<string>): Promise<string> =>
+  Promise.race([
+    closed,
+    c.query('select 1').then(
+      () => 'open',
+      () => closed,
+    ),
+  ]);
 
 async function openSessions(scripts: readonly (readonly string[])[]): Promise<pg.Client[]> {
   const clients: pg.Client[] = [];
@@ -104,6 +115,32 @@ test('the use of an unlogged table counts although the router had not seen the t
   await killPrimaryAndFailOver();
   expect(await closed).toBe('FATAL 57P01 rows of unlogged tables');
   expect((await other!.query('table logged')).rowCount).toBe(1);
+});
+
+test('the use of an unlogged table counts in the transaction that creates the table', async () => {
+  await waitForCatalog(await connectClient(fixture));
+  const [job] = await openSessions([['begin', 'create unlogged table fresh (i int)', 'insert into fresh values (1)']]);
+  // The catalog is read again while the router cannot see the table yet.
+  await job!.query('select 1');
+  await waitForCatalogRefresh();
+  await job!.query('commit');
+  const closed = whenClosed(job!);
+  await waitForReplicaCatchUp(fixture);
+  await killPrimaryAndFailOver();
+  expect(await probe(job!, closed)).toBe('FATAL 57P01 rows of unlogged tables');
+});
+
+test.each([
+  ['UNLOGGED TABLE', 'FATAL 57P01 rows of unlogged tables'],
+  ['TABLE', 'open'],
+])('a statement that is too long to parse may have used any table: %s', async (kind, expected) => {
+  await sql(fixture.primary, `CREATE ${kind} loaded (i int)`);
+  await waitForCatalog(await connectClient(fixture));
+  const [job] = await openSessions([[`insert into loaded values (0)${' '.repeat(2 ** 20)}`]]);
+  const closed = whenClosed(job!);
+  await waitForReplicaCatchUp(fixture);
+  await killPrimaryAndFailOver();
+  expect(await probe(job!, closed)).toBe(expected);
 });
 
 test('a crash of the primary closes the users of unlogged tables, although the topology stays the same', async () => {
