@@ -86,7 +86,11 @@ describe('which reads can be multiplexed', () => {
     ],
     [
       'a request that a lane rejected',
-      () => ({ ...withRunHistory(requestOf(...extended('select 1 from back'))), needsDedicatedConnection: true }),
+      () => {
+        const request = withRunHistory(requestOf(...extended('select 1 from back')));
+        request.progress.needsDedicatedConnection = true;
+        return request;
+      },
     ],
   ])('rejects a request: %s', (_why, make) => {
     expect(canMultiplex(make(), SettingValueMap.EMPTY)).toBe(false);
