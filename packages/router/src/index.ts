@@ -43,7 +43,7 @@ export { type ClientIdentity, type PoolUser, PoolUserRegistry } from './pool/poo
 export { addSqlTextToRequest, type ClientRequest, createRequest } from './requests/client-request.ts';
 export { type LocalStatementResult } from './requests/local-response.ts';
 export { Router } from './router.ts';
-export { decideRoute, describeDestinationReason, IDLE_ROUTE_CONTEXT } from './session/route.ts';
+export { decideRoute, getDestinationReason, IDLE_ROUTE_CONTEXT } from './session/route.ts';
 export { Session } from './session/session.ts';
 export {
   type LastRoute,

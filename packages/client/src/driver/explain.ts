@@ -6,12 +6,13 @@ import {
   describeRouteReason,
   getStandbyClusterSource,
   type RouteDecision,
+  routeReason,
 } from '@understudy/core/routing';
 import {
   addSqlTextToRequest,
   createRequest,
   decideRoute,
-  describeDestinationReason,
+  getDestinationReason,
   IDLE_ROUTE_CONTEXT,
   SessionSettings,
   SessionState,
@@ -34,11 +35,16 @@ export async function explainRoute(sharedRouter: SharedRouter, text: string): Pr
   );
   const clusterMode = getStandbyClusterSource(topology) === null ? 'read-write' : 'standby';
   const route = decideRoute(request, session, { ...IDLE_ROUTE_CONTEXT, clusterMode });
-  const statement = describeDestinationReason(request);
+  const statement = describeRouteReason(getDestinationReason(request));
   if (route.kind !== 'read') {
     if (topology.primary.kind !== 'open')
-      return { role: 'wait', server: null, statement, because: describeRouteReason('primary-absent') };
-    return { role: 'primary', server: topology.primary.server.id, statement, because: describeRouteReason('write') };
+      return { role: 'wait', server: null, statement, because: describeRouteReason(routeReason('primary-absent')) };
+    return {
+      role: 'primary',
+      server: topology.primary.server.id,
+      statement,
+      because: describeRouteReason(routeReason('write')),
+    };
   }
   const { level } = route;
   const [barrier, consistencyState, startedAtMs] = [
@@ -57,7 +63,7 @@ export async function explainRoute(sharedRouter: SharedRouter, text: string): Pr
     await freshness.waitToRetry(choice);
     choice = chooseServer();
   }
-  const because = describeRouteReason(choice.reason);
+  const because = describeRouteReason(routeReason(choice.reason));
   if (choice.kind === 'replica') return { role: 'replica', server: choice.replica.server.id, statement, because };
   if (choice.kind === 'primary') return { role: 'primary', server: choice.server.id, statement, because };
   return { role: 'wait', server: null, statement, because };

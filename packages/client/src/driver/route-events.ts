@@ -2,7 +2,7 @@
 
 import { channel } from 'node:diagnostics_channel';
 import { performance } from 'node:perf_hooks';
-import { parseRouteReason } from '@understudy/core/routing';
+import { describeRouteReason } from '@understudy/core/routing';
 import type { ClientRequest, LastRoute } from '@understudy/router';
 import type { RouteCounts, RouteInfo } from '../route.ts';
 import type { SharedRouter } from './shared-router.ts';
@@ -19,7 +19,7 @@ const routeChannel: ReturnType<typeof channel> = channel('understudy:route');
  */
 export function countAndPublishRoute(
   request: ClientRequest,
-  { member, reason: reasonText }: LastRoute,
+  { member, reason }: LastRoute,
   router: SharedRouter,
   text: string,
 ): RouteInfo | null {
@@ -27,8 +27,7 @@ export function countAndPublishRoute(
   const primary = topology === undefined || topology.primary.kind === 'absent' ? null : topology.primary.server;
   const role = primary?.id === member ? 'primary' : 'replica';
   const server = role === 'primary' ? primary : topology?.replicas.find(({ id }) => id === member);
-  const reason = parseRouteReason(reasonText);
-  router.countsByReason.set(reason, (router.countsByReason.get(reason) ?? 0) + 1);
+  router.countsByReason.set(reason.code, (router.countsByReason.get(reason.code) ?? 0) + 1);
   if (!server) return null;
   const { host, port } = server;
   const waitedMs =
@@ -38,8 +37,8 @@ export function countAndPublishRoute(
     server: member,
     host,
     port,
-    reason,
-    because: reasonText,
+    reason: reason.code,
+    because: describeRouteReason(reason),
     waitedMs,
     attempt: request.progress.attempts,
     text,

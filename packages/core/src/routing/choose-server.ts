@@ -15,7 +15,7 @@ import type { LsnFloor } from './floors.ts';
 import { computeFreshnessRequirement } from './freshness-requirement.ts';
 import { findUsableReplica, pickEjectedReplicaAsLastResort, pickReplica } from './load-balancer.ts';
 import type { ReplicaState } from './replica-state.ts';
-import type { RouteReason } from './route-reasons.ts';
+import type { RouteReasonCode } from './route-reasons.ts';
 import type { RouterView } from './router-view.ts';
 import { getStandbyClusterSource, type RoutableServer } from './topology.ts';
 
@@ -43,21 +43,31 @@ export interface RouteRequest {
 
 /** The result of {@link chooseServer}: a server to use, something to wait for, or an error. */
 export type RouteDecision =
-  | { readonly kind: 'primary'; readonly server: RoutableServer; readonly reason: RouteReason }
-  | { readonly kind: 'replica'; readonly replica: ReplicaState; readonly reason: RouteReason }
+  | { readonly kind: 'primary'; readonly server: RoutableServer; readonly reason: RouteReasonCode }
+  | { readonly kind: 'replica'; readonly replica: ReplicaState; readonly reason: RouteReasonCode }
   /**
    * Wait until the primary has answered probe `probeId`, then choose again. The caller sends a probe if none is in
    * flight.
    */
-  | { readonly kind: 'wait-probe'; readonly probeId: number; readonly timeoutMs: number; readonly reason: RouteReason }
+  | {
+      readonly kind: 'wait-probe';
+      readonly probeId: number;
+      readonly timeoutMs: number;
+      readonly reason: RouteReasonCode;
+    }
   /**
    * Wait until any replica reports a position at or past `floor`, then choose again with `waitedMs` updated. Only
    * reports that arrive during the wait count.
    */
-  | { readonly kind: 'wait-replay'; readonly floor: LsnFloor; readonly timeoutMs: number; readonly reason: RouteReason }
+  | {
+      readonly kind: 'wait-replay';
+      readonly floor: LsnFloor;
+      readonly timeoutMs: number;
+      readonly reason: RouteReasonCode;
+    }
   /** No server is available. Queue the statement until the topology or a replica's state changes. */
-  | { readonly kind: 'hold'; readonly reason: RouteReason }
-  | { readonly kind: 'error'; readonly reason: RouteReason };
+  | { readonly kind: 'hold'; readonly reason: RouteReasonCode }
+  | { readonly kind: 'error'; readonly reason: RouteReasonCode };
 
 /** Chooses the server for one statement. `random` must return numbers in the range [0, 1). */
 export function chooseServer(
@@ -86,7 +96,7 @@ export function chooseServer(
   return { kind: 'replica', replica, reason: 'fresh-replica' };
 }
 
-function routeToPrimary(view: RouterView, reason: RouteReason): RouteDecision {
+function routeToPrimary(view: RouterView, reason: RouteReasonCode): RouteDecision {
   const primary = view.topology.primary;
   switch (primary.kind) {
     case 'open':
@@ -154,7 +164,7 @@ function remainingWaitMs(view: RouterView, request: RouteRequest): number {
   return view.policy.onStale === 'wait' ? Math.max(0, view.policy.freshWaitMs - request.waitedMs) : 0;
 }
 
-function fallBackToPrimaryOrFail(view: RouterView, request: RouteRequest, reason: RouteReason): RouteDecision {
+function fallBackToPrimaryOrFail(view: RouterView, request: RouteRequest, reason: RouteReasonCode): RouteDecision {
   const isStandbyCluster = getStandbyClusterSource(view.topology) !== null;
   if (!isStandbyCluster && view.policy.onStale !== 'error' && canFallBackToPrimary(view, request))
     return routeToPrimary(view, reason);

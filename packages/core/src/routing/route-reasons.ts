@@ -1,63 +1,138 @@
-// The reasons for a routing decision, and their user-facing descriptions.
+// The catalogue of the reasons for a routing decision, with their descriptions and with advice for operators.
 
-/**
- * Why a statement was routed the way it was. Shown by `SHOW understudy.last_route`, in metrics and by `understudy
- * explain`.
- */
-export type RouteReason =
-  | 'write'
-  | 'asked-for-primary'
-  | 'fresh-replica'
-  | 'shared-read'
-  | 'last-resort'
-  | 'no-replica'
-  | 'replicas-stale'
-  | 'floor-unknown'
-  | 'primary-unconfirmed'
-  | 'primary-draining'
-  | 'primary-absent'
-  | 'standby-cluster'
-  | 'standby-level';
+import {
+  type ClassificationReason,
+  type ClassificationReasonCode,
+  describeClassificationReason,
+} from '../sql/statement/reasons.ts';
 
-const DESCRIPTIONS: Readonly<Record<RouteReason, string>> = {
-  write: 'needs the primary',
-  'asked-for-primary': 'a read that the application sent to the primary',
-  'fresh-replica': 'a read, on the replica that is fresh enough and should answer first',
-  'shared-read': 'a read, on the primary, which takes its share of the reads (readsOnPrimary: share)',
-  'last-resort': 'a read, on a replica with recent failures, because there is no other',
-  'no-replica':
-    'a read, but no replica is available: none is running, or all have failed, are paused, lag or do not respond',
-  'replicas-stale': 'a read, but no replica has replayed enough yet',
-  'floor-unknown': 'a read that waits for the current WAL position of the primary',
-  'primary-unconfirmed': 'waits until the replicas have confirmed the new primary',
-  'primary-draining': 'waits for the switchover to end',
-  'primary-absent': 'waits for a primary to be elected',
-  'standby-cluster': 'needs the primary, but this is a standby cluster: the primary is in its source',
-  'standby-level':
-    'a read that must see the newest commits, but this is a standby cluster: they are made in its source',
-};
-
-/** Returns the user-facing description of a reason. */
-export function describeRouteReason(reason: RouteReason): string {
-  return DESCRIPTIONS[reason];
+interface RouteReasonDefinition {
+  readonly description: string;
+  /** How to get such reads to the replicas. Only the reasons that keep a read on the primary have advice. */
+  readonly advice?: string;
 }
 
-/**
- * An alternative description of the reason `asked-for-primary`, for a client that forced the route with the
- * `understudy.route` setting.
- */
-export const FORCED_PRIMARY_ROUTE_DESCRIPTION = 'understudy.route = primary';
+/** The reasons that come from the session and the cluster. Those that come from the statement are in `sql/`. */
+const ROUTE_REASONS = {
+  write: { description: 'needs the primary' },
+  'fresh-replica': { description: 'a read, on the replica that is fresh enough and should answer first' },
+  'last-resort': { description: 'a read, on a replica with recent failures, because there is no other' },
+  'read-only-transaction': { description: 'in a read-only transaction' },
 
-const REASON_BY_DESCRIPTION: ReadonlyMap<string, RouteReason> = new Map<string, RouteReason>([
-  ...Object.entries(DESCRIPTIONS).map(([reason, description]) => [description, reason as RouteReason] as const),
-  [FORCED_PRIMARY_ROUTE_DESCRIPTION, 'asked-for-primary'],
-]);
+  'asked-for-primary': {
+    description: 'understudy.route = primary',
+    advice: 'Remove the setting from the sessions that do not need it. Strong reads are as fresh on a replica.',
+  },
+  'shared-read': {
+    description: 'a read, on the primary, which takes its share of the reads (readsOnPrimary: share)',
+    advice: 'Set routing.readsOnPrimary to fallback to leave these reads to the replicas.',
+  },
+  'no-replica': {
+    description:
+      'a read, but no replica is available: none is running, or all have failed, are paused, lag or do not respond',
+    advice: 'Repair, resume or add a replica.',
+  },
+  'replicas-stale': {
+    description: 'a read, but no replica has replayed enough yet',
+    advice: 'Find out why the replicas lag, raise routing.freshWaitMs, or use the consistency level session.',
+  },
+  'floor-unknown': {
+    description: 'a read that waits for the current WAL position of the primary',
+    advice: 'The primary reports its position too slowly. Raise routing.freshWaitMs, or use the level session.',
+  },
+  'replica-behind': {
+    description: 'the replica on which it began is behind',
+    advice: 'Find out why the replica lags, or raise routing.freshWaitMs.',
+  },
+  'replica-refused': {
+    description: 'a replica refused it',
+    advice: "Look for the error in the replicas' logs.",
+  },
+  'replica-unreachable': {
+    description: 'a replica could not be connected to',
+    advice: 'Check that the replicas accept this role from the router, and that they have free connections.',
+  },
+  'replica-lacks-role': {
+    description: 'a replica has not replayed yet what a login finds on the primary',
+    advice: 'This ends when the replicas have replayed the latest changes of roles and databases.',
+  },
+  'replica-clocks-behind': {
+    description: 'asks for the time, and the clocks of replicas are behind',
+    advice: 'Synchronize the clocks of the machines.',
+  },
+  'catalog-stale': {
+    description: 'the definitions of the database have just changed',
+    advice: 'This ends shortly after each schema change. Avoid DDL in regular requests.',
+  },
+  'settings-refused': {
+    description: 'replicas do not take the settings of the session',
+    advice: "Look for the error in the replicas' logs, and set that setting only for the transactions that need it.",
+  },
+  'serializable-default': {
+    description: 'replicas cannot be read at isolation level serializable',
+    advice: 'Set serializable for the transactions that need it, not in default_transaction_isolation.',
+  },
+  'session-pinned': {
+    description: 'the session has state on the primary that reads can see',
+    advice: 'Drop temporary tables after use, or give such work its own connections. See SHOW understudy.clients.',
+  },
+  'incomplete-request': {
+    description: 'more may follow in its transaction',
+    advice: 'The driver sends Flush instead of Sync after the statement. Use a read-only transaction.',
+  },
+  'behind-copy': {
+    description: 'behind a COPY',
+    advice: 'Wait for the end of the COPY before sending the read.',
+  },
+  'in-transaction': {
+    description: 'in a transaction',
+    advice: 'Run these reads outside the transaction, or begin it with BEGIN READ ONLY.',
+  },
+  'transaction-has-written': {
+    description: 'the transaction has written',
+    advice: 'Only the primary has the uncommitted rows. Read before the first write, or after the commit.',
+  },
+  'transaction-isolation': {
+    description: 'the transaction is REPEATABLE READ or SERIALIZABLE and may write',
+    advice: 'Use READ COMMITTED, or REPEATABLE READ with READ ONLY.',
+  },
+  'transaction-reads-off': {
+    description: 'reads in transactions are turned off',
+    advice: 'Turn them on again, or begin the transaction with BEGIN READ ONLY.',
+  },
+  'transaction-time': {
+    description: 'the statement uses now() in a transaction',
+    advice: 'Pass the time as a parameter, or begin the transaction with BEGIN READ ONLY.',
+  },
+
+  'primary-unconfirmed': { description: 'waits until the replicas have confirmed the new primary' },
+  'primary-draining': { description: 'waits for the switchover to end' },
+  'primary-absent': { description: 'waits for a primary to be elected' },
+  'standby-cluster': { description: 'needs the primary, but this is a standby cluster: the primary is in its source' },
+  'standby-level': {
+    description: 'a read that must see the newest commits, but this is a standby cluster: they are made in its source',
+  },
+} as const;
+
+const DEFINITIONS: Readonly<Partial<Record<RouteReasonCode, RouteReasonDefinition>>> = ROUTE_REASONS;
+
+/** A code from a fixed list, so it can be the label of a metric. */
+export type RouteReasonCode = keyof typeof ROUTE_REASONS | ClassificationReasonCode;
 
 /**
- * The inverse of {@link describeRouteReason}. The router also uses descriptions that are not listed here, such as `in a
- * transaction` or a statement's classification. Each of those explains why a statement needs the primary, so an
- * unlisted description maps to `write`.
+ * Why a statement was routed the way it was. `detail` names the object, member or error concerned, or is empty. A
+ * statement's `ClassificationReason` is a route reason too.
  */
-export function parseRouteReason(description: string): RouteReason {
-  return REASON_BY_DESCRIPTION.get(description) ?? 'write';
+export interface RouteReason {
+  readonly code: RouteReasonCode;
+  readonly detail: string;
+}
+
+export const routeReason = (code: RouteReasonCode, detail = ''): RouteReason => ({ code, detail });
+
+/** Returns the user-facing description of a reason, followed by its detail. */
+export function describeRouteReason(reason: RouteReason): string {
+  const description = DEFINITIONS[reason.code]?.description;
+  if (description === undefined) return describeClassificationReason(reason as ClassificationReason);
+  return reason.detail === '' ? description : `${description}: ${reason.detail}`;
 }

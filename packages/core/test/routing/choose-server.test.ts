@@ -7,13 +7,12 @@ import {
   createSessionConsistencyState,
   describeRouteReason,
   EVENTUAL_CONSISTENCY,
-  FORCED_PRIMARY_ROUTE_DESCRIPTION,
   type PrimaryState,
-  parseRouteReason,
   type RouteDecision,
   type RouteRequest,
   type RouterView,
   reconcileReplicaStates,
+  routeReason,
   SESSION_CONSISTENCY,
   type SessionConsistencyState,
   STRONG_CONSISTENCY,
@@ -223,10 +222,8 @@ describe('a read', () => {
   });
 
   it('has a description for every reason', () => {
-    expect(describeRouteReason('replicas-stale')).toMatch(/replayed/);
-    expect(parseRouteReason(describeRouteReason('replicas-stale'))).toBe('replicas-stale');
-    expect(parseRouteReason(FORCED_PRIMARY_ROUTE_DESCRIPTION)).toBe('asked-for-primary');
-    expect(parseRouteReason('in a transaction')).toBe('write');
+    expect(describeRouteReason(routeReason('replicas-stale'))).toMatch(/replayed/);
+    expect(describeRouteReason(routeReason('function-writes', 'nextval'))).toMatch(/writes: nextval$/);
   });
 });
 

@@ -25,7 +25,7 @@ import {
   type ReadBarrier,
   type ReadRoutingOptions,
   type RouteDecision,
-  type RouteReason,
+  type RouteReasonCode,
   type RouteRequest,
   type RouterView,
   recordCommit,
@@ -59,7 +59,7 @@ export class FreshnessTracker {
   readonly #positions: PositionTracker;
   readonly #commitCounter: SharedCommitCounter;
   /** Histograms of wait times, by reason. One read may wait first for a probe of the primary and then for a replica. */
-  readonly waitHistograms: Map<RouteReason, Histogram> = new Map();
+  readonly waitHistograms: Map<RouteReasonCode, Histogram> = new Map();
 
   constructor(options: RouterOptions, positions: PositionTracker, commitCounter: SharedCommitCounter) {
     this.#options = options;

@@ -2,6 +2,7 @@
 // next request. Such a transaction can continue only if it takes its locks again before any other transaction writes.
 
 import { performance } from 'node:perf_hooks';
+import { routeReason } from '@understudy/core/routing';
 import { FrontendMessageType, frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
@@ -45,7 +46,7 @@ export function queueReplayTrigger({ state, queue }: SessionComponents): ClientR
     targetsPortal: false,
     nameChange: null,
   });
-  request.progress.primaryReason = 'in a transaction';
+  request.progress.primaryReason = routeReason('in-transaction');
   request.state = { kind: 'replay-trigger' };
   queue.enqueue(request);
   return request;

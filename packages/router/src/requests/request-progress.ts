@@ -1,6 +1,6 @@
 // The router's own record of a request: how much of it was sent, how long it has waited, and what its attempts showed.
 
-import type { ReadBarrier } from '@understudy/core/routing';
+import type { ReadBarrier, RouteReason } from '@understudy/core/routing';
 import type { Statement } from '@understudy/core/sql';
 import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
 
@@ -18,7 +18,7 @@ export interface RequestProgress {
   /** Number of failed attempts to get a connection for the request. */
   connectFailures: number;
   /** Why the request must go to the primary from now on. Null if a replica is still allowed. */
-  primaryReason: string | null;
+  primaryReason: RouteReason | null;
   /**
    * The request must not use a lane (a connection that multiplexes the reads of many sessions). Set after an attempt to
    * use a lane did not succeed.

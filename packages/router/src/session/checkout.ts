@@ -1,6 +1,12 @@
 // Performs the decisions of `decideCheckout` for a session's dedicated connections, on the primary and on replicas.
 
-import { type CheckoutDecision, type CheckoutRequest, decideCheckout, type ResetStep } from '@understudy/core/routing';
+import {
+  type CheckoutDecision,
+  type CheckoutRequest,
+  decideCheckout,
+  type ResetStep,
+  routeReason,
+} from '@understudy/core/routing';
 import type { TransactionStatus } from '@understudy/wire';
 import { reapplySettings, runResetStep } from '../backend/apply-settings.ts';
 import type { BackendConnection } from '../backend/connection.ts';
@@ -109,7 +115,7 @@ export class SessionCheckout {
    */
   #onReplicaRefusedSettings(request: ClientRequest, connection: BackendConnection, error: Error): void {
     const { state } = this.#components;
-    request.progress.primaryReason = `${connection.member} does not take the session's settings: ${error.message}`;
+    request.progress.primaryReason = routeReason('settings-refused', `${connection.member}: ${error.message}`);
     if (connection.appliedSettings === SettingValueMap.EMPTY) state.settingsRejectedByReplicas = state.settings.current;
     else connection.destroy(error);
   }

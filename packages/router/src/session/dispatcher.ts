@@ -6,7 +6,7 @@
 
 import { performance } from 'node:perf_hooks';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { getStandbyClusterSource } from '@understudy/core/routing';
+import { getStandbyClusterSource, routeReason } from '@understudy/core/routing';
 import type { Statement } from '@understudy/core/sql';
 import type { BackendConnection } from '../backend/connection.ts';
 import { diskFullError, RouterFailure } from '../errors.ts';
@@ -85,7 +85,7 @@ export class RequestDispatcher {
     const previous = inFlight.last;
     if (request.progress.sentMessageCount === 0) {
       if (previous?.connection.pendingResponses.needsInputToFinishCopy === true)
-        return this.#sender.send(request, previous.connection, 'behind a COPY');
+        return this.#sender.send(request, previous.connection, routeReason('behind-copy'));
       if (this.#pipelineGate.mustWait(request, previous, state.settings)) return 'blocked';
       const catalogWait = isSkipped(request) ? null : this.#loadCatalogNamesAndWaitIfRead(request);
       if (catalogWait !== null) return this.#waiter.blockOnCancellable(request, catalogWait);

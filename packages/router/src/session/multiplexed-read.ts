@@ -8,7 +8,7 @@
 // again.
 
 import { performance } from 'node:perf_hooks';
-import { decideCheckout, type RoutableServer } from '@understudy/core/routing';
+import { decideCheckout, type RoutableServer, type RouteReason } from '@understudy/core/routing';
 import type { ErrorFields } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import type { SpeculativeReplicaRead } from '../freshness/speculative-reads.ts';
@@ -89,7 +89,7 @@ export class MultiplexedReader implements MultiplexedReadListener {
     request: ClientRequest,
     server: RoutableServer,
     role: ServerRole,
-    reason: string,
+    reason: RouteReason,
     speculativeRead: SpeculativeReplicaRead | null = null,
   ): 'sent' | 'no-capacity' | Promise<void> {
     const { context, state, backends, sendContext, recordRoute } = this.#components;
@@ -179,10 +179,7 @@ export class MultiplexedReader implements MultiplexedReadListener {
     if (statementSampler.active) {
       const { request, sentAtMs } = read;
       statementSampler.record(
-        toStatementSample(
-          { request, connection, statusBefore: 'I', reason: state.lastRoute?.reason ?? '', sentAtMs },
-          now,
-        ),
+        toStatementSample({ request, connection, statusBefore: 'I', reason: state.lastRoute!.reason, sentAtMs }, now),
       );
     }
     stats.countRead(connection.member);

@@ -1,7 +1,7 @@
 // Sends a request to the primary on a dedicated connection. If there is no primary, or a switchover is draining it, the
 // request is held.
 
-import { getStandbyClusterSource, type RoutableServer } from '@understudy/core/routing';
+import { getStandbyClusterSource, type RoutableServer, type RouteReason } from '@understudy/core/routing';
 import type { BackendConnection } from '../backend/connection.ts';
 import { RouterFailure, standbyClusterWriteError } from '../errors.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
@@ -36,7 +36,7 @@ export class PrimaryDispatcher {
   }
 
   /** `reason` says why the request goes to the primary. It is shown in `understudy.last_route`. */
-  dispatch(request: ClientRequest, reason: string): DispatchResult {
+  dispatch(request: ClientRequest, reason: RouteReason): DispatchResult {
     const { context, state, backends, inFlight, responder } = this.#components;
     const last = inFlight.last;
     if (last !== undefined && last.connection.role !== 'primary') return 'blocked';
@@ -61,7 +61,7 @@ export class PrimaryDispatcher {
     return 'dispatched';
   }
 
-  #prepareAndSend(request: ClientRequest, connection: BackendConnection, reason: string): DispatchResult {
+  #prepareAndSend(request: ClientRequest, connection: BackendConnection, reason: RouteReason): DispatchResult {
     const preparation = this.#checkout.prepare(request, connection) ?? this.#checkLiveness(request, connection);
     if (preparation !== null) return this.#waiter.blockOn(preparation);
     if (!this.#sender.needsReplay(request)) this.#components.client.syncParameters(connection.parameters);

@@ -9,6 +9,8 @@ import {
   type RoutableServer,
   type RouteDecision,
   type RouteReason,
+  type RouteReasonCode,
+  routeReason,
 } from '@understudy/core/routing';
 import type { BackendConnection } from '../backend/connection.ts';
 import { LoginRefused } from '../backend/login.ts';
@@ -27,6 +29,8 @@ import type { SessionCheckout } from './checkout.ts';
 import type { MultiplexedReader } from './multiplexed-read.ts';
 import type { PrimaryDispatcher } from './primary-dispatcher.ts';
 import type { DispatchResult, RequestSender } from './request-sender.ts';
+
+const FRESH_REPLICA = routeReason('fresh-replica');
 
 /** Dispatches the reads that may run on any server that is fresh enough. */
 export class ReadDispatcher {
@@ -65,7 +69,7 @@ export class ReadDispatcher {
         !last.isSplit &&
         last.connection.appliedSettings.equals(settings.current) &&
         freshness.canPipelineOn(last.connection.member, level, request.progress.barrier, consistencyState);
-      if (canPipeline) return this.#sender.send(request, last.connection, describeRouteReason('fresh-replica'));
+      if (canPipeline) return this.#sender.send(request, last.connection, FRESH_REPLICA);
       const isBarrierPending =
         level.kind === 'strong' &&
         last.connection.role === 'replica' &&
@@ -77,7 +81,7 @@ export class ReadDispatcher {
       replica !== null &&
       freshness.canPipelineOn(replica.member, level, request.progress.barrier, consistencyState)
     ) {
-      return this.#sendOnReplicaConnection(request, replica, describeRouteReason('fresh-replica'));
+      return this.#sendOnReplicaConnection(request, replica, FRESH_REPLICA);
     }
     if (replica !== null) backends.release(replica);
     const now = performance.now();
@@ -98,7 +102,7 @@ export class ReadDispatcher {
         request,
         speculation.server,
         'replica',
-        describeRouteReason('fresh-replica'),
+        FRESH_REPLICA,
         speculation,
       );
       if (sendResult === 'sent') return 'dispatched';
@@ -113,9 +117,9 @@ export class ReadDispatcher {
   #applyRouteDecision(request: ClientRequest, decision: RouteDecision): DispatchResult {
     switch (decision.kind) {
       case 'primary':
-        return this.#readOnPrimary(request, decision.server, describeRouteReason(decision.reason));
+        return this.#readOnPrimary(request, decision.server, routeReason(decision.reason));
       case 'replica':
-        return this.#sendToReplica(request, decision.replica.server, describeRouteReason(decision.reason));
+        return this.#sendToReplica(request, decision.replica.server, routeReason(decision.reason));
       case 'wait-probe':
       case 'wait-replay':
         return this.#waiter.blockOnCancellable(request, this.#components.context.freshness.waitToRetry(decision));
@@ -129,17 +133,17 @@ export class ReadDispatcher {
     }
   }
 
-  #createRouteError(reason: RouteReason): RouterFailure {
+  #createRouteError(reason: RouteReasonCode): RouterFailure {
     const sourceCluster = getStandbyClusterSource(this.#components.context.topologyTracker.topology);
-    if (sourceCluster === null) return noServerAvailableError(describeRouteReason(reason));
+    if (sourceCluster === null) return noServerAvailableError(describeRouteReason(routeReason(reason)));
     if (reason === 'standby-level') return consistencyUnsupportedOnStandbyError(sourceCluster);
     return reason === 'standby-cluster'
       ? standbyClusterWriteError(sourceCluster)
-      : noServerAvailableError(describeRouteReason(reason));
+      : noServerAvailableError(describeRouteReason(routeReason(reason)));
   }
 
   /** Sends a read to the primary although it was eligible for a replica. Uses a lane if possible. */
-  #readOnPrimary(request: ClientRequest, server: RoutableServer, reason: string): DispatchResult {
+  #readOnPrimary(request: ClientRequest, server: RoutableServer, reason: RouteReason): DispatchResult {
     const laneResult =
       this.#components.backends.primary === null ? this.#trySendToLane(request, server, 'primary', reason) : null;
     return laneResult ?? this.#primary.dispatch(request, reason);
@@ -150,7 +154,7 @@ export class ReadDispatcher {
     request: ClientRequest,
     server: RoutableServer,
     role: ServerRole,
-    reason: string,
+    reason: RouteReason,
   ): DispatchResult | null {
     const sendResult = this.#multiplexedReader.canSend(request)
       ? this.#multiplexedReader.send(request, server, role, reason)
@@ -161,7 +165,7 @@ export class ReadDispatcher {
     return 'dispatched';
   }
 
-  #sendToReplica(request: ClientRequest, server: RoutableServer, reason: string): DispatchResult {
+  #sendToReplica(request: ClientRequest, server: RoutableServer, reason: RouteReason): DispatchResult {
     const { context, state, backends } = this.#components;
     const { term } = context.topologyTracker.topology;
     const laneResult = this.#trySendToLane(request, server, 'replica', reason);
@@ -172,7 +176,7 @@ export class ReadDispatcher {
       : this.#sendOnReplicaConnection(request, connection, reason);
   }
 
-  #sendOnReplicaConnection(request: ClientRequest, connection: BackendConnection, reason: string): DispatchResult {
+  #sendOnReplicaConnection(request: ClientRequest, connection: BackendConnection, reason: RouteReason): DispatchResult {
     const preparation = this.#checkout.prepare(request, connection);
     return preparation === null ? this.#sender.send(request, connection, reason) : this.#waiter.blockOn(preparation);
   }
@@ -181,14 +185,18 @@ export class ReadDispatcher {
     try {
       await this.#waiter.waitForConnection(request, server, 'replica', term);
     } catch (error) {
-      if (error instanceof ReplicaLacksRoleChangesError) request.progress.primaryReason = error.message;
+      if (error instanceof ReplicaLacksRoleChangesError)
+        request.progress.primaryReason = routeReason('replica-lacks-role', server.id);
       if (error instanceof CheckoutSuperseded) return;
       if (error instanceof RouterFailure) return this.#waiter.fail(request, error);
       this.#components.context.freshness.onReadFailed(server.id, 'not-started');
       request.progress.connectFailures += 1;
       const shouldGiveUp = request.progress.connectFailures >= MAX_REQUEST_ATTEMPTS || error instanceof LoginRefused;
       if (shouldGiveUp)
-        request.progress.primaryReason = `${server.id} could not be connected to: ${(error as Error).message}`;
+        request.progress.primaryReason = routeReason(
+          'replica-unreachable',
+          `${server.id}: ${(error as Error).message}`,
+        );
     }
   }
 }

@@ -1,6 +1,7 @@
 // Handles a replica's rejection of a request, whether the request ran on a dedicated connection or on a multiplexed
 // one.
 
+import { routeReason } from '@understudy/core/routing';
 import type { ErrorFields } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
@@ -24,7 +25,7 @@ export function rerouteAfterReplicaRefusal(
   cause: ErrorFields,
 ): void {
   context.stats.countRetry(cause.code);
-  request.progress.primaryReason = `${from.member} refused it: ${cause.message}`;
+  request.progress.primaryReason = routeReason('replica-refused', `${from.member}: ${cause.message}`);
   if (cause.code === '25006') {
     for (const text of request.texts) classifier.recordReadOnlyError(text);
     classifyAsWrite(request);

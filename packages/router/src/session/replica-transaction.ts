@@ -3,7 +3,7 @@
 // transaction, and for each continuation of a partly sent request.
 
 import { performance } from 'node:perf_hooks';
-import { getStandbyClusterSource } from '@understudy/core/routing';
+import { describeRouteReason, getStandbyClusterSource, type RouteReason, routeReason } from '@understudy/core/routing';
 import { continuesAfterFailedTransaction, isEndOfTransaction, takesSnapshot } from '@understudy/core/sql';
 import { FrontendMessageType } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
@@ -47,7 +47,7 @@ export class ReplicaTransactionDispatcher {
   dispatchInTransaction(request: ClientRequest, connection: BackendConnection): DispatchResult {
     const { context, state, inFlight } = this.#components;
     if (!this.#takesNewSnapshot(request) || this.#isReplicaFreshEnough(request, connection))
-      return this.#sender.send(request, connection, 'in a read-only transaction');
+      return this.#sender.send(request, connection, routeReason('read-only-transaction'));
     if (inFlight.size > 0) return 'blocked';
     // Wait briefly for the replica to catch up, and then move the transaction to the primary. Wait longer if the
     // transaction's statements cannot be run again on the primary, because the move would then fail the transaction.
@@ -56,7 +56,7 @@ export class ReplicaTransactionDispatcher {
       request,
       state.transaction?.replayDisabledReason === null ? freshWaitMs : holdTimeoutMs,
     );
-    return waitResult ?? this.moveToPrimary(request, connection, `${connection.member} is behind`);
+    return waitResult ?? this.moveToPrimary(request, connection, routeReason('replica-behind', connection.member));
   }
 
   /**
@@ -91,7 +91,9 @@ export class ReplicaTransactionDispatcher {
     const waitResult =
       this.#waitForWalReplay(request, freshWaitMs) ??
       (mayFetchFromPortalLater(request) ? this.#waitForWalReplay(request, holdTimeoutMs) : null);
-    return waitResult ?? this.#sender.splitRequest(request, entry, `${entry.connection.member} is behind`);
+    return (
+      waitResult ?? this.#sender.splitRequest(request, entry, routeReason('replica-behind', entry.connection.member))
+    );
   }
 
   /**
@@ -117,14 +119,16 @@ export class ReplicaTransactionDispatcher {
    * the statements cannot be run again, fails the request and makes the session start later transactions on the
    * primary.
    */
-  moveToPrimary(request: ClientRequest, from: BackendConnection, reason: string): DispatchResult {
+  moveToPrimary(request: ClientRequest, from: BackendConnection, reason: RouteReason): DispatchResult {
     const { context, state, responder } = this.#components;
     const { transaction } = state;
     if (transaction === null || transaction.replayDisabledReason !== null) {
       state.mustStartTransactionsOnPrimary = true;
       responder.fail(
         request,
-        transactionReplayFailedError(`it began on a replica, which cannot take this statement (${reason})`),
+        transactionReplayFailedError(
+          `it began on a replica, which cannot take this statement (${describeRouteReason(reason)})`,
+        ),
       );
       return 'dispatched';
     }

@@ -3,7 +3,7 @@
 // transaction ID.
 
 import { performance } from 'node:perf_hooks';
-import { recordDuration, withUse } from '@understudy/core/routing';
+import { type RouteReason, recordDuration, withUse } from '@understudy/core/routing';
 import { frontend, type TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
@@ -32,7 +32,7 @@ import type { OpenTransaction } from '../state/open-transaction.ts';
 import { createStartupSettingsRestorer } from '../state/resets.ts';
 import { createPendingCommit, requestTransactionIdIfNeeded } from './commit-tracking.ts';
 import { makeWayForDatabaseCommands } from './database-commands.ts';
-import { describeDestinationReason } from './route.ts';
+import { getDestinationReason } from './route.ts';
 import { getSetTransactionBeforeFirstQuery } from './transaction-modes.ts';
 
 /**
@@ -75,7 +75,7 @@ export class RequestSender {
    * Sends the request. If the request is already partly sent, sends the messages that have arrived since. Returns
    * `blocked` if a replay or a validation must finish first.
    */
-  send(request: ClientRequest, connection: BackendConnection, reason: string): DispatchResult {
+  send(request: ClientRequest, connection: BackendConnection, reason: RouteReason): DispatchResult {
     const { context, sendContext, recordRoute, state, backends, inFlight, classifier, catalog } = this.#components;
     let commit: PendingCommit | null = null;
     if (request.progress.sentMessageCount === 0) {
@@ -193,10 +193,10 @@ export class RequestSender {
       entry.statusBefore === 'I' &&
       !entry.failed
     )
-      return this.splitRequest(request, entry, describeDestinationReason(request));
+      return this.splitRequest(request, entry, getDestinationReason(request));
     if (entry.responseStarted && entry.connection.role === 'primary') freeSentMessagesOfOversizedBatch(request);
     entry.statusAfter = predictTransactionStatus(request, entry.statusBefore);
-    return this.send(request, entry.connection, '');
+    return this.send(request, entry.connection, entry.reason);
   }
 
   /**
@@ -204,7 +204,7 @@ export class RequestSender {
    * replica's part with a Sync of its own, which the client does not see. The two parts run in separate transactions,
    * and the client receives their responses in order.
    */
-  splitRequest(request: ClientRequest, entry: InFlightRequest, reason: string): DispatchResult {
+  splitRequest(request: ClientRequest, entry: InFlightRequest, reason: RouteReason): DispatchResult {
     entry.isSplit = true;
     removeSentMessages(request);
     request.progress.primaryReason = reason;

@@ -3,17 +3,8 @@
 // the replicas' freshness.
 
 import type { MemberId } from '@understudy/core/cluster';
-import {
-  type ConsistencyLevel,
-  EVENTUAL_CONSISTENCY,
-  FORCED_PRIMARY_ROUTE_DESCRIPTION,
-} from '@understudy/core/routing';
-import {
-  continuesAfterFailedTransaction,
-  describeClassificationReason,
-  isReplicaSafeInTransaction,
-  needsDiskSpace,
-} from '@understudy/core/sql';
+import { type ConsistencyLevel, EVENTUAL_CONSISTENCY, type RouteReason, routeReason } from '@understudy/core/routing';
+import { continuesAfterFailedTransaction, isReplicaSafeInTransaction, needsDiskSpace } from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
 import {
   type ClientRequest,
@@ -39,8 +30,8 @@ export type Route =
   /** Send to the replica on which the transaction is open. */
   | { readonly kind: 'transaction-replica' }
   /** Move the transaction from its replica to the primary. */
-  | { readonly kind: 'move'; readonly reason: string }
-  | { readonly kind: 'primary'; readonly reason: string }
+  | { readonly kind: 'move'; readonly reason: RouteReason }
+  | { readonly kind: 'primary'; readonly reason: RouteReason }
   /** Send to any server that is fresh enough. */
   | { readonly kind: 'read'; readonly level: ConsistencyLevel };
 
@@ -116,7 +107,7 @@ function routeOutsideTransaction(request: ClientRequest, state: SessionState, co
     !request.complete &&
     (state.defaultsToTransactionSnapshot || request.texts.some(text => text.parsed.sideEffects !== 'nothing'))
   )
-    return { kind: 'primary', reason: 'more may follow in its transaction' };
+    return { kind: 'primary', reason: routeReason('incomplete-request') };
   if (request.destination === 'replica') return routeRead(request, state, context);
   const { clusterMode } = context;
   // A standby cluster has no writable primary, so run SET and SHOW on any replica. The router reads the new values back
@@ -124,30 +115,29 @@ function routeOutsideTransaction(request: ClientRequest, state: SessionState, co
   if (clusterMode === 'standby' && isOnlySetOrShow(request)) return { kind: 'read', level: EVENTUAL_CONSISTENCY };
   // Nothing can write in a standby cluster, so a replica may run any read, whichever functions the read calls.
   if (clusterMode === 'standby' && isSyntacticallyRead(request)) return routeRead(request, state, context);
-  return { kind: 'primary', reason: describeDestinationReason(request) };
+  return { kind: 'primary', reason: getDestinationReason(request) };
 }
 
 /** Returns why neither the request's text nor the replicas' freshness matter for its route, or null if they do. */
-function findReasonToUsePrimary(request: ClientRequest, state: SessionState): string | null {
+function findReasonToUsePrimary(request: ClientRequest, state: SessionState): RouteReason | null {
   if (request.progress.primaryReason !== null) return request.progress.primaryReason;
-  if (state.routerSettings.route === 'primary') return FORCED_PRIMARY_ROUTE_DESCRIPTION;
+  if (state.routerSettings.route === 'primary') return routeReason('asked-for-primary');
   const settings = state.settings.current;
-  if (state.settingsRejectedByReplicas === settings) return 'replicas do not take the settings of the session';
-  if (state.pins.requiresReadsOnPrimary) return 'the session has state on the primary that reads can see';
+  if (state.settingsRejectedByReplicas === settings) return routeReason('settings-refused');
+  if (state.pins.requiresReadsOnPrimary) return routeReason('session-pinned');
   if (settings.values.get('default_transaction_isolation') === 'serializable')
-    return 'replicas cannot be read at isolation level serializable';
+    return routeReason('serializable-default');
   return null;
 }
 
 /** Routes a request that a replica could run, and that no transaction binds to a server. */
 function routeRead(request: ClientRequest, state: SessionState, context: RouteContext): Route {
   if (request.progress.usedStaleCatalog && context.clusterMode !== 'standby')
-    return { kind: 'primary', reason: 'the definitions of the database have just changed' };
+    return { kind: 'primary', reason: routeReason('catalog-stale') };
   const level = state.consistencyLevelFor(request);
   // On a replica whose clock is behind, a condition such as `created_at <= now()` would miss rows.
   if (context.clockWaitMs <= 0 || level.kind === 'eventual') return { kind: 'read', level };
-  if (context.clockWaitMs > context.maxWaitMs)
-    return { kind: 'primary', reason: 'asks for the time, and the clocks of replicas are behind' };
+  if (context.clockWaitMs > context.maxWaitMs) return { kind: 'primary', reason: routeReason('replica-clocks-behind') };
   return context.hasInFlight ? { kind: 'await' } : { kind: 'delay', ms: context.clockWaitMs };
 }
 
@@ -173,18 +163,16 @@ function routeInTransaction(request: ClientRequest, state: SessionState, context
       transaction.modes !== null &&
       !state.mayRunOnReplica(transaction, clusterMode)
     ) {
-      return { kind: 'move', reason: 'in a transaction' };
+      return { kind: 'move', reason: routeReason('in-transaction') };
     }
-    return canRunOnReplica
-      ? { kind: 'transaction-replica' }
-      : { kind: 'move', reason: describeDestinationReason(request) };
+    return canRunOnReplica ? { kind: 'transaction-replica' } : { kind: 'move', reason: getDestinationReason(request) };
   }
   if (transactionServerRole === 'primary' || transaction === null)
-    return { kind: 'primary', reason: 'in a transaction' };
+    return { kind: 'primary', reason: routeReason('in-transaction') };
   const mayBeginOnReplica =
     transaction.recordedRequests.every(({ request: recordedRequest }) => canRunInReplicaTransaction(recordedRequest)) &&
     state.mayRunOnReplica(transaction, clusterMode);
-  if (!canRunOnReplica || !mayBeginOnReplica) return { kind: 'primary', reason: 'in a transaction' };
+  if (!canRunOnReplica || !mayBeginOnReplica) return { kind: 'primary', reason: routeReason('in-transaction') };
   const reason = findReasonToUsePrimary(request, state);
   return reason === null ? routeRead(request, state, context) : { kind: 'primary', reason };
 }
@@ -198,11 +186,9 @@ export function canRunInReplicaTransaction(request: ClientRequest): boolean {
   );
 }
 
-/**
- * Returns a human-readable explanation of the request's `destination`, for example why the request needs the primary.
- */
-export function describeDestinationReason(request: ClientRequest): string {
+/** Returns the reason for the request's `destination`, for example why the request needs the primary. */
+export function getDestinationReason(request: ClientRequest): RouteReason {
   const text =
     request.texts.find(candidate => candidate.parsed.destination === request.destination) ?? request.texts[0];
-  return describeClassificationReason(text?.parsed.reason ?? { code: 'empty', detail: '' });
+  return text?.parsed.reason ?? routeReason('empty');
 }

@@ -2,7 +2,7 @@
 // the dispatcher send them in order. The session also handles cancellation, topology changes and backpressure.
 
 import { performance } from 'node:perf_hooks';
-import type { SessionConsistencyState } from '@understudy/core/routing';
+import { describeRouteReason, type SessionConsistencyState } from '@understudy/core/routing';
 import { backend, FrameScanner, FrontendMessageType, ProtocolError } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import type { SettingValueMap } from '../backend/settings-set.ts';
@@ -508,7 +508,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
 
   get lastRoute(): string {
     const { lastRoute } = this.#components.state;
-    return lastRoute === null ? '' : `${lastRoute.member}: ${lastRoute.reason}`;
+    return lastRoute === null ? '' : `${lastRoute.member}: ${describeRouteReason(lastRoute.reason)}`;
   }
 
   /**

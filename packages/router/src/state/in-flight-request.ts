@@ -1,6 +1,7 @@
 // The record of a request that was sent to a backend and is not complete yet. The record tracks how much of the
 // response the client has received, because that determines whether the request can still be retried.
 
+import type { RouteReason } from '@understudy/core/routing';
 import { BackendMessageType, type TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import type { RouterFailure } from '../errors.ts';
@@ -15,8 +16,8 @@ export interface InFlightRequest {
   readonly request: ClientRequest;
   readonly connection: BackendConnection;
   readonly sentAtMs: number;
-  /** Human-readable reason for the choice of server. */
-  readonly reason: string;
+  /** The reason for the choice of server. */
+  readonly reason: RouteReason;
   /** Transaction status before the request. */
   readonly statusBefore: TransactionStatus;
   /** Expected transaction status after the request, if nothing fails. */
@@ -77,7 +78,7 @@ export function createInFlightRequest(
   statusBefore: TransactionStatus,
   retryMode: 'may-retry' | 'no-retry',
   sentAtMs: number,
-  reason: string,
+  reason: RouteReason,
   commit: PendingCommit | null = null,
 ): InFlightRequest {
   const statusAfter = predictTransactionStatus(request, statusBefore);

@@ -1,7 +1,7 @@
 // The per-session router settings (`understudy.route`, `understudy.consistency` and others): their initial values at
 // login, and how SET and SHOW apply to them.
 
-import type { ConsistencyLevel } from '@understudy/core/routing';
+import { type ConsistencyLevel, describeRouteReason, type RouteReason } from '@understudy/core/routing';
 import {
   type ConsistencyLevelName,
   parseRouterSet,
@@ -25,7 +25,7 @@ export interface RouterSettings {
 /** Where the last statement was sent, and why. */
 export interface LastRoute {
   readonly member: string;
-  readonly reason: string;
+  readonly reason: RouteReason;
 }
 
 /**
@@ -84,7 +84,7 @@ function formatVariable(
     case 'token':
       return token;
     case 'last_route':
-      return lastRoute === null ? 'none' : `${lastRoute.member}: ${lastRoute.reason}`;
+      return lastRoute === null ? 'none' : `${lastRoute.member}: ${describeRouteReason(lastRoute.reason)}`;
   }
 }
 

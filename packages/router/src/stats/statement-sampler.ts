@@ -1,6 +1,11 @@
 // Samples routed statements for live display.
 
-import type { RoutedStatement, StatementSample } from '@understudy/core/routing';
+import {
+  describeRouteReason,
+  type RoutedStatement,
+  type RouteReason,
+  type StatementSample,
+} from '@understudy/core/routing';
 import { removeStringConstants } from '@understudy/core/sql';
 
 /** Maximum number of statements in one sample. */
@@ -13,7 +18,7 @@ export interface CompletedStatement {
   readonly fingerprint: Uint8Array;
   readonly kind: RoutedStatement['kind'];
   readonly member: string;
-  readonly reason: string;
+  readonly reason: RouteReason;
   readonly waitMs: number;
   readonly runMs: number;
   readonly endedAtMs: number;
@@ -56,8 +61,9 @@ export class StatementSampler {
   /** Returns the sample since the last call, or null if no statement was routed. */
   takeSample(nowMs: number): StatementSample | null {
     if (this.#seenCount === 0) return null;
-    const statements = this.#reservoir.map(({ fingerprint, ...rest }) => ({
+    const statements = this.#reservoir.map(({ fingerprint, reason, ...rest }) => ({
       text: formatStatementFingerprint(fingerprint),
+      reason: describeRouteReason(reason),
       ...rest,
     }));
     const sample = { atMs: nowMs, statements, seen: this.#seenCount };

@@ -9,7 +9,10 @@ import { requestFromSql } from '../requests.ts';
 function describeLast(texts: readonly string[], statusBefore: TransactionStatus, hasWritten: boolean) {
   let status = statusBefore;
   const lost = texts.map(text => {
-    const entry = createInFlightRequest(requestFromSql(text), {} as BackendConnection, status, 'may-retry', 0, '');
+    const entry = createInFlightRequest(requestFromSql(text), {} as BackendConnection, status, 'may-retry', 0, {
+      code: 'write',
+      detail: '',
+    });
     status = entry.statusAfter;
     return entry;
   });

@@ -1,5 +1,6 @@
 // The table of routing decisions. Each row gives a request, the facts that differ from an idle session, and the route.
 
+import { describeRouteReason, routeReason } from '@understudy/core/routing';
 import { describe, expect, it, test } from 'vitest';
 import type { BackendConnection } from '../../src/backend/connection.ts';
 import { SettingValueMap } from '../../src/backend/settings-set.ts';
@@ -68,14 +69,15 @@ const [READ, WRITE, BEGIN_READ] = ['SELECT 1', 'INSERT INTO t VALUES (1)', 'BEGI
 const [AWAIT, ROUTER]: readonly [Route, Route] = [{ kind: 'await' }, { kind: 'router' }];
 const STRONG_READ: Route = { kind: 'read', level: { kind: 'strong' } };
 const EVENTUAL_READ: Route = { kind: 'read', level: { kind: 'eventual' } };
-const primary = (reason: string): Route => ({ kind: 'primary', reason: expect.stringContaining(reason) });
-const move = (reason: string): Route => ({ kind: 'move', reason: expect.stringContaining(reason) });
+const describedAs = (text: string) => expect.toSatisfy(reason => describeRouteReason(reason).includes(text));
+const primary = (reason: string): Route => ({ kind: 'primary', reason: describedAs(reason) });
+const move = (reason: string): Route => ({ kind: 'move', reason: describedAs(reason) });
 const busy = { hasInFlight: true };
 const change = (fields: object) => (request: ClientRequest) => Object.assign(request, fields);
 const progress = (fields: Partial<ClientRequest['progress']>) => (request: ClientRequest) =>
   Object.assign(request.progress, fields);
 const incomplete = change({ complete: false });
-const refused = progress({ primaryReason: 'n2 refused it' });
+const refused = progress({ primaryReason: routeReason('replica-refused', 'n2') });
 const stale = progress({ usedStaleCatalog: true });
 const loseTransaction = (state: SessionState) => state.markFailureReported('E');
 
@@ -109,7 +111,7 @@ table('outside a transaction', {}, [
   ['a batch names the statement that needs the primary', [READ, WRITE], {}, primary('INSERT')],
   ['a request without a text needs the primary', [], {}, primary('')],
   ['a SET runs on the primary', 'SET work_mem = 64', {}, primary('')],
-  ['a read that a replica refused needs the primary', READ, { request: refused }, primary('n2 refused')],
+  ['a read that a replica refused needs the primary', READ, { request: refused }, primary('refused it: n2')],
   ['a session may ask for the primary', READ, { before: ["SET understudy.route = 'primary'"] }, primary('primary')],
   [
     'settings that a replica refused need the primary',

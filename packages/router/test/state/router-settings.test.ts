@@ -79,7 +79,9 @@ test('router settings are applied, reset and shown', () => {
     tag: 'SHOW',
   });
   expect(applyRouterSetting(next, { name: 'route', value: null }, ROUTER_SETTINGS)).toEqual(ROUTER_SETTINGS);
-  expect(showRouterVariable('last_route', next, '', { member: 'n2', reason: 'why' }).rows).toEqual([['n2: why']]);
+  expect(
+    showRouterVariable('last_route', next, '', { member: 'n2', reason: { code: 'replica-behind', detail: 'n3' } }).rows,
+  ).toEqual([['n2: the replica on which it began is behind: n3']]);
   expect(showRouterVariable('token', next, 'u1:1:1:0/1', null).rows).toEqual([['u1:1:1:0/1']]);
   expect([toConsistencyLevel('bounded', 5), toConsistencyLevel('strong', 5)]).toEqual([
     { kind: 'bounded', maxLagMs: 5 },

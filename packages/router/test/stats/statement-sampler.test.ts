@@ -9,7 +9,7 @@ const completed = (text: string) => ({
   fingerprint: Buffer.from(text),
   kind: 'read' as const,
   member: 'n2',
-  reason: 'fresh',
+  reason: { code: 'write', detail: '' } as const,
   waitMs: 0,
   runMs: 1,
   endedAtMs: 5,
@@ -24,7 +24,15 @@ describe('StatementSampler', () => {
       atMs: 5,
       seen: 1,
       statements: [
-        { text: 'select ?', kind: 'read', member: 'n2', reason: 'fresh', waitMs: 0, runMs: 1, endedAtMs: 5 },
+        {
+          text: 'select ?',
+          kind: 'read',
+          member: 'n2',
+          reason: 'needs the primary',
+          waitMs: 0,
+          runMs: 1,
+          endedAtMs: 5,
+        },
       ],
     });
     expect(sampler.takeSample(6)).toBeNull();
