@@ -1,9 +1,10 @@
-// Generates the reference pages from the code: errors, events, settings, commands and metrics.
+// Generates the reference pages from the code: errors, events, settings, commands, metrics and read reasons.
 // Usage: npm run docs -- reference
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { ERROR_CATALOG, EVENT_KINDS, EXIT_CODES } from '@understudy/core/cluster';
+import { describeRouteReason, getRouteAdvice, listPrimaryReadReasons, routeReason } from '@understudy/core/routing';
 import { describeSettings } from '@understudy/core/schemas';
 import type { Command } from 'commander';
 import { httpStatusForError } from '../packages/server/src/api/errors.ts';
@@ -30,6 +31,7 @@ export function referenceFiles(): ReadonlyMap<string, string> {
     ['reference/configuration.md', configurationPage()],
     ['reference/cli.md', cliPage()],
     ['reference/metrics.md', metricsPage()],
+    ['reference/read-reasons.md', readReasonsPage()],
     ['compatibility.md', replaceSection('compatibility.md', 'what differs', differences())],
   ]);
 }
@@ -178,6 +180,19 @@ function metricsPage(): string {
     return [`\`${prefixedMetricName(name)}\``, type, labels.map(label => `\`${label}\``).join(', '), help];
   });
   return page('Metrics', introduction, table(['Metric', 'Type', 'Labels', 'Meaning'], rows));
+}
+
+function readReasonsPage(): string {
+  const introduction = [
+    'Why a read runs on the primary. `understudy status`, `understudy explain`, the dashboard, `SHOW understudy.reads` and the label `reason` of',
+    '`understudy_router_primary_reads_total` use these codes. See [where reads run](../operating/reads.md).',
+  ].join('\n');
+  const rows = listPrimaryReadReasons().map(code => [
+    `\`${code}\``,
+    describeRouteReason(routeReason(code)),
+    getRouteAdvice(code).replace(/\/\*.*\*\//, '`$&`'),
+  ]);
+  return page('Reasons for reads on the primary', introduction, table(['Code', 'Meaning', 'What to change'], rows));
 }
 
 /** The commands are only inspected, never run, so they need no real context. */

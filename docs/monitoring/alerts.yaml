@@ -93,6 +93,13 @@ groups:
         annotations:
           summary: "{{ $value }} clients have been waiting for a connection to {{ $labels.member }}."
           description: All connections are busy. Shorter transactions, a larger `proxy.poolSize`, or more replicas for reads.
+      - alert: UnderstudyReplicasUnused
+        expr: understudy_router_replicas_unused == 1
+        for: 30m
+        labels: { severity: info }
+        annotations:
+          summary: The cluster is busy, but its replicas get almost no reads.
+          description: "`understudy status` names the reasons, and what to change."
       - alert: UnderstudyHoldsFail
         expr: increase(understudy_router_hold_failures_total[5m]) > 0
         labels: { severity: critical }

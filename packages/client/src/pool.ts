@@ -1,7 +1,7 @@
 // The `Pool` class, the main entry point of the client library.
 
 import pg from 'pg';
-import { explainRoute } from './driver/explain.ts';
+import { explainStatement } from './driver/explain.ts';
 import { getRouteCounts } from './driver/route-events.ts';
 import { RoutedClient } from './driver/routed-client.ts';
 import { releaseAndCloseSharedRouter, retainSharedRouter } from './driver/router-registry.ts';
@@ -57,7 +57,7 @@ export class Pool extends pg.Pool {
    * const { role, because } = await pool.explain('SELECT * FROM orders');
    */
   explain(text: string): Promise<Explanation> {
-    return explainRoute(this.#router, text);
+    return explainStatement(this.#router, text);
   }
 
   /** Routing counters since the first pool for this cluster was created in this process. */

@@ -21,7 +21,7 @@ export interface RouteInfo {
 
 /** Counters of a router since it started. */
 export interface RouteCounts {
-  /** Reads outside transactions, by the server that served them. */
+  /** Reads, by the server that served them. */
   readonly reads: Readonly<Record<string, number>>;
   /** How many of `reads` ran on a connection that several sessions use at the same time. */
   readonly shared: number;
@@ -54,8 +54,8 @@ export function routeAttributes(info: RouteInfo): Record<string, string | number
 
 /** The result of `Pool.explain`: where a statement would be routed now. */
 export interface Explanation {
-  /** The role of the server that would run the statement, or `wait` if no server can take it yet. */
-  readonly role: 'primary' | 'replica' | 'wait';
+  /** The role of the server that would run it, `router` if it needs no server, or `wait` if none can take it yet. */
+  readonly role: 'primary' | 'replica' | 'router' | 'wait';
   /** ID of the server, or null if no server can take the statement yet. */
   readonly server: string | null;
   /** A sentence that describes what the statement does. */

@@ -28,7 +28,7 @@ export { SharedCommitCounter } from './freshness/shared-commit-counter.ts';
 export { type ClientSocket } from './frontend/client-stream.ts';
 export { type ClientActivity } from './frontend/client-timeouts.ts';
 export { type RouteListener } from './frontend/session-components.ts';
-export { type RouterPeerMessage, type SessionContext } from './frontend/session-context.ts';
+export { type ExplainRequest, type RouterPeerMessage, type SessionContext } from './frontend/session-context.ts';
 export { encodeStartupError } from './frontend/session-startup.ts';
 export { DEFAULT_ROUTER_OPTIONS, type RouterOptions } from './options.ts';
 export { connectAsRouterRole, tryEachPassword } from './pool/internal-connection.ts';
@@ -43,7 +43,7 @@ export { type ClientIdentity, type PoolUser, PoolUserRegistry } from './pool/poo
 export { addSqlTextToRequest, type ClientRequest, createRequest } from './requests/client-request.ts';
 export { type LocalStatementResult } from './requests/local-response.ts';
 export { Router } from './router.ts';
-export { decideRoute, getDestinationReason, IDLE_ROUTE_CONTEXT } from './session/route.ts';
+export { explainRoute } from './session/explain.ts';
 export { Session } from './session/session.ts';
 export {
   type LastRoute,

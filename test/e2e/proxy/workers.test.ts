@@ -83,6 +83,22 @@ describe('several workers act as one proxy', () => {
     expect(primaries).toHaveLength(1);
   });
 
+  it('status and SHOW sum the reasons of all workers, and status warns without being degraded', async () => {
+    const reads = 'SELECT count(*) FROM pg_locks WHERE pid = 4711;'.repeat(300);
+    for (const c of [a, b]) await c.query(reads);
+    const { rows } = await a.query<{ reason: string; total: string }>('SHOW understudy.reads');
+    expect(rows.find(({ reason }) => reason === 'relation-of-server')?.total).toBe('600');
+    const status = await cluster.waitForStatus(
+      'the warning',
+      s => s.reads?.warning !== undefined && s.verdict === 'healthy',
+    );
+    expect(status.reads?.warning).toContain('relation-of-server');
+    expect(JSON.stringify(status.router)).not.toContain('pg_locks');
+    const { stdout } = await cluster.command('status');
+    expect(stdout).toMatch(/Replicas answered .*on the primary: .*from pg_locks.*understudy:replica/s);
+    expect(stdout).not.toContain('= 4711');
+  });
+
   it('a write acknowledged by one worker is visible to strong reads through another, however late it is replayed', async () => {
     const replica = new pg.Client({
       connectionString: (await cluster.command('url', '--role', 'replica')).stdout.trim(),

@@ -120,7 +120,10 @@ export class SharedRouter {
       statements: new StatementSampler(),
       commitCounter: new SharedCommitCounter(),
       peers: { broadcast: () => undefined },
-      tables: { show: table => Promise.reject(proxyOnlyTableError(table)) },
+      tables: {
+        show: table => Promise.reject(proxyOnlyTableError(table)),
+        explain: () => Promise.reject(proxyOnlyTableError('explain')),
+      },
     });
     const { catalog } = router.context.databases.get(this.user.database, this.user.identity);
     await Promise.all([router.start(), catalog.waitForLoad(CATALOG_LOAD_TIMEOUT_MS)]);

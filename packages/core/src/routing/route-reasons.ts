@@ -1,10 +1,6 @@
 // The catalogue of the reasons for a routing decision, with their descriptions and with advice for operators.
 
-import {
-  type ClassificationReason,
-  type ClassificationReasonCode,
-  describeClassificationReason,
-} from '../sql/statement/reasons.ts';
+import { type ClassificationReasonCode, describeClassificationReason } from '../sql/statement/reasons.ts';
 
 interface RouteReasonDefinition {
   readonly description: string;
@@ -19,9 +15,18 @@ const ROUTE_REASONS = {
   'last-resort': { description: 'a read, on a replica with recent failures, because there is no other' },
   'read-only-transaction': { description: 'in a read-only transaction' },
 
+  'write-transaction': {
+    description: 'writes or locks rows, or follows a write in its transaction',
+    advice: 'Only the primary can run these reads. They do not count toward the share on replicas.',
+  },
+  'sent-with-others': {
+    description: 'was sent in one query or Sync group with a statement that needs the primary',
+    advice: 'Send the read by itself.',
+  },
   'asked-for-primary': {
     description: 'understudy.route = primary',
-    advice: 'Remove the setting from the sessions that do not need it. Strong reads are as fresh on a replica.',
+    advice:
+      'Remove the setting where it is not needed: strong reads are as fresh on a replica. A login trigger implies it.',
   },
   'shared-read': {
     description: 'a read, on the primary, which takes its share of the reads (readsOnPrimary: share)',
@@ -74,7 +79,7 @@ const ROUTE_REASONS = {
   },
   'session-pinned': {
     description: 'the session has state on the primary that reads can see',
-    advice: 'Drop temporary tables after use, or give such work its own connections. See SHOW understudy.clients.',
+    advice: 'Drop temporary tables after use, or give such work its own connections.',
   },
   'incomplete-request': {
     description: 'more may follow in its transaction',
@@ -130,9 +135,48 @@ export interface RouteReason {
 
 export const routeReason = (code: RouteReasonCode, detail = ''): RouteReason => ({ code, detail });
 
+/** Returns true if the reason is a statement's classification, as opposed to the state of a session or the cluster. */
+export const isClassificationCode = (code: RouteReasonCode): code is ClassificationReasonCode =>
+  !(code in ROUTE_REASONS);
+
+const REVIEW_FUNCTION = 'If the function changes nothing, list it in routing.allowFunctions.';
+const REVIEW_DEFINITION = `Change the object that \`understudy explain\` names. ${REVIEW_FUNCTION}`;
+const SPLIT_READ = 'Only the primary has the answer. Ask for it in a separate statement, and less often.';
+
+/** The advice for the classifications that keep a read on the primary. */
+const CLASSIFICATION_ADVICE: Readonly<Partial<Record<RouteReasonCode, string>>> = {
+  'function-of-session': SPLIT_READ,
+  'function-of-server': 'If any server may answer, begin the statement with /* understudy:replica */.',
+  'function-of-primary': SPLIT_READ,
+  'function-volatile': REVIEW_FUNCTION,
+  'function-leads': REVIEW_DEFINITION,
+  'function-unknown': `This ends when the router has read the function's definition. ${REVIEW_FUNCTION}`,
+  'function-denied': 'Remove the function from routing.denyFunctions if a replica may run it.',
+  'relation-of-server': 'If any server may answer, begin the statement with /* understudy:replica */.',
+  'relation-of-session': SPLIT_READ,
+  'relation-of-primary': 'Replicas cannot read sequences, or unlogged or foreign tables. Use an ordinary table.',
+  'relation-leads': REVIEW_DEFINITION,
+  'relation-unknown': 'The relation is temporary, missing or new. Use an ordinary table instead of a temporary one.',
+  'operator-leads': REVIEW_DEFINITION,
+  'type-leads': REVIEW_DEFINITION,
+  'cast-leads': REVIEW_DEFINITION,
+  'parser-failed': 'This ends with the next use of the statement. See `understudy events`.',
+  'hint-primary': 'Remove the comment where it is not needed: strong reads are as fresh on a replica.',
+};
+
+/** Returns what to change so that reads with this reason run on replicas, or '' if the reason is not about that. */
+export const getRouteAdvice = (code: RouteReasonCode): string =>
+  DEFINITIONS[code]?.advice ?? CLASSIFICATION_ADVICE[code] ?? '';
+
+/** Returns the codes of the reasons for which a read may run on the primary. */
+export const listPrimaryReadReasons = (): readonly RouteReasonCode[] =>
+  ([...Object.keys(ROUTE_REASONS), ...Object.keys(CLASSIFICATION_ADVICE)] as RouteReasonCode[]).filter(
+    code => getRouteAdvice(code) !== '',
+  );
+
 /** Returns the user-facing description of a reason, followed by its detail. */
-export function describeRouteReason(reason: RouteReason): string {
-  const description = DEFINITIONS[reason.code]?.description;
-  if (description === undefined) return describeClassificationReason(reason as ClassificationReason);
-  return reason.detail === '' ? description : `${description}: ${reason.detail}`;
+export function describeRouteReason({ code, detail }: RouteReason): string {
+  if (isClassificationCode(code)) return describeClassificationReason({ code, detail });
+  const { description } = ROUTE_REASONS[code];
+  return detail === '' ? description : `${description}: ${detail}`;
 }

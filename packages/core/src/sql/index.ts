@@ -15,6 +15,7 @@ export { LatestCatalogLookup } from './catalog/latest-facts.ts';
 export { PREFER_SCANS_SQL } from './catalog/queries.ts';
 export { readCatalogChanges } from './catalog/read-catalog.ts';
 export * from './classify/classifier.ts';
+export { isReplicaReadReason } from './classify/classify-statement.ts';
 export * from './classify/statement-cache.ts';
 export { MAX_FINGERPRINT_BYTES } from './fingerprint/buffer.ts';
 export * from './fingerprint/fingerprinter.ts';

@@ -46,8 +46,9 @@ const STREAM_IDLE_TIMEOUT_MS = 40_000;
 /** Number of past events to request when the page opens. */
 const INITIAL_EVENT_COUNT = 1000;
 
-export async function fetchStatus(): Promise<StatusDocument> {
-  return (await getJson('status')) as StatusDocument;
+/** With the token, the status includes example statements. */
+export async function fetchStatus(token: string | null): Promise<StatusDocument> {
+  return (await getJson('status', token === null ? {} : { authorization: `Bearer ${token}` })) as StatusDocument;
 }
 
 export async function fetchResourceUsage(): Promise<ResourceUsageResponse> {
@@ -132,8 +133,8 @@ async function readStream(
   }
 }
 
-async function getJson(path: string): Promise<unknown> {
-  return await parseResponse(await send(path, { signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS) }));
+async function getJson(path: string, headers: Readonly<Record<string, string>> = {}): Promise<unknown> {
+  return await parseResponse(await send(path, { headers, signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS) }));
 }
 
 async function send(path: string, init: RequestInit): Promise<Response> {

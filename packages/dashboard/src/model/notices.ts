@@ -62,6 +62,7 @@ const WARNING_TITLES: Readonly<Record<ResourceWarning['code'], string>> = {
   'etcd-node-down': 'An etcd node is down.',
   'etcd-fills': 'etcd is almost full.',
   'backup-old': 'No recent base backup.',
+  'replicas-unused': 'The replicas get almost no reads.',
 };
 
 function resourceWarningNotice({ code, member, message }: ResourceWarning): HealthNotice {

@@ -84,7 +84,7 @@ class StatusPoller {
 async function refreshStatus(): Promise<void> {
   const requestedAtMs = Date.now();
   try {
-    const next = await fetchStatus();
+    const next = await fetchStatus(store.apiToken.value);
     batch(() => {
       store.clusterStatus.value = next;
       store.chartSamples.value = appendSample(store.chartSamples.value, next, (requestedAtMs + Date.now()) / 2);

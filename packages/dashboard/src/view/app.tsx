@@ -10,6 +10,7 @@ import { EventsPanel } from './events.tsx';
 import { PageHeader } from './header.tsx';
 import { HealthBanner } from './health-banner.tsx';
 import { MemberDialog } from './member-dialog.tsx';
+import { ReadsPanel } from './reads.tsx';
 import { StatementsPanel } from './statements.tsx';
 import { TopologyPanel } from './topology.tsx';
 import { TourPanel } from './tour.tsx';
@@ -59,6 +60,7 @@ export function App(): JSX.Element {
         </div>
       </main>
       <div class="wide">
+        <ReadsPanel />
         <StatementsPanel />
       </div>
       <ActiveDialog />

@@ -106,17 +106,17 @@ export class DatabaseRegistry {
 
   /**
    * Returns the caches of the database that a client has logged in to, and records that client as `lastClient`. On
-   * first use, creates the caches and starts loading the catalog.
+   * first use, creates the caches and starts loading the catalog. `user` selects another role's caches.
    */
-  get(name: string, lastClient: ClientIdentity): DatabaseCaches {
+  get(name: string, lastClient: ClientIdentity, user: string = lastClient.user): DatabaseCaches {
     const database = this.#databases.get(name) ?? this.#addDatabase(name, lastClient);
     database.lastClient = lastClient;
     const { cachesByRole } = database;
-    const existing = cachesByRole.get(lastClient.user);
+    const existing = cachesByRole.get(user);
     if (existing !== undefined) return existing;
     for (const [role, { sessionCount }] of cachesByRole)
       if (cachesByRole.size >= MAX_ROLES && sessionCount === 0 && role !== null) cachesByRole.delete(role);
-    if (cachesByRole.size < MAX_ROLES) return this.#addCaches(database, lastClient.user);
+    if (cachesByRole.size < MAX_ROLES) return this.#addCaches(database, user);
     if (!cachesByRole.has(null))
       this.#warn(
         `More than ${MAX_ROLES} roles are connected to the database ${name}. The statements of further roles are routed as if they could use every schema.`,

@@ -7,6 +7,7 @@
 import { backend, type TransactionStatus } from '@understudy/wire';
 import type { ReportedParameters } from '../backend/reported-parameters.ts';
 import { RouterFailure } from '../errors.ts';
+import type { PoolUser } from '../pool/pool-users.ts';
 import {
   type ClientRequest,
   clearRequest,
@@ -37,13 +38,13 @@ export class LocalResponder {
   readonly #context: SessionContext;
   readonly #state: SessionState;
   readonly #client: ClientStream;
-  readonly #loginUser: string;
+  readonly #login: PoolUser;
 
-  constructor(context: SessionContext, state: SessionState, client: ClientStream, loginUser: string) {
+  constructor(context: SessionContext, state: SessionState, client: ClientStream, login: PoolUser) {
     this.#context = context;
     this.#state = state;
     this.#client = client;
-    this.#loginUser = loginUser;
+    this.#login = login;
   }
 
   /**
@@ -74,12 +75,23 @@ export class LocalResponder {
       return null;
     }
     const { sessionFloors, options } = this.#context;
-    const results = runRouterCommands(request, this.#state, this.#context, this.#loginUser);
+    const results = runRouterCommands(request, this.#state, this.#context, this.#login);
     if (results === 'wait') return sessionFloors.waitForNextProbe(options.freshWaitMs).then(() => null);
     if (results instanceof RouterFailure) return this.abortBackendTransaction(request).then(() => results);
-    if (!results.every(isImmediateResult)) return Promise.all(results);
+    if (!results.every(isImmediateResult)) return this.#awaitResults(request, results);
     this.sendResults(request, results);
     return null;
+  }
+
+  async #awaitResults(
+    request: ClientRequest,
+    pending: readonly (LocalStatementResult | Promise<LocalStatementResult | RouterFailure>)[],
+  ): Promise<readonly LocalStatementResult[] | RouterFailure> {
+    const results = await Promise.all(pending);
+    const failure = results.find(result => result instanceof RouterFailure);
+    if (failure === undefined) return results as LocalStatementResult[];
+    await this.abortBackendTransaction(request);
+    return failure;
   }
 
   sendResults(request: ClientRequest, results: readonly LocalStatementResult[]): void {

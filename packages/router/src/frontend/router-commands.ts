@@ -17,6 +17,7 @@ import {
   RouterFailure,
   routerCommandNotAloneError,
 } from '../errors.ts';
+import type { PoolUser } from '../pool/pool-users.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
 import { commandTagResult, type LocalStatementResult } from '../requests/local-response.ts';
 import { showRouterVariable } from '../state/router-settings.ts';
@@ -27,7 +28,7 @@ const commandError = (sqlState: string, message: string): RouterFailure =>
   new RouterFailure({ severity: 'ERROR', code: sqlState, message });
 
 /** A command's result. It is a promise if the data must be collected from other workers. */
-type CommandResult = LocalStatementResult | Promise<LocalStatementResult>;
+type CommandResult = LocalStatementResult | Promise<LocalStatementResult | RouterFailure>;
 
 /**
  * Runs a request that consists of router commands. Returns `wait` if `SHOW understudy.token` must wait for the next
@@ -37,7 +38,7 @@ export function runRouterCommands(
   request: ClientRequest,
   state: SessionState,
   context: SessionContext,
-  loginUser: string,
+  login: PoolUser,
 ): readonly CommandResult[] | RouterFailure | 'wait' {
   // A request that only parses and describes still needs the result's columns.
   const statements =
@@ -45,7 +46,7 @@ export function runRouterCommands(
   const results: CommandResult[] = [];
   for (const statement of statements) {
     if (statement.kind !== 'router') return routerCommandNotAloneError();
-    const result = runRouterCommand(statement.command, state, context, loginUser);
+    const result = runRouterCommand(statement.command, state, context, login);
     if (result === 'wait' || result instanceof RouterFailure) return result;
     results.push(result);
   }
@@ -56,7 +57,7 @@ function runRouterCommand(
   command: RouterCommand,
   state: SessionState,
   context: SessionContext,
-  loginUser: string,
+  login: PoolUser,
 ): CommandResult | RouterFailure | 'wait' {
   if (state.status === 'E') return inFailedTransactionError();
   switch (command.kind) {
@@ -85,16 +86,20 @@ function runRouterCommand(
         ? 'wait'
         : showRouterVariable(command.variable, state.routerSettings, token, state.lastRoute);
     }
-    case 'show-table': {
-      const { values } = state.settings.current;
-      return context.adminTables.show(
-        command.table,
-        values.get('role') ?? values.get('session_authorization') ?? loginUser,
-      );
+    case 'show-table':
+      return context.adminTables.show(command.table, getCurrentRole(state, login));
+    case 'explain': {
+      const role = command.role ?? login.identity.user;
+      return context.adminTables.explain({ sql: command.sql, role, login, viewerRole: getCurrentRole(state, login) });
     }
     case 'invalid':
       return commandError(command.sqlState, command.message);
   }
+}
+
+function getCurrentRole({ settings }: SessionState, login: PoolUser): string {
+  const { values } = settings.current;
+  return values.get('role') ?? values.get('session_authorization') ?? login.identity.user;
 }
 
 /**

@@ -12,6 +12,7 @@ import type { SessionState } from '../state/session-state.ts';
 import type { ClientStream } from './client-stream.ts';
 import type { InFlightQueue } from './in-flight-queue.ts';
 import type { LocalResponder } from './local-responder.ts';
+import type { SessionReadCounter } from './read-counter.ts';
 import type { SessionBackends } from './session-backends.ts';
 import type { SessionContext } from './session-context.ts';
 
@@ -33,6 +34,7 @@ export interface SessionComponents {
   readonly inFlight: InFlightQueue;
   readonly backends: SessionBackends;
   readonly responder: LocalResponder;
+  readonly readCounter: SessionReadCounter;
   readonly recordRoute: RouteListener;
 }
 

@@ -2,6 +2,7 @@
 
 import type { RouterTableName } from '@understudy/core/sql';
 import type { DatabaseRegistry } from '../catalog/database-registry.ts';
+import type { RouterFailure } from '../errors.ts';
 import type { FreshnessTracker } from '../freshness/freshness-tracker.ts';
 import type { PositionTracker } from '../freshness/position-tracker.ts';
 import type { SessionFloors } from '../freshness/session-floors.ts';
@@ -9,6 +10,7 @@ import type { SpeculativeReads } from '../freshness/speculative-reads.ts';
 import type { MultiplexedLaneManager } from '../lanes/lane-manager.ts';
 import type { RouterOptions } from '../options.ts';
 import type { PoolManager } from '../pool/pool-manager.ts';
+import type { PoolUser } from '../pool/pool-users.ts';
 import type { LocalStatementResult } from '../requests/local-response.ts';
 import type { RouterCounters } from '../stats/counters.ts';
 import type { StatementSampler } from '../stats/statement-sampler.ts';
@@ -23,6 +25,16 @@ import type { ParameterStatusCache } from './parameter-status.ts';
 export interface AdminTableProvider {
   /** `role` is the session's current role, whose privileges decide which details of other clients are shown. */
   show(table: RouterTableName, role: string): LocalStatementResult | Promise<LocalStatementResult>;
+  explain(request: ExplainRequest): Promise<LocalStatementResult | RouterFailure>;
+}
+
+/** Asks for the route of `sql` in a new session of `role`, in the database of the session that asks. */
+export interface ExplainRequest {
+  readonly sql: string;
+  readonly role: string;
+  /** The login and the current role of the session that asks. */
+  readonly login: PoolUser;
+  readonly viewerRole: string;
 }
 
 /** A message from one router to the routers in the other workers of the same proxy. */

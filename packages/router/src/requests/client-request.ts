@@ -187,20 +187,22 @@ function wasRecentlyExecuted({ executedTexts }: ClientRequest, text: StatementCa
 
 /**
  * Frees the sent messages, except the first, of a batch that is too large to keep for replay. Call this only after the
- * client has seen part of the response, when a retry is impossible anyway.
+ * client has seen part of the response, when a retry is impossible anyway. Returns the freed messages.
  */
-export function freeSentMessagesOfOversizedBatch(request: ClientRequest): void {
-  if (request.bytes <= MAX_RETAINED_BYTES) return;
-  edit(request).messages.splice(1, request.progress.sentMessageCount - 1);
+export function freeSentMessagesOfOversizedBatch(request: ClientRequest): readonly ClientMessage[] {
+  if (request.bytes <= MAX_RETAINED_BYTES) return [];
+  const freed = edit(request).messages.splice(1, request.progress.sentMessageCount - 1);
   edit(request).isTruncated = true;
   request.progress.sentMessageCount = 1;
+  return freed;
 }
 
-/** Removes the messages that were sent, so that the rest can go to another server as a request of its own. */
-export function removeSentMessages(request: ClientRequest): void {
-  for (const { start, end } of edit(request).messages.splice(0, request.progress.sentMessageCount))
-    edit(request).bytes -= end - start;
+/** Removes and returns the sent messages, so that the rest can go to another server as a request of its own. */
+export function removeSentMessages(request: ClientRequest): readonly ClientMessage[] {
+  const removed = edit(request).messages.splice(0, request.progress.sentMessageCount);
+  for (const { start, end } of removed) edit(request).bytes -= end - start;
   request.progress.sentMessageCount = 0;
+  return removed;
 }
 
 /** Empties a request whose messages the router has answered, so that its remaining messages are routed afresh. */

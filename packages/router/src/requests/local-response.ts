@@ -10,9 +10,8 @@ export interface LocalStatementResult {
   readonly tag: string;
 }
 
-export const isImmediateResult = (
-  result: LocalStatementResult | Promise<LocalStatementResult>,
-): result is LocalStatementResult => !(result instanceof Promise);
+export const isImmediateResult = (result: LocalStatementResult | Promise<unknown>): result is LocalStatementResult =>
+  !(result instanceof Promise);
 
 export const commandTagResult = (tag: string): LocalStatementResult => ({ columns: [], rows: [], tag });
 

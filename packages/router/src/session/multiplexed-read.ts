@@ -166,6 +166,7 @@ export class MultiplexedReader implements MultiplexedReadListener {
    * decision knows the LSN that the read must see.
    */
   #retryStaleRead(read: MultiplexedLaneRead, from: BackendConnection): void {
+    this.#components.context.stats.countRetry('stale');
     this.#components.context.freshness.onReadAbandoned(from.member);
     read.request.progress.attempts -= 1;
     this.#requeue(read);
@@ -179,10 +180,10 @@ export class MultiplexedReader implements MultiplexedReadListener {
     if (statementSampler.active) {
       const { request, sentAtMs } = read;
       statementSampler.record(
-        toStatementSample({ request, connection, statusBefore: 'I', reason: state.lastRoute!.reason, sentAtMs }, now),
+        toStatementSample({ request, connection, reason: state.lastRoute!.reason, sentAtMs }, now),
       );
     }
-    stats.countRead(connection.member);
+    this.#components.readCounter.count(read.request, connection, state.lastRoute!.reason);
     stats.laneReads += 1;
     const tookMs = now - read.sentAtMs;
     freshness.onReadFinished(connection.member, tookMs);

@@ -75,8 +75,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     const { request, connection } = entry;
     const now = performance.now();
     if (statementSampler.active) statementSampler.record(toStatementSample(entry, now));
-    if (request.destination === 'replica' && (entry.statusBefore === 'I' || connection.role === 'replica'))
-      stats.countRead(connection.member);
+    this.#components.readCounter.countResponse(entry);
     const durationMs = now - entry.sentAtMs;
     freshness.onReadFinished(connection.member, durationMs);
     stats.recordResponseTime(connection.member, durationMs);

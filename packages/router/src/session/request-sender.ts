@@ -194,7 +194,8 @@ export class RequestSender {
       !entry.failed
     )
       return this.splitRequest(request, entry, getDestinationReason(request));
-    if (entry.responseStarted && entry.connection.role === 'primary') freeSentMessagesOfOversizedBatch(request);
+    if (entry.responseStarted && entry.connection.role === 'primary')
+      this.#components.readCounter.countResponse(entry, freeSentMessagesOfOversizedBatch(request));
     entry.statusAfter = predictTransactionStatus(request, entry.statusBefore);
     return this.send(request, entry.connection, entry.reason);
   }
@@ -206,11 +207,12 @@ export class RequestSender {
    */
   splitRequest(request: ClientRequest, entry: InFlightRequest, reason: RouteReason): DispatchResult {
     entry.isSplit = true;
-    removeSentMessages(request);
+    const sentMessages = removeSentMessages(request);
     request.progress.primaryReason = reason;
     const onDone = (ok: boolean): void => {
       if (this.#loop.ended) return;
       this.#components.inFlight.dropHead();
+      this.#components.readCounter.countResponse(entry, sentMessages);
       this.#components.context.freshness.onReadAbandoned(entry.connection.member);
       if (entry.connection.isMidRow) return this.#loop.end();
       setSkipped(request, entry.failed && !entry.connection.closeReason.fatalError);

@@ -12,6 +12,7 @@ import type { ClientActivity, ClientWithTimeouts } from '../frontend/client-time
 import { enableDirectSocketRead } from '../frontend/direct-read.ts';
 import { InFlightQueue } from '../frontend/in-flight-queue.ts';
 import { LocalResponder } from '../frontend/local-responder.ts';
+import { SessionReadCounter } from '../frontend/read-counter.ts';
 import { RequestWaiter } from '../frontend/request-waiter.ts';
 import { setConsistencyToken } from '../frontend/router-commands.ts';
 import { SessionBackends } from '../frontend/session-backends.ts';
@@ -121,7 +122,8 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
       queue: new RequestQueue(),
       inFlight,
       backends: new SessionBackends(context, inFlight, user),
-      responder: new LocalResponder(context, state, client, user.identity.user),
+      responder: new LocalResponder(context, state, client, user),
+      readCounter: new SessionReadCounter(context.stats, state, user),
       recordRoute: (request, route) => {
         state.lastRoute = route;
         onRoute?.(request, route);

@@ -145,18 +145,12 @@ export function mayHaveCommitted(
 
 /** Describes a completed request for the statement statistics. */
 export function toStatementSample(
-  {
-    request,
-    connection,
-    statusBefore,
-    reason,
-    sentAtMs,
-  }: Pick<InFlightRequest, 'request' | 'connection' | 'statusBefore' | 'reason' | 'sentAtMs'>,
+  { request, connection, reason, sentAtMs }: Pick<InFlightRequest, 'request' | 'connection' | 'reason' | 'sentAtMs'>,
   nowMs: number,
 ): CompletedStatement {
   return {
     fingerprint: request.texts[0]?.fingerprint ?? EMPTY_FINGERPRINT,
-    kind: request.destination === 'replica' && statusBefore === 'I' ? 'read' : mayWrite(request) ? 'write' : 'other',
+    kind: request.destination === 'replica' ? 'read' : mayWrite(request) ? 'write' : 'other',
     member: connection.member,
     reason,
     waitMs: Math.max(0, sentAtMs - request.arrivedAtMs),

@@ -1,6 +1,13 @@
 // The router's counters and histograms, shown by `SHOW understudy.stats` and in the metrics.
 
-import { createHistogram, type Histogram, histogramCount, recordDuration } from '@understudy/core/routing';
+import {
+  createHistogram,
+  type Histogram,
+  histogramCount,
+  type RouteReasonCode,
+  recordDuration,
+} from '@understudy/core/routing';
+import { ReadRouteCounter } from './read-route-counter.ts';
 
 /**
  * Why a statement failed while waiting for a primary: no server became available in time (`timed-out`), or too many
@@ -12,6 +19,8 @@ export type PrimaryWaitFailureReason = 'timed-out' | 'full';
 export class RouterCounters {
   /** Number of reads by the member that served them. */
   readonly reads: Map<string, number> = new Map();
+  /** The same reads by reason. */
+  readonly readRoutes: ReadRouteCounter = new ReadRouteCounter();
   /** Number of retries and other recovery outcomes by cause, such as `lost`, `given-up` or a replica's SQLSTATE. */
   readonly retries: Map<string, number> = new Map();
   writes = 0;
@@ -33,7 +42,8 @@ export class RouterCounters {
     recordDuration(responseTimes, ms);
   }
 
-  countRead(member: string): void {
+  countRead(member: string, reason: RouteReasonCode): void {
+    this.readRoutes.count(reason);
     this.reads.set(member, (this.reads.get(member) ?? 0) + 1);
   }
 

@@ -14,7 +14,7 @@ import { buildOpenApiDocument } from './openapi.ts';
 import { addOperationRoutes, buildRestartRequest, resolveMemberId, validateRequest } from './operations.ts';
 import { removeUrlPassword } from './redact.ts';
 import { eventsQuerySchema, type PlanQueryParameters, planQuerySchema } from './schemas.ts';
-import { rejectCrossSiteRequests, rejectDnsRebinding, requireToken } from './security.ts';
+import { isBearerToken, rejectCrossSiteRequests, rejectDnsRebinding, requireToken } from './security.ts';
 import { createStatementSampleStream } from './statements.ts';
 import { addTopologyRoute } from './topology.ts';
 import { addTourRoutes } from './tour.ts';
@@ -109,7 +109,10 @@ function parseLagParameter(c: Context): number | null {
 const KEEP_ALIVE_MS = 15_000;
 
 function addReadRoutes(app: Hono, facade: ClusterFacade, options: ApiOptions): void {
-  app.get('/status', c => c.json(withoutRouterPassword(facade.status())));
+  app.get('/status', c => {
+    const status = withoutRouterPassword(facade.status());
+    return c.json(isBearerToken(c.req.header('authorization'), facade.token) ? status : withoutExamples(status));
+  });
   // Requires the token, because SQL statements reveal what an application does, even with the literals removed.
   app.get('/statements', rejectCrossSiteRequests(), requireToken(facade), c =>
     c.body(createStatementSampleStream(facade, options.keepAliveMs ?? KEEP_ALIVE_MS), 200, STREAM_HEADERS),
@@ -157,6 +160,13 @@ function addReadRoutes(app: Hono, facade: ClusterFacade, options: ApiOptions): v
 
 function withoutRouterPassword(status: StatusDocument): StatusDocument {
   return { ...status, endpoints: { ...status.endpoints, router: removeUrlPassword(status.endpoints.router) } };
+}
+
+/** Example statements need the token, as the stream of statements does. */
+function withoutExamples(status: StatusDocument): StatusDocument {
+  const { reads } = status;
+  if (reads === undefined) return status;
+  return { ...status, reads: { ...reads, reasons: reads.reasons.map(({ example: _, ...reason }) => reason) } };
 }
 
 async function respondWithPlan(facade: ClusterFacade, request: OperationRequest): Promise<OperationPlanResponse> {

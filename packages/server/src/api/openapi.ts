@@ -122,7 +122,10 @@ function readOnlyPaths(): Json {
     },
   };
   return {
-    '/status': get('The whole state of the cluster.', jsonResponse('Status', 'The status document.')),
+    '/status': get(
+      'The whole state of the cluster. With the token, it includes example statements.',
+      jsonResponse('Status', 'The status document.'),
+    ),
     '/events': get('What has happened, newest last.', events, [
       queryParameter('after', 'Only events with a greater number; Last-Event-ID does the same.', integer),
       queryParameter('limit', 'At most so many, the newest.', integer),

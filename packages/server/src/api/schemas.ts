@@ -49,6 +49,27 @@ const traffic = z.strictObject({
   holds: histogram,
   holdFailures: counts,
   unreadableCatalogs: count.optional(),
+  readRoutes: z.strictObject({ total: counts, recent: counts }).optional(),
+});
+
+const reads = z.strictObject({
+  periodMs: milliseconds,
+  onReplicas: count,
+  onPrimary: count,
+  inWriteTransactions: count,
+  replicaShare: z.number().min(0).max(1).nullable(),
+  reasons: z.array(
+    z.strictObject({
+      code: z.string(),
+      reads: count,
+      description: z.string(),
+      advice: z.string(),
+      example: z
+        .strictObject({ statement: z.string(), detail: z.string(), database: z.string(), user: z.string() })
+        .optional(),
+    }),
+  ),
+  warning: z.string().optional(),
 });
 
 const member = z.strictObject({
@@ -105,6 +126,7 @@ export const statusResponseSchema: z.ZodType<types.StatusDocument> = z.strictObj
     outages: z.array(z.string()).optional(),
     traffic: traffic.optional(),
   }),
+  reads: reads.optional(),
   standby: z
     .strictObject({
       source: z.string(),
@@ -278,6 +300,7 @@ export const resourceUsageResponseSchema: z.ZodType<types.ResourceUsageResponse>
         'etcd-node-down',
         'etcd-fills',
         'backup-old',
+        'replicas-unused',
       ]),
       member: memberIdSchema.nullable(),
       message: z.string(),

@@ -4,10 +4,10 @@ import type { ArchiveStatus } from '@understudy/core/archive';
 import type { ClusterEvent, ErrorCode, MemberId, TermRecord } from '@understudy/core/cluster';
 import type { LogicalSlotRisk } from '@understudy/core/failover';
 
-import type { RouterTraffic } from '@understudy/core/routing';
+import type { ReadSummary, RouterTraffic } from '@understudy/core/routing';
 
 export type { ArchiveStatus } from '@understudy/core/archive';
-export type { RoutedStatement, StatementSample } from '@understudy/core/routing';
+export type { PrimaryReadReason, RoutedStatement, StatementSample } from '@understudy/core/routing';
 
 /**
  * The output of `status --json` and GET /status. In schema 1, fields may be added but never renamed. LSNs are in
@@ -38,6 +38,8 @@ export interface StatusDocument {
   readonly endpoints: { readonly router: string; readonly http: string };
   readonly members: readonly MemberStatus[];
   readonly router: RouterStatus;
+  /** Where the recent reads of all routers ran. Absent until a router has reported. */
+  readonly reads?: ReadStatus | undefined;
   /** Present only in a standby cluster. */
   readonly standby?: StandbyStatus | undefined;
   /** Present only if WAL and base backups are archived. */
@@ -71,7 +73,7 @@ export interface ResourceUsageResponse {
   }[];
 }
 
-/** A condition that is harmless now but will cause a failure unless an operator acts. */
+/** A condition that is harmless now, but will stop or slow down the cluster unless an operator acts. */
 export interface ResourceWarning {
   readonly code:
     | 'disk-fills'
@@ -83,7 +85,8 @@ export interface ResourceWarning {
     | 'certificate-ends'
     | 'etcd-node-down'
     | 'etcd-fills'
-    | 'backup-old';
+    | 'backup-old'
+    | 'replicas-unused';
   /** Null if the warning does not concern a single member. */
   readonly member: MemberId | null;
   readonly message: string;
@@ -183,6 +186,12 @@ export interface ReplicationLagByStage {
 export interface ReplicationStageLag {
   readonly bytes: number;
   readonly ms: number;
+}
+
+/** The reasons have examples only if the request has the token. */
+export interface ReadStatus extends ReadSummary {
+  /** Present while the cluster is busy and its replicas get almost no reads. It does not affect the verdict. */
+  readonly warning?: string | undefined;
 }
 
 export interface RouterStatus {

@@ -53,7 +53,7 @@ function countSessions({ sessions }: ServerStatistics): number {
  */
 export function findResourceWarnings(
   usage: ClusterResourceUsage,
-  { archive }: Pick<StatusDocument, 'archive'>,
+  { archive, reads }: Pick<StatusDocument, 'archive' | 'reads'>,
   nowMs: number,
 ): readonly ResourceWarning[] {
   const { disk, members, certificates, etcd } = usage;
@@ -90,6 +90,7 @@ export function findResourceWarnings(
       null,
       `The last base backup is ${formatDays(nowMs - backupAtMs)} old. \`understudy events\` says why.`,
     );
+  if (reads?.warning !== undefined) warn('replicas-unused', null, reads.warning);
   return warnings;
 }
 

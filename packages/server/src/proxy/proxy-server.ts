@@ -21,6 +21,7 @@ import {
 import { backend } from '@understudy/wire';
 import { sleep } from '../waiting.ts';
 import { AdminConsole } from './admin/console.ts';
+import { explainForRole } from './admin/explain.ts';
 import type { AdminRowProviders, ServerTableRow } from './admin/tables.ts';
 import { type AuthenticatedClient, ClientAcceptor } from './auth/client-acceptor.ts';
 import { ClientTls } from './auth/client-tls.ts';
@@ -78,7 +79,7 @@ export class ProxyServer {
       this.#worker,
       role => verifiers.lookupInheritedRoles(role),
     );
-    const router = new Router({
+    const router: Router = new Router({
       options: this.#options,
       topologySource: this.#topologySource,
       parser: await loadSqlParser(message => this.#onEvent({ kind: 'warning', message })),
@@ -88,9 +89,15 @@ export class ProxyServer {
       statements: this.statements,
       commitCounter: new SharedCommitCounter(this.#worker.commitCounterMemory),
       peers: this.#worker,
-      tables: adminConsole,
+      tables: {
+        show: (table, role) => adminConsole.show(table, role),
+        explain: request =>
+          explainForRole(router.context, this.#options, verifiers, request).catch((error: Error) =>
+            noServerAvailableError(error.message),
+          ),
+      },
     });
-    const verifiers = new ScramVerifierStore(this.#options, () => router.serverAddresses);
+    const verifiers: ScramVerifierStore = new ScramVerifierStore(this.#options, () => router.serverAddresses);
     const acceptor = new ClientAcceptor({
       options: this.#options,
       tls: this.#options.tls === null ? null : await ClientTls.create(this.#options.tls),
@@ -193,6 +200,7 @@ export class ProxyServer {
       holds: this.#stats.holds,
       holdFailures: this.#stats.holdFailures,
       unreadableCatalogs: context?.databases.unreadableCount || undefined,
+      readRoutes: this.#stats.readRoutes.report(performance.now()),
       listening: components?.server.listening ? this.#address(components.server) : null,
     };
   }
@@ -214,6 +222,7 @@ export class ProxyServer {
         for (const replica of replicas) yield toRow('replica', replica);
       },
       pools: () => context().pools.getStatsRows(),
+      reads: () => [stats.readRoutes.report(performance.now())],
       *stats() {
         yield* stats.counts();
         for (const [method, count] of Object.entries(context().positions.probeCountsByMethod))

@@ -2,7 +2,13 @@
 // from them.
 
 import type { MemberId, MemberReport, Settings } from '@understudy/core/cluster';
-import { buildTopology, LagTracker, type Topology } from '@understudy/core/routing';
+import {
+  buildTopology,
+  decideUnusedReplicasWarning,
+  LagTracker,
+  type Topology,
+  type UnusedReplicasWarning,
+} from '@understudy/core/routing';
 import type { StatusDocument } from '../api/types.ts';
 import type { StoreWithCurrentState } from '../store/cached-store.ts';
 import { recordLagSample } from './standby-status.ts';
@@ -22,6 +28,7 @@ export class ClusterView {
     MemberId,
     { readonly report: MemberReport; readonly atMs: number; readonly hasAgentExited: boolean }
   >();
+  #unusedReplicasWarning: UnusedReplicasWarning | null = null;
 
   constructor(store: StoreWithCurrentState, settings: Settings) {
     this.#store = store;
@@ -75,9 +82,15 @@ export class ClusterView {
     local: Pick<StatusInputs, 'agentPids' | 'router' | 'endpoints' | 'dataDirectory' | 'archive' | 'storeContact'>,
   ): StatusDocument {
     const nowMs = monotonicMs();
+    const { state } = this.#store.current;
+    const hasReplicas = Object.values(state.members).filter(({ applyDelayMs }) => applyDelayMs === 0).length > 1;
+    this.#unusedReplicasWarning = hasReplicas
+      ? decideUnusedReplicasWarning(this.#unusedReplicasWarning, local.router.traffic?.readRoutes?.recent ?? {}, nowMs)
+      : null;
     return buildStatusDocument({
       ...local,
-      state: this.#store.current.state,
+      state,
+      unusedReplicasWarning: this.#unusedReplicasWarning?.message,
       topology: this.topology(),
       reports: this.#reportsWithAge(nowMs),
       lagTracker: this.#lagTracker,

@@ -27,6 +27,8 @@ export interface StatusInputs {
   readonly reports: ReadonlyMap<MemberId, ReportWithAge>;
   readonly agentPids: ReadonlyMap<MemberId, number>;
   readonly router: RouterStatus;
+  /** The text of the warning that the replicas get almost no reads, while it lasts. */
+  readonly unusedReplicasWarning?: string | undefined;
   readonly endpoints: StatusDocument['endpoints'];
   readonly lagTracker: LagTracker;
   readonly nowMs: number;

@@ -27,6 +27,7 @@ import {
   shouldBeSyncStandby,
   toMajorVersion,
 } from '@understudy/core/failover';
+import { summarizeReads } from '@understudy/core/routing';
 import type { MemberStatus, ReplicationLagByStage, ReplicationStageLag, StatusDocument } from '../api/types.ts';
 import {
   buildStandbyStatus,
@@ -67,13 +68,27 @@ export function buildStatusDocument(inputs: StatusInputs): StatusDocument {
     },
     endpoints: inputs.endpoints,
     members,
-    router: inputs.router,
+    ...buildRouterStatus(inputs),
     ...(state.standby ? { standby: buildStandbyStatus(inputs, state.standby) } : {}),
     ...(inputs.archive ? { archive: inputs.archive } : {}),
     ...buildLogicalSlotStatus(inputs),
     alarms,
     supervisorPid: inputs.supervisorPid,
     dataDirectory: inputs.dataDirectory,
+  };
+}
+
+/** Moves the example statements into the summary of reads, the only place from which the API has to remove them. */
+function buildRouterStatus({
+  router,
+  unusedReplicasWarning: warning,
+}: StatusInputs): Pick<StatusDocument, 'router' | 'reads'> {
+  const { traffic } = router;
+  if (traffic?.readRoutes === undefined) return { router };
+  const { total, recent } = traffic.readRoutes;
+  return {
+    router: { ...router, traffic: { ...traffic, readRoutes: { total, recent } } },
+    reads: { ...summarizeReads(traffic.readRoutes), ...(warning === undefined ? {} : { warning }) },
   };
 }
 

@@ -1,5 +1,5 @@
 import { EVENT_KINDS, UnderstudyError } from '@understudy/core/cluster';
-import { createHistogram, type RouterTraffic, recordDuration } from '@understudy/core/routing';
+import { createHistogram, type RouterTraffic, recordDuration, summarizeReads } from '@understudy/core/routing';
 import { describe, expect, it } from 'vitest';
 import { createApi, type StatusDocument, serveApi } from '../../src/api/index.ts';
 import { METRICS } from '../../src/api/metrics/catalogue.ts';
@@ -30,7 +30,13 @@ const TRAFFIC: RouterTraffic = {
   waits: { 'replicas-stale': quick },
   holds: hold,
   holdFailures: { 'timed-out': 1, full: 0 },
+  readRoutes: { total: { 'fresh-replica': 90, 'in-transaction': 10 }, recent: {} },
 };
+
+const READS = summarizeReads({
+  recent: { 'fresh-replica': 1, 'in-transaction': 3 },
+  examples: { 'in-transaction': { statement: 'table salaries', detail: '', database: 'd', user: 'u' } },
+});
 
 function setup(host = '127.0.0.1') {
   const cluster = new FakeClusterFacade();
@@ -59,6 +65,15 @@ describe('read-only routes', () => {
     const text = await response.text();
     expect(text).not.toContain('secret');
     expect((JSON.parse(text) as StatusDocument).endpoints.router).toBe('postgres://postgres@127.0.0.1:5432/postgres');
+  });
+
+  it('shows example statements only with the token', async () => {
+    const { app, cluster } = setup();
+    cluster.document = status({ reads: READS });
+    const read = async (path: string, headers = {}) => await (await app.request(path, { headers })).text();
+    expect(RESPONSE_SCHEMAS['Status']!.parse(JSON.parse(await read('/status', TOKEN)))).toMatchObject({ reads: READS });
+    expect(await read('/status', { authorization: 'Bearer wrong' })).not.toContain('salaries');
+    for (const path of ['/', '/status', '/metrics', '/load']) expect(await read(path)).not.toContain('salaries');
   });
 
   it('returns the password only with the token', async () => {
@@ -481,8 +496,10 @@ describe('metrics', () => {
 
   it('match the catalogue exactly', async () => {
     const { app, cluster } = setup();
-    cluster.document = status({ router: { ...status().router, traffic: TRAFFIC } });
+    cluster.document = status({ router: { ...status().router, traffic: TRAFFIC }, reads: READS });
     const text = await (await app.request('/metrics')).text();
+    expect(text).toContain('understudy_router_primary_reads_total{reason="in-transaction"} 10');
+    expect(text).toContain('understudy_router_replica_read_ratio 0.25');
     const types = [...text.matchAll(/^# TYPE understudy_(\S+) (\S+)$/gm)].map(([, name, type]) => `${name} ${type}`);
     expect(types.toSorted()).toEqual(
       Object.entries(METRICS)

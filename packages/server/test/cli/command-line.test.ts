@@ -252,11 +252,12 @@ describe('with a remote cluster', () => {
     ]);
   });
 
-  it('explains statements', async () => {
+  it('explains only the text of a statement if no router answers, and says so', async () => {
     expect(JSON.parse((await withToken('explain', 'select 1', '--json')).out)).toMatchObject({
       demand: 'replica',
-      servers: ['n2', 'n3'],
+      servers: [],
+      textOnly: expect.any(String),
     });
-    expect((await withToken('explain', 'insert into t values (1)')).out).toContain('goes to   the primary (now: n1)');
+    expect((await withToken('explain', 'insert into t values (1)')).out).toMatch(/^text only .*may go to the primary/s);
   });
 });

@@ -72,6 +72,7 @@ describe('the monitoring files use only exported metrics and labels', () => {
       'member_apply_delay_seconds',
       'member_replay_paused',
       'router_up',
+      'router_replicas_unused',
     ]);
   });
 });

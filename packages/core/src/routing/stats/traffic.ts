@@ -1,6 +1,7 @@
 // A router's traffic metrics, and the functions that sum them over workers and routers.
 
 import { addHistograms, type Histogram } from './histogram.ts';
+import type { ReadRouteStats } from './read-routes.ts';
 
 /** Counters keyed by name. The names are member IDs or come from fixed lists, which keeps the cardinality low. */
 export type CountsByName = Readonly<Record<string, number>>;
@@ -63,6 +64,8 @@ export interface RouterTraffic {
   readonly holdFailures: CountsByName;
   /** Number of databases in use whose catalog cannot be read, summed over workers. Absent if there are none. */
   readonly unreadableCatalogs?: number | undefined;
+  /** Absent in the reports of earlier versions. */
+  readonly readRoutes?: ReadRouteStats | undefined;
 }
 
 /** Sums the metrics of two routers. */
@@ -86,6 +89,17 @@ export function sumTrafficMetrics(a: RouterTraffic, b: RouterTraffic): RouterTra
     holds: addHistograms(a.holds, b.holds),
     holdFailures: sumCountsByName(a.holdFailures, b.holdFailures),
     unreadableCatalogs: (a.unreadableCatalogs ?? 0) + (b.unreadableCatalogs ?? 0) || undefined,
+    readRoutes:
+      a.readRoutes && b.readRoutes ? sumReadRoutes(a.readRoutes, b.readRoutes) : (a.readRoutes ?? b.readRoutes),
+  };
+}
+
+/** Sums the reads of two routers. Where both have an example for a reason, the first router's is kept. */
+export function sumReadRoutes(a: ReadRouteStats, b: ReadRouteStats): ReadRouteStats {
+  return {
+    total: sumCountsByName(a.total, b.total),
+    recent: sumCountsByName(a.recent, b.recent),
+    examples: { ...b.examples, ...a.examples },
   };
 }
 
@@ -119,8 +133,14 @@ export function mergePoolUsage(pools: readonly PoolUsage[]): readonly PoolUsage[
  * Returns the metrics to keep for a router that has exited: its counters, with the gauges cleared.
  */
 export function withTrafficGaugesCleared(traffic: RouterTraffic): RouterTraffic {
-  const { unreadableCatalogs: _, ...rest } = traffic;
-  return { ...rest, lanes: 0, pools: [], sessions: { active: 0, idle: 0, inTransaction: 0, pinned: 0 } };
+  const { unreadableCatalogs: _, readRoutes, ...rest } = traffic;
+  return {
+    ...rest,
+    readRoutes: readRoutes && { total: readRoutes.total, recent: {} },
+    lanes: 0,
+    pools: [],
+    sessions: { active: 0, idle: 0, inTransaction: 0, pinned: 0 },
+  };
 }
 
 function mergeByKey<T>(

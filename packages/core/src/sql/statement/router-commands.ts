@@ -34,7 +34,7 @@ export type RouterSetting =
 /** The names for which `SHOW understudy.<name>` returns a single value. */
 export type RouterVariableName = 'route' | 'consistency' | 'continuity' | 'max_lag_ms' | 'token' | 'last_route';
 /** The names for which `SHOW understudy.<name>` returns a table. */
-export type RouterTableName = 'pools' | 'clients' | 'servers' | 'stats';
+export type RouterTableName = 'pools' | 'clients' | 'servers' | 'stats' | 'reads';
 
 /**
  * A statement that the router answers itself. `invalid` produces SQLSTATE 22023 (invalid value) or 42704 (unknown
@@ -50,6 +50,8 @@ export type RouterCommand =
     }
   | { readonly kind: 'show'; readonly variable: RouterVariableName }
   | { readonly kind: 'show-table'; readonly table: RouterTableName }
+  /** `SET understudy.explain = 'statement' [, 'role']`, which returns rows. SHOW cannot take an argument. */
+  | { readonly kind: 'explain'; readonly sql: string; readonly role: string | null }
   | { readonly kind: 'invalid'; readonly sqlState: '22023' | '42704'; readonly message: string };
 
 const ROUTE_PREFERENCES: readonly string[] = ['auto', 'primary', 'replica'] satisfies RoutePreference[];
@@ -68,7 +70,7 @@ const SHOW_VARIABLES: readonly string[] = [
   'token',
   'last_route',
 ] satisfies RouterVariableName[];
-const SHOW_TABLES: readonly string[] = ['pools', 'clients', 'servers', 'stats'] satisfies RouterTableName[];
+const SHOW_TABLES: readonly string[] = ['pools', 'clients', 'servers', 'stats', 'reads'] satisfies RouterTableName[];
 
 /** The largest allowed `max_lag_ms`: one day. */
 const MAX_LAG_LIMIT_MS = 86_400_000;
@@ -99,6 +101,10 @@ export function parseRouterSet(
   scope: 'session' | 'transaction',
 ): RouterCommand {
   const value = values.length === 1 ? (values[0] as string).trim() : '';
+  if (name === 'explain')
+    return values.length > 2
+      ? invalidCommand('22023', 'understudy.explain takes a statement and, optionally, a role')
+      : { kind: 'explain', sql: values[0] ?? '', role: values[1] ?? null };
   if (name === 'last_route') return invalidCommand('22023', 'understudy.last_route can only be shown');
   const setting = parseRouterSetting(name, value);
   if (setting === null) return unknownNameCommand(name);

@@ -199,7 +199,27 @@ export const METRICS = {
     help: 'Statements that failed while they waited for a primary: timed-out, or full (too many were waiting).',
   },
   router_writes_total: { type: 'counter', labels: [], help: 'Statements sent to the primary as writes.' },
-  router_reads_total: { type: 'counter', labels: ['member'], help: 'Reads answered by each member.' },
+  router_reads_total: {
+    type: 'counter',
+    labels: ['member'],
+    help: 'Reads answered by each member, in transactions too.',
+  },
+  router_replica_reads_total: { type: 'counter', labels: [], help: 'Reads answered by replicas.' },
+  router_primary_reads_total: {
+    type: 'counter',
+    labels: ['reason'],
+    help: 'Reads answered by the primary, by a reason from docs/reference/read-reasons.md. Those in transactions that have written have the reason write-transaction.',
+  },
+  router_replica_read_ratio: {
+    type: 'gauge',
+    labels: [],
+    help: 'The fraction of the reads outside write transactions that replicas answered in the last minute. Absent if there were none.',
+  },
+  router_replicas_unused: {
+    type: 'gauge',
+    labels: [],
+    help: '1 while status warns that the cluster is busy and its replicas get almost no reads.',
+  },
   router_answer_seconds: {
     type: 'histogram',
     labels: ['member'],
@@ -213,7 +233,7 @@ export const METRICS = {
   router_retries_total: {
     type: 'counter',
     labels: ['cause'],
-    help: 'Work that a failover or a replica interrupted, by outcome. Run again: the SQLSTATE of a replica, lost (the connection broke), or why a lane could not run it. Transactions that continued on another server: moved, carried-over; that did not: differs, given-up. Commits whose server was lost: commit-committed, commit-rolled-back, commit-unknown. Sessions that lost state, such as a lock: session-closed.',
+    help: 'Work that a failover or a replica interrupted, by outcome. Run again: the SQLSTATE of a replica, lost (the connection broke), stale (the replica turned out to be behind), or why a lane could not run it. Transactions that continued on another server: moved, carried-over; that did not: differs, given-up. Commits whose server was lost: commit-committed, commit-rolled-back, commit-unknown. Sessions that lost state, such as a lock: session-closed.',
   },
   router_lane_reads_total: {
     type: 'counter',

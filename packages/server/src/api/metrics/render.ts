@@ -25,6 +25,7 @@ const RETRY_CAUSES = [
   '40001',
   '57P01',
   'lost',
+  'stale',
   'lane-lost',
   'lane-shed',
   'lane-too-large',
@@ -195,7 +196,7 @@ function addFailoverMetrics(
     exposition.addHistogram('failover_phase_seconds', { phase }, histogram);
 }
 
-function addRouterMetrics(exposition: MetricsExposition, { router }: StatusDocument): void {
+function addRouterMetrics(exposition: MetricsExposition, { router, reads }: StatusDocument): void {
   // A router on another machine has no local PID, so it counts as up once it has reported traffic.
   exposition.setGauge('router_up', {}, Number(router.pid !== null || router.traffic !== undefined));
   exposition.setGauge('router_clients', {}, router.clients);
@@ -204,6 +205,8 @@ function addRouterMetrics(exposition: MetricsExposition, { router }: StatusDocum
   for (const [member, readCount] of Object.entries(router.reads))
     exposition.addToCounter('router_reads_total', { member }, readCount);
   if (router.traffic) addTrafficMetrics(exposition, router.traffic);
+  if (reads?.replicaShare != null) exposition.setGauge('router_replica_read_ratio', {}, reads.replicaShare);
+  exposition.setGauge('router_replicas_unused', {}, Number(reads?.warning !== undefined));
 }
 
 function addTrafficMetrics(exposition: MetricsExposition, traffic: RouterTraffic): void {
@@ -222,6 +225,10 @@ function addTrafficMetrics(exposition: MetricsExposition, traffic: RouterTraffic
   for (const cause of RETRY_CAUSES) exposition.addToCounter('router_retries_total', { cause }, 0);
   for (const [cause, count] of Object.entries(traffic.retries))
     exposition.addToCounter('router_retries_total', { cause }, count);
+  const { 'fresh-replica': onReplicas = 0, ...onPrimary } = traffic.readRoutes?.total ?? {};
+  exposition.addToCounter('router_replica_reads_total', {}, onReplicas);
+  for (const [reason, count] of Object.entries({ 'write-transaction': 0, ...onPrimary }))
+    exposition.addToCounter('router_primary_reads_total', { reason }, count);
   exposition.addToCounter('router_lane_reads_total', {}, traffic.laneReads);
   exposition.setGauge('router_lanes', {}, traffic.lanes);
   for (const { member, role, connections, idle, waiting } of traffic.pools) {

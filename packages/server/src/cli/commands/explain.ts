@@ -1,147 +1,162 @@
-// `understudy explain`: shows where the router would send a statement, and why, without running it.
+// `understudy explain`: asks the running router where it would send a statement, and why, without running it.
 
-import { EXIT_CODES, type ExitCode, type MemberId } from '@understudy/core/cluster';
-import {
-  CatalogGraph,
-  CatalogIndex,
-  CatalogSnapshot,
-  describeClassificationReason,
-  LatestCatalogLookup,
-  type ParsedQuery,
-  type QueryDestination,
-  readCatalogChanges,
-  SqlClassifier,
-} from '@understudy/core/sql';
+import { EXIT_CODES, type ExitCode, type MemberId, UnderstudyError } from '@understudy/core/cluster';
+import { describeClassificationReason, type QueryDestination, SqlClassifier } from '@understudy/core/sql';
 import { loadSqlParser } from '@understudy/router';
 import pg from 'pg';
-import type { StatusDocument } from '../../api/types.ts';
-import type { ApiClient } from '../client/api-client.ts';
 import { connectToApi } from '../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
+import { errorMessage } from '../output/failure.ts';
 
-/** Timeout for connecting to the database and for each catalog query. */
-const CATALOG_TIMEOUT_MS = 5000;
+/** Timeout for connecting to the router, and for its answer. */
+const ROUTER_TIMEOUT_MS = 10_000;
 
 export interface ExplainOptions extends CommonCliOptions {
   readonly sql: string;
-  /** The database in which names are resolved. Defaults to the database in the cluster's URL. */
+  /** The database and the role of the session. They default to those in the cluster's URL. */
   readonly database?: string | undefined;
+  readonly role?: string | undefined;
 }
 
-export interface RouteExplanation {
-  /**
-   * Where the statement must run: on the primary, on any fresh replica, on the session's current server, or in the
-   * router itself.
-   */
-  readonly demand: QueryDestination;
-  /**
-   * Members that could run the statement now, outside a transaction. Empty if no member could, or if the statement
-   * needs no particular server.
-   */
+interface Route {
+  /** `none` if the statement would wait for a server, or fail. `session` occurs only without a router. */
+  readonly demand: QueryDestination | 'none';
+  /** Members that could run the statement now. */
   readonly servers: readonly MemberId[];
+  readonly code: string;
   readonly reason: string;
+  /** What to change so that a read runs on replicas, or an empty string. */
+  readonly advice: string;
+}
+
+/** The output of `explain --json`. Its own route is the one outside a transaction. */
+interface RouteExplanation extends Route {
+  /** Null if the router has answered. Otherwise why it could not be asked; only the text was judged then. */
+  readonly textOnly: string | null;
+  /** The route as the first statement after BEGIN. Null without a router. */
+  readonly inTransaction: Route | null;
   /** Functions in the statement that the router cannot classify. The router assumes that such functions write. */
   readonly unknownFunctions: readonly string[];
   /** If this is a standby cluster, the address of the cluster that it replicates from; otherwise null. */
   readonly elsewhere: string | null;
 }
 
-/** Classifies the statement with the router's own classifier and prints the result. */
+/** A row of `SET understudy.explain`. */
+interface RouteRow {
+  readonly destination: Route['demand'];
+  readonly servers: string;
+  readonly reason: string;
+  readonly description: string;
+  readonly advice: string;
+  readonly unknown_functions: string;
+}
+
 export async function run(context: CommandContext, options: ExplainOptions): Promise<ExitCode> {
-  const api = await connectToApi(context, options, 'explain');
-  const status = await api.status();
-  const catalogLookup = new LatestCatalogLookup();
-  await loadCatalog(api, catalogLookup, options.database ?? null);
-  const { parsed } = new SqlClassifier({ parser: await loadSqlParser(), facts: catalogLookup }).classifyText(
-    options.sql,
-  );
-  const explanation = explainRoute(parsed, status);
+  const explanation = await askRouter(context, options).catch((error: unknown) => {
+    const usageError = toUsageError(error, options);
+    if (usageError !== null) throw usageError;
+    return judgeText(options.sql, errorMessage(error));
+  });
   context.terminal.out(options.json ? `${JSON.stringify(explanation)}\n` : formatExplanation(explanation));
   return EXIT_CODES.ok;
 }
 
-/**
- * Loads the database's catalog in the same way as the router. If loading fails, the catalog stays empty, and any
- * statement that uses a table is reported as going to the primary.
- */
-async function loadCatalog(api: ApiClient, catalogLookup: LatestCatalogLookup, database: string | null): Promise<void> {
+/** Returns the error to report if the options are at fault, and null if the router is. */
+function toUsageError(error: unknown, { role }: ExplainOptions): UnderstudyError | null {
+  if (error instanceof UnderstudyError) return error.code === 'bad-option' ? error : null;
+  if (!(error instanceof pg.DatabaseError)) return null;
+  const isAboutRole = role !== undefined && error.code === '42704' && error.message.startsWith('role ');
+  if (!isAboutRole && error.code !== '3D000') return null;
+  const option = isAboutRole ? '--role' : '--database';
+  return new UnderstudyError('bad-option', { option, why: error.message, command: 'explain' });
+}
+
+async function askRouter(context: CommandContext, options: ExplainOptions): Promise<RouteExplanation> {
+  const api = await connectToApi(context, options, 'explain');
+  const [{ standby }, connectionUrl] = await Promise.all([api.status(), api.connectionUrl('router')]);
+  const url = new URL(connectionUrl);
+  if (options.database !== undefined) url.pathname = `/${encodeURIComponent(options.database)}`;
+  const client = new pg.Client({
+    connectionString: url.href,
+    connectionTimeoutMillis: ROUTER_TIMEOUT_MS,
+    query_timeout: ROUTER_TIMEOUT_MS,
+  });
+  client.on('error', () => undefined);
+  await client.connect();
   try {
-    const url = new URL(await api.connectionUrl('router'));
-    if (database !== null) url.pathname = `/${encodeURIComponent(database)}`;
-    const client = new pg.Client({
-      connectionString: url.href,
-      connectionTimeoutMillis: CATALOG_TIMEOUT_MS,
-      query_timeout: CATALOG_TIMEOUT_MS,
-    });
-    client.on('error', () => undefined);
-    await client.connect();
-    try {
-      const index = new CatalogIndex();
-      const catalogReader = readCatalogChanges(index);
-      let step = catalogReader.next();
-      while (!step.done) step = catalogReader.next(await queryScalar(client, step.value));
-      if (step.value !== null) index.apply(step.value);
-      catalogLookup.snapshot = new CatalogSnapshot(new CatalogGraph(index), null);
-    } finally {
-      await client.end();
-    }
-  } catch {
-    // Continue with an empty catalog. The output then reports the statement's relations and functions as unknown.
+    const values = [options.sql, ...(options.role === undefined ? [] : [options.role])].map(pg.escapeLiteral);
+    const { rows } = await client.query<RouteRow>(`SET understudy.explain = ${values.join(', ')}`);
+    const [autocommit, transaction] = rows as [RouteRow, RouteRow];
+    return {
+      ...toRoute(autocommit),
+      textOnly: null,
+      inTransaction: toRoute(transaction),
+      unknownFunctions: JSON.parse(autocommit.unknown_functions) as string[],
+      elsewhere: standby?.source ?? null,
+    };
+  } finally {
+    await client.end();
   }
 }
 
-/** Returns the first column of the first row. The value is left as text, because the catalog reader expects text. */
-async function queryScalar(client: pg.Client, text: string): Promise<string | null> {
-  const types = { getTypeParser: () => (value: string) => value } as never;
-  const result = await client.query<[string | null]>({ text, rowMode: 'array', types });
-  // A text with several statements has an array of results.
-  return [result].flat().at(-1)?.rows[0]?.[0] ?? null;
-}
-
-export function explainRoute(parsed: ParsedQuery, status: StatusDocument): RouteExplanation {
+function toRoute({ destination, servers, reason, description, advice }: RouteRow): Route {
   return {
-    elsewhere: status.standby?.source ?? null,
-    demand: parsed.destination,
-    servers: eligibleServers(parsed.destination, status),
-    reason: describeClassificationReason(parsed.reason),
-    unknownFunctions: parsed.unknownFunctions.map(({ schema, name }) => (schema === null ? name : `${schema}.${name}`)),
+    demand: destination,
+    servers: servers === '' ? [] : servers.split(','),
+    code: reason,
+    reason: description,
+    advice,
   };
 }
 
-function eligibleServers(destination: QueryDestination, status: StatusDocument): readonly MemberId[] {
-  const primary = status.primary === null || status.verdict === 'no-primary' ? [] : [status.primary];
-  switch (destination) {
-    case 'primary':
-      return primary;
-    case 'replica': {
-      const replicas = status.members
-        .filter(({ role, state, replayPaused }) => role === 'replica' && state === 'running' && !replayPaused)
-        .map(member => member.id);
-      return replicas.length > 0 ? replicas : primary;
-    }
-    case 'session':
-    case 'router':
-      return [];
-    default:
-      return destination satisfies never;
-  }
+async function judgeText(sql: string, textOnly: string): Promise<RouteExplanation> {
+  const { parsed } = new SqlClassifier({ parser: await loadSqlParser() }).classifyText(sql);
+  return {
+    demand: parsed.destination,
+    servers: [],
+    code: parsed.reason.code,
+    reason: describeClassificationReason(parsed.reason),
+    advice: '',
+    textOnly,
+    inTransaction: null,
+    unknownFunctions: parsed.unknownFunctions.map(({ schema, name }) => (schema === null ? name : `${schema}.${name}`)),
+    elsewhere: null,
+  };
 }
 
-const DESTINATION_DESCRIPTIONS: Readonly<Record<QueryDestination, string>> = {
+const DESTINATION_DESCRIPTIONS: Readonly<Record<Route['demand'], string>> = {
   replica: 'a replica that is fresh enough, otherwise the primary',
   primary: 'the primary',
   session: 'the current server of the session; the router remembers what it changes',
   router: 'no server: the router answers it',
+  none: 'no server at the moment, so it waits or fails',
 };
 
-function formatExplanation({ demand, servers, reason, unknownFunctions, elsewhere }: RouteExplanation): string {
-  const noServer =
-    elsewhere === null ? 'nobody, so it waits' : `nobody, so it fails: this is a standby of ${elsewhere}`;
-  const currentServers =
-    demand === 'primary' || demand === 'replica' ? ` (now: ${servers.join(', ') || noServer})` : '';
-  const unknownFunctionsLine =
-    unknownFunctions.length === 0
-      ? ''
-      : `unknown   ${unknownFunctions.join(', ')}: the router does not know whether this writes, and assumes that it does\n`;
-  return `goes to   ${DESTINATION_DESCRIPTIONS[demand]}${currentServers}\nwhy       ${reason}\n${unknownFunctionsLine}fresh     a replica answers once it has replayed what the session's consistency level requires; see docs/consistency.md\nnote      in a transaction, every statement goes to the server of the transaction\n`;
+function formatDestination({ demand, servers }: Route): string {
+  return `${DESTINATION_DESCRIPTIONS[demand]}${servers.length === 0 ? '' : ` (now: ${servers.join(', ')})`}`;
+}
+
+function formatExplanation(explanation: RouteExplanation): string {
+  const { demand, reason, advice, textOnly, inTransaction, unknownFunctions, elsewhere } = explanation;
+  const lines: (readonly [label: string, text: string | false])[] = [
+    ['text only', textOnly !== null && `no router was asked: ${textOnly}`],
+    ['', textOnly !== null && 'Views, functions, policies, settings and lag can change the real route.'],
+    [textOnly === null ? 'goes to' : 'may go to', formatDestination(explanation)],
+    ['why', reason],
+    ['source', demand === 'none' && elsewhere !== null && elsewhere],
+    ['advice', advice !== '' && advice],
+    [
+      'unknown',
+      unknownFunctions.length > 0 &&
+        `${unknownFunctions.join(', ')}: not known to be free of writes, so assumed to write`,
+    ],
+    [
+      'in BEGIN',
+      inTransaction !== null &&
+        (inTransaction.demand === demand
+          ? 'the same, as the first statement of a transaction'
+          : `${formatDestination(inTransaction)}: ${inTransaction.reason}`),
+    ],
+  ];
+  return lines.flatMap(([label, text]) => (text === false ? [] : `${label.padEnd(10)}${text}\n`)).join('');
 }

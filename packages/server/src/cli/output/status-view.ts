@@ -4,6 +4,7 @@ import type { ArchiveStatus } from '@understudy/core/archive';
 import { EXIT_CODES, type ExitCode, formatBytes, formatDuration } from '@understudy/core/cluster';
 import type { MemberStatus, ResourceWarning, StatusDocument } from '../../api/types.ts';
 import type { Colors } from '../context/terminal.ts';
+import { renderReads } from './reads-view.ts';
 import { formatTable, type TableColumn, wrapText } from './table.ts';
 
 export interface StatusViewOptions {
@@ -49,6 +50,7 @@ export function renderStatus(status: StatusDocument, { columns, colors, warnings
     colors.dim(titles),
     ...rows,
     '',
+    ...renderReads(status.reads, columns, colors),
     ...termDurabilityAndTrafficLines(status, columns),
     ...endpointAndStorageRows(status).map(([name, location]) => `${colors.dim(name.padEnd(10))}${location}`),
   ];

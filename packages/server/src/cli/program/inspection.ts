@@ -37,11 +37,12 @@ export function addInspectionCommands(program: Command, define: DefineCommand): 
   define(
     program,
     'explain',
-    'Show where a statement would run, and why. It is not run.',
+    'Ask the router where a statement would run, and why. It is not run.',
     () => import('../commands/explain.ts'),
   )
     .argument('<sql>', 'the statement')
-    .option('--database <name>', 'database of the statement (default: postgres)');
+    .option('--database <name>', 'database of the statement (default: postgres)')
+    .option('--role <name>', 'role that sends the statement (default: postgres)');
 }
 
 export function addUtilityCommands(program: Command, define: DefineCommand): void {

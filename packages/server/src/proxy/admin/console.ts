@@ -6,8 +6,8 @@ import type { WorkerContext } from '../workers/worker-context.ts';
 import { type AdminRowByTable, type AdminRowProviders, formatAdminTable } from './tables.ts';
 
 /**
- * Serves `SHOW understudy.clients`, `servers`, `pools` and `stats` by combining this worker's rows with those of the
- * other workers.
+ * Serves `SHOW understudy.clients`, `servers`, `pools`, `stats` and `reads` by combining this worker's rows with those
+ * of the other workers.
  */
 export class AdminConsole {
   readonly #rowProviders: AdminRowProviders;
@@ -30,7 +30,7 @@ export class AdminConsole {
 
   /** Returns the table as `role` may see it. If no server answers, the role sees details of its own clients only. */
   async show(table: RouterTableName, role: string): Promise<LocalStatementResult> {
-    const hasRowsOfRoles = table === 'clients' || table === 'pools';
+    const hasRowsOfRoles = table === 'clients' || table === 'pools' || table === 'reads';
     const [responses, inheritedRoles] = await Promise.all([
       this.#worker.workerCount === 1 ? [] : this.#worker.request({ kind: 'table', table }),
       hasRowsOfRoles ? this.#lookupInheritedRoles(role).catch(() => []) : [],

@@ -1,5 +1,14 @@
-// Row types and formatting of the admin tables `SHOW understudy.clients`, `servers`, `pools` and `stats`.
+// Row types and formatting of the admin tables `SHOW understudy.clients`, `servers`, `pools`, `stats` and `reads`.
 
+import {
+  describeRouteReason,
+  getRouteAdvice,
+  type ReadRouteStats,
+  routeReason,
+  sortReadCounts,
+  summarizeReads,
+  sumReadRoutes,
+} from '@understudy/core/routing';
 import type { RouterTableName } from '@understudy/core/sql';
 import type { ClientActivity, LocalStatementResult, PoolStatsRow } from '@understudy/router';
 
@@ -35,6 +44,7 @@ export interface AdminRowByTable {
   readonly servers: ServerTableRow;
   readonly pools: PoolStatsRow;
   readonly stats: readonly [name: string, value: number];
+  readonly reads: ReadRouteStats;
 }
 
 /** Functions that produce one worker's rows for each table on demand. */
@@ -109,9 +119,36 @@ export function formatAdminTable(
           ([name, a], [, b]) => [name, a + b] as const,
         ).map(([name, value]) => [name, String(value)]),
       );
+    case 'reads':
+      return formatReadsTable((rowsByWorker as readonly ReadRouteStats[][]).flat().reduce(sumReadRoutes), detailsOf);
     default:
       return table satisfies never;
   }
+}
+
+/** One row for each reason, the most frequent first. Reads in write transactions are not part of the shares. */
+function formatReadsTable(
+  stats: ReadRouteStats,
+  detailsOf: (user: string, values: readonly string[]) => readonly (string | null)[],
+): LocalStatementResult {
+  const { onReplicas, onPrimary } = summarizeReads(stats);
+  const rows = sortReadCounts(stats.total)
+    .map(([code, total]) => ({ code, total, recent: stats.recent[code] ?? 0, example: stats.examples?.[code] }))
+    .toSorted((a, b) => b.recent - a.recent)
+    .map(({ code, total, recent, example }) => [
+      code === 'fresh-replica' ? 'replica' : 'primary',
+      code,
+      String(recent),
+      code === 'write-transaction' || recent === 0 ? null : ((100 * recent) / (onReplicas + onPrimary)).toFixed(1),
+      String(total),
+      describeRouteReason(routeReason(code)),
+      getRouteAdvice(code),
+      ...(example === undefined
+        ? [null, null, null, null]
+        : detailsOf(example.user, [example.statement, example.detail, example.database, example.user])),
+    ]);
+  const countColumns = ['role', 'reason', 'last_minute', 'percent', 'total'];
+  return toShowResult([...countColumns, 'description', 'advice', 'example', 'detail', 'database', 'user'], rows);
 }
 
 const poolKey = ({ server, role, user, database }: PoolStatsRow): string =>

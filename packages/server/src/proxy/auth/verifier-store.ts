@@ -121,6 +121,22 @@ export class ScramVerifierStore {
   }
 
   /**
+   * Returns the value that ALTER ROLE or ALTER DATABASE … SET gives a setting at this login, or null if there is none.
+   * Rejects if no server is reachable.
+   */
+  async lookupStoredSetting(role: string, database: string, name: string): Promise<string | null> {
+    const rows = await this.#query(`SELECT c FROM pg_catalog.pg_roles AS r, pg_catalog.pg_database AS d,
+        pg_catalog.pg_db_role_setting AS s, pg_catalog.unnest(s.setconfig) AS c
+      WHERE r.rolname OPERATOR(pg_catalog.=) ${quoteUntrusted(role)}
+        AND d.datname OPERATOR(pg_catalog.=) ${quoteUntrusted(database)}
+        AND s.setdatabase OPERATOR(pg_catalog.=) ANY (ARRAY[0, d.oid])
+        AND s.setrole OPERATOR(pg_catalog.=) ANY (ARRAY[0, r.oid])
+        AND pg_catalog.starts_with(c, ${quoteUntrusted(`${name}=`)})
+      ORDER BY s.setrole DESC, s.setdatabase DESC`);
+    return rows[0]?.[0]?.slice(name.length + 1) ?? null;
+  }
+
+  /**
    * Drops the connections when a new term begins (a new primary was elected), so that a query stuck on a hung server is
    * retried on another server.
    */

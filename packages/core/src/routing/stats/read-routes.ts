@@ -1,0 +1,100 @@
+// Defines what the router counts as a read, and summarizes where recent reads ran and why.
+
+import type { Statement } from '../../sql/statement/parsed-query.ts';
+import { describeRouteReason, getRouteAdvice, type RouteReasonCode, routeReason } from '../route-reasons.ts';
+
+/** The period that "recent" covers. */
+export const RECENT_READS_MS = 60_000;
+/** The number of reasons that a summary lists. */
+const MAX_REASONS = 5;
+
+/** `fresh-replica` stands for all reads on replicas. Every other code is a reason for a read on the primary. */
+export type ReadCountsByReason = Readonly<Partial<Record<RouteReasonCode, number>>>;
+
+/** A typical statement for a reason. */
+export interface ReadExample {
+  /** The statement without its literals. */
+  readonly statement: string;
+  /** The function or relation that needs the primary, or an empty string. */
+  readonly detail: string;
+  readonly database: string;
+  readonly user: string;
+}
+
+/** The reads of a router by reason. */
+export interface ReadRouteStats {
+  /** Since the router started. */
+  readonly total: ReadCountsByReason;
+  /** In the last {@link RECENT_READS_MS}. */
+  readonly recent: ReadCountsByReason;
+  /** For the reasons in `recent`. Examples reveal what an application does, so they are not for everybody. */
+  readonly examples?: Readonly<Partial<Record<RouteReasonCode, ReadExample>>> | undefined;
+}
+
+/** Returns true for SELECT, VALUES and TABLE, including those that lock rows or call a function that writes. */
+export function isCountedAsRead({ kind, reason: { code } }: Statement): boolean {
+  if (kind === 'read') return code !== 'explain-read';
+  return kind === 'write' && (code === 'row-lock' || code === 'function-writes' || code === 'select-into');
+}
+
+/** The last step of a dependency path, such as `public.f() → INSERT`, if that step writes or locks rows. */
+const PATH_TO_WRITE = /→ (?:INSERT|UPDATE|DELETE|MERGE|TRUNCATE|NOTIFY|FOR SHARE|(?:nextval|setval|pg_notify)\(\))$/;
+
+/**
+ * Returns true if the statement is known to write or to lock rows. A statement that only may write does not count,
+ * because the reads after it would then be missing from the share that operators are told.
+ */
+export function isKnownToWrite({ kind, reason: { code, detail } }: Statement): boolean {
+  if (kind === 'write' || code === 'copy-in' || code === 'ddl' || code === 'refused-read-only') return true;
+  return detail !== '' && PATH_TO_WRITE.test(detail);
+}
+
+/** A reason why recent reads ran on the primary. */
+export interface PrimaryReadReason {
+  readonly code: string;
+  readonly reads: number;
+  readonly description: string;
+  readonly advice: string;
+  readonly example?: ReadExample | undefined;
+}
+
+/** Where the reads of the last `periodMs` ran. Each read is in exactly one of the three counts. */
+export interface ReadSummary {
+  readonly periodMs: number;
+  readonly onReplicas: number;
+  /** Reads on the primary outside write transactions. */
+  readonly onPrimary: number;
+  /** Reads that write or lock rows, or that follow a write in their transaction. Only the primary can run them. */
+  readonly inWriteTransactions: number;
+  /** `onReplicas` as a fraction of `onReplicas + onPrimary`. Null if both are 0. */
+  readonly replicaShare: number | null;
+  /** The most frequent reasons for `onPrimary`, the most frequent first. */
+  readonly reasons: readonly PrimaryReadReason[];
+}
+
+/** Returns the reasons that have reads, the most frequent first. */
+export function sortReadCounts(counts: ReadCountsByReason): readonly (readonly [RouteReasonCode, number])[] {
+  return (Object.entries(counts) as [RouteReasonCode, number][]).toSorted(
+    ([codeA, a], [codeB, b]) => b - a || codeA.localeCompare(codeB),
+  );
+}
+
+export function summarizeReads({ recent, examples = {} }: Omit<ReadRouteStats, 'total'>): ReadSummary {
+  const { 'fresh-replica': onReplicas = 0, 'write-transaction': inWriteTransactions = 0, ...others } = recent;
+  const counts = sortReadCounts(others);
+  const onPrimary = counts.reduce((sum, [, reads]) => sum + reads, 0);
+  return {
+    periodMs: RECENT_READS_MS,
+    onReplicas,
+    onPrimary,
+    inWriteTransactions,
+    replicaShare: onReplicas + onPrimary === 0 ? null : onReplicas / (onReplicas + onPrimary),
+    reasons: counts.slice(0, MAX_REASONS).map(([code, reads]) => ({
+      code,
+      reads,
+      description: describeRouteReason(routeReason(code)),
+      advice: getRouteAdvice(code),
+      ...(examples[code] && { example: examples[code] }),
+    })),
+  };
+}

@@ -1,0 +1,138 @@
+// Computes the route that a statement would take now, with the router's own decisions and without running it.
+
+import { performance } from 'node:perf_hooks';
+import type { MemberId } from '@understudy/core/cluster';
+import {
+  type ConsistencyLevel,
+  createSessionConsistencyState,
+  getStandbyClusterSource,
+  type RouteDecision,
+  type RouteReason,
+  routeReason,
+} from '@understudy/core/routing';
+import type { ParsedQuery } from '@understudy/core/sql';
+import type { SettingValueMap } from '../backend/settings-set.ts';
+import type { DatabaseCaches } from '../catalog/database-registry.ts';
+import type { SessionContext } from '../frontend/session-context.ts';
+import {
+  addSqlTextToRequest,
+  type ClientRequest,
+  createRequest,
+  getUnresolvedCatalogNames,
+  reclassifyRequest,
+} from '../requests/client-request.ts';
+import type { RouterSettings } from '../state/router-settings.ts';
+import { SessionSettings } from '../state/session-settings.ts';
+import { SessionState } from '../state/session-state.ts';
+import { decideRoute, getDestinationReason } from './route.ts';
+
+/** How long an explanation waits for the catalog. It then gives the route that applies until the catalog is read. */
+const CATALOG_TIMEOUT_MS = 2_000;
+
+/** A session that has just logged in. */
+export interface ExplainedSession {
+  readonly caches: DatabaseCaches;
+  readonly user: string;
+  readonly routerSettings: RouterSettings;
+  readonly settings: SettingValueMap;
+}
+
+export interface ExplainedRoute {
+  /** `none` if the statement would wait for a server, or fail. */
+  readonly destination: 'replica' | 'primary' | 'router' | 'none';
+  /** The servers that could run the statement now. The first is the one that the load balancer picked. */
+  readonly servers: readonly MemberId[];
+  readonly reason: RouteReason;
+  readonly parsed: ParsedQuery;
+}
+
+/** Returns the route of `sql` as the session's first statement, by itself or after a plain BEGIN. */
+export async function explainRoute(
+  context: SessionContext,
+  { caches, user, routerSettings, settings }: ExplainedSession,
+  sql: string,
+  scope: 'autocommit' | 'transaction',
+): Promise<ExplainedRoute> {
+  const state = new SessionState(routerSettings, new SessionSettings(settings, user));
+  if (scope === 'transaction') state.applyDeferredTransactionControl(await classify(caches, 'BEGIN'));
+  const request = await classify(caches, sql);
+  const { parsed } = request.texts[0]!;
+  const { topology } = context.topologyTracker;
+  const primary = topology.primary.kind === 'open' ? topology.primary.server.id : null;
+  const isStandby = getStandbyClusterSource(topology) !== null;
+  const route = decideRoute(request, state, {
+    hasInFlight: false,
+    status: state.status,
+    transactionServerRole: null,
+    clusterMode: isStandby ? 'standby' : 'read-write',
+    fullPrimary: null,
+    // A delay that the router would accept does not change the route.
+    clockWaitMs:
+      parsed.dependsOnTime && context.positions.maxReplicaClockLagMs > context.options.freshWaitMs ? Infinity : 0,
+    maxWaitMs: context.options.freshWaitMs,
+  });
+  switch (route.kind) {
+    case 'read':
+      return { ...(await explainRead(context, routerSettings, route.level)), parsed };
+    case 'primary':
+      return primary === null
+        ? {
+            destination: 'none',
+            servers: [],
+            reason: routeReason(isStandby ? 'standby-cluster' : 'primary-absent'),
+            parsed,
+          }
+        : { destination: 'primary', servers: [primary], reason: route.reason, parsed };
+    case 'router':
+      return { destination: 'router', servers: [], reason: getDestinationReason(request), parsed };
+    case 'await':
+    case 'delay':
+    case 'disk-full':
+    case 'continue':
+    case 'transaction-replica':
+    case 'move':
+      throw new Error(`the first statement of a session cannot have the route ${route.kind}`);
+    default:
+      return route satisfies never;
+  }
+}
+
+async function classify({ classifier, catalog }: DatabaseCaches, sql: string): Promise<ClientRequest> {
+  const request = createRequest('query', 0);
+  addSqlTextToRequest(request, classifier.classifyText(sql), true);
+  const deadlineMs = performance.now() + CATALOG_TIMEOUT_MS;
+  while (catalog.recordUse(getUnresolvedCatalogNames(request)) && performance.now() < deadlineMs) {
+    await catalog.waitForLoad(deadlineMs - performance.now());
+    reclassifyRequest(request, classifier);
+  }
+  request.progress.usedStaleCatalog = catalog.isStale;
+  return request;
+}
+
+async function explainRead(
+  { freshness, topologyTracker }: SessionContext,
+  { route: preference }: RouterSettings,
+  level: ConsistencyLevel,
+): Promise<Omit<ExplainedRoute, 'parsed'>> {
+  const barrier = freshness.createBarrier();
+  const consistencyState = createSessionConsistencyState();
+  const startedAtMs = performance.now();
+  const chooseServer = (): RouteDecision =>
+    freshness.routeRead(
+      { preference, level, batchReplicaId: null, waitedMs: performance.now() - startedAtMs },
+      barrier,
+      consistencyState,
+    );
+  let choice = chooseServer();
+  while (choice.kind === 'wait-probe' || choice.kind === 'wait-replay') {
+    await freshness.waitToRetry(choice);
+    choice = chooseServer();
+  }
+  const reason = routeReason(choice.reason);
+  if (choice.kind === 'primary') return { destination: 'primary', servers: [choice.server.id], reason };
+  if (choice.kind !== 'replica') return { destination: 'none', servers: [], reason };
+  const usable = topologyTracker.topology.replicas
+    .map(({ id }) => id)
+    .filter(id => freshness.canPipelineOn(id, level, barrier, consistencyState));
+  return { destination: 'replica', servers: [...new Set([choice.replica.server.id, ...usable])], reason };
+}

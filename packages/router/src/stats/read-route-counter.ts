@@ -1,0 +1,69 @@
+// Counts a router's reads by reason, in total and for the recent past, and keeps an example for each reason.
+
+import {
+  RECENT_READS_MS,
+  type ReadCountsByReason,
+  type ReadExample,
+  type ReadRouteStats,
+  type RouteReasonCode,
+  sortReadCounts,
+} from '@understudy/core/routing';
+import { findStatementEnds } from '@understudy/core/sql';
+import { formatStatementFingerprint } from './statement-sampler.ts';
+
+/** The recent counts cover up to this much more than `RECENT_READS_MS`. */
+const SNAPSHOT_INTERVAL_MS = 2_000;
+/** An example is replaced after at most this many reads of other statements in a row. */
+const MAX_VOTES = 32;
+
+/** A read that may become an example. Its text is decoded only for a report. */
+export interface ExampleCandidate extends Omit<ReadExample, 'statement'> {
+  readonly fingerprint: Uint8Array;
+  /** The position of the read among the statements of the fingerprint. */
+  readonly index: number;
+}
+
+export class ReadRouteCounter {
+  readonly #total = new Map<RouteReasonCode, number>();
+  readonly #examples = new Map<RouteReasonCode, { readonly read: ExampleCandidate; votes: number }>();
+  /** Earlier totals, oldest first. The first one is the start of the recent period. */
+  readonly #snapshots: { readonly atMs: number; readonly total: ReadCountsByReason }[] = [
+    { atMs: Number.NEGATIVE_INFINITY, total: {} },
+  ];
+
+  count(code: RouteReasonCode): void {
+    this.#total.set(code, (this.#total.get(code) ?? 0) + 1);
+  }
+
+  /** Keeps a frequent statement as the reason's example, by the Boyer–Moore majority vote. */
+  offerExample(code: RouteReasonCode, read: ExampleCandidate): void {
+    const example = this.#examples.get(code);
+    if (example?.read.fingerprint === read.fingerprint) example.votes = Math.min(example.votes + 1, MAX_VOTES);
+    else if (example === undefined || --example.votes === 0) this.#examples.set(code, { read, votes: 1 });
+  }
+
+  /** Returns the counts. Call this regularly, because the calls record the totals that delimit the recent period. */
+  report(nowMs: number): ReadRouteStats {
+    const total: ReadCountsByReason = Object.fromEntries(this.#total);
+    const snapshots = this.#snapshots;
+    if (nowMs - snapshots.at(-1)!.atMs >= SNAPSHOT_INTERVAL_MS) snapshots.push({ atMs: nowMs, total });
+    while (snapshots.length > 1 && nowMs - snapshots[1]!.atMs >= RECENT_READS_MS) snapshots.shift();
+    const recent: Partial<Record<RouteReasonCode, number>> = {};
+    const examples: Partial<Record<RouteReasonCode, ReadExample>> = {};
+    for (const [code, count] of sortReadCounts(total)) {
+      const reads = count - (snapshots[0]!.total[code] ?? 0);
+      if (reads === 0) this.#examples.delete(code);
+      else recent[code] = reads;
+      const example = this.#examples.get(code);
+      if (example !== undefined) examples[code] = formatExample(example.read);
+    }
+    return { total, recent, examples };
+  }
+}
+
+/** Leaves out the other statements of the query, because the fingerprint of a SET or of DDL keeps its values. */
+function formatExample({ fingerprint, index, ...rest }: ExampleCandidate): ReadExample {
+  const ends = findStatementEnds(fingerprint);
+  const text = formatStatementFingerprint(fingerprint.subarray(ends[index - 1] ?? 0, ends[index]));
+  return { statement: text.replace(/^[; ]+/, ''), ...rest };
+}

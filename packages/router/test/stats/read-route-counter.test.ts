@@ -1,0 +1,30 @@
+import { expect, test } from 'vitest';
+import { ReadRouteCounter } from '../../src/stats/read-route-counter.ts';
+
+const read = (text: string) => ({ fingerprint: Buffer.from(text), index: 0, detail: '', database: 'd', user: 'u' });
+
+test('a read and its example are recent for a minute, and the total remains', () => {
+  const counter = new ReadRouteCounter();
+  counter.count('in-transaction');
+  counter.offerExample('in-transaction', read('table t'));
+  for (let nowMs = 0; nowMs < 60_000; nowMs += 500)
+    expect(counter.report(nowMs).recent).toEqual({ 'in-transaction': 1 });
+  counter.count('fresh-replica');
+  expect(counter.report(60_000)).toEqual({
+    total: { 'in-transaction': 1, 'fresh-replica': 1 },
+    recent: { 'fresh-replica': 1 },
+    examples: {},
+  });
+});
+
+test('the example is the statement that prevails, and follows a change of the workload', () => {
+  const counter = new ReadRouteCounter();
+  const [common, rare] = [read('table common'), read('table rare')];
+  const exampleAfter = (reads: readonly (typeof common)[]) => {
+    for (const each of reads) counter.offerExample('in-transaction', each);
+    counter.count('in-transaction');
+    return counter.report(0).examples?.['in-transaction']?.statement;
+  };
+  expect(exampleAfter([rare, ...Array(1000).fill(common), rare])).toBe('table common');
+  expect(exampleAfter(Array(40).fill(rare))).toBe('table rare');
+});

@@ -1,0 +1,46 @@
+// Renders the part of `understudy status` that says where recent reads ran, and why some ran on the primary.
+
+import type { ReadStatus } from '../../api/types.ts';
+import type { Colors } from '../context/terminal.ts';
+import { wrapText } from './table.ts';
+
+const MAX_REASONS_SHOWN = 3;
+const INDENT = ' '.repeat(8);
+
+/** Returns lines that end with an empty one, or no lines if there were no reads. */
+export function renderReads(reads: ReadStatus | undefined, columns: number, colors: Colors): readonly string[] {
+  if (reads === undefined || reads.replicaShare === null) return [];
+  const total = reads.onReplicas + reads.onPrimary;
+  // Rounds down, so that 100 % means all.
+  const percent = (count: number): string =>
+    count > 0 && count * 100 < total ? '<1 %' : `${Math.floor((count * 100) / total)} %`;
+  const indent = (text: string): string[] => wrapText(text, columns - INDENT.length).map(line => INDENT + line);
+  const others =
+    reads.inWriteTransactions === 0 ? '' : `, not counting ${reads.inWriteTransactions} in write transactions`;
+  return [
+    ...wrapText(
+      `Replicas answered ${percent(reads.onReplicas)} of ${total} reads in the last minute${others}.`,
+      columns,
+    ),
+    ...reads.reasons.slice(0, MAX_REASONS_SHOWN).flatMap(({ reads: count, description, advice, example }) => {
+      const detail = example?.detail ? `: ${withoutControls(example.detail)}` : '';
+      const [first = '', ...rest] = indent(`on the primary: ${description}${detail}`);
+      return [
+        `${percent(count).padStart(INDENT.length - 2)}  ${first.trimStart()}`,
+        ...rest,
+        ...(example
+          ? [INDENT + colors.cyan(truncate(withoutControls(example.statement), columns - INDENT.length))]
+          : []),
+        ...indent(advice).map(line => colors.dim(line)),
+      ];
+    }),
+    '',
+  ];
+}
+
+/** Any client can put control characters into a quoted name, and a terminal would obey them. */
+const withoutControls = (text: string): string => text.replaceAll(/\p{Cc}/gu, ' ');
+
+function truncate(text: string, columns: number): string {
+  return text.length > columns ? `${text.slice(0, columns - 1)}…` : text;
+}
