@@ -41,7 +41,7 @@ export function decideUnusedReplicasWarning(
   if (code === undefined || share >= (previous === null ? RAISE_BELOW_SHARE : CLEAR_ABOVE_SHARE)) return null;
   return {
     message:
-      `The replicas answered only ${Math.floor(share * 100)} % of ${reads} reads in a minute. ` +
+      `The replicas answered only ${Math.round(share * 100)} % of ${reads} reads in a minute. ` +
       `The main reason is ${code} (${describeRouteReason(routeReason(code))}). ${getRouteAdvice(code)}`,
     confirmedAtMs: nowMs,
   };

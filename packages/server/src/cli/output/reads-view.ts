@@ -11,9 +11,10 @@ const INDENT = ' '.repeat(8);
 export function renderReads(reads: ReadStatus | undefined, columns: number, colors: Colors): readonly string[] {
   if (reads === undefined || reads.replicaShare === null) return [];
   const total = reads.onReplicas + reads.onPrimary;
-  // Rounds down, so that 100 % means all.
-  const percent = (count: number): string =>
-    count > 0 && count * 100 < total ? '<1 %' : `${Math.floor((count * 100) / total)} %`;
+  const percent = (count: number): string => {
+    if (count > 0 && count * 100 < total) return '<1 %';
+    return `${Math.min(Math.round((count * 100) / total), count === total ? 100 : 99)} %`;
+  };
   const indent = (text: string): string[] => wrapText(text, columns - INDENT.length).map(line => INDENT + line);
   const others =
     reads.inWriteTransactions === 0 ? '' : `, not counting ${reads.inWriteTransactions} in write transactions`;
