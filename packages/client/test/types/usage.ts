@@ -32,7 +32,7 @@ export async function use(): Promise<number> {
   const session: Session = routed.session('token');
   const token: string | null = await session.run(async () => currentSession()?.token ?? null);
   const where = await routed.explain(`SELECT ${token}`);
-  const role: 'primary' | 'replica' | 'wait' = where.role;
+  const role: 'primary' | 'replica' | 'router' | 'wait' = where.role;
   const client: pg.PoolClient = await pool.connect();
   await client.query({ text: role, rowMode: 'array' });
   client.release();

@@ -140,7 +140,8 @@ export const isClassificationCode = (code: RouteReasonCode): code is Classificat
   !(code in ROUTE_REASONS);
 
 const REVIEW_FUNCTION = 'If the function changes nothing, list it in routing.allowFunctions.';
-const REVIEW_DEFINITION = 'Remove the dependency from the definition. A function that changes nothing can be listed in routing.allowFunctions.';
+const REVIEW_DEFINITION =
+  'Remove the dependency from the definition. A function that changes nothing can be listed in routing.allowFunctions.';
 const SPLIT_READ = 'Only the primary has the answer. Ask for it in a separate statement, and less often.';
 
 /** The advice for the classifications that keep a read on the primary. */

@@ -142,7 +142,9 @@ test("the counts of a mixed workload agree with the servers' logs", async () => 
   const logs = () => Object.fromEntries([fixture.primary, ...fixture.replicas].map(m => [m.id, logged(m)]));
   const steps = [...CASES.flatMap(([, each]) => each), ...Array<string>(pointReads).fill(READ)];
   const workload = () =>
-    Promise.all(Array.from({ length: clients }, () => playInNewSession(Array<Steps>(rounds).fill(steps).flat())));
+    Promise.all(
+      Array.from({ length: clients }, () => playInNewSession(Array.from({ length: rounds }, () => steps).flat())),
+    );
   let counted: Record<string, number> = {};
   const inLogs = await growthOf(logs, async () => {
     counted = await growthOf(() => fixture.proxy.stats().reads, workload);

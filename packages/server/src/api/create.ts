@@ -166,7 +166,7 @@ function withoutRouterPassword(status: StatusDocument): StatusDocument {
 function withoutExamples(status: StatusDocument): StatusDocument {
   const { reads } = status;
   if (reads === undefined) return status;
-  return { ...status, reads: { ...reads, reasons: reads.reasons.map(({ example: _, ...reason }) => reason) } };
+  return { ...status, reads: { ...reads, reasons: reads.reasons.map(reason => ({ ...reason, example: undefined })) } };
 }
 
 async function respondWithPlan(facade: ClusterFacade, request: OperationRequest): Promise<OperationPlanResponse> {
