@@ -36,6 +36,7 @@ export interface ResolvedClientConfig {
   readonly freshWaitMs: number;
   readonly onStale: ReadPolicy['onStale'];
   readonly readsOnPrimary: 'never' | 'fallback';
+  readonly readsInTransactions: 'replicas' | 'primary';
   readonly holdTimeoutMs: number;
   readonly maxHeld: number;
   readonly idleTimeoutMs: number;
@@ -54,6 +55,7 @@ const ROUTING_KEYS: ReadonlySet<string> = new Set<keyof RoutingConfig>([
   'freshWaitMs',
   'onStale',
   'readsOnPrimary',
+  'readsInTransactions',
   'holdTimeoutMs',
   'lanes',
   'maxHeld',
@@ -107,6 +109,7 @@ export function resolveClientConfig(config: PoolConfig): ResolvedClientConfig {
     freshWaitMs: getRoutingOption('freshWaitMs') ?? 20,
     onStale: getRoutingOption('onStale') ?? 'wait',
     readsOnPrimary: getRoutingOption('readsOnPrimary') ?? 'fallback',
+    readsInTransactions: getRoutingOption('readsInTransactions') ?? 'replicas',
     holdTimeoutMs: getRoutingOption('holdTimeoutMs') ?? 30_000,
     maxHeld: getRoutingOption('maxHeld') ?? 10_000,
     idleTimeoutMs: config.idleTimeoutMillis ?? 10_000,

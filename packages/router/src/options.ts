@@ -49,6 +49,8 @@ export interface RouterOptions {
    * (`share`).
    */
   readonly readsOnPrimary: ReadPolicy['readsOnPrimary'];
+  /** Where a READ COMMITTED transaction that is not declared read-only reads before its first write. */
+  readonly readsInTransactions: 'replicas' | 'primary';
   /** A replica that lags by more than this serves no reads at any consistency level. Null means no limit. */
   readonly replicaMaxLagMs: number | null;
   /** Like `replicaMaxLagMs`, for the lag in bytes of WAL. */
@@ -115,6 +117,7 @@ export const DEFAULT_ROUTER_OPTIONS: Omit<RouterOptions, 'router'> = {
   onStale: 'wait',
   strongSees: 'everybody',
   readsOnPrimary: 'fallback',
+  readsInTransactions: 'replicas',
   replicaMaxLagMs: null,
   replicaMaxLagBytes: null,
   zone: null,

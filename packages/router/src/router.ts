@@ -7,6 +7,7 @@ import { createSessionConsistencyState } from '@understudy/core/routing';
 import type { SqlParser } from '@understudy/core/sql';
 import type { ServerAddress } from './backend/socket.ts';
 import { DatabaseRegistry } from './catalog/database-registry.ts';
+import { CommitVisibility } from './freshness/commit-visibility.ts';
 import { FreshnessTracker } from './freshness/freshness-tracker.ts';
 import { PositionTracker } from './freshness/position-tracker.ts';
 import { SessionFloors } from './freshness/session-floors.ts';
@@ -113,6 +114,7 @@ export class Router {
       freshness,
       speculativeReads: new SpeculativeReads(positions),
       sessionFloors: new SessionFloors(positions),
+      commitVisibility: new CommitVisibility(positions),
       stats,
       statementSampler: statements,
       peers,

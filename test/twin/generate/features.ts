@@ -48,6 +48,7 @@ export const FEATURES = {
   // Events in the cluster and its set of clients.
   hold: 'replay on the replicas is held back',
   overtaken: 'read-only transactions whose replica misses a write between two of their statements',
+  leading: 'READ COMMITTED transactions that read before they write, while the replicas may lag',
   past: 'jobs that write on the primary itself, past the router',
   comings: 'clients that leave and others that come',
 } as const;

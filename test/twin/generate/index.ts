@@ -69,6 +69,7 @@ function takeTurn(client: ClientModel, all: readonly ClientModel[], context: Gen
     return [{ kind: 'leave', session: client.name }, connect(client, r)];
   }
   if (on('overtaken') && !client.inTransaction && r.chance(0.05)) return generateLaggingTransaction(client, context);
+  if (on('leading') && !client.inTransaction && r.chance(0.12)) return generateLeadingReads(client, all, context);
   if (on('names') && !client.inTransaction && r.chance(0.08))
     return [{ kind: 'say', session: client.name, messages: generateNameReuse(client, r) }];
   const one = (): readonly Message[] =>
@@ -123,6 +124,83 @@ function generateLaggingTransaction({ name: session }: ClientModel, { r }: Gener
   const missed: Step[] = [{ kind: 'hold' }, { kind: 'past', sql: `insert into w§a.log(what) values ('missed')` }];
   const begun = [query(r.pick(LAGGING_TRANSACTION_SQL.begins)), query(r.pick(LAGGING_TRANSACTION_SQL.before))];
   return [{ kind: 'release' }, ...begun, ...missed, ...reading, { kind: 'release' }, query('rollback')];
+}
+
+const LEADING_SQL = {
+  begins: [
+    'begin',
+    'begin',
+    'begin',
+    'start transaction',
+    'begin read write',
+    'begin isolation level read committed',
+    'begin read only',
+  ],
+  reads: [
+    'select * from w§a.log order by i',
+    'select * from w§a.log order by i',
+    'select count(*) from w§a.item',
+    'select current_user',
+    `select current_setting('work_mem'), nullif(current_setting('app¤.who', true), '')`,
+    `select current_setting('transaction_isolation'), current_setting('transaction_deferrable')`,
+    'select 1 / (2 - i) from generate_series(1, 3) i',
+    'select 1 / 0',
+    'select missing from w§a.log',
+    'copy w§a.log to stdout',
+    '',
+  ],
+  setup: [
+    'savepoint s',
+    'savepoint s',
+    'release s',
+    'rollback to s',
+    'rollback to s',
+    `set local work_mem = '5MB'`,
+    `set work_mem = '6MB'`,
+    `set local work_mem = 'much'`,
+    `set local timezone = 'Asia/Tokyo'`,
+    'set local role twin_app',
+    `select set_config('app¤.who', 'l', true)`,
+    `select set_config('app¤.who', 's', false)`,
+    `select set_config(n, '7MB', true) from unnest('{work_mem}'::text[]) n`,
+  ],
+  others: [
+    `insert into w§a.log(what) values (current_setting('work_mem')) returning what`,
+    `insert into w§a.log(what) values (current_user) returning what`,
+    'show transaction_read_only',
+    'set transaction isolation level repeatable read',
+    'set transaction read only',
+    'select now() = transaction_timestamp()',
+    'begin',
+    'commit and chain',
+    'rollback and chain',
+  ],
+} as const;
+
+/** Generates a transaction that begins with reads, savepoints and settings, which the router can run on replicas. */
+function generateLeadingReads(client: ClientModel, all: readonly ClientModel[], context: GeneratorContext): Step[] {
+  const { r } = context;
+  const say = (...messages: Message[]): Step => ({ kind: 'say', session: client.name, messages });
+  const extended = (sql: string): Message[] => [{ type: 'P', name: '', sql }, ...bindAndExecute('', '', [], 0)];
+  const encode = (sql: string): Message[] => (r.chance(0.5) ? [{ type: 'Q', sql }] : [...extended(sql), { type: 'S' }]);
+  const next = (): string => {
+    const kind = r.pick(['reads', 'reads', 'reads', 'generated', 'generated', 'setup', 'setup', 'others'] as const);
+    return kind === 'generated' ? pickStatement(READS, context)! : r.pick<string>(LEADING_SQL[kind]);
+  };
+  const begin = r.pick(LEADING_SQL.begins);
+  const steps: Step[] = [
+    r.chance(0.3) ? say(...extended(begin), ...extended(next()), { type: 'S' }) : say(...encode(begin)),
+  ];
+  // The router takes the transaction of an idle client off its replica.
+  const pausing = all.find(other => other !== client);
+  for (let count = r.int(1, 7); count > 0; count--) {
+    if (r.chance(0.08)) steps.push({ kind: 'hold' });
+    if (r.chance(0.15)) steps.push({ kind: 'past', sql: `insert into w§a.log(what) values ('missed')` });
+    if (pausing !== undefined && r.chance(0.01))
+      steps.push({ kind: 'say', session: pausing.name, messages: [{ type: 'Q', sql: 'select pg_sleep(0.12)' }] });
+    steps.push(say(...encode(next()), ...(r.chance(0.15) ? encode(next()) : [])));
+  }
+  return [...steps, say(...encode(r.pick(['commit', 'commit', 'rollback']))), { kind: 'release' }];
 }
 
 /**

@@ -73,6 +73,7 @@ export class SharedRouter {
       freshWaitMs: config.freshWaitMs,
       onStale: config.onStale,
       readsOnPrimary: config.readsOnPrimary,
+      readsInTransactions: config.readsInTransactions,
       functions: { allow: config.allow, deny: config.deny },
       holdTimeoutMs: config.holdTimeoutMs,
       maxHeld: config.maxHeld,

@@ -31,6 +31,8 @@ export interface RoutingSettings {
   /** How old the data that a `bounded` read sees may be. */
   readonly maxLagMs: number;
   readonly readsOnPrimary: 'never' | 'fallback' | 'share';
+  /** Where a READ COMMITTED transaction reads before its first write. */
+  readonly readsInTransactions: 'replicas' | 'primary';
   /** A replica that lags by more than this gets no reads until its lag has fallen to half of this limit. */
   readonly replicaMaxLagMs: number | null;
   /** Like `replicaMaxLagMs`, but measured in bytes of WAL. */

@@ -13,7 +13,7 @@ const ROUTE_REASONS = {
   write: { description: 'needs the primary' },
   'fresh-replica': { description: 'a read, on the replica that is fresh enough and should answer first' },
   'last-resort': { description: 'a read, on a replica with recent failures, because there is no other' },
-  'read-only-transaction': { description: 'in a read-only transaction' },
+  'read-only-transaction': { description: 'in a transaction that has only read' },
 
   'write-transaction': {
     description: 'writes or locks rows, or follows a write in its transaction',
@@ -103,7 +103,11 @@ const ROUTE_REASONS = {
   },
   'transaction-reads-off': {
     description: 'reads in transactions are turned off',
-    advice: 'Turn them on again, or begin the transaction with BEGIN READ ONLY.',
+    advice: 'Set routing.readsInTransactions to replicas, or begin the transaction with BEGIN READ ONLY.',
+  },
+  'transaction-portal': {
+    description: 'the driver may fetch more rows later in the transaction',
+    advice: 'Remove the fetch size or row limit in the driver, or begin the transaction with BEGIN READ ONLY.',
   },
   'transaction-time': {
     description: 'the statement uses now() in a transaction',

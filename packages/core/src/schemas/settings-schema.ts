@@ -164,6 +164,11 @@ const routing = z.strictObject({
   readsOnPrimary: oneOf(['never', 'fallback', 'share'])
     .default('fallback')
     .describe('Whether the primary answers reads: never, only if no replica can, or a share of them.'),
+  readsInTransactions: oneOf(['replicas', 'primary'])
+    .default('replicas')
+    .describe(
+      'Where a READ COMMITTED transaction reads before its first write. Read-only transactions use replicas either way.',
+    ),
   replicaMaxLagMs: milliseconds
     .nullable()
     .default(null)

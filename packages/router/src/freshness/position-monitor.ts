@@ -28,12 +28,15 @@ const positionQuery = (columns: string, from = ''): PositionQuery => ({
   ),
 });
 
+/** The postmaster's start time, in a form that no setting affects. */
+export const START_TIME_SQL = "EXTRACT('epoch' FROM pg_catalog.pg_postmaster_start_time())";
+
 const PRIMARY_POSITION_QUERY = positionQuery(
-  'l, pg_catalog.pg_walfile_name(l)',
+  "l, pg_catalog.pg_walfile_name(l), pg_catalog.current_setting('default_transaction_isolation')",
   'FROM pg_catalog.pg_current_wal_insert_lsn() AS l',
 );
 const REPLICA_POSITION_QUERY = positionQuery(
-  "pg_catalog.pg_last_wal_replay_lsn(), pg_catalog.pg_is_in_recovery() AND pg_catalog.pg_get_wal_replay_pause_state() <> 'not paused'",
+  `pg_catalog.pg_last_wal_replay_lsn(), pg_catalog.pg_is_in_recovery() AND pg_catalog.pg_get_wal_replay_pause_state() <> 'not paused', ${START_TIME_SQL}`,
 );
 /** Interval between samples of the server's clock. */
 const CLOCK_SAMPLE_INTERVAL_MS = 200;
@@ -45,12 +48,16 @@ const RECONNECT_DELAY_MS = 200;
 export interface ReplayStatus {
   readonly lsn: Lsn;
   readonly paused: boolean;
+  /** See `START_TIME_SQL`. */
+  readonly startTime: string;
 }
 
 /** A connection to one server for position queries. It logs in with the router's own role, and reconnects on demand. */
 export class WalPositionMonitor {
   readonly server: RoutableServer;
   readonly clock: ClockOffsetEstimator = new ClockOffsetEstimator();
+  /** The primary's default_transaction_isolation, as of a recent probe. Null before the first. */
+  configuredIsolation: string | null = null;
   readonly #options: RouterOptions;
   #connection: BackendConnection | null = null;
   /** The primary's timeline, cached per connection. The timeline cannot change while the connection stays open. */
@@ -112,6 +119,7 @@ export class WalPositionMonitor {
     const connection = this.#connection;
     const row = await this.#queryPosition(PRIMARY_POSITION_QUERY);
     if (!row) throw new Error('no position');
+    this.configuredIsolation = row[2] ?? null;
     // A WAL segment name starts with the timeline, as eight hexadecimal digits.
     const timeline = Number.parseInt(String(row[1]).slice(0, 8), 16);
     if (connection !== null && this.#fastPathSupport !== 'refused') this.#cachedTimeline = { connection, timeline };
@@ -122,7 +130,9 @@ export class WalPositionMonitor {
   async fetchReplayStatus(): Promise<ReplayStatus | null> {
     const row = await this.#queryPosition(REPLICA_POSITION_QUERY);
     const text = row?.[0];
-    return text === null || text === undefined ? null : { lsn: parseLsn(text), paused: row?.[1] === 't' };
+    return text === null || text === undefined
+      ? null
+      : { lsn: parseLsn(text), paused: row?.[1] === 't', startTime: row?.[2] ?? '' };
   }
 
   /**

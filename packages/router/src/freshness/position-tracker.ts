@@ -29,10 +29,10 @@ import {
   type Topology,
 } from '@understudy/core/routing';
 import type { RouterOptions } from '../options.ts';
-import type { ReplayStatus } from './position-monitor.ts';
+import type { ReplayStatus, WalPositionMonitor } from './position-monitor.ts';
 import { type PrimaryProbePurpose, PrimaryProber, type PrimaryProberOwner } from './primary-probe.ts';
 import { ReadWaiters } from './read-waiters.ts';
-import { ReplicaPoller, type ReplicaPollerOwner } from './replica-poll.ts';
+import { ReplicaPoller, type ReplicaPollerOwner, type ReplicaRun } from './replica-poll.ts';
 
 /** Polling interval while no read is waiting. */
 const SLOW_POLL_INTERVAL_MS = 250;
@@ -79,6 +79,7 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   /** Number of slow polls since the last read. */
   #pollsSinceLastRead = 0;
   #stopped = false;
+  #formerIsolation: string | null = null;
   /**
    * The cluster's system identifier from pg_control, in decimal, or null until a primary has reported it. A session
    * token carries a session's floor to another connection. The token includes this identifier, so that a token from
@@ -112,6 +113,21 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   /** Returns the state of a server that takes part in load balancing, or undefined for any other. */
   getServerState(id: MemberId): ReplicaState | undefined {
     return this.#replicaStates.get(id);
+  }
+
+  /** Returns the current run of a replica, or null if the member is not a replica. */
+  getReplicaRun(id: MemberId): ReplicaRun | null {
+    return this.#pollers.get(id)?.getRun(this.#view.topology.term) ?? null;
+  }
+
+  /** Returns the router's own connection to the primary or to a replica, or null if the member is neither. */
+  getMonitor(id: MemberId): WalPositionMonitor | null {
+    return (this.#primaryProber?.server.id === id ? this.#primaryProber : this.#pollers.get(id))?.monitor ?? null;
+  }
+
+  /** The default_transaction_isolation in the configuration of the primary, or of the last one. Null if unknown. */
+  get configuredIsolation(): string | null {
+    return this.#primaryProber?.monitor.configuredIsolation ?? this.#formerIsolation;
   }
 
   get probes(): ProbeCounters {
@@ -183,6 +199,7 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
     const server = topology.primary.kind === 'absent' ? null : topology.primary.server;
     const prober = this.#primaryProber;
     if (prober === null || server === null || !isSameServer(prober.server, server) || prober.term !== topology.term) {
+      this.#formerIsolation = this.configuredIsolation;
       prober?.end();
       this.#primaryProber = server === null ? null : new PrimaryProber(server, topology.term, this.#options, this);
     }

@@ -55,7 +55,7 @@ export class PrimaryProber {
   readonly server: RoutableServer;
   readonly term: number;
   readonly flushTrigger: WalFlushTrigger;
-  readonly #monitor: WalPositionMonitor;
+  readonly monitor: WalPositionMonitor;
   readonly #idleDetector: IdlePrimaryDetector;
   readonly #owner: PrimaryProberOwner;
   #inFlightPurpose: PrimaryProbePurpose | null = null;
@@ -73,14 +73,14 @@ export class PrimaryProber {
   constructor(server: RoutableServer, term: number, options: RouterOptions, owner: PrimaryProberOwner) {
     this.server = server;
     this.term = term;
-    this.#monitor = new WalPositionMonitor(server, options);
-    this.flushTrigger = new WalFlushTrigger(this.#monitor, () => owner.lowestAwaitedLsn);
-    this.#idleDetector = new IdlePrimaryDetector(this.#monitor, () => owner.connectionsTo(server));
+    this.monitor = new WalPositionMonitor(server, options);
+    this.flushTrigger = new WalFlushTrigger(this.monitor, () => owner.lowestAwaitedLsn);
+    this.#idleDetector = new IdlePrimaryDetector(this.monitor, () => owner.connectionsTo(server));
     this.#owner = owner;
   }
 
   get clock(): ClockOffsetEstimator {
-    return this.#monitor.clock;
+    return this.monitor.clock;
   }
 
   /**
@@ -145,7 +145,7 @@ export class PrimaryProber {
   end(): void {
     this.#ended = true;
     this.#idleDetector.end();
-    this.#monitor.end();
+    this.monitor.end();
   }
 
   /**
@@ -166,7 +166,7 @@ export class PrimaryProber {
     this.#owner.lag.recordPrimaryLsn(position.lsn, sentAtMs);
     if (probeId !== null) this.#owner.onProbeResult(probeId, position);
     if (!this.#hasFetchedSystemIdentifier) {
-      const systemIdentifier = await this.#monitor.fetchSystemIdentifier();
+      const systemIdentifier = await this.monitor.fetchSystemIdentifier();
       if (systemIdentifier !== null) this.#owner.onSystemIdentifier(systemIdentifier);
       this.#hasFetchedSystemIdentifier = true;
     }

@@ -1,6 +1,6 @@
 // Polls one replica for its replay position on behalf of `PositionTracker`.
 
-import type { Lsn } from '@understudy/core/cluster';
+import type { Lsn, MemberId } from '@understudy/core/cluster';
 import {
   type ClockOffsetEstimator,
   type ReplicaState,
@@ -26,29 +26,46 @@ export interface ReplicaPollerOwner {
   onReplayStatus(state: ReplicaState, probeId: number, timeline: number, replay: ReplayStatus): void;
 }
 
+/** One run of a replica's postmaster, during one term. A restart may undo replay, or follow a rewind. */
+export interface ReplicaRun {
+  readonly member: MemberId;
+  readonly term: number;
+  /** See `START_TIME_SQL`. Empty if unknown. */
+  readonly startTime: string;
+}
+
 /**
  * Polls one replica, one query at a time: continuously while reads are waiting, otherwise only when `poll` is called.
  */
 export class ReplicaPoller {
   readonly state: ReplicaState;
-  readonly #monitor: WalPositionMonitor;
+  readonly monitor: WalPositionMonitor;
   readonly #owner: ReplicaPollerOwner;
   #isPolling = false;
   #ended = false;
+  #startTime = '';
+  #run: ReplicaRun | null = null;
 
   constructor(state: ReplicaState, options: RouterOptions, owner: ReplicaPollerOwner) {
     this.state = state;
-    this.#monitor = new WalPositionMonitor(state.server, options);
+    this.monitor = new WalPositionMonitor(state.server, options);
     this.#owner = owner;
   }
 
   get server(): RoutableServer {
-    return this.#monitor.server;
+    return this.monitor.server;
   }
 
   /** Estimates the offset between the replica's clock and the router's clock. */
   get clock(): ClockOffsetEstimator {
-    return this.#monitor.clock;
+    return this.monitor.clock;
+  }
+
+  /** Returns the replica's current run. Equal runs are usually the same object. */
+  getRun(term: number): ReplicaRun {
+    if (this.#run?.term !== term || this.#run.startTime !== this.#startTime)
+      this.#run = { member: this.server.id, term, startTime: this.#startTime };
+    return this.#run;
   }
 
   async poll(): Promise<void> {
@@ -66,7 +83,7 @@ export class ReplicaPoller {
 
   end(): void {
     this.#ended = true;
-    this.#monitor.end();
+    this.monitor.end();
   }
 
   #pollIfAwaited(awaitedLsn: Lsn | null): void {
@@ -75,12 +92,13 @@ export class ReplicaPoller {
 
   async #fetchStatus(): Promise<ReplayStatus | null> {
     const { lowestAwaitedLsn } = this.#owner;
-    if (lowestAwaitedLsn !== null) await this.#monitor.waitForReplay(lowestAwaitedLsn, WAIT_FOR_LSN_TIMEOUT_MS);
+    if (lowestAwaitedLsn !== null) await this.monitor.waitForReplay(lowestAwaitedLsn, WAIT_FOR_LSN_TIMEOUT_MS);
     const probeId = recordProbeSent(this.state.probes);
     // Read the timeline before the query. A replica only moves to newer timelines, so the returned LSN is never
     // attributed to a timeline that the replica had not reached yet.
     const { timeline } = this.state.server;
-    const replay = await this.#monitor.fetchReplayStatus();
+    const replay = await this.monitor.fetchReplayStatus();
+    if (replay !== null) this.#startTime = replay.startTime;
     if (replay !== null && !this.#ended) this.#owner.onReplayStatus(this.state, probeId, timeline, replay);
     return replay;
   }

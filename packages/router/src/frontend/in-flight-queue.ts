@@ -380,6 +380,7 @@ export class InFlightQueue implements BackendConnectionOwner {
     const resetSettings = this.#observer.getSettingsResetByRequest(entry);
     if (resetSettings.size > 0) this.#client.sendResetParameters(new Set(resetSettings.keys()));
     if (entry.request.endsInFlush) setSkipped(entry.request, entry.failed || entry.replacementError !== null);
+    else if (entry.isStandalone) this.#client.add(backend.READY_FOR_QUERY[entry.failed ? 'E' : 'T']);
     else {
       if (connection.status === 'I') this.#client.flushNotifications();
       this.#client.addRange(chunk, start, end);

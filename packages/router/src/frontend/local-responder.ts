@@ -1,6 +1,6 @@
 // Responds to the requests that are not sent to any backend:
 // - `SET understudy.…` and `SHOW understudy.…` (router commands)
-// - transaction control, such as BEGIN, before the transaction's first statement
+// - transaction control, such as BEGIN and COMMIT, while the transaction is on no server
 // - requests that arrive after the session's transaction was lost with its connection
 // - requests that the router fails with an error of its own
 
@@ -116,23 +116,20 @@ export class LocalResponder {
   }
 
   /**
-   * Fails the request. If the backend's transaction is already in the failed state (see {@link
+   * Fails the request. If the transaction is on no server, or is already in the failed state there (see {@link
    * abortBackendTransaction}), the failure acts as an ordinary statement error, so the client can still roll back to a
    * savepoint. Otherwise this behaves like {@link fail}.
    */
   failStatement(request: ClientRequest, failure: RouterFailure): void {
-    const { transaction, routerSettingScopes, settings } = this.#state;
+    const { transaction, hasUnresolvedLoss } = this.#state;
     const connection = transaction?.connection ?? null;
-    if (
-      connection?.status !== 'E' ||
-      connection.isLost ||
-      request.progress.sentMessageCount > 0 ||
-      getCommitOrRollback(request) !== null
-    )
+    const keepsTransaction =
+      connection === null
+        ? transaction?.lostOn === null && !hasUnresolvedLoss
+        : connection.status === 'E' && !connection.isLost;
+    if (!keepsTransaction || request.progress.sentMessageCount > 0 || getCommitOrRollback(request) !== null)
       return this.fail(request, failure);
-    routerSettingScopes.applyStatements([], true, true);
-    settings.markPossiblyRolledBack();
-    this.sendError(request, failure, 'E', connection.parameters);
+    this.sendError(request, failure, this.#state.markStatementFailed(), connection?.parameters);
   }
 
   /**

@@ -3,6 +3,7 @@
 import type { RouterTableName } from '@understudy/core/sql';
 import type { DatabaseRegistry } from '../catalog/database-registry.ts';
 import type { RouterFailure } from '../errors.ts';
+import type { CommitVisibility } from '../freshness/commit-visibility.ts';
 import type { FreshnessTracker } from '../freshness/freshness-tracker.ts';
 import type { PositionTracker } from '../freshness/position-tracker.ts';
 import type { SessionFloors } from '../freshness/session-floors.ts';
@@ -61,6 +62,7 @@ export interface SessionContext {
   readonly freshness: FreshnessTracker;
   readonly speculativeReads: SpeculativeReads;
   readonly sessionFloors: SessionFloors;
+  readonly commitVisibility: CommitVisibility;
   readonly stats: RouterCounters;
   readonly statementSampler: StatementSampler;
   readonly adminTables: AdminTableProvider;

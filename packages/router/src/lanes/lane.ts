@@ -69,6 +69,8 @@ export interface MultiplexedLaneRead {
   end: number;
   /** The total size of the response received so far. */
   bytes: number;
+  /** True if the response contains an error. */
+  failed: boolean;
   /** An error that is specific to the replica. It is reported through `onLaneRefusal` instead of being buffered. */
   replicaError: ErrorFields | null;
 }
@@ -157,6 +159,7 @@ export class MultiplexedLane implements BackendConnectionOwner {
       start: 0,
       end: 0,
       bytes: 0,
+      failed: false,
       replicaError: null,
     };
     if (this.#reads.size === 0) this.#headSinceMs = nowMs;
@@ -228,6 +231,7 @@ export class MultiplexedLane implements BackendConnectionOwner {
       read.replicaError = fields;
       return;
     }
+    read.failed = true;
     const withClientNames = restoreClientStatementNamesInError(fields, read.request.messages);
     if (withClientNames === null) this.#bufferResponse(read, chunk, start, end);
     else this.#bufferResponse(read, withClientNames, 0, withClientNames.length);

@@ -99,6 +99,16 @@ export class LoginDefaults {
   }
 
   /**
+   * Returns the default of a setting for this user's clients: the value from ALTER ROLE or ALTER DATABASE, or else
+   * `configured`, the server's current one. Returns null if no connection could read the defaults.
+   */
+  getValue(name: string, configured: string | null): string | null {
+    const found = this.#original?.values[name];
+    if (found === undefined) return null;
+    return found[1] ? found[0] : configured;
+  }
+
+  /**
    * Reads the defaults of a newly opened connection, and updates `overrides` if the defaults have changed. Adds the
    * settings that come from ALTER ROLE or ALTER DATABASE to the connection's `loginSettingNames`.
    *

@@ -132,12 +132,13 @@ function retryOrFail(
       return responder.sendError(
         request,
         replacementError ?? toRouterFailure(decision),
-        statusAfter === 'I' ? 'I' : 'E',
+        entry.isStandalone ? state.markStatementFailed() : statusAfter === 'I' ? 'I' : 'E',
       );
     markForRecovery(entry, 'none', i === 0);
     toRetry.push(request);
   });
-  state.markFailureReported(state.status);
+  // The transaction of a standalone read was not on the lost connection.
+  if (lost[0]?.isStandalone !== true) state.markFailureReported(state.status);
   if (toRetry.length === 0) return;
   context.stats.countRetry('lost');
   queue.requeue(toRetry);

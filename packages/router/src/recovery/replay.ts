@@ -1,4 +1,4 @@
-// Transaction replay: continues an open transaction on another server, after a failover or when a read-only transaction
+// Transaction replay: continues an open transaction on another server, after a failover or when a transaction
 // must leave its replica.
 //
 // `OpenTransaction` records each request with a digest of the response that the client received. Replay begins a new
@@ -69,7 +69,8 @@ export async function replayTransaction(
       // recorded, get the isolation level with SELECT, which counts as a query, rather than with SHOW. The exception is
       // a recorded request that may itself change the modes, which the SELECT would cause to fail.
       const mustTakeSnapshot =
-        !mayChangeModes && recordedRequests.some(({ request }) => request.destination === 'replica');
+        !mayChangeModes &&
+        (transaction.hasRunQuery || recordedRequests.some(({ request }) => request.destination === 'replica'));
       const [isolation] = await connection.query(
         mustTakeSnapshot ? `SELECT pg_catalog.current_setting('transaction_isolation')` : 'SHOW transaction_isolation',
       );
@@ -210,6 +211,6 @@ class ReplayVerifier implements BackendConnectionOwner {
  * Queues the transaction's BEGIN under the same Sync as the next request, so that the request cannot run if BEGIN
  * fails.
  */
-export function prependBeginToNextRequest({ beginStatements }: OpenTransaction, connection: BackendConnection): void {
-  for (const statement of beginStatements) connection.prependStatement(statement);
+export function prependBeginToNextRequest(transaction: OpenTransaction, connection: BackendConnection): void {
+  for (const statement of transaction.getBeginStatements(connection.role)) connection.prependStatement(statement);
 }

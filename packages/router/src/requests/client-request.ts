@@ -68,8 +68,8 @@ interface RequestContent {
   /** The Sync has arrived, or this kind of request needs none. */
   complete: boolean;
   /**
-   * The request was split off at a Flush. The router ends it with a Sync on the backend, but sends the client no
-   * ReadyForQuery, because the client's own Sync is still to come.
+   * The request was split off at a Flush, or after a BEGIN. The router ends it with a Sync on the backend, but sends
+   * the client no ReadyForQuery, because the client's own Sync is still to come.
    */
   endsInFlush: boolean;
   /**
@@ -410,7 +410,7 @@ export function referencedStatements({ texts }: ClientRequest): readonly Stateme
 export function mayFetchFromPortalLater({ messages }: ClientRequest): boolean {
   let hasUnexecutedBind = false;
   return messages.some(({ type, chunk, start, end, targetsPortal }) => {
-    if (type === FrontendMessageType.flush) return hasUnexecutedBind;
+    if (type === FrontendMessageType.flush || type === FrontendMessageType.sync) return hasUnexecutedBind;
     if (type === FrontendMessageType.close) return targetsPortal;
     if (type === FrontendMessageType.bind || type === FrontendMessageType.execute)
       hasUnexecutedBind = type === FrontendMessageType.bind;

@@ -6,9 +6,11 @@ import type { ErrorFields } from '@understudy/wire';
  * Errors that a replica may return where the primary would not. They include an attempted write (25006), a recovery
  * conflict (40001, 40P01), a server that is stopping or starting (57P01, 57P03), missing or corrupt files (58P01,
  * 58030, XX001, XX002), a function unavailable during recovery (55000), a full disk or too many open files (53100,
- * 53000), and a cursor that the session holds on the primary (34000).
+ * 53000), a cursor that the session holds on the primary (34000), and an attempt to make the transaction writable
+ * (25001).
  */
 const REPLICA_ERROR_CODES: ReadonlySet<string> = new Set([
+  '25001',
   '25006',
   '34000',
   '40001',

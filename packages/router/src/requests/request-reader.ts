@@ -1,7 +1,12 @@
 // Groups a client's protocol messages into requests, classifies their SQL, and resolves the names of prepared
 // statements and portals. This is the first step for everything that a client sends.
 
-import { isEndOfTransaction, type SqlClassifier, type StatementCacheEntry } from '@understudy/core/sql';
+import {
+  getSoleTransactionControl,
+  isEndOfTransaction,
+  type SqlClassifier,
+  type StatementCacheEntry,
+} from '@understudy/core/sql';
 import { FRAME_HEADER_BYTES, type FrameHandler, FrontendMessageType, frontend, ProtocolError } from '@understudy/wire';
 import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
 import type { CachedQueryText, QueryTextCache } from '../backend/query-text-cache.ts';
@@ -136,6 +141,7 @@ export class RequestReader implements FrameHandler {
 
   /** Handles one message. Returns false if the message must be deferred until earlier requests have completed. */
   #tryHandle(type: number, chunk: Buffer, start: number, end: number): boolean {
+    if (type === FrontendMessageType.parse || type === FrontendMessageType.bind) this.#splitOffBegin();
     switch (type) {
       case FrontendMessageType.query:
         return this.#handleQuery(chunk, start, end);
@@ -433,16 +439,33 @@ export class RequestReader implements FrameHandler {
     // Also split a request that only prepares statements, but only if the Flush is the last message in the received
     // chunk. If more messages follow, the client is not waiting for the responses.
     if (canSplitOnReplica || (onlyPreparesStatements(request) && end === chunk.length)) {
-      request.endsInFlush = true;
-      request.complete = true;
-      this.#openRequest = {
-        ...createRequest('extended', this.#receiver.nowMs()),
-        state: { kind: 'after-part', previousPart: request },
-      };
+      this.#endPart(request);
       this.#replicaContinuation =
         canSplitOnReplica && !request.statements.some(isEndOfTransaction) ? this.#openRequest : null;
     }
     this.#receiver.onRequest(appendMessage(request, createMessage(FrontendMessageType.flush, chunk, start, end, null)));
+  }
+
+  /**
+   * Makes a request of its own of a BEGIN that other statements follow before the Sync, as pgJDBC sends it. The router
+   * can then defer that BEGIN like any other. The added Sync changes nothing, because the transaction is open by then.
+   */
+  #splitOffBegin(): void {
+    const request = this.#openRequest;
+    if (request === null || request.statements.length !== 1 || !isLoneBegin(request)) return;
+    this.#endPart(request);
+    const flush = createMessage(FrontendMessageType.flush, frontend.FLUSH, 0, frontend.FLUSH.length, null);
+    this.#receiver.onRequest(appendMessage(request, flush));
+  }
+
+  /** Completes a request before its Sync. The later messages form a new request, which is skipped if this one fails. */
+  #endPart(request: RequestBuilder): void {
+    request.endsInFlush = true;
+    request.complete = true;
+    this.#openRequest = {
+      ...createRequest('extended', this.#receiver.nowMs()),
+      state: { kind: 'after-part', previousPart: request },
+    };
   }
 
   /**
@@ -486,6 +509,17 @@ function canInsertSync({ statements, messages }: RequestBuilder): boolean {
   if (statements.some(({ reason }) => reason.code === 'copy-in')) return false;
   const endIndex = statements.findIndex(isEndOfTransaction);
   return endIndex < 0 || (endIndex === statements.length - 1 && messages.at(-1)?.type === FrontendMessageType.execute);
+}
+
+/** Returns true if the request consists of one execution of BEGIN, and none of it has been dispatched. */
+function isLoneBegin({ texts, messages, progress, runsUnknownSql }: RequestBuilder): boolean {
+  return (
+    texts.every(text => getSoleTransactionControl(text.parsed)?.kind === 'begin') &&
+    !runsUnknownSql &&
+    progress.queuedBytes === 0 &&
+    progress.sentMessageCount === 0 &&
+    messages.at(-1)?.type === FrontendMessageType.execute
+  );
 }
 
 /**

@@ -114,6 +114,7 @@ export class RequestDispatcher {
       fullPrimary: topology.isFull && topology.primary.kind === 'open' ? topology.primary.server.id : null,
       clockWaitMs: dependsOnTime ? request.arrivedAtMs + context.positions.maxReplicaClockLagMs - performance.now() : 0,
       maxWaitMs: context.options.freshWaitMs,
+      readsInTransactions: context.options.readsInTransactions,
     };
   }
 

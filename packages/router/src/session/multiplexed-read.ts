@@ -62,14 +62,12 @@ export class MultiplexedReader implements MultiplexedReadListener {
     else if (this.#pipeliningCountdown > 0) this.#pipeliningCountdown -= 1;
   }
 
-  /**
-   * Returns true if the request may use a lane. A read in a transaction may not, even if the transaction has not
-   * started on a backend yet.
-   */
+  /** Returns true if the request may use a lane. In a transaction, only a standalone read may. */
   canSend(request: ClientRequest): boolean {
     const { state, catalog, backends } = this.#components;
     const settings = state.settings.current;
-    if (state.status !== 'I' || this.#pipeliningCountdown !== 0 || !canMultiplex(request, settings)) return false;
+    if (this.#pipeliningCountdown !== 0 || !canMultiplex(request, settings)) return false;
+    if (state.status !== 'I' && !state.canRunStandalone(request)) return false;
     if (mayCacheClientSpecificPlans(request, catalog.lookup)) return false;
     const decision = decideCheckout(
       describeLaneForCheckout(settings),
@@ -192,6 +190,12 @@ export class MultiplexedReader implements MultiplexedReadListener {
     else freshness.recordPrimaryRead(state.consistencyState);
     const [text] = read.request.texts;
     if (text !== undefined) recordStatementRunStats(text, serviceMs, read.bytes);
+    if (state.status !== 'I') {
+      state.applyStandaloneRead(read.request, read.failed);
+      // The response ends with the transaction status of its ReadyForQuery.
+      const last = read.responseBuffers.at(-1) as Buffer;
+      last[last.length - 1] = state.status.charCodeAt(0);
+    }
     for (const buffer of read.responseBuffers) client.add(buffer);
     this.#loop.processQueue();
     this.#loop.flushClient();

@@ -107,6 +107,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     const { request, connection } = entry;
     recordDurationAndResponseSize(entry, durationMs);
     context.freshness.recordReplicaRead(connection.member, state.consistencyState);
+    if (entry.isStandalone) state.applyStandaloneRead(request, entry.failed);
     const inTransaction =
       entry.statusBefore !== 'I' || status !== 'I' || (request.effects.length > 0 && isOnlySetOrShow(request));
     if (inTransaction && state.applyReplicaCompletion(entry, status) === 'dirty')

@@ -20,6 +20,8 @@ export class PipelineGate {
     this.#hasPendingSet =
       previous !== undefined && (this.#hasPendingSet || previous.request.effects.some(changesSessionSetting));
     if (previous === undefined) return false;
+    // If a standalone read fails, the rest of its transaction must be refused, and its backend would not do that.
+    if (previous.isStandalone) return true;
     // Wait if the previous request will be retried, so that responses stay in order. Also wait if the previous request
     // is a replica read and this request's Sync has not arrived yet. If the read had to be retried on the primary, this
     // incomplete request could not be resent with it.

@@ -3,13 +3,14 @@
 
 import { getStandbyClusterSource, type RoutableServer, type RouteReason } from '@understudy/core/routing';
 import type { BackendConnection } from '../backend/connection.ts';
-import { RouterFailure, standbyClusterWriteError } from '../errors.ts';
+import { RouterFailure, standbyClusterWriteError, transactionReplayFailedError } from '../errors.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
 import { isPermanentLoginError, RECONNECT_DELAY_MS } from '../frontend/session-startup.ts';
 import { DatabaseReplacedError } from '../pool/login-defaults.ts';
 import { CheckoutSuperseded } from '../pool/open-connection.ts';
 import { type ClientRequest, mayCommit, mayCommitInternally } from '../requests/client-request.ts';
+import type { OpenTransaction } from '../state/open-transaction.ts';
 import type { SessionCheckout } from './checkout.ts';
 import type { DispatchResult, RequestSender } from './request-sender.ts';
 
@@ -42,6 +43,10 @@ export class PrimaryDispatcher {
     if (last !== undefined && last.connection.role !== 'primary') return 'blocked';
     const { topology } = context.topologyTracker;
     const { term, primary } = topology;
+    const { transaction } = state;
+    if (transaction !== null) transaction.primaryReason ??= reason;
+    if (transaction !== null && transaction.unconfirmedReplicas.size > 0 && primary.kind === 'open')
+      return this.#waiter.blockOnCancellable(request, this.#confirmReplicaReads(request, transaction));
     let connection = backends.primary;
     if (connection === null && last === undefined && primary.kind === 'open')
       connection = backends.tryAcquirePrimary(primary.server, term, state.settings.current, this.#checkout.isSuitable);
@@ -59,6 +64,17 @@ export class PrimaryDispatcher {
     if (sourceCluster === null) return this.#waiter.blockOn(this.#waiter.waitForTopology(request));
     responder.fail(request, standbyClusterWriteError(sourceCluster));
     return 'dispatched';
+  }
+
+  /** Waits until the primary shows everything that the transaction has read on replicas, or fails the request. */
+  async #confirmReplicaReads(request: ClientRequest, { unconfirmedReplicas }: OpenTransaction): Promise<void> {
+    const { commitVisibility, options } = this.#components.context;
+    for (const replica of unconfirmedReplicas) {
+      const outcome = await commitVisibility.confirm(replica, request.arrivedAtMs + options.holdTimeoutMs);
+      if (outcome.kind === 'failed') return this.#waiter.fail(request, transactionReplayFailedError(outcome.reason));
+      if (outcome.kind === 'no-primary') return;
+      unconfirmedReplicas.delete(replica);
+    }
   }
 
   #prepareAndSend(request: ClientRequest, connection: BackendConnection, reason: RouteReason): DispatchResult {

@@ -124,13 +124,21 @@ export class ReadDispatcher {
       case 'wait-replay':
         return this.#waiter.blockOnCancellable(request, this.#components.context.freshness.waitToRetry(decision));
       case 'hold':
-        return this.#waiter.blockOn(this.#waiter.waitForTopology(request));
       case 'error':
-        this.#components.responder.fail(request, this.#createRouteError(decision.reason));
-        return 'dispatched';
+        return this.#dispatchWithoutReplica(request, decision);
       default:
         return decision satisfies never;
     }
+  }
+
+  /** The options that keep reads off the primary do not apply to a transaction that may write there anyway. */
+  #dispatchWithoutReplica(request: ClientRequest, { kind, reason }: RouteDecision): DispatchResult {
+    const { context, state, responder } = this.#components;
+    if (state.isTransactionWritable && context.topologyTracker.topology.primary.kind === 'open')
+      return this.#primary.dispatch(request, routeReason(reason));
+    if (kind === 'hold') return this.#waiter.blockOn(this.#waiter.waitForTopology(request));
+    responder.fail(request, this.#createRouteError(reason));
+    return 'dispatched';
   }
 
   #createRouteError(reason: RouteReasonCode): RouterFailure {
@@ -142,10 +150,16 @@ export class ReadDispatcher {
       : noServerAvailableError(describeRouteReason(routeReason(reason)));
   }
 
-  /** Sends a read to the primary although it was eligible for a replica. Uses a lane if possible. */
+  /**
+   * Sends a read to the primary although it was eligible for a replica. An autocommit read may use a lane. A read in a
+   * transaction opens that transaction, because the primary would commit any write that the classification has missed.
+   */
   #readOnPrimary(request: ClientRequest, server: RoutableServer, reason: RouteReason): DispatchResult {
+    const { state, backends } = this.#components;
     const laneResult =
-      this.#components.backends.primary === null ? this.#trySendToLane(request, server, 'primary', reason) : null;
+      backends.primary === null && state.status === 'I'
+        ? this.#trySendToLane(request, server, 'primary', reason)
+        : null;
     return laneResult ?? this.#primary.dispatch(request, reason);
   }
 

@@ -1,6 +1,6 @@
 // Keeps work that began on a replica on that replica, as long as the replica is fresh enough for each statement.
-// Otherwise the work moves to the primary. `RequestDispatcher` calls this module for each request of a read-only
-// transaction, and for each continuation of a partly sent request.
+// Otherwise the work moves to the primary. `RequestDispatcher` calls this module for each request of a
+// transaction on a replica, and for each continuation of a partly sent request.
 
 import { performance } from 'node:perf_hooks';
 import { describeRouteReason, getStandbyClusterSource, type RouteReason, routeReason } from '@understudy/core/routing';
@@ -19,7 +19,7 @@ import {
 import type { InFlightRequest } from '../state/in-flight-request.ts';
 import type { RequestOutcomeHandler } from './outcome-handler.ts';
 import type { DispatchResult, RequestSender } from './request-sender.ts';
-import { canRunInReplicaTransaction } from './route.ts';
+import { canRunInReplicaTransaction, getConsistencyLevel } from './route.ts';
 
 /** Dispatches requests whose transaction, or whose earlier messages, are already on a backend. */
 export class ReplicaTransactionDispatcher {
@@ -146,7 +146,9 @@ export class ReplicaTransactionDispatcher {
     if (this.#sender.predictedStatus === 'E' && !continuesAfterFailedTransaction(statements)) return false;
     const { state, inFlight } = this.#components;
     const isSameTransaction = [...inFlight].every(entry => !entry.request.statements.some(isEndOfTransaction));
-    if (!state.hasRepeatableReadSnapshot || !isSameTransaction) return statements.some(takesSnapshot);
+    // SET may look up a role or another object in the catalog.
+    if (!state.hasRepeatableReadSnapshot || !isSameTransaction)
+      return statements.some(takesSnapshot) || request.effects.some(({ kind }) => kind === 'set');
     const transactionEndIndex = statements.findIndex(isEndOfTransaction);
     return transactionEndIndex >= 0 && statements.slice(transactionEndIndex).some(takesSnapshot);
   }
@@ -157,7 +159,7 @@ export class ReplicaTransactionDispatcher {
     request.progress.barrier ??= context.freshness.createBarrier();
     return context.freshness.canPipelineOn(
       connection.member,
-      state.consistencyLevelFor(request),
+      getConsistencyLevel(request, state, 'read-write'),
       request.progress.barrier,
       state.consistencyState,
     );

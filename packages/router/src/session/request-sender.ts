@@ -61,13 +61,14 @@ export class RequestSender {
   }
 
   /**
-   * Returns true if the open transaction ran on a backend that it no longer has. The transaction must then be replayed
-   * before this request is sent.
+   * Returns true if the open transaction ran, or failed, on a backend that it no longer has. The transaction must then
+   * be replayed before this request is sent.
    */
   needsReplay(request: ClientRequest): boolean {
-    const { transaction } = this.#components.state;
+    const { transaction, status } = this.#components.state;
     return (
-      transaction?.connection === null && (transaction.recordedRequests.length > 0 || request.progress.attempts > 0)
+      transaction?.connection === null &&
+      (transaction.recordedRequests.length > 0 || request.progress.attempts > 0 || status === 'E')
     );
   }
 
@@ -80,10 +81,11 @@ export class RequestSender {
     let commit: PendingCommit | null = null;
     if (request.progress.sentMessageCount === 0) {
       const { transaction } = state;
-      const isTransactionWithoutBackend = transaction?.connection === null;
+      const isStandalone = connection.role === 'replica' && state.canRunStandalone(request);
+      const isTransactionWithoutBackend = !isStandalone && transaction?.connection === null;
       if (isTransactionWithoutBackend && this.needsReplay(request))
         return this.#waiter.blockOn(this.#recovery.replayOnConnection(request, transaction, connection));
-      const statusBefore = this.predictedStatus;
+      const statusBefore = isStandalone ? 'I' : this.predictedStatus;
       if (
         connection.status !== 'E' &&
         !connection.pendingResponses.needsInputToFinishCopy &&
@@ -96,11 +98,11 @@ export class RequestSender {
           // first. The exception is a request that sets transaction modes: validation takes a snapshot, after which
           // PostgreSQL would reject the new modes.
           if (isTransactionWithoutBackend && !mustRunBeforeFirstSnapshot(request))
-            beginTransactionOn(transaction, connection);
+            beginTransactionOn(transaction, connection, request);
           return this.#waiter.blockOn(this.#validateStatements(request, toValidate, connection));
         }
       }
-      if (isTransactionWithoutBackend) beginTransactionOn(transaction, connection);
+      if (isTransactionWithoutBackend) beginTransactionOn(transaction, connection, request);
       request.progress.inTransaction = statusBefore !== 'I';
       this.recordPrimaryWaitTime(request);
       const isRetryable =
@@ -113,7 +115,9 @@ export class RequestSender {
       if (commit !== null) requestAddressAndServerRunId(connection);
       if (statusBefore === 'T' && connection.role === 'primary')
         requestTransactionIdIfNeeded(this.#components, request, connection, commit);
-      inFlight.push(createInFlightRequest(request, connection, statusBefore, retry, performance.now(), reason, commit));
+      const entry = createInFlightRequest(request, connection, statusBefore, retry, performance.now(), reason, commit);
+      entry.isStandalone = isStandalone;
+      inFlight.push(entry);
       context.freshness.onReadStarted(connection.member);
       request.progress.attempts += 1;
       recordRoute(request, { member: connection.member, reason });
@@ -157,6 +161,11 @@ export class RequestSender {
     connection: BackendConnection,
   ): Promise<void> {
     const { context, responder, queue, sendContext, state } = this.#components;
+    // A replay could not repeat the error, but it does not repeat a leading read anyway.
+    const recordFailure = (): void => {
+      if (connection.role === 'primary' || !state.isLeadingRead(request))
+        state.transaction?.disableReplay('a statement of it could not be prepared');
+    };
     try {
       const setTransactionSql = getSetTransactionBeforeFirstQuery(request, state);
       if (setTransactionSql !== null && setTransactionSql !== '') await connection.query(setTransactionSql);
@@ -164,13 +173,12 @@ export class RequestSender {
         prepareAndFindInvalidStatement(statements, connection, sendContext.textCache),
         () => void connection.cancel(context.options.connectTimeoutMs),
       );
-      if (request.progress.invalidStatement !== null)
-        state.transaction?.disableReplay('a statement of it could not be prepared');
+      if (request.progress.invalidStatement !== null) recordFailure();
     } catch (error) {
       if (connection.isLost) return;
       if (!(error instanceof StatementRefused) || connection.status !== 'E') throw error;
       // The transaction is now in the failed state on its backend. The client can still roll back to a savepoint.
-      state.transaction?.disableReplay('a statement of it could not be prepared');
+      recordFailure();
       responder.sendError(request, new RouterFailure(error.fields), 'E', connection.parameters);
       queue.markDispatched(request);
     }
@@ -234,7 +242,16 @@ export class RequestSender {
 const isReadWithoutPrepareOrClose = ({ destination, messages }: ClientRequest): boolean =>
   destination === 'replica' && messages.every(({ nameChange }) => nameChange === null);
 
-function beginTransactionOn(transaction: OpenTransaction, connection: BackendConnection): void {
+const SNAPSHOT_TAKING_REASONS: ReadonlySet<string> = new Set(['read', 'insert', 'update', 'delete', 'row-lock']);
+
+function beginTransactionOn(
+  transaction: OpenTransaction,
+  connection: BackendConnection,
+  { statements }: ClientRequest,
+): void {
   prependBeginToNextRequest(transaction, connection);
+  // After the transaction's standalone reads, SET TRANSACTION must fail as it does after any query.
+  if (transaction.hasRunQuery && !SNAPSHOT_TAKING_REASONS.has(statements[0]?.reason.code ?? ''))
+    connection.prependStatement('SELECT WHERE false');
   transaction.connection = connection;
 }

@@ -10,9 +10,17 @@ import {
   type ClientRequest,
   isOnlySetOrShow,
   isSyntacticallyRead,
+  mayFetchFromPortalLater,
   referencedStatements,
 } from '../requests/client-request.ts';
+import {
+  isPlainEndRequest,
+  isPlainReadRequest,
+  isSetupRequest,
+  mayUseTransactionTime,
+} from '../requests/leading-requests.ts';
 import { isSkipped } from '../requests/request-state.ts';
+import type { OpenTransaction } from '../state/open-transaction.ts';
 import type { SessionState } from '../state/session-state.ts';
 
 /** Where a request goes next. */
@@ -57,6 +65,8 @@ export interface RouteContext {
   readonly clockWaitMs: number;
   /** The longest time that a read may wait for a replica. */
   readonly maxWaitMs: number;
+  /** Where a transaction that may write reads before its first write. */
+  readonly readsInTransactions: 'replicas' | 'primary';
 }
 
 /** The context of a session that has nothing in flight and no transaction, in a healthy cluster. */
@@ -68,6 +78,7 @@ export const IDLE_ROUTE_CONTEXT: RouteContext = {
   fullPrimary: null,
   clockWaitMs: 0,
   maxWaitMs: 0,
+  readsInTransactions: 'replicas',
 };
 
 /** Returns the next step for a request. The checks are in order of precedence. */
@@ -134,14 +145,76 @@ function findReasonToUsePrimary(request: ClientRequest, state: SessionState): Ro
 function routeRead(request: ClientRequest, state: SessionState, context: RouteContext): Route {
   if (request.progress.usedStaleCatalog && context.clusterMode !== 'standby')
     return { kind: 'primary', reason: routeReason('catalog-stale') };
-  const level = state.consistencyLevelFor(request);
+  const level = getConsistencyLevel(request, state, context.clusterMode);
   // On a replica whose clock is behind, a condition such as `created_at <= now()` would miss rows.
   if (context.clockWaitMs <= 0 || level.kind === 'eventual') return { kind: 'read', level };
   if (context.clockWaitMs > context.maxWaitMs) return { kind: 'primary', reason: routeReason('replica-clocks-behind') };
   return context.hasInFlight ? { kind: 'await' } : { kind: 'delay', ms: context.clockWaitMs };
 }
 
+const STRONG: ConsistencyLevel = { kind: 'strong' };
+
+/** Returns the level of a read. In a transaction that may write it is `strong`, because a write may depend on it. */
+export function getConsistencyLevel(
+  request: ClientRequest,
+  state: SessionState,
+  clusterMode: RouteContext['clusterMode'],
+): ConsistencyLevel {
+  return clusterMode === 'read-write' && state.isTransactionWritable ? STRONG : state.consistencyLevelFor(request);
+}
+
 function routeInTransaction(request: ClientRequest, state: SessionState, context: RouteContext): Route {
+  const { transactionServerRole, clusterMode } = context;
+  const { transaction } = state;
+  if (transactionServerRole === 'primary' || (transactionServerRole === null && transaction === null)) {
+    const reason = state.transactionHasWritten ? routeReason('transaction-has-written') : transaction?.primaryReason;
+    return { kind: 'primary', reason: reason ?? routeReason('in-transaction') };
+  }
+  if (
+    transaction === null ||
+    transaction.modes === null ||
+    clusterMode === 'standby' ||
+    state.mayRunOnReplica(transaction, clusterMode)
+  )
+    return routeInReadOnlyTransaction(request, state, context);
+  const reason =
+    findReasonToOpenOnPrimary(transaction, state, context) ??
+    findReasonToUsePrimary(request, state) ??
+    findReasonNotToLead(request);
+  if (transactionServerRole === 'replica')
+    return reason === null ? { kind: 'transaction-replica' } : { kind: 'move', reason };
+  return reason === null ? routeRead(request, state, context) : { kind: 'primary', reason };
+}
+
+/** Returns why a transaction that may need the primary cannot run its leading requests on replicas, or null. */
+function findReasonToOpenOnPrimary(
+  transaction: OpenTransaction,
+  state: SessionState,
+  context: RouteContext,
+): RouteReason | null {
+  if (transaction.hints.route === 'primary') return routeReason('hint-primary');
+  if (!state.isTransactionReadCommitted) return routeReason('transaction-isolation');
+  if (context.readsInTransactions === 'primary') return routeReason('transaction-reads-off');
+  if (transaction.hasOnlySetup && transaction.primaryReason === null) return null;
+  return transaction.primaryReason ?? routeReason('in-transaction');
+}
+
+/**
+ * Returns null for a leading request: one after which the transaction can still start on the primary unnoticed. Nothing
+ * that it returned has to be compared there, so the move cannot fail because of other clients' writes.
+ */
+function findReasonNotToLead(request: ClientRequest): RouteReason | null {
+  if (isPlainEndRequest(request)) return null;
+  if (isPlainReadRequest(request) || isSetupRequest(request))
+    return request.progress.usedStaleCatalog ? routeReason('catalog-stale') : null;
+  if (request.destination !== 'replica') return getDestinationReason(request);
+  if (!request.complete) return routeReason('incomplete-request');
+  if (mayFetchFromPortalLater(request)) return routeReason('transaction-portal');
+  return routeReason(mayUseTransactionTime(request) ? 'transaction-time' : 'in-transaction');
+}
+
+/** Routes a request of a transaction that can run on a replica as a whole, with cursors and one snapshot. */
+function routeInReadOnlyTransaction(request: ClientRequest, state: SessionState, context: RouteContext): Route {
   const { status, transactionServerRole, clusterMode } = context;
   const { transaction } = state;
   // In a failed transaction, every server rejects the request with the same error, so the primary is not needed.
@@ -154,25 +227,16 @@ function routeInTransaction(request: ClientRequest, state: SessionState, context
     clusterMode === 'standby' ||
     willBeRejected ||
     (request.progress.primaryReason === null && !mayGetStuckOnReplica && canRunInReplicaTransaction(request));
-  if (transactionServerRole === 'replica') {
-    // Move a transaction that is open on a replica but may not run there. This happens when AND CHAIN starts it from a
-    // read-only transaction, and the new transaction is not read-only.
-    if (
-      status === 'T' &&
-      transaction !== null &&
-      transaction.modes !== null &&
-      !state.mayRunOnReplica(transaction, clusterMode)
-    ) {
-      return { kind: 'move', reason: routeReason('in-transaction') };
-    }
-    return canRunOnReplica ? { kind: 'transaction-replica' } : { kind: 'move', reason: getDestinationReason(request) };
-  }
-  if (transactionServerRole === 'primary' || transaction === null)
-    return { kind: 'primary', reason: routeReason('in-transaction') };
+  const reasonOfRequest = (): RouteReason =>
+    request.progress.primaryReason ??
+    (request.complete ? getDestinationReason(request) : routeReason('incomplete-request'));
+  if (transactionServerRole === 'replica' || transaction === null)
+    return canRunOnReplica ? { kind: 'transaction-replica' } : { kind: 'move', reason: reasonOfRequest() };
+  if (!canRunOnReplica) return { kind: 'primary', reason: reasonOfRequest() };
   const mayBeginOnReplica =
     transaction.recordedRequests.every(({ request: recordedRequest }) => canRunInReplicaTransaction(recordedRequest)) &&
     state.mayRunOnReplica(transaction, clusterMode);
-  if (!canRunOnReplica || !mayBeginOnReplica) return { kind: 'primary', reason: routeReason('in-transaction') };
+  if (!mayBeginOnReplica) return { kind: 'primary', reason: routeReason('in-transaction') };
   const reason = findReasonToUsePrimary(request, state);
   return reason === null ? routeRead(request, state, context) : { kind: 'primary', reason };
 }

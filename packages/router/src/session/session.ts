@@ -49,6 +49,12 @@ const TRANSACTION_ID_TIMEOUT_MS = 5_000;
 /** Output from a server on the same machine arrives within this time, even under load. */
 const MAX_LOCAL_DELIVERY_MS = 200;
 
+/**
+ * An idle transaction leaves its replica after this time if it can. It holds locks on the tables that it has read, and
+ * those stall the replica's replay when the primary alters or truncates such a table.
+ */
+const REPLICA_IDLE_TIMEOUT_MS = 100;
+
 const hasBackpressure = (connection: BackendConnection | null): boolean =>
   connection !== null && connection.socket.writableNeedDrain;
 
@@ -91,6 +97,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   #isProcessingQueue = false;
   #ended = false;
   #requestCount = 0;
+  #idleTimer: NodeJS.Timeout | null = null;
 
   constructor({ context, socket, user, settings, routerSettings, token, onRoute, onEnd }: SessionOptions) {
     const { options, databases } = context;
@@ -98,7 +105,9 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     const caches = databases.get(database, user.identity);
     const { classifier, queryTexts, catalog } = caches;
     const client = new ClientStream(socket);
-    const state = new SessionState(routerSettings, new SessionSettings(settings, user.identity.user));
+    const state = new SessionState(routerSettings, new SessionSettings(settings, user.identity.user), () =>
+      user.defaults.getValue('default_transaction_isolation', context.positions.configuredIsolation),
+    );
     const inFlight = new InFlightQueue(client, () => state.transactionHasWritten);
     this.#socket = socket;
     this.#token = token;
@@ -126,6 +135,10 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
       readCounter: new SessionReadCounter(context.stats, state, user),
       recordRoute: (request, route) => {
         state.lastRoute = route;
+        if (request.destination === 'replica' && state.isTransactionWritable) {
+          const replica = context.positions.getReplicaRun(route.member);
+          if (replica !== null) state.transaction?.unconfirmedReplicas.add(replica);
+        }
         onRoute?.(request, route);
       },
     };
@@ -361,8 +374,18 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     );
     if (connectionToRollBack) return this.#outcomeHandler.auditor.rollBackAbandonedTransaction(connectionToRollBack);
     if (replica !== null && replica.isIdle) backends.release(replica);
+    else if (state.canLeaveReplica)
+      (this.#idleTimer ??= setTimeout(() => this.#leaveReplica(), REPLICA_IDLE_TIMEOUT_MS).unref()).refresh();
     if (primary !== null && primary.isIdle && !state.hasBackendTransaction && !this.#keepOrDiscardPrimary(primary))
       backends.release(primary);
+  }
+
+  /** Rolls back the transaction of an idle client on its replica. The client's next request replays it. */
+  #leaveReplica(): void {
+    const { state } = this.#components;
+    if (this.#ended || this.activity === 'active' || this.#waiter.isWaiting || !state.canLeaveReplica) return;
+    state.transaction!.connection = null;
+    this.processQueue();
   }
 
   /**
@@ -518,12 +541,12 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
    * received the cancel.
    */
   async cancel(): Promise<void> {
-    const { context, responder, inFlight } = this.#components;
+    const { context, responder, inFlight, state } = this.#components;
     context.stats.cancels += 1;
     const multiplexedRequest = this.#multiplexedReader.abandon();
     if (multiplexedRequest !== null) {
       // Do not cancel on the server, because the lane may be running another client's read by now.
-      responder.sendError(multiplexedRequest, queryCanceledError(), 'I');
+      responder.sendError(multiplexedRequest, queryCanceledError(), state.markStatementFailed());
       this.processQueue();
       this.flushClient();
     } else if (this.#waiter.cancel()) this.flushClient();

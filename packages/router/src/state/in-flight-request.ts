@@ -66,6 +66,11 @@ export interface InFlightRequest {
    */
   isSplit: boolean;
   /**
+   * True for a standalone read: the client is in a transaction, but the replica runs the read in autocommit mode.
+   * `statusBefore` and `statusAfter` are then those of the backend.
+   */
+  isStandalone: boolean;
+  /**
    * Set if the request ends in a commit whose outcome the router can look up if the connection is lost. In that case
    * the router withholds a short response until all of it has arrived.
    */
@@ -104,6 +109,7 @@ export function createInFlightRequest(
     withheldCommandComplete: null,
     abortedByFatal: false,
     isSplit: false,
+    isStandalone: false,
     commit,
   };
 }

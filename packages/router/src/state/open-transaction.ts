@@ -1,7 +1,7 @@
 // Records a client's open transaction: its modes, its requests and a digest of each response. With this record the
 // transaction can be replayed on another server after a failover, or when it must leave a replica.
 
-import type { LostServerRun } from '@understudy/core/routing';
+import type { LostServerRun, RouteReason } from '@understudy/core/routing';
 import {
   buildBeginStatements,
   isEndOfTransaction,
@@ -13,11 +13,16 @@ import {
   UNSPECIFIED_TRANSACTION_MODES,
 } from '@understudy/core/sql';
 import type { BackendConnection } from '../backend/connection.ts';
+import type { ReplicaRun } from '../freshness/replica-poll.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
+import { isSetupRequest } from '../requests/leading-requests.ts';
 
 /** Limits on the record of a transaction. A larger transaction cannot be replayed. */
 const MAX_RECORDED_REQUESTS = 1_000;
 const MAX_RECORDED_BYTES = 1024 * 1024;
+/** A transaction with more savepoint and setting commands than this stays on its server, so they run only once. */
+const MAX_SETUP_REQUESTS = 100;
+const MAX_SETUP_BYTES = 64 * 1024;
 /**
  * Size limit for a response that gets a digest. A transaction with a longer response cannot be replayed, because
  * fetching that response again would take longer than a client is willing to wait.
@@ -42,9 +47,9 @@ export interface RecordedRequest {
 }
 
 /**
- * A client's open transaction. The router defers BEGIN until the first statement arrives, because that statement
- * determines which server is needed. The transaction can move to another server as long as all its requests are
- * recorded.
+ * A client's open transaction. The router defers BEGIN until a statement needs a transaction on a server. The
+ * transaction can move to another server as long as all its requests are recorded, except for plain reads at READ
+ * COMMITTED.
  */
 export class OpenTransaction {
   /**
@@ -67,6 +72,11 @@ export class OpenTransaction {
   readonly #recordedRequests: RecordedRequest[] = [];
   #recordedBytes = 0;
   #replayDisabledReason: string | null = null;
+  #hasOnlySetup = true;
+  /** Why the transaction went to the primary. Null before that. */
+  primaryReason: RouteReason | null = null;
+  /** The replicas that have shown this transaction rows which the primary may not show yet; see `CommitVisibility`. */
+  readonly unconfirmedReplicas: Set<ReplicaRun> = new Set();
   /** Transaction ID on the current backend (xid8, in decimal). Null if the backend has not reported one. */
   id: string | null = null;
   /** True if the router has sent the current backend a query for the transaction ID. */
@@ -131,11 +141,24 @@ export class OpenTransaction {
     if (this.#modes !== null) this.#modes = mergeTransactionModes(this.#modes, modes);
   }
 
-  /** The statements that begin the transaction on a backend. Empty if the first recorded request contains the BEGIN. */
-  get beginStatements(): readonly string[] {
-    return this.#modes === null
-      ? []
-      : buildBeginStatements(this.#modes, this.inheritedModes ?? UNSPECIFIED_TRANSACTION_MODES);
+  /** Returns the statements that begin the transaction. Empty if the first recorded request contains the BEGIN. */
+  getBeginStatements(server: 'primary' | 'replica'): readonly string[] {
+    if (this.#modes === null) return [];
+    // A standby refuses READ WRITE. The transaction moves to the primary before it writes.
+    const forServer = (modes: TransactionModes): TransactionModes =>
+      server === 'replica' && modes.readOnly === false ? { ...modes, readOnly: null } : modes;
+    return buildBeginStatements(
+      forServer(this.#modes),
+      forServer(this.inheritedModes ?? UNSPECIFIED_TRANSACTION_MODES),
+    );
+  }
+
+  /**
+   * True if all that the transaction has left on a server is a few savepoints and settings. It can then leave that
+   * server at any time, and a replay restores it exactly.
+   */
+  get hasOnlySetup(): boolean {
+    return this.#hasOnlySetup;
   }
 
   get recordedRequests(): readonly RecordedRequest[] {
@@ -172,6 +195,15 @@ export class OpenTransaction {
     if (this.#recordedRequests.length >= MAX_RECORDED_REQUESTS || this.#recordedBytes > MAX_RECORDED_BYTES)
       return this.disableReplay('it has done too much');
     this.#recordedRequests.push({ request, digest, returnedRows, ranInFailedTransaction });
+    this.#hasOnlySetup &&=
+      this.#recordedRequests.length < MAX_SETUP_REQUESTS &&
+      this.#recordedBytes < MAX_SETUP_BYTES &&
+      isSetupRequest(request);
+  }
+
+  /** Records a plain read at READ COMMITTED, which a replay need not repeat. Even a Parse takes a snapshot. */
+  recordPlainRead({ texts }: ClientRequest): void {
+    this.#hasRunQuery ||= texts.some(text => text.parsed.statements.length > 0);
   }
 
   /**
@@ -194,6 +226,7 @@ export class OpenTransaction {
   /** Discards the recorded requests and stops recording. The transaction can no longer move to another server. */
   disableReplay(reason: string): void {
     this.#replayDisabledReason ??= reason;
+    this.#hasOnlySetup = false;
     this.#recordedRequests.length = 0;
   }
 }

@@ -46,6 +46,7 @@ import {
   opensTransaction,
   runsUserCode,
 } from '../requests/client-request.ts';
+import { isPlainEndRequest, isPlainReadRequest } from '../requests/leading-requests.ts';
 import { getAppliedSessionEffects, isRollbackOrRollbackTo } from './applied-effects.ts';
 import type { InFlightRequest } from './in-flight-request.ts';
 import { OpenTransaction } from './open-transaction.ts';
@@ -133,7 +134,15 @@ export class SessionState {
    */
   #settingRequests: readonly ClientRequest[] | null = null;
 
-  constructor(routerSettings: RouterSettings, settings: SessionSettings) {
+  readonly #getLoginIsolation: () => string | null;
+
+  /** `getLoginIsolation` returns default_transaction_isolation unless the session sets it, or null if it is unknown. */
+  constructor(
+    routerSettings: RouterSettings,
+    settings: SessionSettings,
+    getLoginIsolation: () => string | null = () => 'read committed',
+  ) {
+    this.#getLoginIsolation = getLoginIsolation;
     this.settings = settings;
     this.routerSettingScopes = new RouterSettingScopes(routerSettings);
   }
@@ -181,6 +190,63 @@ export class SessionState {
     );
   }
 
+  /** True if a transaction is open and is not known to be read-only. */
+  get isTransactionWritable(): boolean {
+    const modes = this.transaction?.modes;
+    return (
+      modes != null && (modes.readOnly ?? getDefaultTransactionModes(this.settings.current.values).readOnly) !== true
+    );
+  }
+
+  /**
+   * True if the open transaction is READ COMMITTED, as an autocommit statement of the session would be. The two then
+   * differ in no mode that a read on a replica can observe.
+   */
+  get isTransactionReadCommitted(): boolean {
+    const { transaction } = this;
+    if (transaction === null || transaction.modes === null || transaction.modes.deferrable !== null) return false;
+    const sessionDefault =
+      this.settings.current.values.get('default_transaction_isolation') ?? this.#getLoginIsolation();
+    return sessionDefault === 'read committed' && (transaction.isolation ?? sessionDefault) === sessionDefault;
+  }
+
+  /** Returns true if the request is a read that the open transaction need not repeat when it leaves a replica. */
+  isLeadingRead(request: ClientRequest): boolean {
+    return this.isTransactionReadCommitted && this.transaction?.hasOnlySetup === true && isPlainReadRequest(request);
+  }
+
+  /**
+   * Returns true if a replica can run the request as a standalone read: in autocommit mode, although the client is in a
+   * transaction. That transaction must have nothing to open on a server yet.
+   */
+  canRunStandalone(request: ClientRequest): boolean {
+    const { transaction } = this;
+    return (
+      this.status === 'T' &&
+      transaction?.connection === null &&
+      transaction.recordedRequests.length === 0 &&
+      this.isLeadingRead(request)
+    );
+  }
+
+  /** Updates the session after a standalone read. */
+  applyStandaloneRead(request: ClientRequest, failed: boolean): void {
+    this.transaction?.recordPlainRead(request);
+    if (failed) this.markStatementFailed();
+  }
+
+  /**
+   * Records an error that the transaction's server has not seen, or that occurred while the transaction was on no
+   * server. The transaction is kept, so the client can still roll back to a savepoint. Returns the new status.
+   */
+  markStatementFailed(): TransactionStatus {
+    if (this.status === 'I') return 'I';
+    this.routerSettingScopes.applyStatements([], true, true);
+    this.settings.markPossiblyRolledBack();
+    this.status = 'E';
+    return 'E';
+  }
+
   /**
    * Returns the consistency level of a read: from its hint, else from its transaction's hint, else from the session's
    * setting.
@@ -219,7 +285,11 @@ export class SessionState {
     return this.hasRepeatableReadSnapshot && !statements.some(isEndOfTransaction);
   }
 
-  /** True if the open transaction is a read-only one on a replica. */
+  /** True if the open transaction is on a replica, and a replay would restore it exactly. */
+  get canLeaveReplica(): boolean {
+    return this.isTransactionOnReplica && this.isTransactionReadCommitted && this.transaction?.hasOnlySetup === true;
+  }
+
   get isTransactionOnReplica(): boolean {
     return this.transaction?.connection?.role === 'replica';
   }
@@ -333,6 +403,10 @@ export class SessionState {
       if (followsEndedTransaction) this.transaction.disableReplay('it began with the end of another one');
     }
     this.transaction.connection = connection;
+    if (connection.role === 'replica' && this.isLeadingRead(request)) {
+      if (this.status !== 'E') this.transaction.recordPlainRead(request);
+      return;
+    }
     this.transaction.record(request, digest?.value ?? null, returnedRows ?? [], this.status === 'E');
     this.transaction.trackSnapshotAndIsolation(request.statements, failed ? 'failed' : 'done');
   }
@@ -392,10 +466,12 @@ export class SessionState {
       this.transaction.recordedRequests.length > 0
     )
       return false;
+    if (this.status === 'E') return isPlainEndRequest(request);
+    const { hasRunQuery } = this.transaction;
     return request.texts.every(
       text =>
         TRANSACTION_END_KINDS.has(getSoleTransactionControl(text.parsed)?.kind ?? '') ||
-        getModesIfOnlySetTransaction(text.parsed) !== null,
+        (!hasRunQuery && getModesIfOnlySetTransaction(text.parsed) !== null),
     );
   }
 
@@ -403,6 +479,7 @@ export class SessionState {
   applyDeferredTransactionControl(request: ClientRequest): string {
     const control = getSoleTransactionControl(request);
     const modes = getModesIfOnlySetTransaction(request);
+    const hadFailed = this.status === 'E';
     if (control?.kind === 'begin') {
       this.transaction = new OpenTransaction(control.modes, getHints(request));
       this.status = 'T';
@@ -417,7 +494,7 @@ export class SessionState {
     }
     this.routerSettingScopes.applyStatements(request.statements, false, this.status !== 'I');
     if (modes !== null) return 'SET';
-    return control?.kind === 'begin' ? control.tag : control?.kind === 'rollback' ? 'ROLLBACK' : 'COMMIT';
+    return control?.kind === 'begin' ? control.tag : control?.kind === 'rollback' || hadFailed ? 'ROLLBACK' : 'COMMIT';
   }
 
   /**

@@ -99,14 +99,15 @@ describe('a read-only transaction', () => {
 
   test('is recognized by its own modes and by the session defaults', async () => {
     const c = await connectClient(fixture);
-    expect(await servingMember(c, 'BEGIN READ ONLY', 'SELECT 1')).toBe('n2');
-    expect(await servingMember(c, 'BEGIN', 'SELECT 1')).toBe('n1');
-    expect(await servingMember(c, 'BEGIN', 'SET TRANSACTION READ ONLY', 'SELECT 1')).toBe('n2');
+    // Any transaction can run a plain read on a replica, but only a read-only one can ask for its start time there.
+    expect(await servingMember(c, 'BEGIN READ ONLY', 'SELECT now()')).toBe('n2');
+    expect(await servingMember(c, 'BEGIN', 'SELECT now()')).toBe('n1');
+    expect(await servingMember(c, 'BEGIN', 'SET TRANSACTION READ ONLY', 'SELECT now()')).toBe('n2');
     expect(await servingMember(c, 'BEGIN ISOLATION LEVEL SERIALIZABLE READ ONLY DEFERRABLE', 'SELECT 1')).toBe('n1');
     expect(await servingMember(c, '/* understudy:primary */ BEGIN READ ONLY', 'SELECT 1')).toBe('n1');
     await c.query('SET default_transaction_read_only = on');
-    expect(await servingMember(c, 'BEGIN', 'SELECT 1')).toBe('n2');
-    expect(await servingMember(c, 'BEGIN READ WRITE', 'SELECT 1')).toBe('n1');
+    expect(await servingMember(c, 'BEGIN', 'SELECT now()')).toBe('n2');
+    expect(await servingMember(c, 'BEGIN READ WRITE', 'SELECT now()')).toBe('n1');
     await c.query("SET understudy.route = 'primary'");
     expect(await servingMember(c, 'BEGIN', 'SELECT 1')).toBe('n1');
   });

@@ -1,10 +1,11 @@
 // The table of routing decisions. Each row gives a request, the facts that differ from an idle session, and the route.
 
 import { describeRouteReason, routeReason } from '@understudy/core/routing';
+import { FrontendMessageType, frontend } from '@understudy/wire';
 import { describe, expect, it, test } from 'vitest';
 import type { BackendConnection } from '../../src/backend/connection.ts';
 import { SettingValueMap } from '../../src/backend/settings-set.ts';
-import type { ClientRequest } from '../../src/requests/client-request.ts';
+import { appendMessage, type ClientRequest } from '../../src/requests/client-request.ts';
 import { setSkipped } from '../../src/requests/request-state.ts';
 import { decideRoute, IDLE_ROUTE_CONTEXT, type Route, type RouteContext } from '../../src/session/route.ts';
 import { SessionSettings } from '../../src/state/session-settings.ts';
@@ -189,22 +190,11 @@ table('in a standby cluster', { context: { clusterMode: 'standby' } }, [
 
 table('the first statement of a transaction', { before: [BEGIN_READ] }, [
   ['reads on a replica if the transaction is read-only', READ, {}, STRONG_READ],
-  ['reads on the primary otherwise', READ, { before: ['BEGIN'] }, primary('in a transaction')],
-  ['needs the primary if it writes', WRITE, {}, primary('in a transaction')],
-  ['needs the primary if one of its texts writes', [READ, WRITE], {}, primary('in a transaction')],
-  [
-    'needs the primary if it is a function call',
-    [],
-    { request: change({ kind: 'function' }) },
-    primary('in a transaction'),
-  ],
-  [
-    'needs the primary if its SQL is unknown',
-    READ,
-    { request: change({ runsUnknownSql: true }) },
-    primary('in a transaction'),
-  ],
-  ['needs the primary if a replica refused it', READ, { request: refused }, primary('in a transaction')],
+  ['needs the primary if it writes', WRITE, {}, primary('INSERT')],
+  ['needs the primary if one of its texts writes', [READ, WRITE], {}, primary('INSERT')],
+  ['needs the primary if it is a function call', [], { request: change({ kind: 'function' }) }, primary('')],
+  ['needs the primary if its SQL is unknown', READ, { request: change({ runsUnknownSql: true }) }, primary('')],
+  ['needs the primary if a replica refused it', READ, { request: refused }, primary('refused it')],
   [
     'needs the primary if the session asks for it',
     READ,
@@ -249,8 +239,6 @@ table('a transaction on a replica', { before: [BEGIN_READ, READ], context: { tra
   ['moves for a write', WRITE, {}, move('INSERT')],
   ['moves only after earlier responses', WRITE, { context: busy }, AWAIT],
   ['moves after the replica refused a request', READ, { request: refused }, move('')],
-  ['moves if it is not read-only, as after AND CHAIN', READ, { before: ['BEGIN'] }, move('in a transaction')],
-  ['stays after it failed, whatever its modes', READ, { before: ['BEGIN'], context: { status: 'E' } }, STAY],
   ['stays after it failed, because every server refuses a write then', WRITE, { context: { status: 'E' } }, STAY],
   [
     'moves after it failed if a write follows a rollback',
@@ -272,3 +260,82 @@ table('a transaction on a replica', { before: [BEGIN_READ, READ], context: { tra
     STAY,
   ],
 ]);
+
+const LOCAL = "SET LOCAL work_mem = '5MB'";
+const EVENTUAL = "SET understudy.consistency = 'eventual'";
+const limitRows = (request: ClientRequest) => {
+  const chunk = frontend.encodeExecute('', 1);
+  const message = { type: FrontendMessageType.execute, chunk, start: 0, end: chunk.length };
+  appendMessage(request, { ...message, statement: null, targetsPortal: false, nameChange: null });
+};
+const startOnPrimary = (state: SessionState) => (state.transaction!.primaryReason = routeReason('transaction-time'));
+
+table('a transaction that may write', { before: ['BEGIN'] }, [
+  ['reads on a replica', READ, {}, STRONG_READ],
+  ['reads on a replica if it says READ WRITE', READ, { before: ['BEGIN READ WRITE'] }, STRONG_READ],
+  ['reads at the level strong', READ, { before: [EVENTUAL, 'BEGIN'] }, STRONG_READ],
+  ['differs in that from a read-only one', READ, { before: [EVENTUAL, BEGIN_READ] }, EVENTUAL_READ],
+  ['sets a savepoint on a replica', 'SAVEPOINT s', {}, STRONG_READ],
+  ['changes a setting on a replica', LOCAL, {}, STRONG_READ],
+  ['calls set_config() on a replica', 'SELECT set_config($1, lower($2), true)', {}, STRONG_READ],
+  ['needs the primary for a setting from a table', "SELECT set_config('a.b', i::text, true) FROM t", {}, primary('')],
+  ['needs the primary for a random setting', "SELECT set_config('a.b', random()::text, true)", {}, primary('')],
+  ['needs the primary for a session setting of unknown name', 'SELECT set_config($1, $2, false)', {}, primary('')],
+  ['needs the primary for a mode', "SELECT set_config('transaction_read_only', 'on', true)", {}, primary('')],
+  ['needs the primary for a savepoint and a read at once', ['SAVEPOINT s', READ], {}, primary('')],
+  ['needs the primary to write', WRITE, {}, primary('INSERT')],
+  ['needs the primary for now()', 'SELECT now()', {}, primary('now()')],
+  ['needs the primary for a hinted read', '/* understudy:replica */ SELECT f()', {}, primary('in a transaction')],
+  ['needs the primary for a row limit', READ, { request: limitRows }, primary('more rows')],
+  ['needs the primary for an incomplete request', READ, { request: incomplete }, primary('more may follow')],
+  ['needs the primary with a stale catalog', READ, { request: stale }, primary('just changed')],
+  ['needs the primary after a refusal', READ, { request: refused }, primary('refused it')],
+  ['needs the primary with a hint', READ, { before: ['/* understudy:primary */ BEGIN'] }, primary('primary')],
+  [
+    'needs the primary at REPEATABLE READ',
+    READ,
+    { before: ['BEGIN ISOLATION LEVEL REPEATABLE READ'] },
+    primary('REPEATABLE'),
+  ],
+  [
+    'needs the primary if that level is the default',
+    READ,
+    { settings: { default_transaction_isolation: 'repeatable read' } },
+    primary('REPEATABLE'),
+  ],
+  ['needs the primary if it is DEFERRABLE', READ, { before: ['BEGIN DEFERRABLE'] }, primary('')],
+  [
+    'needs the primary if the setting says so',
+    READ,
+    { context: { readsInTransactions: 'primary' } },
+    primary('turned off'),
+  ],
+  ['returns to the primary after it was lost there', READ, { before: ['BEGIN', WRITE] }, primary('in a transaction')],
+  ['names the reason for which it first used the primary', READ, { session: startOnPrimary }, primary('now()')],
+  [
+    'names it on the primary too',
+    READ,
+    { session: startOnPrimary, context: { transactionServerRole: 'primary' } },
+    primary('now()'),
+  ],
+  [
+    'names its write',
+    READ,
+    { session: state => (state.transactionHasWritten = true), context: { transactionServerRole: 'primary' } },
+    primary('has written'),
+  ],
+]);
+
+table(
+  'a transaction that may write, on a replica',
+  { before: ['BEGIN', LOCAL], context: { transactionServerRole: 'replica' } },
+  [
+    ['stays for a read', READ, {}, STAY],
+    ['stays for a savepoint', 'ROLLBACK TO s', {}, STAY],
+    ['ends there', 'COMMIT', {}, STAY],
+    ['moves for a write', WRITE, {}, move('INSERT')],
+    ['moves for a write after it failed', WRITE, { context: { status: 'E' } }, move('INSERT')],
+    ['moves for AND CHAIN, which would inherit READ ONLY there', 'COMMIT AND CHAIN', {}, move('')],
+    ['moves before it is too long for a replay', READ, { before: ['BEGIN', ...Array(100).fill(LOCAL)] }, move('')],
+  ],
+);

@@ -31,6 +31,7 @@ export function buildProxyOptions(
     continuity: settings.routing.continuity,
     strongSees: settings.routing.strongSees,
     readsOnPrimary: settings.routing.readsOnPrimary,
+    readsInTransactions: settings.routing.readsInTransactions,
     replicaMaxLagMs: settings.routing.replicaMaxLagMs,
     replicaMaxLagBytes: settings.routing.replicaMaxLagBytes,
     zone: settings.routing.zone,

@@ -3,6 +3,7 @@
 import { NO_HINTS, type RoutingHints } from '../statement/hints.ts';
 import type { FunctionCall, ParsedQuery, QueryDestination, Statement } from '../statement/parsed-query.ts';
 import type { ClassificationReason, ClassificationReasonCode } from '../statement/reasons.ts';
+import { isTransactionModeSetting } from '../statement/set-statement.ts';
 import { maxSideEffectLevel, type SideEffectLevel } from '../statement/side-effects.ts';
 import type { ParseTree } from '../syntax/parser.ts';
 import {
@@ -39,9 +40,18 @@ export function buildParsedQuery(tree: ParseTree, hints: RoutingHints, context: 
     dependsOnTime: classified.some(classification => classification.dependsOnTime === true),
     unloggedData: findUnloggedDataUse(tree, context.facts),
     onlySetsConstants: onlySetsConstants(tree),
+    isTransactionSetup: hints.route !== 'primary' && classified.every(isTransactionSetup),
     hints,
     isMultiplexable: destination === 'replica' && classified.length === 1 && classified[0]?.isMultiplexable === true,
   };
+}
+
+const SAVEPOINT_COMMANDS: ReadonlySet<string> = new Set(['savepoint', 'release', 'rollback-to']);
+
+function isTransactionSetup({ statement, onlyCallsSetConfig = false }: ClassifiedStatement): boolean {
+  if (statement.kind === 'transaction') return SAVEPOINT_COMMANDS.has(statement.control.kind);
+  if (statement.kind !== 'session') return statement.kind === 'read' && onlyCallsSetConfig;
+  return statement.effect.kind === 'set' && !isTransactionModeSetting(statement.effect.name);
 }
 
 /** Returns the classification of a query that could not be parsed. Such a query goes to the primary. */
@@ -64,6 +74,7 @@ export function buildFallbackClassification(
     dependsOnTime: false,
     unloggedData: NO_UNLOGGED_DATA,
     onlySetsConstants: false,
+    isTransactionSetup: false,
     hints,
     isMultiplexable: false,
   };

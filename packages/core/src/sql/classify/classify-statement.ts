@@ -12,6 +12,7 @@ import type { ClassificationReason, ClassificationReasonCode } from '../statemen
 import { parseRouterShow } from '../statement/router-commands.ts';
 import {
   classifySetStatement,
+  isTransactionModeSetting,
   parseBooleanSetting,
   parseTransactionModes,
   ROUTER_SETTING_PREFIX,
@@ -51,6 +52,8 @@ export interface ClassifiedStatement {
   readonly sideEffects: SideEffectLevel;
   /** True if the result of a read is known to depend on the current time. */
   readonly dependsOnTime?: boolean;
+  /** True for a SELECT that calls set_config() with arguments that depend neither on a table nor on the server. */
+  readonly onlyCallsSetConfig?: boolean;
   /**
    * True if the statement can share a backend with other clients' reads. Such a statement calls only functions of the
    * category `multiplexable`, and neither locks nor changes anything.
@@ -216,8 +219,29 @@ function classifySelect(fields: ParseNode, context: ClassificationContext): Clas
     unknownRelations,
     sideEffects,
     dependsOnTime,
+    onlyCallsSetConfig:
+      resolved.reason === null &&
+      sideEffects === 'nothing' &&
+      !dependsOnTime &&
+      onlyCallsSetConfig(references, effects, context),
     isMultiplexable,
   };
+}
+
+function onlyCallsSetConfig(
+  { writeReason, relations, calls }: StatementReferences,
+  effects: readonly SessionEffect[],
+  context: ClassificationContext,
+): boolean {
+  // The router reads a session's setting back by its name, so only a local setting may have a computed name.
+  const isTracked = (effect: SessionEffect): boolean =>
+    effect.kind === 'set-config' &&
+    (effect.name === null ? effect.scope === 'transaction' : !isTransactionModeSetting(effect.name));
+  if (writeReason !== null || relations.length > 0 || effects.length === 0 || !effects.every(isTracked)) return false;
+  const others = calls.filter(call => getSessionEffectOfCall(call) === null);
+  const { reason, isMultiplexable } = classifyCalls(others, context);
+  // A user-defined function may read a table.
+  return reason === null && isMultiplexable && others.every(call => context.facts.getFunctionEffects(call) === null);
 }
 
 function toSelectStatement(

@@ -165,6 +165,11 @@ export interface ParsedQuery {
   readonly unloggedData: UnloggedDataUse;
   /** True if the query does nothing but set, reset or show settings, and all values are constants or parameters. */
   readonly onlySetsConstants: boolean;
+  /**
+   * True if the query only handles savepoints or changes settings, and reads no table to do so. Running it again on
+   * another server then gives the same response and the same state.
+   */
+  readonly isTransactionSetup: boolean;
   /** The hints from leading comments. Where permitted, they are already applied to `destination`. */
   readonly hints: RoutingHints;
   /**

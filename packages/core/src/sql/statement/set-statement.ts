@@ -51,6 +51,10 @@ function withMode(modes: TransactionModes, name: string, value: string): Transac
   }
 }
 
+/** Returns true for the settings that hold the modes of the current transaction. */
+export const isTransactionModeSetting = (name: string): boolean =>
+  /^transaction_(?:isolation|read_only|deferrable)$/.test(name);
+
 function parseIsolationLevel(value: string): IsolationLevel | null {
   const lowercase = value.toLowerCase();
   return ISOLATION_LEVELS.includes(lowercase) ? (lowercase as IsolationLevel) : null;

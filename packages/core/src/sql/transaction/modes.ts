@@ -124,10 +124,40 @@ export function getDefaultTransactionModes(settings: ReadonlyMap<string, string>
  * Returns true if the query, inside a read-only transaction, has the same result and session effects on a replica as on
  * the primary.
  */
-export function isReplicaSafeInTransaction({ destination, statements, effects }: ParsedQuery): boolean {
+export function isReplicaSafeInTransaction({
+  destination,
+  statements,
+  effects,
+  isTransactionSetup,
+}: ParsedQuery): boolean {
+  if (isTransactionSetup) return true;
   return (
     effects.every(isEffectAllowedOnReplica) &&
     (destination === 'replica' || statements.every(isStatementAllowedOnReplica))
+  );
+}
+
+/**
+ * Returns true if the query has the same result inside and outside a READ COMMITTED transaction that has changed
+ * nothing, and leaves nothing behind in it. An empty query qualifies.
+ *
+ * Source: "Read Committed Isolation Level" in the manual. Each statement takes a snapshot of its own.
+ */
+export function isPlainRead({
+  statements,
+  destination,
+  reason,
+  sideEffects,
+  effects,
+  dependsOnTime,
+}: ParsedQuery): boolean {
+  if (statements.length === 0) return true;
+  return (
+    destination === 'replica' &&
+    reason.code !== 'hint-replica' &&
+    sideEffects === 'nothing' &&
+    effects.length === 0 &&
+    !dependsOnTime
   );
 }
 

@@ -185,6 +185,7 @@ describe('StatementCache', () => {
     dependsOnTime: false,
     unloggedData: { isUsed: false, unknownNames: [] },
     onlySetsConstants: false,
+    isTransactionSetup: false,
   } as const;
   const entry = (name: string, hash: number) => ({
     fingerprint: new TextEncoder().encode(name),

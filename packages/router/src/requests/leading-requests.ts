@@ -1,0 +1,53 @@
+// Recognizes the requests that a READ COMMITTED transaction can send before it needs the primary.
+
+import { getSoleTransactionControl, isPlainRead } from '@understudy/core/sql';
+import { FrontendMessageType } from '@understudy/wire';
+import { type ClientMessage, type ClientRequest, mayFetchFromPortalLater } from './client-request.ts';
+
+/**
+ * Returns true if the request has the same response inside and outside a READ COMMITTED transaction that has changed
+ * nothing, and leaves nothing behind in it.
+ */
+export function isPlainReadRequest(request: ClientRequest): boolean {
+  return (
+    isSelfContained(request) && request.texts.every(text => isPlainRead(text.parsed)) && !mayUseTransactionTime(request)
+  );
+}
+
+/** Returns true if the request only handles savepoints or changes settings; see `ParsedQuery.isTransactionSetup`. */
+export function isSetupRequest(request: ClientRequest): boolean {
+  return isSelfContained(request) && request.texts.every(text => text.parsed.isTransactionSetup);
+}
+
+/** Returns true if the request is just a COMMIT or ROLLBACK without AND CHAIN. */
+export function isPlainEndRequest(request: ClientRequest): boolean {
+  return (
+    isSelfContained(request) &&
+    request.statements.length <= 1 &&
+    request.texts.every(({ parsed }) => {
+      const control = getSoleTransactionControl(parsed);
+      return (control?.kind === 'commit' || control?.kind === 'rollback') && !control.chain;
+    })
+  );
+}
+
+/** Returns true if the request may read the start time of its transaction. */
+export function mayUseTransactionTime({ texts, messages }: ClientRequest): boolean {
+  return texts.some(text => text.parsed.dependsOnTime) || messages.some(containsNowLiteral);
+}
+
+/**
+ * PostgreSQL reads the string `now` as the transaction's start time wherever it expects a date or a time ("Special
+ * Date/Time Inputs" in the manual). The classifier sees neither literals nor parameters, so the bytes are searched.
+ */
+function containsNowLiteral({ type, chunk, start, end }: ClientMessage): boolean {
+  const hasValues =
+    type === FrontendMessageType.query || type === FrontendMessageType.parse || type === FrontendMessageType.bind;
+  return hasValues && NOW_VALUE.test(chunk.toString('latin1', start, end));
+}
+
+/** Matches the word as a whole value: a literal, a parameter, or an element of an array, a range or a row. */
+const NOW_VALUE = /[^\w ] *now *[^\w ]/i;
+
+const isSelfContained = (request: ClientRequest): boolean =>
+  request.complete && request.kind !== 'function' && !request.runsUnknownSql && !mayFetchFromPortalLater(request);

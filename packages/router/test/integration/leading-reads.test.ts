@@ -1,0 +1,225 @@
+// The reads that a READ COMMITTED transaction makes before it needs the primary.
+
+import type pg from 'pg';
+import { afterAll, beforeAll, describe, expect, test } from 'vitest';
+import { connect, eventually, sql, type TestMember } from '../../../../test/support/postgres-fixture.ts';
+import {
+  connectClient,
+  lastRoute,
+  type ProxyFixture,
+  startExtraProxy,
+  startProxyFixture,
+} from '../../../../test/support/proxy-fixture.ts';
+import { connectDirectly, runStatements } from './support/statement-results.ts';
+
+let fixture: ProxyFixture;
+let replica: TestMember;
+
+const WHERE = 'SELECT pg_is_in_recovery() AS r FROM parent LIMIT 1';
+const isOnReplica = async (c: pg.Client): Promise<boolean> => (await c.query(WHERE)).rows[0].r;
+const value = async (c: pg.Client, text: string): Promise<unknown> => Object.values((await c.query(text)).rows[0])[0];
+
+async function run(c: pg.Client, ...statements: readonly string[]): Promise<pg.Client> {
+  for (const statement of statements) await c.query(statement);
+  return c;
+}
+
+const begin = async (...statements: readonly string[]): Promise<pg.Client> =>
+  run(await connectClient(fixture), 'BEGIN', ...statements);
+
+async function waitForReplicaReads(on: ProxyFixture = fixture): Promise<void> {
+  const c = await connectClient(on);
+  await eventually(() => isOnReplica(c), 'a read goes to the replica');
+}
+
+const countOpenTransactions = async (member: TestMember): Promise<unknown> =>
+  (
+    await sql(
+      member,
+      "SELECT count(*)::int AS n FROM pg_stat_activity WHERE state LIKE 'idle in%' AND usename = 'postgres'",
+    )
+  )[0]?.['n'];
+
+beforeAll(async () => {
+  fixture = await startProxyFixture(1);
+  replica = fixture.replicas[0] as TestMember;
+  await sql(
+    fixture.primary,
+    `CREATE TABLE parent (id int PRIMARY KEY); INSERT INTO parent VALUES (1);
+     CREATE TABLE child (parent int REFERENCES parent, note text);
+     CREATE ROLE tenant; GRANT ALL ON parent, child TO tenant;
+     CREATE ROLE snapshots LOGIN PASSWORD 'x' IN ROLE tenant;
+     ALTER ROLE snapshots SET default_transaction_isolation = 'repeatable read'`,
+  );
+  await waitForReplicaReads();
+});
+
+afterAll(() => fixture?.close());
+
+describe('G13: a READ COMMITTED transaction', () => {
+  test.each(['BEGIN', 'BEGIN READ WRITE', 'START TRANSACTION ISOLATION LEVEL READ COMMITTED'])(
+    'reads on a replica after %s, holds nothing there, and stays on the primary after a write',
+    async statement => {
+      const c = await run(await connectClient(fixture), statement);
+      expect(await isOnReplica(c)).toBe(true);
+      expect([await countOpenTransactions(replica), await countOpenTransactions(fixture.primary)]).toEqual([0, 0]);
+      await c.query("INSERT INTO child VALUES (1, 'uncommitted')");
+      expect(await isOnReplica(c)).toBe(false);
+      await c.query('ROLLBACK');
+      expect(await sql(fixture.primary, "SELECT FROM child WHERE note = 'uncommitted'")).toEqual([]);
+    },
+  );
+
+  test('reads on lanes, and fails there as on a server', async () => {
+    const c = await begin();
+    const divide = (by: number) => c.query('SELECT 1 / $1::int FROM parent', [by]);
+    const countLaneReads = async (): Promise<number> =>
+      Number((await c.query('SHOW understudy.stats')).rows.find(row => row.name === 'lane_reads').value);
+    const before = await countLaneReads();
+    await eventually(async () => (await divide(1)) && (await countLaneReads()) > before, 'a read uses a lane');
+    await expect(divide(0)).rejects.toMatchObject({ code: '22012' });
+    await expect(divide(1)).rejects.toMatchObject({ code: '25P02' });
+    expect((await c.query('COMMIT')).command).toBe('ROLLBACK');
+  });
+
+  test.each([
+    ['an error', [WHERE.replace('pg_is_in_recovery()', '1 / 0'), 'SELECT 1', 'ROLLBACK TO s', 'COMMIT']],
+    [
+      'a savepoint',
+      [
+        'SAVEPOINT s',
+        'SELECT 1 / 0',
+        'SELECT 1',
+        'ROLLBACK TO s',
+        'INSERT INTO child VALUES (1)',
+        'ROLLBACK TO s',
+        'ROLLBACK',
+      ],
+    ],
+    ['its modes', ['SELECT 1', 'SHOW transaction_read_only', 'SET TRANSACTION ISOLATION LEVEL SERIALIZABLE', 'COMMIT']],
+    ['a late SET TRANSACTION', ['SELECT 1', 'SET TRANSACTION ISOLATION LEVEL SERIALIZABLE', 'COMMIT']],
+    [
+      'AND CHAIN',
+      ['SET LOCAL work_mem = 100', 'SELECT 1', 'COMMIT AND CHAIN', 'INSERT INTO child VALUES (1)', 'ROLLBACK'],
+    ],
+  ])('answers like a server: %s', async (_name, statements) => {
+    const [routed, direct] = await Promise.all([connectClient(fixture), connectDirectly(fixture)]);
+    expect(await runStatements(routed, ['BEGIN', ...statements])).toEqual(
+      await runStatements(direct, ['BEGIN', ...statements]),
+    );
+  });
+
+  test.each(['now()::text', "'now'::timestamptz::text"])('has one value of %s', async expression => {
+    const c = await begin('SELECT 1');
+    const first = await value(c, `SELECT ${expression}`);
+    expect(await value(c, `INSERT INTO child VALUES (1) RETURNING ${expression}`)).toBe(first);
+    await c.query('ROLLBACK');
+  });
+
+  test('applies local settings on the replica, again after an idle time, and again on the primary', async () => {
+    const c = await begin('SET LOCAL ROLE tenant');
+    await c.query('SELECT set_config(el->>0, el->>1, true) FROM json_array_elements($1::json) el', [
+      '[["app.user", "7"]]',
+    ]);
+    const identity = "current_user || current_setting('app.user')";
+    const read = `SELECT ${identity} || pg_is_in_recovery()`;
+    expect(await value(c, read)).toBe('tenant7true');
+    await eventually(async () => (await countOpenTransactions(replica)) === 0, 'the transaction leaves the replica');
+    expect(await value(c, read)).toBe('tenant7true');
+    expect(await value(c, `INSERT INTO child VALUES (1) RETURNING ${identity}`)).toBe('tenant7');
+    await c.query('ROLLBACK');
+    expect(await value(c, 'SELECT current_user')).toBe('postgres');
+  });
+
+  test('can write after its earlier results have changed, however long they were', async () => {
+    const c = await begin('SAVEPOINT s', 'TABLE child', "SELECT repeat('x', 5000000)");
+    expect(await isOnReplica(c)).toBe(true);
+    await sql(fixture.primary, 'INSERT INTO child VALUES (1)');
+    await run(c, 'INSERT INTO child VALUES (1)', 'ROLLBACK');
+  });
+
+  test('sees the latest commits at the level eventual', async () => {
+    const impatient = await startExtraProxy(fixture, { consistency: 'eventual', freshWaitMs: 20, onStale: 'error' });
+    await waitForReplicaReads(impatient);
+    const c = await run(await connectClient(impatient), 'BEGIN');
+    await sql(replica, 'SELECT pg_wal_replay_pause()');
+    await sql(fixture.primary, 'INSERT INTO parent VALUES (2)');
+    const seen = await value(c, 'SELECT count(*)::int FROM parent WHERE id = 2');
+    await sql(replica, 'SELECT pg_wal_replay_resume()');
+    expect(seen).toBe(1);
+    await c.query('COMMIT');
+    await waitForReplicaReads();
+  });
+
+  test('can refer to a row that the replica showed before the primary did', async () => {
+    const requireStandby = (kind: 'blocked' | 'none') => fixture.primary.server.setSynchronousNames({ kind }, 20_000);
+    await requireStandby('blocked');
+    const writer = await connect(fixture.primary);
+    await eventually(
+      async () => (await value(writer, 'SHOW synchronous_standby_names')) !== '',
+      'the standby is required',
+    );
+    const committing = writer.query('INSERT INTO parent VALUES (3)');
+    await eventually(
+      async () => (await sql(replica, 'SELECT FROM parent WHERE id = 3')).length === 1,
+      'the replica shows it',
+    );
+    const c = await begin();
+    expect(await value(c, 'SELECT count(*)::int FROM parent WHERE id = 3')).toBe(1);
+    const updating = c.query('UPDATE parent SET id = id WHERE id = 3');
+    let hasFinished = false;
+    void updating.then(() => (hasFinished = true));
+    const isWaiting =
+      "SELECT FROM pg_stat_activity WHERE usename = 'understudy_router' AND query LIKE '%pg_visible_in_snapshot%'";
+    await eventually(async () => hasFinished || (await sql(fixture.primary, isWaiting)).length > 0, 'the router waits');
+    await requireStandby('none');
+    await committing;
+    expect((await updating).rowCount).toBe(1);
+    await Promise.all([c.query('ROLLBACK'), writer.end()]);
+  });
+
+  test('can write after the replica on which it read has left', async () => {
+    const c = await begin();
+    expect(await isOnReplica(c)).toBe(true);
+    const topology = fixture.topology.current();
+    fixture.topology.set({ ...topology, replicas: [] });
+    await run(c, 'INSERT INTO child VALUES (1)', 'COMMIT');
+    fixture.topology.set(topology);
+    await waitForReplicaReads();
+  });
+});
+
+describe('a transaction that may write stays on the primary', () => {
+  test.each(['REPEATABLE READ', 'SERIALIZABLE'])('at %s', async level => {
+    const c = await begin(`SET TRANSACTION ISOLATION LEVEL ${level}`);
+    expect(await isOnReplica(c)).toBe(false);
+    expect(await lastRoute(c)).toContain('REPEATABLE READ or SERIALIZABLE');
+    await c.query('COMMIT');
+  });
+
+  test('if its role has another default isolation level', async () => {
+    const c = await run(await connectClient(fixture, { user: 'snapshots', password: 'x' }), 'BEGIN');
+    expect(await isOnReplica(c)).toBe(false);
+    await c.query('COMMIT');
+  });
+
+  test('with readsInTransactions: primary', async () => {
+    const other = await startExtraProxy(fixture, { readsInTransactions: 'primary' });
+    await waitForReplicaReads(other);
+    const c = await run(await connectClient(other), 'BEGIN');
+    expect(await isOnReplica(c)).toBe(false);
+    await c.query('COMMIT');
+  });
+
+  test("once the primary's configuration has another default isolation level", async () => {
+    const c = await connectClient(fixture);
+    await sql(fixture.primary, "ALTER SYSTEM SET default_transaction_isolation = 'repeatable read'");
+    await sql(fixture.primary, 'SELECT pg_reload_conf()');
+    await eventually(async () => {
+      await run(c, 'BEGIN', WHERE);
+      const route = await lastRoute(c);
+      await c.query('COMMIT');
+      return route.includes('REPEATABLE READ or SERIALIZABLE');
+    }, 'the transaction uses the primary');
+  });
+});
