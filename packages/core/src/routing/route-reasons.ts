@@ -91,7 +91,8 @@ const ROUTE_REASONS = {
   },
   'in-transaction': {
     description: 'in a transaction',
-    advice: 'Run these reads outside the transaction, or begin it with BEGIN READ ONLY.',
+    advice:
+      'An earlier statement opened the transaction on the primary. Read before that statement, or use BEGIN READ ONLY.',
   },
   'transaction-has-written': {
     description: 'the transaction has written',

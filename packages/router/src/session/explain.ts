@@ -53,7 +53,11 @@ export async function explainRoute(
   sql: string,
   scope: 'autocommit' | 'transaction',
 ): Promise<ExplainedRoute> {
-  const state = new SessionState(routerSettings, new SessionSettings(settings, user));
+  const state = new SessionState(
+    routerSettings,
+    new SessionSettings(settings, user),
+    () => context.positions.configuredIsolation,
+  );
   if (scope === 'transaction') state.applyDeferredTransactionControl(await classify(caches, 'BEGIN'));
   const request = await classify(caches, sql);
   const { parsed } = request.texts[0]!;
@@ -70,6 +74,7 @@ export async function explainRoute(
     clockWaitMs:
       parsed.dependsOnTime && context.positions.maxReplicaClockLagMs > context.options.freshWaitMs ? Infinity : 0,
     maxWaitMs: context.options.freshWaitMs,
+    readsInTransactions: context.options.readsInTransactions,
   });
   switch (route.kind) {
     case 'read':

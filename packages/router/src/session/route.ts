@@ -3,7 +3,13 @@
 // the replicas' freshness.
 
 import type { MemberId } from '@understudy/core/cluster';
-import { type ConsistencyLevel, EVENTUAL_CONSISTENCY, type RouteReason, routeReason } from '@understudy/core/routing';
+import {
+  type ConsistencyLevel,
+  EVENTUAL_CONSISTENCY,
+  isClassificationCode,
+  type RouteReason,
+  routeReason,
+} from '@understudy/core/routing';
 import { continuesAfterFailedTransaction, isReplicaSafeInTransaction, needsDiskSpace } from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
 import {
@@ -167,8 +173,7 @@ function routeInTransaction(request: ClientRequest, state: SessionState, context
   const { transactionServerRole, clusterMode } = context;
   const { transaction } = state;
   if (transactionServerRole === 'primary' || (transactionServerRole === null && transaction === null)) {
-    const reason = state.transactionHasWritten ? routeReason('transaction-has-written') : transaction?.primaryReason;
-    return { kind: 'primary', reason: reason ?? routeReason('in-transaction') };
+    return { kind: 'primary', reason: getReasonToStayOnPrimary(state) };
   }
   if (
     transaction === null ||
@@ -195,8 +200,14 @@ function findReasonToOpenOnPrimary(
   if (transaction.hints.route === 'primary') return routeReason('hint-primary');
   if (!state.isTransactionReadCommitted) return routeReason('transaction-isolation');
   if (context.readsInTransactions === 'primary') return routeReason('transaction-reads-off');
-  if (transaction.hasOnlySetup && transaction.primaryReason === null) return null;
-  return transaction.primaryReason ?? routeReason('in-transaction');
+  return transaction.hasOnlySetup && transaction.primaryReason === null ? null : getReasonToStayOnPrimary(state);
+}
+
+/** A reason that belonged to an earlier statement's text is not the reason of this statement. */
+function getReasonToStayOnPrimary({ transaction, transactionHasWritten }: SessionState): RouteReason {
+  if (transactionHasWritten) return routeReason('transaction-has-written');
+  const reason = transaction?.primaryReason ?? null;
+  return reason === null || isClassificationCode(reason.code) ? routeReason('in-transaction') : reason;
 }
 
 /**

@@ -73,10 +73,8 @@ describe('G13: a READ COMMITTED transaction', () => {
   test('reads on lanes, and fails there as on a server', async () => {
     const c = await begin();
     const divide = (by: number) => c.query('SELECT 1 / $1::int FROM parent', [by]);
-    const countLaneReads = async (): Promise<number> =>
-      Number((await c.query('SHOW understudy.stats')).rows.find(row => row.name === 'lane_reads').value);
-    const before = await countLaneReads();
-    await eventually(async () => (await divide(1)) && (await countLaneReads()) > before, 'a read uses a lane');
+    const before = fixture.proxy.stats().laneReads;
+    await eventually(async () => (await divide(1)) && fixture.proxy.stats().laneReads > before, 'a read uses a lane');
     await expect(divide(0)).rejects.toMatchObject({ code: '22012' });
     await expect(divide(1)).rejects.toMatchObject({ code: '25P02' });
     expect((await c.query('COMMIT')).command).toBe('ROLLBACK');
