@@ -1,7 +1,11 @@
 // Checks reads for consistency anomalies, and defines which anomalies each consistency level rules out.
 
-/** The consistency levels, plus `token`: a `session` read that was given the token of another session's write. */
-export const CHECKED_LEVELS = ['strong', 'session', 'token', 'bounded', 'eventual'] as const;
+/**
+ * The consistency levels, plus two kinds of read:
+ * - `token`: a `session` read that was given the token of another session's write.
+ * - `transaction`: a read of an `eventual` session in a transaction that writes afterwards.
+ */
+export const CHECKED_LEVELS = ['strong', 'transaction', 'session', 'token', 'bounded', 'eventual'] as const;
 export type CheckedLevel = (typeof CHECKED_LEVELS)[number];
 
 /** The values that a read may be required to see, captured before it is sent. */
@@ -39,7 +43,7 @@ export interface Anomalies {
   nonMonotonic: number;
   /** The read missed a write older than the lag bound. */
   overBound: number;
-  /** The read showed a later append to a list but not an earlier, acknowledged one. */
+  /** The read showed a later append to a list but not an earlier, acknowledged one, or an increment was lost. */
   lost: number;
 }
 
@@ -47,6 +51,7 @@ export type Anomaly = keyof Anomalies;
 
 export const FORBIDDEN_ANOMALIES: Readonly<Record<CheckedLevel, readonly Anomaly[]>> = {
   strong: ['stale', 'staleOwn', 'nonMonotonic', 'overBound', 'lost'],
+  transaction: ['stale', 'staleOwn', 'nonMonotonic', 'overBound', 'lost'],
   session: ['staleOwn', 'nonMonotonic', 'lost'],
   token: ['staleOwn', 'nonMonotonic', 'lost'],
   bounded: ['overBound', 'lost'],
@@ -82,6 +87,7 @@ export function checkListRead({ items, acknowledged }: ListRead): readonly Anoma
 export class AnomalyCounts {
   readonly counts: Record<CheckedLevel, Anomalies> = {
     strong: noAnomalies(),
+    transaction: noAnomalies(),
     session: noAnomalies(),
     token: noAnomalies(),
     bounded: noAnomalies(),

@@ -89,7 +89,7 @@ describe('a cluster with a delayed replica', () => {
     for (const frontend of ['proxy', 'client'] as const) {
       const { levels } = report.frontends[frontend]!;
       expect(levels.eventual.stale, frontend).toBeGreaterThan(0);
-      for (const level of ['strong', 'session', 'token', 'bounded'] as const)
+      for (const level of ['strong', 'transaction', 'session', 'token', 'bounded'] as const)
         expect(levels[level].reads, `${frontend} ${level}`).toBeGreaterThan(0);
     }
     expect(report.frontends.processes!.levels.token.stale).toBeGreaterThan(0);

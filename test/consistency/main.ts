@@ -28,7 +28,7 @@ const report = await runConsistency({
   onLine: line => process.stderr.write(`${line}\n`),
 });
 process.stdout.write(`${JSON.stringify(report, null, 2)}\n`);
-process.stderr.write('\nfrontend   level      reads     stale  stale (own)  non-monotonic  over the bound  lost\n');
+process.stderr.write('\nfrontend   level         reads     stale  stale (own)  non-monotonic  over the bound  lost\n');
 for (const [frontend, { levels }] of Object.entries(report.frontends)) {
   for (const level of CHECKED_LEVELS) {
     const { reads, stale, staleOwn, nonMonotonic, overBound, lost } = levels[level];
@@ -41,7 +41,7 @@ for (const [frontend, { levels }] of Object.entries(report.frontends)) {
     ];
     const bound = String(overBound).padStart(15);
     process.stderr.write(
-      `${frontend.padEnd(11)}${level.padEnd(9)}${cells.join(' ')} ${bound} ${String(lost).padStart(5)}\n`,
+      `${frontend.padEnd(11)}${level.padEnd(12)}${cells.join(' ')} ${bound} ${String(lost).padStart(5)}\n`,
     );
   }
 }

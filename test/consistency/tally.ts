@@ -8,6 +8,7 @@ export class WorkloadStats {
   /** Read counts by level and then by the port of the server that answered. */
   readonly reads: Record<CheckedLevel, Map<number, number>> = {
     strong: new Map(),
+    transaction: new Map(),
     session: new Map(),
     token: new Map(),
     bounded: new Map(),

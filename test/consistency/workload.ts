@@ -13,6 +13,8 @@ const LIST_LENGTH = 100;
 const WRITERS = 4;
 const READERS_PER_LEVEL = 2;
 
+const SESSION_LEVELS: Partial<Record<CheckedLevel, string>> = { token: 'session', transaction: 'eventual' };
+
 interface Connection {
   readonly client: pg.Client;
   readonly level: CheckedLevel;
@@ -62,7 +64,9 @@ export class Workload extends WorkloadStats implements Traffic {
     const { client } = await this.#connect('strong');
     await client.query(`create table ${this.#counterTable}(key int primary key, value int not null)`);
     await client.query(`create table ${this.#listTable}(key int primary key, items int[] not null)`);
-    await client.query(`insert into ${this.#counterTable} select k, 0 from generate_series(0, ${WRITERS - 1}) k`);
+    await client.query(
+      `insert into ${this.#counterTable} select k, 0 from generate_series(0, ${WRITERS + READERS_PER_LEVEL - 1}) k`,
+    );
     await client.end();
   }
 
@@ -71,7 +75,8 @@ export class Workload extends WorkloadStats implements Traffic {
     for (let id = 0; id < WRITERS; id++)
       this.#running.push(this.#write(id, levels[id % levels.length] as CheckedLevel));
     for (const level of CHECKED_LEVELS)
-      for (let i = 0; i < READERS_PER_LEVEL; i++) this.#running.push(this.#read(level));
+      for (let i = 0; i < READERS_PER_LEVEL; i++)
+        this.#running.push(level === 'transaction' ? this.#increment(WRITERS + i) : this.#read(level));
   }
 
   async stop(): Promise<void> {
@@ -96,7 +101,7 @@ export class Workload extends WorkloadStats implements Traffic {
     const client = this.#newClient();
     client.on('error', error => this.unexpectedErrors.push(`connection lost: ${error.message}`));
     await client.connect();
-    await client.query(`set understudy.consistency = '${level === 'token' ? 'session' : level}'`);
+    await client.query(`set understudy.consistency = '${SESSION_LEVELS[level] ?? level}'`);
     await client.query(`set understudy.max_lag_ms = ${BOUND_MS}`);
     return { client, level, own: new Map(), seen: new Map() };
   }
@@ -115,6 +120,43 @@ export class Workload extends WorkloadStats implements Traffic {
       await pause();
     }
     await connection.client.end();
+  }
+
+  /**
+   * Increments a counter of its own by reading it and writing the next value, so a stale read would lose an update. A
+   * writer's counter is read before and after the write, to check that the primary shows what the replica has shown.
+   */
+  async #increment(key: number): Promise<void> {
+    const connection = await this.#connect('transaction');
+    const { client } = connection;
+    const table = this.#counterTable;
+    const read = async (sql: string, id: number): Promise<{ value: number; port: number }> =>
+      (await client.query(sql, [id])).rows[0];
+    for (let n = 0, acknowledged = 0; !this.#stopped; n++) {
+      try {
+        await client.query('begin');
+        if (n % 2 === 1) await client.query('savepoint s');
+        await this.#readCounter(connection, n % WRITERS, read);
+        const { value } = await read(`select value from ${table} where key = $1`, key);
+        this.anomalies.record(
+          'transaction',
+          value < acknowledged ? ['lost'] : [],
+          () => `counter ${key} shows ${value}`,
+        );
+        await client.query(`update ${table} set value = $2 where key = $1`, [key, value + 1]);
+        await this.#readCounter(connection, n % WRITERS, read);
+        await client.query('commit');
+        acknowledged = value + 1;
+        this.writes += 1;
+      } catch (error) {
+        // A transaction that a failover interrupts may fail with 40001, and may have read a commit that was lost.
+        if ((error as { code?: string }).code !== '40001') this.recordFailedWrite(error as Error);
+        connection.seen.clear();
+        await client.query('rollback');
+      }
+      await pause();
+    }
+    await client.end();
   }
 
   async #append(connection: Connection, id: number, n: number): Promise<void> {
@@ -169,7 +211,11 @@ export class Workload extends WorkloadStats implements Traffic {
     await this.#readCounter(connection, handover.key);
   }
 
-  async #readCounter(connection: Connection, key: number): Promise<void> {
+  async #readCounter(
+    connection: Connection,
+    key: number,
+    read = (sql: string, id: number) => this.#queryRow<{ value: number; port: number }>(connection, sql, id),
+  ): Promise<void> {
     const counter = this.#counters[key]!;
     const sentAtMs = performance.now();
     const expected: ReadExpectation = {
@@ -178,11 +224,7 @@ export class Workload extends WorkloadStats implements Traffic {
       own: connection.own.get(key) ?? 0,
       seen: connection.seen.get(key) ?? 0,
     };
-    const row = await this.#queryRow<{ value: number; port: number }>(
-      connection,
-      `select value, inet_server_port() as port from ${this.#counterTable} where key = $1`,
-      key,
-    );
+    const row = await read(`select value, inet_server_port() as port from ${this.#counterTable} where key = $1`, key);
     if (row === null) return;
     this.recordRead(connection.level, row.port);
     const found = checkCounterRead({ ...expected, level: connection.level, value: row.value });

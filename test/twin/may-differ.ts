@@ -299,14 +299,14 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: 'Locks and reads',
-    how: 'A read on a replica does not wait for locks held on the primary, and does not block `ALTER TABLE` there.',
+    how: 'A read on a replica does not wait for locks held on the primary, and does not block `ALTER TABLE` there, even while its transaction is open.',
     why: 'A replica knows about locks only through the WAL. The read sees the data from before the locking transaction, as if it had run earlier.',
     isSilent: true,
     allows: ({ plain, router }) => hasError(plain, '55P03') && !hasError(router, '55P03'),
   },
   {
     what: 'When a transaction begins',
-    how: 'BEGIN is sent to a server with the first statement that follows it. `now()` returns the time of that statement. A client that receives log messages gets none for BEGIN.',
+    how: 'BEGIN is sent to a server with the first statement that needs a transaction there. [Plain reads at `READ COMMITTED`](consistency.md#reads-before-the-first-write) do not. `now()` returns the time of that statement. A client that receives log messages gets none for BEGIN.',
     why: 'Only then does the router know which server the transaction needs. This also saves a round trip.',
     isSilent: true,
     allows: ({ plain, router }) =>

@@ -115,7 +115,7 @@ describe('shared connections', () => {
     expect(await slow).toMatchObject({ code: '57014' });
   });
 
-  it('are shared only by clients with the same settings, and not used in transactions', async () => {
+  it('are shared only by clients with the same settings, and not used once a transaction is on a server', async () => {
     await untilShared(pool, READ, [1]);
     const client = await pool.connect();
     try {
@@ -128,6 +128,7 @@ describe('shared connections', () => {
       await client.query('RESET search_path');
       const before = pool.routes.shared;
       await client.query('BEGIN');
+      await client.query('SELECT now()');
       await client.query(READ, [1]);
       await client.query('COMMIT');
       expect(pool.routes.shared).toBe(before);

@@ -56,12 +56,13 @@ describe('a pool over an unmanaged primary and two replicas', () => {
     client.release(true);
   });
 
-  it('routes each statement of a client individually, and keeps a transaction on the primary', async () => {
+  it('routes each statement of a client individually, and keeps a transaction on the primary after a write', async () => {
     const client = await pool.connect();
     expect((await client.query('select pg_is_in_recovery() as replica')).rows).toEqual([{ replica: true }]);
     await client.query('begin');
-    expect((await client.query('select pg_is_in_recovery() as replica')).rows).toEqual([{ replica: false }]);
+    expect((await client.query('select pg_is_in_recovery() as replica')).rows).toEqual([{ replica: true }]);
     await client.query('update posts set title = $1 where id = 1', ['changed']);
+    expect((await client.query('select pg_is_in_recovery() as replica')).rows).toEqual([{ replica: false }]);
     expect(client.getTransactionStatus()).toBe('T');
     await client.query('commit');
     expect(client.getTransactionStatus()).toBe('I');

@@ -110,6 +110,8 @@ export class RequestOutcomeHandler implements InFlightObserver {
     if (entry.isStandalone) state.applyStandaloneRead(request, entry.failed);
     const inTransaction =
       entry.statusBefore !== 'I' || status !== 'I' || (request.effects.length > 0 && isOnlySetOrShow(request));
+    // The transaction may run DDL on the primary later, and then roll back to a savepoint that it has set here.
+    if (inTransaction) this.#schemaChanges.onCompleted(entry, status);
     if (inTransaction && state.applyReplicaCompletion(entry, status) === 'dirty')
       connection.updateLeftovers({ mayHaveUntrackedSettings: true });
     if (sideEffects !== 'nothing') this.auditor.addUnaudited(request, 'replica');

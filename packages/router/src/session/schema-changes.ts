@@ -19,7 +19,7 @@ export class SchemaChangeTracker {
     this.#components = components;
   }
 
-  /** Call this for each request that the primary has completed. `status` is the transaction status afterwards. */
+  /** Call this for each request of a transaction, on any server. `status` is the transaction status afterwards. */
   onCompleted(entry: InFlightRequest, status: TransactionStatus): void {
     const { request, failed, statusBefore, commandCompleteCount } = entry;
     if (failed && !hasOneResultPerStatement(request)) return this.#onFailedAtUnknownStatement(entry, status);

@@ -137,7 +137,7 @@ describe('a primary is lost', () => {
 
   test('a write in flight has an unknown outcome; a statement in a transaction does not', async () => {
     const [c, d] = [await connectClient(fixture), await connectClient(fixture)];
-    await d.query('BEGIN');
+    await d.query('/* understudy:primary */ BEGIN');
     const writing = expectFailure(c.query('WITH s AS (SELECT pg_sleep(60)) INSERT INTO t SELECT 5 FROM s'));
     const sleeping = expectFailure(d.query('SELECT pg_sleep(60)'));
     await eventually(

@@ -271,7 +271,7 @@ describe('backends shared by sessions', () => {
       const other = await startExtraProxy(fixture, SINGLE_CONNECTION);
       const [a, b] = [await connectClient(other), await connectClient(other)];
       await a.query('BEGIN');
-      await a.query('SELECT 1');
+      await a.query(onPrimary('SELECT 1'));
       // Shorten the timeout only for this wait, because it also covers the time to open a connection.
       await other.proxy.reload(testProxyOptions({ ...SINGLE_CONNECTION, queueTimeoutMs: 200 }));
       await expect(b.query(onPrimary('SELECT 1'))).rejects.toMatchObject({ code: '53300' });

@@ -16,12 +16,14 @@ describe('the proxy in front of a primary and two replicas', () => {
 
   afterAll(() => fixture?.close());
 
-  test('autocommit reads go to replicas, and everything in a transaction goes to the primary', async () => {
+  test('autocommit reads go to replicas, and a transaction stays on the primary once it has needed it', async () => {
     const c = await connectClient(fixture);
     const recovering = async (): Promise<unknown> => (await c.query('SELECT pg_is_in_recovery() AS r')).rows[0]?.r;
     expect(await recovering(), await lastRoute(c)).toBe(true);
     expect(await lastRoute(c)).toMatch(/^n[23]: /);
     await c.query('BEGIN');
+    expect(await recovering()).toBe(true);
+    await c.query('SELECT pg_current_xact_id()');
     expect(await recovering()).toBe(false);
     await c.query('COMMIT');
     expect(await recovering()).toBe(true);

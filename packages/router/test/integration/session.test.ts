@@ -42,6 +42,8 @@ describe('sessions through the proxy', () => {
       expect(await workMem()).toBe('11MB on a replica');
       await c.query('BEGIN');
       await c.query("SET LOCAL work_mem = '13MB'");
+      expect(await workMem()).toBe('13MB on a replica');
+      await c.query('SELECT pg_current_xact_id()');
       expect(await workMem()).toBe('13MB on the primary');
       await c.query('COMMIT');
       expect(await workMem()).toBe('11MB on a replica');
@@ -208,7 +210,7 @@ describe('sessions through the proxy', () => {
       const c = await connectClient(fixture);
       const named = { name: 'where', text: 'SELECT pg_is_in_recovery() AS r, $1::int AS i' };
       expect((await c.query({ ...named, values: [1] })).rows).toEqual([{ r: true, i: 1 }]);
-      await c.query('BEGIN');
+      await c.query('/* understudy:primary */ BEGIN');
       expect((await c.query({ ...named, values: [2] })).rows).toEqual([{ r: false, i: 2 }]);
       await c.query('COMMIT');
       for (let i = 0; i < 20; i++) expect((await c.query({ ...named, values: [i] })).rows).toEqual([{ r: true, i }]);

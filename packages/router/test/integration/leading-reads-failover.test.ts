@@ -1,0 +1,78 @@
+// READ COMMITTED transactions that have read on a replica when a server is lost.
+
+import type pg from 'pg';
+import { expect, test } from 'vitest';
+import { sleepOnlyOn, waitForSleepingQueries } from '../../../../test/support/manual-failover.ts';
+import { eventually, sql, type TestMember } from '../../../../test/support/postgres-fixture.ts';
+import { connectClient, lastRoute, toRoutableServer } from '../../../../test/support/proxy-fixture.ts';
+import {
+  fixture,
+  killPrimaryAndFailOver,
+  n2,
+  n3,
+  rowsOnNewPrimary,
+  useFailoverFixture,
+  waitForCatalog,
+} from './support/failover-fixture.ts';
+import { runStatements } from './support/statement-results.ts';
+
+useFailoverFixture();
+
+/** Returns a client whose open transaction has run `setup` and then read on this replica. */
+async function readOn(replica: TestMember, ...setup: readonly string[]): Promise<pg.Client> {
+  const c = await connectClient(fixture);
+  await waitForCatalog(c);
+  await eventually(async () => {
+    for (const text of ['rollback', 'begin', ...setup, 'table t']) await c.query(text);
+    return (await lastRoute(c)).startsWith(replica.id);
+  }, `the transaction reads on ${replica.id}`);
+  return c;
+}
+
+function useOnlyReplica(replica: TestMember): void {
+  fixture.topology.set({ ...fixture.topology.current(), replicas: [toRoutableServer(replica)] });
+}
+
+test.each([
+  ['is promoted', () => n2],
+  ['follows the new primary', () => n3],
+])('G9: a transaction can write after a failover if its replica %s', async (_name, replica) => {
+  useOnlyReplica(replica());
+  const [plain, withSetting] = [await readOn(replica()), await readOn(replica(), "set local app.n = '2'")];
+  await killPrimaryAndFailOver();
+  for (const text of ['insert into t values (1)', 'commit']) await plain.query(text);
+  for (const text of ["insert into t values (current_setting('app.n')::int)", 'commit']) await withSetting.query(text);
+  expect((await rowsOnNewPrimary()).slice(0, 2)).toEqual([1, 2]);
+});
+
+test('G10: a transaction cannot write after it has read a row that the failover discarded', async () => {
+  useOnlyReplica(n3);
+  await n2.server.stopReceivingWal(5_000);
+  await sql(fixture.primary, 'INSERT INTO t VALUES (1)');
+  const c = await readOn(n3);
+  expect((await c.query('table t')).rows).toEqual([{ i: 1 }]);
+  await fixture.primary.server.fence();
+  await n2.server.setSynchronousNames({ kind: 'none' }, 60_000);
+  await n2.server.promote(null, 60_000);
+  const promoted = await n2.server.observe(20_000);
+  const history = promoted.kind === 'primary' ? promoted.history : [];
+  const primary = { kind: 'open', server: toRoutableServer(n2, 2) } as const;
+  fixture.topology.set({ term: 2, primary, replicas: [toRoutableServer(n3)], history });
+  await expect(c.query('insert into t values (2)')).rejects.toMatchObject({
+    code: '40001',
+    message: expect.stringContaining('lost in a failover'),
+  });
+});
+
+test('a read whose replica dies is retried, and its transaction continues', async () => {
+  const topology = fixture.topology.current();
+  useOnlyReplica(n2);
+  const c = await readOn(n2);
+  const reading = c.query(`SELECT ${sleepOnlyOn(n2)}, 42 AS answer`);
+  await waitForSleepingQueries([n2]);
+  await n2.server.fence();
+  fixture.topology.set({ ...topology, replicas: [toRoutableServer(n3)] });
+  expect((await reading).rows).toMatchObject([{ answer: 42 }]);
+  expect(await runStatements(c, ['insert into t values (1)', 'rollback'])).toEqual(['INSERT [] T', 'ROLLBACK [] I']);
+  expect(await sql(fixture.primary, 'TABLE t')).toEqual([]);
+});
