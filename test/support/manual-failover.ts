@@ -1,6 +1,6 @@
 // Performs a failover by hand, without agents, for tests that set the router's topology themselves.
 
-import type { Topology } from '@understudy/core/routing';
+import { SERVER_ROLE_QUERY, type Topology } from '@understudy/core/routing';
 import { eventually, sql, type TestMember } from './postgres-fixture.ts';
 import { type ProxyFixture, topologyWithPrimary } from './proxy-fixture.ts';
 
@@ -39,6 +39,23 @@ export async function waitForReplicaCatchUp(fixture: Pick<ProxyFixture, 'primary
       'caught up',
     );
   }
+}
+
+/**
+ * Promotes a replica behind the back of a router that polls the servers for their roles. The promotion follows a poll
+ * that has seen all of the replica's WAL, because only then can a transaction with row locks continue.
+ */
+export async function promoteExternally(replica: TestMember): Promise<void> {
+  await replica.server.stopReceivingWal(5_000);
+  await replica.server.setSynchronousNames({ kind: 'none' }, 60_000);
+  const { at } = await eventually(
+    async () => (await sql(replica, `SELECT clock_timestamp()::text AS at WHERE EXISTS (${HAS_REPLAYED_ALL})`))[0],
+    'the end of replay',
+  );
+  const hasPolled = `SELECT FROM pg_stat_activity WHERE query = $q$${SERVER_ROLE_QUERY}$q$
+    HAVING bool_and(state = 'idle' AND query_start > '${String(at)}')`;
+  await eventually(async () => (await sql(replica, hasPolled)).length, 'the router has polled the replica');
+  await replica.server.promote(null, 60_000);
 }
 
 /**

@@ -6,7 +6,8 @@ import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { has } from '../../support/requirements.ts';
 import { until } from '../../support/wait.ts';
 
-useRelaxedTimeouts();
+// A transaction that outlasts the drain is replayed, and may get 40001.
+useRelaxedTimeouts({ drainTimeoutMs: 60_000 });
 
 describe.runIf(has('pgbench'))('pgbench TPC-B with 16 clients', () => {
   let cluster: TestCluster;

@@ -1,7 +1,7 @@
 import { once } from 'node:events';
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, it } from 'vitest';
 import { ClusterTemplate } from '../../../../test/support/cluster-template.ts';
-import { sleepOnlyOn, waitForSleepingQueries } from '../../../../test/support/manual-failover.ts';
+import { promoteExternally, sleepOnlyOn, waitForSleepingQueries } from '../../../../test/support/manual-failover.ts';
 import { eventually, sql, type TestMember } from '../../../../test/support/postgres-fixture.ts';
 import { addressOf, type ClientBench, clientBenchOn, type RoutedPool } from './fixture.ts';
 
@@ -30,12 +30,6 @@ describe('a failover that the pool is not notified of', () => {
     expect(n.r).toBe(true);
   }
 
-  async function promote(): Promise<void> {
-    await n2.server.stopReceivingWal(5_000);
-    await n2.server.setSynchronousNames({ kind: 'none' }, 60_000);
-    await n2.server.promote(null, 60_000);
-  }
-
   it('holds writes, keeps serving reads, and discovers the new primary', async () => {
     const client = await pool.connect();
     await client.query('insert into t values (1)');
@@ -44,7 +38,7 @@ describe('a failover that the pool is not notified of', () => {
     expect((await client.query('select i, pg_is_in_recovery() as r from t')).rows).toEqual([{ i: 1, r: true }]);
     const writing = client.query('insert into t values (2)');
     const other = pool.query('insert into t values (3)');
-    await promote();
+    await promoteExternally(n2);
     expect((await writing).rowCount).toBe(1);
     expect((await other).rowCount).toBe(1);
     expect(pool.last).toMatchObject({ role: 'primary', server: addressOf(n2) });
@@ -84,7 +78,7 @@ describe('a failover that the pool is not notified of', () => {
     await client.query('begin');
     await client.query('insert into t values (1)');
     await cluster.primary.server.fence();
-    await promote();
+    await promoteExternally(n2);
     await client.query('insert into t values (2)');
     await client.query('commit');
     expect((await pool.query('select i from t order by i')).rows).toEqual([{ i: 1 }, { i: 2 }]);
@@ -97,7 +91,7 @@ describe('a failover that the pool is not notified of', () => {
     await client.query('begin');
     await client.query('insert into t values (1)');
     await cluster.primary.server.fence();
-    await promote();
+    await promoteExternally(n2);
     await expect(client.query('insert into t values (2)')).rejects.toMatchObject({ code: '57P01' });
     await expect(client.query('insert into t values (3)')).rejects.toMatchObject({ code: '25P02' });
     expect((await client.query('rollback')).command).toBe('ROLLBACK');
@@ -111,7 +105,7 @@ describe('a failover that the pool is not notified of', () => {
     await waitForSleepingQueries([cluster.primary]);
     await cluster.primary.server.fence();
     const reading = pool.query('select pg_is_in_recovery() as r, pg_sleep(0.2)');
-    await promote();
+    await promoteExternally(n2);
     expect([(await writing).rowCount, (await reading).rows.length]).toEqual([1, 1]);
     expect((await pool.query('select i from t')).rows).toEqual([{ i: 1 }]);
   });

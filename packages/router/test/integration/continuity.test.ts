@@ -383,11 +383,12 @@ describe('an open transaction whose primary is lost', () => {
       other = await connect(n2);
       await other.query('begin; lock table post in share mode');
     });
-    const committed = Promise.all(clients.map(c => c.query('COMMIT')));
     const waiting = "SELECT 1 AS one FROM pg_stat_activity WHERE wait_event_type = 'Lock'";
     await eventually(async () => (await sql(n2, waiting)).length === clients.length, 'all wait');
     await other!.query('rollback');
-    await committed;
+    // The router stops holding back commits once all replays wait for locks, and a commit would fail the later replays.
+    await Promise.all(clients.map(c => c.query('SELECT 1')));
+    await Promise.all(clients.map(c => c.query('COMMIT')));
     const found = await sql(n2, "SELECT id FROM post WHERE title = 'at once' ORDER BY id");
     expect(found.map(({ id }) => id)).toEqual(ids);
   });

@@ -4,7 +4,7 @@ import type { ServerDiscoveryConfig } from '@understudy/router';
 import { createPolledTopology } from '@understudy/router';
 import pg from 'pg';
 import { afterAll, afterEach, beforeAll, describe, expect, it } from 'vitest';
-import { waitForReplicaCatchUp } from '../../../../../test/support/manual-failover.ts';
+import { promoteExternally, waitForReplicaCatchUp } from '../../../../../test/support/manual-failover.ts';
 import {
   CREDENTIALS,
   eventually,
@@ -259,9 +259,7 @@ describe('an external promotion', () => {
     await fixture.primary.server.fence();
     expect((await reader.query('select i, pg_is_in_recovery() as r from t')).rows).toEqual([{ i: 1, r: true }]);
     const writing = writer.query('insert into t values (2)');
-    await fixture.replica.server.stopReceivingWal(5_000);
-    await fixture.replica.server.setSynchronousNames({ kind: 'none' }, 60_000);
-    await fixture.replica.server.promote(null, 60_000);
+    await promoteExternally(fixture.replica);
     expect((await writing).rowCount).toBe(1);
     expect(await lastRoute(writer)).toContain(nameOf(fixture.replica));
     expect((await reader.query('select count(*)::int as n from t')).rows).toEqual([{ n: 2 }]);
