@@ -52,7 +52,7 @@ export type RequestRecoveryDecision =
   | RecoveryFailure;
 
 export type TransactionRecoveryDecision =
-  | Check<'externalEffect' | 'locks'>
+  | Check<'reads' | 'externalEffect' | 'locks'>
   /** Run the recorded requests again, and then decide again. */
   | { readonly kind: 'replay' }
   /** The replayed transaction takes the place of the lost one. */

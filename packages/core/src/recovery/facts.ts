@@ -139,7 +139,16 @@ export interface TransactionRecoveryFacts {
   readonly mayHaveChanges: boolean;
   /** False only if the transaction has run nothing but plain reads and session commands. */
   readonly mayHaveHeldLocks: boolean;
+  /** True if a completed request of the transaction is classified as a write. */
+  readonly hasWritten: boolean;
+  /** True if the COMMIT was in flight when the transaction seemed to have only read, so that its ID is unknown. */
+  readonly hasUntrackedCommit: boolean;
   readonly findings: {
+    /**
+     * `verified` means that the other facts rest on a catalog that is newer than the transaction's reads on the lost
+     * primary. `unverifiable` means that no primary has supplied one in time.
+     */
+    readonly reads?: 'verified' | 'unverifiable' | undefined;
     readonly externalEffect?: string | null;
     readonly replay?: ReplayResult;
     readonly locks?: LockFindings;

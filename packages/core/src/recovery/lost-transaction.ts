@@ -8,22 +8,32 @@ import type { LockFindings, TransactionRecoveryFacts } from './facts.ts';
 import { fail, findReasonNotToRerun } from './rerun.ts';
 
 export function decideForLostTransaction(facts: TransactionRecoveryFacts): TransactionRecoveryDecision {
-  const { session, nextRequest, hasBeenOnPrimary, findings } = facts;
-  if (findings.replay === undefined) {
-    if (nextRequest === 'rollback') return { kind: 'end', outcome: 'rollback' };
-    if (nextRequest === 'commit' && facts.hasFailed) return { kind: 'end', outcome: 'rollback' };
-    if (nextRequest === 'commit' && !facts.mayHaveChanges) return { kind: 'end', outcome: 'commit' };
-    const reason = hasBeenOnPrimary
-      ? (findReasonNotToRerun(session) ?? findings.externalEffect)
-      : session.replayDisabledReason;
-    if (reason === undefined) return { kind: 'check', subject: 'externalEffect' };
-    return reason === null ? { kind: 'replay' } : fail('rolled-back', reason);
-  }
+  const { findings } = facts;
+  if (findings.replay === undefined) return decideBeforeReplay(facts);
   if (findings.replay.kind === 'failed') return fail('replay-failed', findings.replay.reason);
   if (!facts.mayHaveHeldLocks) return { kind: 'resume' };
   if (findings.locks === undefined) return { kind: 'check', subject: 'locks' };
   const reason = findReasonToDistrustLocks(findings.locks);
   return reason === null ? { kind: 'resume' } : fail('replay-failed', reason);
+}
+
+function decideBeforeReplay(facts: TransactionRecoveryFacts): TransactionRecoveryDecision {
+  const { session, nextRequest, hasBeenOnPrimary, hasUntrackedCommit, findings } = facts;
+  if (nextRequest === 'rollback' || (nextRequest === 'commit' && facts.hasFailed))
+    return { kind: 'end', outcome: 'rollback' };
+  if (hasUntrackedCommit && facts.hasWritten)
+    return fail('outcome-unknown', 'it may have written by way of a view or a function');
+  const needsReplay = nextRequest !== 'commit' || facts.mayHaveChanges;
+  const reason = hasBeenOnPrimary ? findReasonNotToRerun(session) : session.replayDisabledReason;
+  if (needsReplay && reason !== null) return fail('rolled-back', reason);
+  // Neither a commit without a server nor a replay repeats the reads, so none of them may have written.
+  if (findings.reads === undefined) return { kind: 'check', subject: 'reads' };
+  if (findings.reads === 'unverifiable')
+    return fail(hasUntrackedCommit ? 'outcome-unknown' : 'rolled-back', 'the catalog could not be read in time');
+  if (!needsReplay) return { kind: 'end', outcome: 'commit' };
+  const effect = hasBeenOnPrimary ? findings.externalEffect : null;
+  if (effect === undefined) return { kind: 'check', subject: 'externalEffect' };
+  return effect === null ? { kind: 'replay' } : fail('rolled-back', effect);
 }
 
 /** The locks that a plain read takes, as `locktype mode`. They exclude nothing but DDL. */

@@ -443,11 +443,17 @@ describe('for a transaction that is on no server', () => {
     hasBeenOnPrimary: true,
     mayHaveChanges: true,
     mayHaveHeldLocks: true,
-    findings: {},
+    hasWritten: true,
+    hasUntrackedCommit: false,
+    findings: { reads: 'verified' },
   };
   const REPLAY = { kind: 'replay' };
   const RESUME = { kind: 'resume' };
   const SAME = { replay: { kind: 'same' } } as const;
+  const COMMIT_OF_READS = { nextRequest: 'commit', mayHaveChanges: false, hasWritten: false } as const;
+  const UNVERIFIED = { findings: {} };
+  const UNVERIFIABLE = { findings: { reads: 'unverifiable' } } as const;
+  const NO_CATALOG = 'the catalog could not be read in time';
   const end = (outcome: string) => ({ kind: 'end', outcome });
   const holding = (type: string, mode: string, change: Partial<LockFindings> = {}) => ({
     findings: {
@@ -494,12 +500,29 @@ describe('for a transaction that is on no server', () => {
     ['COMMIT with changes', { nextRequest: 'commit' }, check('externalEffect')],
     ['a statement after a failure', { hasFailed: true }, check('externalEffect')],
     ['a statement without changes', { mayHaveChanges: false }, check('externalEffect')],
-    ['no effects', { findings: { externalEffect: null } }, REPLAY],
-    ['effects', { findings: { externalEffect: 'dblink' } }, fail('rolled-back', 'dblink')],
+    ['no effects', { findings: { reads: 'verified', externalEffect: null } }, REPLAY],
+    ['effects', { findings: { reads: 'verified', externalEffect: 'dblink' } }, fail('rolled-back', 'dblink')],
     ['continuity off', OFF, fail('rolled-back', IS_OFF)],
     ['no record', UNRECORDED, fail('rolled-back', 'too long')],
     ['only on replicas', { hasBeenOnPrimary: false, ...OFF }, REPLAY],
     ['only on replicas, no record', { hasBeenOnPrimary: false, ...UNRECORDED }, fail('rolled-back', 'too long')],
+
+    ['ROLLBACK after unverified reads', { nextRequest: 'rollback', ...UNVERIFIED }, end('rollback')],
+    ['COMMIT of unverified reads', { ...COMMIT_OF_READS, ...UNVERIFIED, ...OFF }, check('reads')],
+    ['a statement after unverified reads', UNVERIFIED, check('reads')],
+    ['the same with continuity off', { ...UNVERIFIED, ...OFF }, fail('rolled-back', IS_OFF)],
+    ['COMMIT of unverifiable reads', { ...COMMIT_OF_READS, ...UNVERIFIABLE }, fail('rolled-back', NO_CATALOG)],
+    ['COMMIT of reads in flight', { ...COMMIT_OF_READS, hasUntrackedCommit: true }, end('commit')],
+    [
+      'COMMIT of unverifiable reads in flight',
+      { ...COMMIT_OF_READS, ...UNVERIFIABLE, hasUntrackedCommit: true },
+      fail('outcome-unknown', NO_CATALOG),
+    ],
+    [
+      'COMMIT in flight of reads that turned out to write',
+      { nextRequest: 'commit', hasUntrackedCommit: true, ...UNRECORDED },
+      fail('outcome-unknown', 'it may have written by way of a view or a function'),
+    ],
 
     [
       'a failed replay',

@@ -42,6 +42,10 @@ export class CatalogCache {
     return this.#poller.recordUse(unknownNames);
   }
 
+  confirmChangesUntil(atMs: number): boolean {
+    return this.#poller.confirmChangesUntil(atMs);
+  }
+
   invalidate(): void {
     this.#poller.invalidate();
   }

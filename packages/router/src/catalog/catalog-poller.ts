@@ -85,6 +85,10 @@ export class CatalogPoller {
   #scanDurationMs = 0;
   /** The earliest start of the next poll. Polls on demand thereby use at most half of the connection's time. */
   #nextPollAtMs = 0;
+  /** The start of the last successful poll of a primary (monotonic clock). A replica may lag behind. */
+  #primaryPolledAtMs = Number.NEGATIVE_INFINITY;
+  /** The start of the last poll, unless the topology has changed since. A further poll would ask the same server. */
+  #attemptedAtMs = Number.NEGATIVE_INFINITY;
   /** Ends the pause between two polls. */
   #interruptSleep: (() => void) | null = null;
 
@@ -150,6 +154,17 @@ export class CatalogPoller {
   }
 
   /**
+   * Returns true if the copy has every schema change that a primary had committed at `atMs` (monotonic clock), also
+   * those that bypassed the router. Otherwise brings the next poll forward, if that can help.
+   */
+  confirmChangesUntil(atMs: number): boolean {
+    if (this.#primaryPolledAtMs > atMs) return true;
+    this.recordUse([]);
+    if (this.#attemptedAtMs <= atMs) this.#interruptSleep?.();
+    return false;
+  }
+
+  /**
    * Closes the poller's connection and suspends polling, so that the connection does not block dropping, renaming or
    * copying the database. The next statement in the database resumes polling.
    */
@@ -161,6 +176,7 @@ export class CatalogPoller {
 
   /** Drops the connection if its server has left the topology, since that server may never respond. */
   onTopology(): void {
+    this.#attemptedAtMs = Number.NEGATIVE_INFINITY;
     const { host, port } = this.#connection?.address ?? {};
     if (!this.#options.servers().some(server => server.host === host && server.port === port))
       this.#connection?.destroy(SERVER_REMOVED_ERROR);
@@ -209,6 +225,7 @@ export class CatalogPoller {
     for (let idlePolls = 0; idlePolls < MAX_IDLE_POLLS && !this.#isPollingSuspended && !this.#stopped; idlePolls++) {
       if (this.#wasUsedSinceLastPoll) idlePolls = 0;
       this.#wasUsedSinceLastPoll = false;
+      this.#attemptedAtMs = performance.now();
       try {
         const connection = await this.#ensureConnection();
         await this.#poll(connection);
@@ -292,6 +309,7 @@ export class CatalogPoller {
     this.#resultTypes.isOutdated ||= hasChanged || invalidations !== this.#handledInvalidations;
     await this.#withTimeout(connection, this.#resultTypes.runIfQuick(connection));
     this.#lastActivity = activity;
+    if (activity !== null) this.#primaryPolledAtMs = beganAtMs;
     this.#markLookedUp(requested, beganAtMs);
     this.#handledInvalidations = invalidations;
     this.#needsPoll = false;

@@ -12,13 +12,14 @@ import {
 import type { BackendConnection } from '../backend/connection.ts';
 import { SessionEnded } from '../backend/errors.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
-import { type ClientRequest, isCommit, mayWrite, reclassifyRequest } from '../requests/client-request.ts';
+import { type ClientRequest, isCommit } from '../requests/client-request.ts';
 import type { LostCommit } from '../requests/pending-commit.ts';
 import { recordLostAttempt } from '../requests/request-state.ts';
 import type { InFlightRequest } from '../state/in-flight-request.ts';
 import { describeLostRequests } from './describe-requests.ts';
 import { toRouterFailure } from './failures.ts';
 import { markTransactionLost } from './replay-trigger.ts';
+import { findUnnoticedWrites } from './unnoticed-writes.ts';
 
 /** A lost connection, with the work that was on it. */
 export interface ConnectionLoss {
@@ -53,6 +54,8 @@ export function recoverFromConnectionLoss(
     recordLostAttempt(request, from.member, performance.now());
   }
   const transaction = state.transaction?.connection === from ? state.transaction : null;
+  const hasLostCommit = lost.some(({ request }) => request.statements.some(isCommit));
+  if (transaction !== null) transaction.hasUntrackedCommit = hasLostCommit && !state.transactionMayHaveWritten;
   switch (decision.kind) {
     case 'replay':
       if (transaction !== null) state.pins.revertUncommittedChannels();
@@ -64,7 +67,7 @@ export function recoverFromConnectionLoss(
       return requeueWithDoubts(components, loss, decision.doubts);
     case 'abandon':
       if (transaction !== null) {
-        if (lost.some(({ request }) => request.statements.some(isCommit))) state.pins.recordTransactionEnd('unknown');
+        if (hasLostCommit) state.pins.recordTransactionEnd('unknown');
         state.pins.revertUncommittedChannels();
         context.stats.countRetry('given-up');
       }
@@ -73,18 +76,6 @@ export function recoverFromConnectionLoss(
       return;
     default:
       decision satisfies never;
-  }
-}
-
-/**
- * A read may have run just after a schema change that bypassed the router and turned the read into a write. The COMMIT
- * of its transaction must then not succeed without a server.
- */
-function findUnnoticedWrites({ state, classifier }: SessionComponents): void {
-  if (state.transactionHasWritten || state.isTransactionOnReplica) return;
-  for (const { request } of state.transaction?.recordedRequests ?? []) {
-    reclassifyRequest(request, classifier);
-    state.transactionHasWritten ||= mayWrite(request);
   }
 }
 

@@ -1,6 +1,7 @@
 // The third stage of a recovery: continues a transaction that is open on no server by replaying it, or ends it, as
 // `decideRecovery` decides. A read-only transaction that leaves its replica for the primary takes the same path.
 
+import { performance } from 'node:perf_hooks';
 import {
   decideRecovery,
   type RecoveryFailure,
@@ -26,7 +27,11 @@ import { awaitCatalog, findExternalEffect, getRecoveryDeadlineMs } from './exter
 import { toRouterFailure } from './failures.ts';
 import { forceTransactionIntoFailedState, replayTransaction } from './replay.ts';
 import { readLocksAfterReplay } from './replay-locks.ts';
-import { isRollbackWaitingForReplay, mustRetakeLocks } from './replay-trigger.ts';
+import { isRollbackWaitingForReplay, joinReplayGateIfLocked, mustRetakeLocks } from './replay-trigger.ts';
+import { findUnnoticedWrites } from './unnoticed-writes.ts';
+
+/** Other work may be waiting for the replay, so a wait for the catalog must notice a new primary soon. */
+const CATALOG_POLL_MS = 20;
 
 type Findings = TransactionRecoveryFacts['findings'];
 
@@ -41,29 +46,36 @@ export class TransactionRecovery {
   }
 
   /**
-   * Makes the decisions that need no server. Returns true if the request has been failed. If the request ends the
+   * Makes the decisions that need no server. Returns null if the request can be routed. If the request ends the
    * transaction and no replay is needed, prepares the session so that the router itself answers the request.
    */
-  decideWithoutServer(request: ClientRequest, transaction: OpenTransaction): boolean {
-    const { state, responder } = this.#components;
+  decideWithoutServer(request: ClientRequest, transaction: OpenTransaction): 'dispatched' | 'blocked' | null {
+    const components = this.#components;
+    const { state, responder, catalog } = components;
+    const hadWritten = state.transactionMayHaveWritten;
+    const reads = findUnnoticedWrites(components);
+    if (!hadWritten) joinReplayGateIfLocked(components);
+    const isOverdue = performance.now() > getRecoveryDeadlineMs(components, request);
     const isRollback = request.complete && getCommitOrRollback(request) === 'rollback';
-    const decision = this.#decide(
-      transaction,
-      isRollback ? 'rollback' : isPlainCommit(request) ? 'commit' : 'other',
-      {},
-    );
+    const decision = this.#decide(transaction, isRollback ? 'rollback' : isPlainCommit(request) ? 'commit' : 'other', {
+      reads: reads === 'verified' ? reads : isOverdue ? 'unverifiable' : undefined,
+    });
+    if (decision.kind === 'check' && decision.subject === 'reads') {
+      const nextPoll = catalog.waitForLoad(CATALOG_POLL_MS);
+      return this.#waiter.blockOn(this.#waiter.awaitOrFailOnCancel(request, nextPoll, () => undefined));
+    }
     if (decision.kind === 'fail') {
       this.#countFailure(decision);
       responder.fail(request, toRouterFailure(decision));
-      return true;
+      return 'dispatched';
     }
-    if (decision.kind !== 'end') return false;
+    if (decision.kind !== 'end') return null;
     if (decision.outcome === 'commit')
       state.transaction = new OpenTransaction(UNSPECIFIED_TRANSACTION_MODES, transaction.hints);
     else if (state.status === 'E') state.markFailureReported('E');
     else if (!state.isDeferredTransactionControl(request))
       state.abandonTransaction(primaryLostRollbackError('its client rolled it back'));
-    return false;
+    return null;
   }
 
   /**
@@ -79,7 +91,8 @@ export class TransactionRecovery {
     const deadlineAtMs = getRecoveryDeadlineMs(components, request);
     if (transaction.recordedRequests.some(({ returnedRows }) => returnedRows.length > 0))
       await awaitCatalog(components, deadlineAtMs);
-    let findings: Findings = {};
+    // A lost transaction gets here only after `decideWithoutServer`.
+    let findings: Findings = { reads: 'verified' };
     // If the session ends during a wait, its connection returns to the pool and may belong to another client.
     while (!components.backends.hasEnded && !isRollbackWaitingForReplay(components)) {
       const decision = this.#decide(transaction, 'other', findings);
@@ -128,6 +141,8 @@ export class TransactionRecovery {
       hasBeenOnPrimary: transaction.hasBeenOnPrimary,
       mayHaveChanges: state.transactionMayHaveChanges,
       mayHaveHeldLocks: mustRetakeLocks(state),
+      hasWritten: state.transactionHasWritten,
+      hasUntrackedCommit: transaction.hasUntrackedCommit && transaction.lostOn !== null,
       findings,
     });
   }

@@ -10,10 +10,15 @@ import { type ClientRequest, createRequest, getCommitOrRollback } from '../reque
 import type { SessionState } from '../state/session-state.ts';
 
 /** Records that the open transaction has lost this connection and is kept for a replay. */
-export function markTransactionLost({ context, state }: SessionComponents, from: BackendConnection): void {
-  const run = { term: from.term, startedAtMs: from.serverRunId?.startedAtMs ?? null };
-  state.transaction?.markLost(run);
-  if (mustRetakeLocks(state)) context.replayGate.join(state, run);
+export function markTransactionLost(components: SessionComponents, from: BackendConnection): void {
+  components.state.transaction?.markLost({ term: from.term, startedAtMs: from.serverRunId?.startedAtMs ?? null });
+  joinReplayGateIfLocked(components);
+}
+
+/** Makes the router's other work wait for the replay of the lost transaction, if that may have held locks. */
+export function joinReplayGateIfLocked({ context, state }: SessionComponents): void {
+  const run = state.transaction?.lostOn;
+  if (run && mustRetakeLocks(state)) context.replayGate.join(state, run);
 }
 
 /** Returns true if the open transaction was lost, may have held locks, and has been neither replayed nor given up. */

@@ -36,7 +36,8 @@ export class SessionRecovery {
     if (request.progress.sentMessageCount > 0 || isSkipped(request)) return null;
     const { transaction } = state;
     const isTransactionLost = transaction !== null && transaction.lostOn !== null && !state.hasUnresolvedLoss;
-    if (isTransactionLost && this.#transactionRecovery.decideWithoutServer(request, transaction)) return 'dispatched';
+    const result = isTransactionLost ? this.#transactionRecovery.decideWithoutServer(request, transaction) : null;
+    if (result !== null) return result;
     const { opened } = context.replayGate;
     if (opened === null || mustRetakeLocks(state) || state.hasUnresolvedLoss) return null;
     const isAutocommitRead = request.destination === 'replica' && state.status === 'I';

@@ -13,6 +13,7 @@ import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
 import { estimateDurationOnIdleServerMs, recordStatementRunStats } from '../lanes/lane-manager.ts';
 import { recoverFromConnectionLoss } from '../recovery/connection-loss.ts';
+import { recordLeadingPrimaryRead } from '../recovery/unnoticed-writes.ts';
 import {
   type ClientRequest,
   getSideEffectsOfCalledCode,
@@ -136,6 +137,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     }
     if (state.applyPrimaryCompletion(entry, status, sideEffects)) freshness.recordCommit(state.consistencyState);
     else if (status === 'I' && !isOnlySetOrShow(request)) freshness.recordPrimaryRead(state.consistencyState);
+    recordLeadingPrimaryRead(state, request);
   }
 
   onReadyForQueryForwarded({ connection, request }: InFlightRequest, status: TransactionStatus): void {

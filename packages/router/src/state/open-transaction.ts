@@ -91,6 +91,13 @@ export class OpenTransaction {
    * from the backend. Set only if the connection was lost during the commit.
    */
   unauditedRequests: readonly ClientRequest[] = [];
+  /**
+   * Set if reads ran on a primary before the first write: the classifier's generation for the first of them, and the
+   * time at which the last one completed (monotonic clock). See `recovery/unnoticed-writes.ts`.
+   */
+  leadingPrimaryReads: { readonly generation: number; readonly lastAtMs: number } | null = null;
+  /** True if the COMMIT was in flight on the lost primary without an ID query, because the transaction had only read. */
+  hasUntrackedCommit = false;
 
   constructor(
     modes: TransactionModes | null,

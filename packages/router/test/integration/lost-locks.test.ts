@@ -10,6 +10,7 @@ import {
   killPrimaryAndFailOver,
   n2,
   n3,
+  rowsOnNewPrimary,
   useFailoverFixture,
   waitForCatalog,
   waitForCatalogRefresh,
@@ -121,8 +122,18 @@ describe('a transaction that held locks on the lost primary', () => {
   });
 });
 
-test('a ROLLBACK, and the COMMIT of a transaction that only read, need no primary', async () => {
+test('a ROLLBACK, and the COMMIT of reads that the catalog has confirmed since, need no primary', async () => {
   const writer = await openTransaction('insert into t values (1)');
+  const reader = await openTransaction('select now() from t');
+  // The first poll may have begun before the read.
+  await waitForCatalogRefresh('first');
+  await waitForCatalogRefresh('second');
+  await fixture.primary.server.fence();
+  fixture.topology.set({ ...fixture.topology.current(), primary: { kind: 'absent', reason: 'n1 is down' } });
+  expect([await commit(reader), await runStatements(writer, ['rollback'])]).toEqual([COMMITTED, ['ROLLBACK [] I']]);
+});
+
+test('the COMMIT of a transaction that only read succeeds without a replay', async () => {
   const idle = await openTransaction('select now() from t');
   const unrecorded = await openTransaction("select repeat('x', 5000000)");
   const committing = await openTransaction('select 1 as committing');
@@ -133,10 +144,8 @@ test('a ROLLBACK, and the COMMIT of a transaction that only read, need no primar
   process.kill(Number(backend?.['pid']), 'SIGSTOP');
   const inFlight = commit(committing);
   await idle.query('select 1');
-  await fixture.primary.server.fence();
-  fixture.topology.set({ ...fixture.topology.current(), primary: { kind: 'absent', reason: 'n1 is down' } });
+  await killPrimaryAndFailOver();
   expect([await inFlight, await commit(idle), await commit(unrecorded)]).toEqual([COMMITTED, COMMITTED, COMMITTED]);
-  expect(await runStatements(writer, ['rollback'])).toEqual(['ROLLBACK [] I']);
 });
 
 test('a write is remembered when a later request fails before its COMMIT', async () => {
@@ -157,4 +166,48 @@ test('a read counts as a write if the router has since learned that its function
   await killPrimaryAndFailOver();
   expect(await commit(c)).toBe(COMMITTED);
   expect(await sql(n2, 'SELECT i FROM t WHERE i = 1')).toEqual([{ i: 1 }]);
+});
+
+describe('a read that a schema change has turned into a write, unseen by the router', () => {
+  /** Returns a client whose open transaction has inserted a row by such a read on the primary. */
+  async function writeUnnoticed(): Promise<pg.Client> {
+    await setUp('CREATE FUNCTION f() RETURNS int LANGUAGE sql AS $$ SELECT 1 $$');
+    const c = await connectClient(fixture);
+    await waitForCatalog(c);
+    await runStatements(c, ["set understudy.route = 'primary'", 'begin']);
+    await blockCatalogRefresh();
+    await setUp(
+      'CREATE OR REPLACE FUNCTION f() RETURNS int LANGUAGE sql AS $$ INSERT INTO t VALUES (1) RETURNING i $$',
+    );
+    await c.query('select f()');
+    return c;
+  }
+
+  test.each([
+    ['commits', ['commit'], [1]],
+    ['goes on', ['insert into t values (2)', 'commit'], [1, 2]],
+  ])('is replayed if its transaction %s', async (_, texts, rows) => {
+    const c = await writeUnnoticed();
+    await killPrimaryAndFailOver();
+    expect((await runStatements(c, texts)).at(-1)).toBe(COMMITTED);
+    expect((await rowsOnNewPrimary()).slice(0, -5)).toEqual(rows);
+  });
+
+  test('is reported as rolled back if its transaction has no record', async () => {
+    const c = await writeUnnoticed();
+    await c.query("select repeat('x', 5000000)");
+    await killPrimaryAndFailOver();
+    expect(await commit(c)).toMatch(/^57P01 .* I$/);
+  });
+
+  test('has an unknown outcome if its COMMIT was in flight', async () => {
+    const c = await writeUnnoticed();
+    await fixture.primary.server.setSynchronousNames({ kind: 'blocked' }, 60_000);
+    const outcome = commit(c);
+    const waits = "SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+    await eventually(async () => (await sql(fixture.primary, waits)).length, 'the commit waits');
+    await waitForReplicaCatchUp(fixture);
+    await killPrimaryAndFailOver();
+    expect(await outcome).toMatch(/^08007 .* I$/);
+  });
 });

@@ -84,12 +84,12 @@ export async function blockCatalogRefresh(): Promise<() => void> {
   return () => void process.kill(Number(pid), 'SIGCONT');
 }
 
-/** Waits until the router has read the catalog again. It creates a table for that purpose, so call it only once. */
-export async function waitForCatalogRefresh(): Promise<void> {
-  await sql(fixture.primary, 'CREATE TABLE refreshed ()');
+/** Waits until the router has read the catalog again. It creates a table of this name for that purpose. */
+export async function waitForCatalogRefresh(table = 'refreshed'): Promise<void> {
+  await sql(fixture.primary, `CREATE TABLE ${table} ()`);
   const c = await connectClient(fixture);
   await eventually(async () => {
-    await c.query('table refreshed');
+    await c.query(`table ${table}`);
     return !(await lastRoute(c)).startsWith(fixture.primary.id);
   }, 'the router knows the new table');
 }
