@@ -6,6 +6,7 @@ import { defineConfig } from 'vitest/config';
 /** Files that take long or download other software. Every guarantee must keep a test outside this list. */
 const SLOW = [
   'packages/core/test/sim/{many-seeds,mutations}.test.ts',
+  'packages/router/test/integration/listener-switchover.test.ts',
   'packages/router/test/integration/lost-locks.test.ts',
   'packages/router/test/integration/lost-session-state.test.ts',
   'packages/router/test/integration/catalog-isolation.test.ts',

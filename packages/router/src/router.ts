@@ -25,6 +25,7 @@ import { Session, type SessionOptions } from './session/session.ts';
 import type { RouterCounters } from './stats/counters.ts';
 import { InterruptedWorkReporter } from './stats/interrupted-work.ts';
 import type { StatementSampler } from './stats/statement-sampler.ts';
+import { NotificationDrain } from './topology/notification-drain.ts';
 import { PrimaryStopDetector } from './topology/primary-stops.ts';
 import { ReplayGate } from './topology/replay-gate.ts';
 import type { RouterEvent, TopologySource } from './topology/source.ts';
@@ -60,6 +61,7 @@ export class Router {
   readonly context: SessionContext;
   /** Groups clients with equivalent logins, so that they share connection pools. */
   readonly poolUsers: PoolUserRegistry;
+  readonly notificationDrain: NotificationDrain;
   readonly #longReadMonitor: LongReadMonitor;
   readonly #clientTimeouts: ClientTimeoutEnforcer;
   readonly #interruptedWorkReporter: InterruptedWorkReporter;
@@ -97,8 +99,9 @@ export class Router {
       },
     );
     const replayGate = new ReplayGate(topologyTracker, options, onEvent);
-    // A flush takes a transaction ID, which the check after a replay would take for another client's write.
-    positions.mayFlushWal = () => replayGate.opened === null;
+    this.notificationDrain = new NotificationDrain(topologyTracker, replayGate, this.#sessions);
+    // A flush takes a transaction ID, which the checks after a replay or a LISTEN would take for a client's write.
+    positions.mayFlushWal = () => replayGate.opened === null && !this.notificationDrain.isAwaitingShutdown;
     const pools = new PoolManager(options, (member, barrier) => freshness.waitUntilReplayed(member, barrier));
     this.poolUsers = new PoolUserRegistry(() => {
       // A login that was not seen before may depend on a recent change to the role on the primary, such as CREATE ROLE.
@@ -181,6 +184,7 @@ export class Router {
     this.#interruptedWorkReporter.stop();
     this.#longReadMonitor.stop();
     this.#primaryStops.stop();
+    this.notificationDrain.stop();
     topologyTracker.stop();
     this.context.replayGate.stop();
     positions.stop();
@@ -198,6 +202,7 @@ export class Router {
     lanes.onTopology(topologyTracker.topology);
     for (const session of this.#sessions) session.onTopology();
     this.#primaryStops.onTopology(topologyTracker.topology);
+    this.notificationDrain.onTopology();
     this.#onTopology();
   }
 }

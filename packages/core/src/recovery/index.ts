@@ -11,3 +11,4 @@ export {
   type LostSessionFacts,
   type LostSessionState,
 } from './lost-session-state.ts';
+export { mayHaveMissedNotifications } from './missed-notifications.ts';

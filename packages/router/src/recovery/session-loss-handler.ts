@@ -13,6 +13,7 @@ import {
   predictTransactionStatus,
 } from '../requests/client-request.ts';
 import type { SessionLoss } from '../state/session-loss.ts';
+import { ListenerHandover } from './listener-handover.ts';
 import { mayHaveChangedSessionState } from './lost-session-state.ts';
 
 const CATALOG_POLL_MS = 200;
@@ -23,11 +24,13 @@ export class SessionLossHandler {
   readonly #waiter: RequestWaiter;
   readonly #loop: SessionLoop;
   #isVerifying = false;
+  readonly listenerHandover: ListenerHandover;
 
   constructor(components: SessionComponents, waiter: RequestWaiter, loop: SessionLoop) {
     this.#components = components;
     this.#waiter = waiter;
     this.#loop = loop;
+    this.listenerHandover = new ListenerHandover(components);
   }
 
   /**
@@ -108,7 +111,7 @@ export class SessionLossHandler {
     let { status } = state;
     return {
       pins: [...loss.pins],
-      wasListening: loss.wasListening,
+      missedNotifications: !loss.wasListening ? 'no' : this.listenerHandover.isPossible ? 'unverified' : 'yes',
       usedUnloggedData: loss.unloggedDataFinding,
       ranStatefulCode: loss.statefulCodeFinding,
       unreadSettings: loss.settingRequests?.length === 0 ? 'none' : canRepeatSettings ? 'repeatable' : 'unrepeatable',
@@ -123,10 +126,12 @@ export class SessionLossHandler {
     };
   }
 
-  /** Settles the facts that need a current catalog. If there is none within `holdTimeoutMs`, assumes the worst. */
+  /** Settles the facts that need a primary or its catalog. If there is none within `holdTimeoutMs`, assumes the worst. */
   async #verify(loss: SessionLoss): Promise<void> {
     const { context, classifier, catalog } = this.#components;
     const deadlineAtMs = performance.now() + context.options.holdTimeoutMs;
+    if (loss.wasListening) await this.#verifyNotifications(loss, deadlineAtMs);
+    if (loss.wasListening) return;
     while (loss.statefulCodeFinding === 'unverified') await this.#verifyStatefulCode(loss);
     while (!loss.ranStatefulCode && !this.#loop.ended) {
       for (const tracker of loss.unloggedData) tracker.verify(classifier, catalog, false);
@@ -134,6 +139,13 @@ export class SessionLossHandler {
       if (performance.now() > deadlineAtMs) for (const tracker of loss.unloggedData) tracker.assumeUsed();
       else await catalog.waitForLoad(CATALOG_POLL_MS);
     }
+  }
+
+  async #verifyNotifications(loss: SessionLoss, deadlineAtMs: number): Promise<void> {
+    const { state, client, inFlight } = this.#components;
+    loss.wasListening = !(await this.listenerHandover.listenOnNextPrimary(deadlineAtMs));
+    this.listenerHandover.end();
+    if (!loss.wasListening && state.status === 'I' && inFlight.size === 0) client.flushNotifications();
   }
 
   async #verifyStatefulCode(loss: SessionLoss): Promise<void> {

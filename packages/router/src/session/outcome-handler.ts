@@ -67,7 +67,8 @@ export class RequestOutcomeHandler implements InFlightObserver {
   onNotification(): 'forwardNotification' | 'deferNotification' {
     const { context, state } = this.#components;
     context.freshness.recordPrimaryRead(state.consistencyState);
-    return state.status === 'I' ? 'forwardNotification' : 'deferNotification';
+    // A listener that has moved to another primary must not get a notification while it may have missed an earlier one.
+    return state.status === 'I' && !state.loss?.wasListening ? 'forwardNotification' : 'deferNotification';
   }
 
   onResponseComplete(entry: InFlightRequest, status: TransactionStatus): void {

@@ -433,6 +433,15 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
         connection.destroy(new Error(`${connection.member} is no replica any more`));
       }
     });
+    this.#lossHandler.listenerHandover.onTopology();
+  }
+
+  get isListening(): boolean {
+    return this.#components.state.pins.isListening;
+  }
+
+  async receiveNotifications(xid: string): Promise<void> {
+    if (this.isListening && !this.isBusyOnPrimary) await this.#lossHandler.listenerHandover.receiveNotifications(xid);
   }
 
   onPrimaryDraining(): void {
@@ -584,6 +593,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     this.#socket.setTimeout(LINGER_MS, () => this.#socket.destroy());
     this.#components.backends.end(this.#components.state);
     this.#components.context.replayGate.leave(this.#components.state);
+    this.#lossHandler.listenerHandover.end();
     this.#onEnd();
   }
 

@@ -174,7 +174,7 @@ test.each([
   expect(await closed).toBe('FATAL 57P01 rows of unlogged tables');
 });
 
-test('a switchover closes lock holders and listeners', async () => {
+test('a shutdown without a drain closes lock holders and listeners', async () => {
   const clients = await openSessions([['select pg_advisory_lock(1)'], ['listen news']]);
   const closed = clients.map(whenClosed);
   await fixture.primary.server.stop(60_000);

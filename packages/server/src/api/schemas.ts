@@ -234,6 +234,7 @@ export const topologyResponseSchema: z.ZodType<types.TopologyResponse> = z.stric
     startedAtMs: count.optional(),
     xidBoundary: z.string().optional(),
     firstOpenXid: z.string().optional(),
+    switchoverXidCount: count.optional(),
     crashRestart: z.strictObject({ timeline: count, checkpointLsn: z.string() }).optional(),
     restart: z.strictObject({ before: count, xidBoundary: z.string() }).optional(),
     primary: z.discriminatedUnion('kind', [

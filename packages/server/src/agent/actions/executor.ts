@@ -390,7 +390,7 @@ export class ActionExecutor {
     if (currentNames.kind !== 'blocked') await server.setSynchronousNames({ kind: 'blocked' }, SETTINGS_TIMEOUT_MS);
     promotionMarker.write(term);
     const promoted = server.promote(timeline, PROMOTE_TIMEOUT_MS);
-    const firstOpenXid = server.advanceSequences(promoted, PROMOTE_TIMEOUT_MS).catch((error: Error) => {
+    const advanced = server.advanceSequences(promoted, PROMOTE_TIMEOUT_MS).catch((error: Error) => {
       this.#context.log(`sequences could not skip numbers after the promotion: ${error.message}`);
       return null;
     });
@@ -408,7 +408,9 @@ export class ActionExecutor {
         server.setSynchronousNamesNoWait(parseSynchronousStandbyNames(synchronousNames)),
       ]);
       localState.xidBoundary = xidBoundary;
-      localState.firstOpenXid = await raceTimeout(firstOpenXid, ADVANCE_SEQUENCES_WAIT_MS);
+      const advance = await raceTimeout(advanced, ADVANCE_SEQUENCES_WAIT_MS);
+      localState.firstOpenXid = advance?.nextXid ?? null;
+      localState.promotionXidCount = advance?.xidCount ?? null;
     } catch (error) {
       await server.fence();
       promotionMarker.remove();

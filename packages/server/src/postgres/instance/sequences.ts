@@ -28,7 +28,15 @@ const ADVANCE_SQL = `SET synchronous_commit = off;
     LATERAL (SELECT pg_catalog.pg_sequence_last_value(seqrelid::pg_catalog.regclass) AS last, (2 * seqcache + ${SEQ_LOG_VALS}) * seqincrement AS most) s,
     LATERAL pg_catalog.generate_series(1, seqcache + ${SEQ_LOG_VALS})
   WHERE last IS NOT NULL AND NOT seqcycle
-    AND CASE WHEN seqincrement > 0 THEN last <= seqmax - most ELSE last >= seqmin - most END`;
+    AND CASE WHEN seqincrement > 0 THEN last <= seqmax - most ELSE last >= seqmin - most END;
+  SELECT pg_catalog.pg_current_xact_id_if_assigned() AS xid`;
+
+/** The transaction IDs that advancing the sequences has used. */
+export interface SequenceAdvance {
+  /** The first transaction ID (xid8, in decimal) above those of this work. */
+  readonly nextXid: string;
+  readonly xidCount: number;
+}
 
 /**
  * Makes the sequences of a new primary skip the values that the old primary may have handed out last. PostgreSQL itself
@@ -38,23 +46,25 @@ const ADVANCE_SQL = `SET synchronous_commit = off;
  * interrupted transactions with the values obtained from the old primary, so the same value would be used twice.
  *
  * The connections are opened without waiting for `promotion`, so that the sequences can be advanced as soon as it
- * resolves. Returns the first transaction ID (xid8, in decimal) above those of this work. Throws connection errors.
+ * resolves. Throws connection errors.
  */
 export async function advanceSequences(
   endpoint: Endpoint,
   promotion: Promise<unknown>,
   timeoutMs: number,
-): Promise<string | null> {
+): Promise<SequenceAdvance | null> {
+  let xidCount = 0;
   const advance = async (database: string | null): Promise<void> => {
     if (database === null) return;
     await withConnection({ ...endpoint, database }, { timeoutMs }, async connection => {
       await promotion;
-      await connection.query(ADVANCE_SQL);
+      if ((await connection.query(ADVANCE_SQL)).at(-1)?.[0]?.['xid']) xidCount += 1;
     });
   };
   return await withConnection(endpoint, { timeoutMs }, async connection => {
     const [databases = []] = await connection.query(DATABASES_SQL);
     await Promise.all([promotion, ...databases.map(({ name = null }) => advance(name))]);
-    return (await connection.query(XID_BOUNDARY_SQL))[0]?.[0]?.['xid'] ?? null;
+    const nextXid = (await connection.query(XID_BOUNDARY_SQL))[0]?.[0]?.['xid'];
+    return nextXid ? { nextXid, xidCount } : null;
   });
 }

@@ -54,7 +54,7 @@ import {
   stopReceivingWal,
 } from './replication.ts';
 import type { RunningServer } from './running-server.ts';
-import { advanceSequences } from './sequences.ts';
+import { advanceSequences, type SequenceAdvance } from './sequences.ts';
 import { advanceSlot, disconnectLogicalConsumers, dropSlot, ensureSlot, listSlots } from './slots.ts';
 import { walEndsWithShutdownCheckpoint } from './standby-source.ts';
 import { classifyStartFailure, FENCE_TIMEOUT_MS, prepareServerStart, type ServerStartRole } from './start.ts';
@@ -437,7 +437,7 @@ export class PostgresServer {
   /**
    * As soon as `promotion` resolves, advances the sequences past the values that the old primary may have handed out.
    */
-  async advanceSequences(promotion: Promise<unknown>, timeoutMs: number): Promise<string | null> {
+  async advanceSequences(promotion: Promise<unknown>, timeoutMs: number): Promise<SequenceAdvance | null> {
     return await advanceSequences(this.endpoint, promotion, timeoutMs);
   }
 
