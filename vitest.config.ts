@@ -6,6 +6,7 @@ import { defineConfig } from 'vitest/config';
 /** Files that take long or download other software. Every guarantee must keep a test outside this list. */
 const SLOW = [
   'packages/core/test/sim/{many-seeds,mutations}.test.ts',
+  'packages/router/test/integration/continuity.test.ts',
   'packages/router/test/integration/listener-switchover.test.ts',
   'packages/router/test/integration/lost-locks.test.ts',
   'packages/router/test/integration/lost-session-state.test.ts',
@@ -16,14 +17,15 @@ const SLOW = [
   'packages/server/test/integration/node/supervisor.test.ts',
   'packages/server/test/integration/postgres/{logical-copy,same-database}.test.ts',
   'packages/server/test/integration/proxy/explain.test.ts',
-  'test/browser/tour.test.ts',
+  'test/browser/*.test.ts',
   'test/clients/*.test.ts',
   'test/consistency/*.test.ts',
-  'test/e2e/adoption/{adopt,adopt-patroni,adopt-settings,copy-server}.test.ts',
+  'test/e2e/adoption/{adopt,adopt-patroni,adopt-settings,copy-server,release}.test.ts',
   'test/e2e/cluster/{lost-store,member-services,minor-upgrade,postgres-providers,published-packages,restart,topologies}.test.ts',
   'test/e2e/disaster-recovery/{backup,copies,point-in-time-restore,standby,standby-machines}.test.ts',
-  'test/e2e/docs/blog-example.test.ts',
+  'test/e2e/docs/{blog-example,tutorial}.test.ts',
   'test/e2e/failover/{durability,logical-replication}.test.ts',
+  'test/e2e/proxy/{external-servers,socket-activation}.test.ts',
   'test/long/*.test.ts',
   'test/machines/*.test.ts',
 ];
