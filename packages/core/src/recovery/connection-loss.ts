@@ -38,7 +38,7 @@ function findReasonNotToReplay(facts: ConnectionLossFacts): string | null {
   if (requests.some(({ isOutOfAttempts }) => isOutOfAttempts)) return OUT_OF_ATTEMPTS;
   // A transaction that changed nothing can commit without a replay.
   const mayOnlyCommit = transaction === 'lost-unchanged' && requests.every(({ control }) => control === 'commit');
-  if (mayOnlyCommit && session.lostState === null) return null;
+  if (mayOnlyCommit && session.lostState.length === 0) return null;
   // Requests that follow the end of the transaction would be resent without the checks that precede a replay.
   const endIndex = mayHaveRun.findIndex(({ statusAfter }) => statusAfter === 'I');
   if (endIndex >= 0 && requests.slice(endIndex + 1).some(({ mayHaveExternalEffects }) => mayHaveExternalEffects))

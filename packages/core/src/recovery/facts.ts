@@ -2,6 +2,7 @@
 // an absent finding has not been checked yet.
 
 import type { ReadyForQueryStatus } from '../sql/transaction/state.ts';
+import type { LostSessionState } from './lost-session-state.ts';
 
 /** The value of the setting `understudy.continuity`. */
 export type Continuity = 'on' | 'commits' | 'off';
@@ -9,8 +10,8 @@ export type Continuity = 'on' | 'commits' | 'off';
 /** The facts about a session that limit what may run again. */
 export interface SessionFacts {
   readonly continuity: Continuity;
-  /** Describes the state that was lost with the backend and that the work may depend on. Null if there was none. */
-  readonly lostState: string | null;
+  /** The state that was lost with the backend and that the work may depend on. */
+  readonly lostState: readonly LostSessionState[];
   /** Why the router has no complete record of the open transaction. Null if it has one, or if none is open. */
   readonly replayDisabledReason: string | null;
 }

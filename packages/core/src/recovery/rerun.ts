@@ -8,7 +8,7 @@ export const OUT_OF_ATTEMPTS = 'it was lost with several servers';
 /** Returns why the session's work may not run again after it was rolled back, or null if it may. */
 export function findReasonNotToRerun({ continuity, lostState, replayDisabledReason }: SessionFacts): string | null {
   if (continuity !== 'on') return `understudy.continuity is ${continuity}`;
-  return lostState === null ? replayDisabledReason : `the session lost ${lostState} with the server`;
+  return lostState.length === 0 ? replayDisabledReason : `the session lost ${lostState.join(', ')} with the server`;
 }
 
 export const fail = (error: RecoveryFailure['error'], reason: string = ''): RecoveryFailure => ({

@@ -11,15 +11,15 @@ import {
   type TransactionRecoveryFacts,
 } from '../../src/recovery/index.ts';
 
-const SESSION: SessionFacts = { continuity: 'on', lostState: null, replayDisabledReason: null };
+const SESSION: SessionFacts = { continuity: 'on', lostState: [], replayDisabledReason: null };
 const OFF = { session: { ...SESSION, continuity: 'off' } } as const;
 const COMMITS_ONLY = { session: { ...SESSION, continuity: 'commits' } } as const;
 const UNRECORDED = { session: { ...SESSION, replayDisabledReason: 'too long' } };
-const LOST_STATE = { session: { ...SESSION, lostState: 'temporary objects' } };
+const LOST_STATE = { session: { ...SESSION, lostState: ['temporary objects', 'notifications'] } } as const;
 
 const IS_OFF = 'understudy.continuity is off';
 const IS_COMMITS_ONLY = 'understudy.continuity is commits';
-const HAS_LOST_STATE = 'the session lost temporary objects with the server';
+const HAS_LOST_STATE = 'the session lost temporary objects, notifications with the server';
 const OUT_OF_ATTEMPTS = 'it was lost with several servers';
 
 const RETRY = { kind: 'retry' };

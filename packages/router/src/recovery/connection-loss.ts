@@ -84,7 +84,7 @@ function describeLoss(
   { from, lost, cause, hasLostSettings }: ConnectionLoss,
 ): ConnectionLossFacts {
   const { transaction, pins } = state;
-  const lostPins = from.role === 'primary' && pins.hasPinsOtherThanListen ? pins.description : null;
+  const lostPins = from.role === 'primary' ? pins.reasons : [];
   const lostTransaction = state.transactionMayHaveChanges ? 'lost' : 'lost-unchanged';
   return {
     stage: 'connection',
@@ -95,7 +95,7 @@ function describeLoss(
     isMidRow: from.isMidRow && lost[0]?.responseStarted === true,
     session: {
       continuity: state.routerSettings.continuity,
-      lostState: lostPins ?? (hasLostSettings ? 'settings' : null),
+      lostState: hasLostSettings ? [...lostPins, 'settings of the last transaction'] : lostPins,
       replayDisabledReason: transaction?.replayDisabledReason ?? null,
     },
     transaction: transaction === null ? 'none' : transaction.connection === from ? lostTransaction : 'elsewhere',

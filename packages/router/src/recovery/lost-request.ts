@@ -14,7 +14,7 @@ import type { RequestInDoubt } from '../requests/request-state.ts';
 import { resolveCommitStatus } from './commit-status.ts';
 import { findExternalEffect, getRecoveryDeadlineMs } from './external-effects.ts';
 import { toRouterFailure } from './failures.ts';
-import { lostRequestMayHaveWritten, mayHaveChangedSessionState } from './lost-session-state.ts';
+import { lostRequestMayHaveWritten, mayHaveChangedSessionState } from './reclassify-lost-requests.ts';
 
 type Findings = RequestRecoveryFacts['findings'];
 type Check = Extract<RequestRecoveryDecision, { kind: 'check' }>;
@@ -57,7 +57,7 @@ function describe(
     stage: 'request',
     session: {
       continuity: state.routerSettings.continuity,
-      lostState: state.hasUnresolvedLoss ? 'state' : null,
+      lostState: state.lostState,
       replayDisabledReason: state.transaction?.replayDisabledReason ?? null,
     },
     doubt: doubt.kind,

@@ -133,7 +133,7 @@ export class TransactionRecovery {
       stage: 'transaction',
       session: {
         continuity: state.routerSettings.continuity,
-        lostState: null,
+        lostState: state.lostState,
         replayDisabledReason: transaction.replayDisabledReason,
       },
       nextRequest,

@@ -14,7 +14,7 @@ import {
 } from '../requests/client-request.ts';
 import type { SessionLoss } from '../state/session-loss.ts';
 import { ListenerHandover } from './listener-handover.ts';
-import { mayHaveChangedSessionState } from './lost-session-state.ts';
+import { mayHaveChangedSessionState } from './reclassify-lost-requests.ts';
 
 const CATALOG_POLL_MS = 200;
 

@@ -146,9 +146,9 @@ export class BackendPins {
     return false;
   }
 
-  /** The pins as a human-readable list. */
-  get description(): string {
-    return [...this.#pins].join(', ');
+  /** The pins other than LISTEN. */
+  get reasons(): readonly BackendPinReason[] {
+    return [...this.#pins];
   }
 
   /** True if a committed LISTEN may be in effect. */

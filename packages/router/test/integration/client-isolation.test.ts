@@ -80,6 +80,19 @@ describe('clients that share a few backends are isolated from each other', () =>
     await observer.query('DROP DOMAIN locking');
   });
 
+  test("a listener's connection is not given to another client after it has refused a setting", async () => {
+    const proxy = await startExtraProxy(fixture, {});
+    const listener = await connectClient(proxy);
+    // Loading PL/pgSQL reserves its prefix on the connection to the primary, but not on the one to the replica.
+    await listener.query('DO $$ BEGIN END $$');
+    await listener.query('LISTEN kept');
+    await eventually(() => queryValue(listener, 'SELECT pg_is_in_recovery()'), 'the catalog');
+    for (const text of ['BEGIN READ ONLY', 'SELECT 1', 'SET plpgsql.nothing = 1', 'COMMIT']) await listener.query(text);
+    await expect(listener.query('NOTIFY kept')).rejects.toMatchObject({ severity: 'FATAL', code: '57P01' });
+    const channels = '/* understudy:primary */ SELECT pg_listening_channels()';
+    expect(await queryValue(await connectClient(proxy), channels)).toBeUndefined();
+  });
+
   describe('settings', () => {
     const NAMES = [
       'work_mem',
