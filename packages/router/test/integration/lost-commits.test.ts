@@ -423,7 +423,7 @@ test('statements pipelined behind BEGIN do not autocommit when the router fails 
   const c = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser);
   const rest = [extendedQuery('insert into t values (8)'), frontend.SYNC, frontend.encodeQuery('commit')];
   c.send(extendedQuery('begin'), extendedQuery("set understudy.route = 'nowhere'"), frontend.SYNC, ...rest);
-  expect(messageTypes(await c.untilReady(3))).toBe('EZEZCZ');
+  expect(messageTypes(await c.untilReady(3))).toBe('12CEZEZCZ');
   expect(await sql(fixture.primary, 'SELECT i FROM t')).toEqual([]);
 });
 
@@ -495,7 +495,7 @@ test('a setting made by a new function is not lost silently with the transaction
   await waitForReplicaCatchUp(fixture);
   const c = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser);
   const insert = `insert into t select current_setting('geqo_effort')::int from ${sleepOnlyOn(fixture.primary)}`;
-  c.send(frontend.encodeQuery('select sets()'), extendedQuery('begin'), extendedQuery(insert), frontend.SYNC);
+  c.send(frontend.encodeQuery('select sets()'), frontend.encodeQuery(`begin; ${insert}`));
   await c.untilReady();
   await waitForSleepingQueries([fixture.primary]);
   await killPrimaryAndFailOver();

@@ -28,11 +28,11 @@ async function setUp(text: string): Promise<void> {
   await waitForReplicaCatchUp(fixture);
 }
 
-/** Returns a new client that has run these statements in an open transaction. */
+/** Returns a new client that has run these statements in an open transaction on the primary. */
 async function openTransaction(...texts: string[]): Promise<pg.Client> {
   const c = await connectClient(fixture);
   await waitForCatalog(c);
-  for (const text of ['begin', ...texts]) await c.query(text);
+  for (const text of ["set understudy.route = 'primary'", 'begin', ...texts]) await c.query(text);
   return c;
 }
 
@@ -172,9 +172,7 @@ describe('a read that a schema change has turned into a write, unseen by the rou
   /** Returns a client whose open transaction has inserted a row by such a read on the primary. */
   async function writeUnnoticed(): Promise<pg.Client> {
     await setUp('CREATE FUNCTION f() RETURNS int LANGUAGE sql AS $$ SELECT 1 $$');
-    const c = await connectClient(fixture);
-    await waitForCatalog(c);
-    await runStatements(c, ["set understudy.route = 'primary'", 'begin']);
+    const c = await openTransaction();
     await blockCatalogRefresh();
     await setUp(
       'CREATE OR REPLACE FUNCTION f() RETURNS int LANGUAGE sql AS $$ INSERT INTO t VALUES (1) RETURNING i $$',
