@@ -126,7 +126,7 @@ export class SessionLossHandler {
     };
   }
 
-  /** Settles the facts that need a primary or its catalog. If there is none within `holdTimeoutMs`, assumes the worst. */
+  /** Settles the facts that need a primary or its catalog. Without one after `holdTimeoutMs`, assumes the worst. */
   async #verify(loss: SessionLoss): Promise<void> {
     const { context, classifier, catalog } = this.#components;
     const deadlineAtMs = performance.now() + context.options.holdTimeoutMs;

@@ -96,7 +96,7 @@ export class OpenTransaction {
    * time at which the last one completed (monotonic clock). See `recovery/unnoticed-writes.ts`.
    */
   leadingPrimaryReads: { readonly generation: number; readonly lastAtMs: number } | null = null;
-  /** True if the COMMIT was in flight on the lost primary without an ID query, because the transaction had only read. */
+  /** True if the COMMIT was in flight when the connection was lost, and the transaction seemed to have only read. */
   hasUntrackedCommit = false;
 
   constructor(
