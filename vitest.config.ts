@@ -13,6 +13,7 @@ const SLOW = [
   'packages/router/test/integration/catalog-isolation.test.ts',
   'packages/router/test/integration/read-counts.test.ts',
   'packages/router/test/integration/leading-reads-failover.test.ts',
+  'packages/router/test/integration/extensions/real-extensions.test.ts',
   'packages/server/test/integration/archive/{archive,continuity,stop-record}.test.ts',
   'packages/server/test/integration/node/supervisor.test.ts',
   'packages/server/test/integration/postgres/{logical-copy,same-database}.test.ts',

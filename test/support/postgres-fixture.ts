@@ -62,9 +62,10 @@ export function availableProviders(): readonly PostgresProvider['kind'][] {
   return has('postgresql-15') ? ['embedded', 'system'] : ['embedded'];
 }
 
-export async function createSandbox(kind: 'embedded' | 'system'): Promise<Sandbox> {
+/** @param systemBin The directory with the programs of the `system` provider. */
+export async function createSandbox(kind: 'embedded' | 'system', systemBin = DEBIAN_BIN): Promise<Sandbox> {
   const account = await choosePostgresOsAccount();
-  const provider = kind === 'embedded' ? await embedded(account) : await inspectSystemInstallation(DEBIAN_BIN, account);
+  const provider = kind === 'embedded' ? await embedded(account) : await inspectSystemInstallation(systemBin, account);
   const directory = await mkdtemp(join(tmpdir(), 'understudy-test-'));
   await chmod(directory, 0o711);
   const members: TestMember[] = [];

@@ -87,12 +87,16 @@ export interface RunningCluster {
 /** Enough for several routers, each of which has a few internal connections. */
 const MAX_CONNECTIONS = 100;
 
-/** Starts a primary with streaming replicas. `operatorSettings` holds PostgreSQL settings for the primary. */
+/**
+ * Starts a primary with streaming replicas. `operatorSettings` holds PostgreSQL settings for the primary.
+ * `binDirectory` selects an installation other than the embedded one.
+ */
 export async function startTestCluster(
   replicaCount: number,
   operatorSettings: Readonly<Record<string, string>> = {},
+  binDirectory?: string,
 ): Promise<RunningCluster> {
-  const sandbox = await createSandbox('embedded');
+  const sandbox = await createSandbox(binDirectory === undefined ? 'embedded' : 'system', binDirectory);
   const primary = await sandbox.member('n1', MAX_CONNECTIONS, { operatorSettings });
   await startPrimary(primary);
   const systemId = await primary.server.systemId();

@@ -24,6 +24,8 @@ const CONDITIONS: Readonly<Record<string, () => boolean>> = {
   root: () => process.getuid?.() === 0,
   'postgresql-15': () => existsSync(join(DEBIAN_BIN, 'postgres')),
   pg_cron: () => existsSync(join(DEBIAN_BIN, '../lib/pg_cron.so')),
+  postgis: () => existsSync(join(DEBIAN_BIN, '../lib/postgis-3.so')),
+  hypopg: () => existsSync(join(DEBIAN_BIN, '../lib/hypopg.so')),
   pgjdbc: () => existsSync(JDBC_JAR),
   pgx: () => existsSync(join(DEBIAN_GOPATH, 'src/github.com/jackc/pgx')),
 };

@@ -18,6 +18,7 @@ export type BackendPinReason =
   | 'sequence values'
   | 'a random seed'
   | 'loaded libraries'
+  | 'state of an extension'
   | 'what ends with its connection';
 
 /** Something that a session has lost, as shown to the client. */

@@ -66,8 +66,8 @@ const ROUTE_REASONS = {
     advice: 'Synchronize the clocks of the machines.',
   },
   'catalog-stale': {
-    description: 'the definitions of the database have just changed',
-    advice: 'This ends shortly after each schema change. Avoid DDL in regular requests.',
+    description: 'the router is still reading the catalog of a database that is new to it or has just changed',
+    advice: 'This ends by itself. Avoid DDL on anything but plain tables in regular requests.',
   },
   'settings-refused': {
     description: 'replicas do not take the settings of the session',

@@ -4,6 +4,7 @@
 // The subfolders, from the lowest layer up: `syntax` and `builtins`, then `fingerprint`, `rewrite` and `statement`,
 // then `transaction`, `catalog` and `classify`. Start reading at `SqlClassifier`.
 
+export { getBuiltinCategory } from './builtins/functions.ts';
 export { isParserSetting, isRoleSetting } from './builtins/parser-settings.ts';
 export { CATALOG_ACTIVITY_QUERY } from './catalog/catalog-fingerprint.ts';
 export { CatalogGraph } from './catalog/catalog-graph.ts';
@@ -12,7 +13,7 @@ export { CatalogSnapshot } from './catalog/catalog-snapshot.ts';
 export * from './catalog/database-facts.ts';
 export { NO_EFFECTS, type TransitiveEffects } from './catalog/dependency-closure.ts';
 export { LatestCatalogLookup } from './catalog/latest-facts.ts';
-export { PREFER_SCANS_SQL } from './catalog/queries.ts';
+export { buildStatefulFunctionsQuery, PREFER_SCANS_SQL } from './catalog/queries.ts';
 export { readCatalogChanges } from './catalog/read-catalog.ts';
 export * from './classify/classifier.ts';
 export { isReplicaReadReason } from './classify/classify-statement.ts';

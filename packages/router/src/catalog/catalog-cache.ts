@@ -34,10 +34,6 @@ export class CatalogCache {
     return this.#poller.isStale;
   }
 
-  get mayHaveRules(): boolean {
-    return this.#poller.mayHaveRules;
-  }
-
   recordUse(unknownNames: readonly string[]): boolean {
     return this.#poller.recordUse(unknownNames);
   }
@@ -54,8 +50,8 @@ export class CatalogCache {
     return this.#poller.areKnownMissing(names);
   }
 
-  mayFinishLoadingWithin(ms: number): boolean {
-    return this.#poller.mayFinishLoadingWithin(ms);
+  getReadWaitMs(freshWaitMs: number): number {
+    return this.#poller.getReadWaitMs(freshWaitMs);
   }
 
   waitForLoad(timeoutMs: number): Promise<void> {

@@ -18,8 +18,10 @@ const POLL_INTERVAL_MS = 1_000;
  * catalog.
  */
 const POLL_BACKOFF_FACTOR = 20;
-/** `mayFinishLoadingWithin` assumes that a poll can be up to this many times faster than the previous one. */
+/** `getReadWaitMs` assumes that a poll can be up to this many times faster than the previous one. */
 const MAX_POLL_SPEEDUP = 3;
+/** The first poll must also connect, and may read the whole catalog. Reads wait for it until this long after it began. */
+const FIRST_POLL_WAIT_MS = 500;
 /**
  * When polls have failed for this long, the catalog counts as unreadable. A shorter outage, such as a failover, is not
  * reported.
@@ -72,6 +74,9 @@ export class CatalogPoller {
   #wasUsedSinceLastPoll = true;
   #connection: BackendConnection | null = null;
   #isPolling = false;
+  #pollingSinceMs = 0;
+  /** Number of changes to plain tables that this router has seen, and that no finished poll has covered. */
+  #unreadTableChanges = 0;
   /**
    * True if polling is suspended because of {@link disconnect} or because the database was dropped. The next statement
    * in the database resumes polling.
@@ -111,16 +116,9 @@ export class CatalogPoller {
     return this.#isPolling;
   }
 
-  /**
-   * True if a rewrite rule (CREATE RULE) may turn a DML statement into several statements, each with its own result.
-   */
-  get mayHaveRules(): boolean {
-    return this.isStale || this.#index.hasRules;
-  }
-
   /** True if prepared statements cannot be shared; see result-type-check.ts. */
   get typesDependOnSearchPath(): boolean {
-    return this.#resultTypes.dependsOnSearchPath;
+    return this.#resultTypes.dependsOnSearchPath || this.#unreadTableChanges > 0;
   }
 
   /**
@@ -182,9 +180,14 @@ export class CatalogPoller {
       this.#connection?.destroy(SERVER_REMOVED_ERROR);
   }
 
-  /** True if a poll may finish within `ms`, judging by the duration of the previous one. */
-  mayFinishLoadingWithin(ms: number): boolean {
-    return this.#scanDurationMs <= MAX_POLL_SPEEDUP * ms;
+  /**
+   * Returns how long a read should wait for the copy, which is normally `freshWaitMs`. Returns 0 if the poll is unlikely
+   * to finish by then, judging by the duration of the previous one.
+   */
+  getReadWaitMs(freshWaitMs: number): number {
+    const firstPollLeftMs = this.#pollingSinceMs + FIRST_POLL_WAIT_MS - performance.now();
+    const waitMs = this.#needsPoll && freshWaitMs > 0 ? Math.max(freshWaitMs, firstPollLeftMs) : freshWaitMs;
+    return this.#scanDurationMs <= MAX_POLL_SPEEDUP * waitMs ? waitMs : 0;
   }
 
   /** Resolves when a poll has brought the copy up to date, when a poll fails, or after `timeoutMs`. */
@@ -209,6 +212,13 @@ export class CatalogPoller {
     this.#interruptSleep?.();
   }
 
+  /** Like {@link invalidate}, for a change after which the copy stays safe to use until it has been read. */
+  recordTableChange(): void {
+    this.#unreadTableChanges += 1;
+    this.#lookedUpNames.clear();
+    this.#interruptSleep?.();
+  }
+
   stop(): void {
     this.#stopped = true;
     this.#interruptSleep?.();
@@ -222,6 +232,7 @@ export class CatalogPoller {
 
   async #pollLoop(): Promise<void> {
     this.#isPolling = true;
+    this.#pollingSinceMs = performance.now();
     for (let idlePolls = 0; idlePolls < MAX_IDLE_POLLS && !this.#isPollingSuspended && !this.#stopped; idlePolls++) {
       if (this.#wasUsedSinceLastPoll) idlePolls = 0;
       this.#wasUsedSinceLastPoll = false;
@@ -300,16 +311,17 @@ export class CatalogPoller {
   }
 
   async #poll(connection: BackendConnection): Promise<void> {
-    const invalidations = this.#invalidations;
+    const [invalidations, tableChanges] = [this.#invalidations, this.#unreadTableChanges];
     const beganAtMs = performance.now();
     const requested = [...this.#requestedNames];
     const activity = await this.#queryValue(connection, CATALOG_ACTIVITY_QUERY);
     const hasChanged = (activity === null || activity !== this.#lastActivity) && (await this.#readChanges(connection));
     // The fingerprint does not cover the types of columns, so any DDL counts here.
-    this.#resultTypes.isOutdated ||= hasChanged || invalidations !== this.#handledInvalidations;
+    this.#resultTypes.isOutdated ||= hasChanged || tableChanges > 0 || invalidations !== this.#handledInvalidations;
     await this.#withTimeout(connection, this.#resultTypes.runIfQuick(connection));
     this.#lastActivity = activity;
     if (activity !== null) this.#primaryPolledAtMs = beganAtMs;
+    this.#unreadTableChanges -= tableChanges;
     this.#markLookedUp(requested, beganAtMs);
     this.#handledInvalidations = invalidations;
     this.#needsPoll = false;
@@ -375,7 +387,7 @@ export class CatalogPoller {
   /** Waits until the next poll is due, which is sooner if statements are waiting. */
   async #pause(): Promise<void> {
     if (this.#failingSinceMs !== null) return await this.#sleep(POLL_INTERVAL_MS, 'uninterruptible');
-    if (!this.#isPollUrgent)
+    if (!this.#isPollUrgent && this.#unreadTableChanges === 0)
       await this.#sleep(Math.max(POLL_INTERVAL_MS, POLL_BACKOFF_FACTOR * this.#scanDurationMs), 'interruptible');
     const backoffMs = this.#nextPollAtMs - performance.now();
     if (backoffMs > 0) await this.#sleep(backoffMs, 'uninterruptible');

@@ -2,7 +2,7 @@
 // and the query text cache. Roles do not share classifications, because a name can refer only to the schemas that a
 // role can use.
 
-import { type FunctionRoutingOverrides, SqlClassifier, type SqlParser } from '@understudy/core/sql';
+import { type FunctionRoutingOverrides, type SchemaChange, SqlClassifier, type SqlParser } from '@understudy/core/sql';
 import type { BackendConnection } from '../backend/connection.ts';
 import { LoginRefused } from '../backend/login.ts';
 import {
@@ -165,12 +165,13 @@ export class DatabaseRegistry {
     return caches;
   }
 
-  /** Records a schema change. The database's statements run on the primary until the change has been read. */
-  onSchemaChange(name: string): void {
+  /** Records a schema change. After `any` change, the database's statements run on the primary until it is read. */
+  onSchemaChange(name: string, change: SchemaChange): void {
     const database = this.#databases.get(name);
     if (database === undefined) return;
     invalidateStatements(database.schemaVersions);
-    database.poller.invalidate();
+    if (change === 'plain-tables') database.poller.recordTableChange();
+    else database.poller.invalidate();
   }
 
   /**

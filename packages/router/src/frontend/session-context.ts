@@ -1,6 +1,6 @@
 // The services that all sessions of one router share, and the messages that routers in different workers exchange.
 
-import type { RouterTableName } from '@understudy/core/sql';
+import type { RouterTableName, SchemaChange } from '@understudy/core/sql';
 import type { DatabaseRegistry } from '../catalog/database-registry.ts';
 import type { RouterFailure } from '../errors.ts';
 import type { CommitVisibility } from '../freshness/commit-visibility.ts';
@@ -41,7 +41,7 @@ export interface ExplainRequest {
 /** A message from one router to the routers in the other workers of the same proxy. */
 export type RouterPeerMessage =
   /** DDL has run in the database, so prepared statements and the cached catalog may be stale. */
-  | { readonly kind: 'definition-changed'; readonly database: string }
+  | { readonly kind: 'definition-changed'; readonly database: string; readonly change: SchemaChange }
   /**
    * A transaction was prepared for two-phase commit under `name`, and any client may now commit it. `hasChangedCatalog`
    * is true if the transaction ran DDL, which takes effect with that commit.

@@ -315,10 +315,11 @@ export function runsUserCode({ reason }: Statement): boolean {
 
 /**
  * Returns the effects that the request may have on session state through functions and other code that is not visible
- * in its SQL.
+ * in its SQL. The result is `unknown` for permanent state too.
  */
 export function getSideEffectsOfCalledCode(request: ClientRequest): SideEffectLevel {
-  if (request.texts.some(text => text.parsed.sideEffects === 'unknown')) return 'unknown';
+  if (request.texts.some(({ parsed }) => parsed.sideEffects === 'unknown' || parsed.sideEffects === 'permanent'))
+    return 'unknown';
   const runsUnseenCode = request.kind === 'function' || request.runsUnknownSql || request.progress.usedStaleCatalog;
   return runsUnseenCode || request.texts.some(text => text.parsed.sideEffects === 'state') ? 'state' : 'nothing';
 }

@@ -4,6 +4,7 @@
 import {
   getSoleTransactionControl,
   isEndOfTransaction,
+  type ParsedQuery,
   type SqlClassifier,
   type StatementCacheEntry,
 } from '@understudy/core/sql';
@@ -64,8 +65,8 @@ export interface RequestReceiver {
    * settings.
    */
   canScanSql(chunk: Buffer, start: number, end: number): boolean;
-  /** Returns true unless it is known that no user-defined type has code with side effects on the session. */
-  mayTypesHaveSideEffects(): boolean;
+  /** Returns false if a parameter of this user-defined type runs no code that the query's classification lacks. */
+  mayParameterTypeAddEffects(typeOid: number, query: ParsedQuery): boolean;
   /** Called when deferred messages may have become processable for a reason other than a completed request. */
   onMayResume(): void;
   nowMs(): number;
@@ -382,8 +383,7 @@ export class RequestReader implements FrameHandler {
     const request = this.#getOrCreateOpenRequest();
     if (statement !== null) this.#addPreparedText(request, statement, false);
     // Bind runs the checks of a parameter's domain, which the text does not show if the client gave only its OID.
-    if (statement !== null && hasUserDefinedParameterType(statement.text) && this.#receiver.mayTypesHaveSideEffects())
-      markRunsUnknownSql(request);
+    if (statement !== null && mayParameterTypesAddEffects(statement, this.#receiver)) markRunsUnknownSql(request);
     this.#addMessage(request, createMessage(FrontendMessageType.bind, chunk, start, end, statement));
     return true;
   }
@@ -534,10 +534,16 @@ function getDeallocatedName({ parsed }: StatementCacheEntry): string | null {
 /** Lower OIDs belong to built-in objects (FirstNormalObjectId in transam.h). */
 const FIRST_USER_OID = 16_384;
 
-function hasUserDefinedParameterType({ textAndParameterTypes: bytes, textBytes }: CachedQueryText): boolean {
+function mayParameterTypesAddEffects(
+  { text, classification }: ClientPreparedStatement,
+  receiver: RequestReceiver,
+): boolean {
+  const { textAndParameterTypes: bytes, textBytes } = text;
   // The OIDs follow their 16-bit count.
-  for (let at = textBytes + 2; at + 4 <= bytes.length; at += 4)
-    if (bytes.readUInt32BE(at) >= FIRST_USER_OID) return true;
+  for (let at = textBytes + 2; at + 4 <= bytes.length; at += 4) {
+    const oid = bytes.readUInt32BE(at);
+    if (oid >= FIRST_USER_OID && receiver.mayParameterTypeAddEffects(oid, classification.parsed)) return true;
+  }
   return false;
 }
 

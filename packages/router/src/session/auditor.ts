@@ -1,8 +1,10 @@
 // Audits a session's backend after a transaction that may have changed session state. An audit queries the session's
 // settings and its pins (state such as temporary tables that ties the session to the backend).
 
+import { buildStatefulFunctionsQuery, type FunctionCall, getBuiltinCategory } from '@understudy/core/sql';
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
+import { quoteAsciiLiteral } from '../backend/settings-set.ts';
 import { sessionLockOnReplicaError } from '../errors.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import { auditSessionSettings, auditSessionState, readBackSessionSettings } from '../frontend/session-backends.ts';
@@ -11,6 +13,9 @@ import type { ServerRole } from '../pool/open-connection.ts';
 import type { ConnectionLoss } from '../recovery/connection-loss.ts';
 import { type ClientRequest, getUnresolvedCatalogNames } from '../requests/client-request.ts';
 import { MAX_UNAUDITED_REQUESTS } from '../state/session-loss.ts';
+
+/** A transaction that calls this many functions that the cached catalog lacks pins its session. */
+const MAX_UNKNOWN_FUNCTIONS = 1_000;
 
 /** Tracks which of a session's requests still need an audit, and runs the audits. */
 export class SessionAuditor {
@@ -33,6 +38,8 @@ export class SessionAuditor {
    * back is postponed while further requests are in flight on the backend.
    */
   #needsSettingsReadBack = false;
+  /** The functions that were missing from the cached catalog when the session called them, since the last audit. */
+  readonly #unknownFunctionNames = new Set<string>();
 
   constructor(components: SessionComponents, waiter: RequestWaiter, loop: SessionLoop) {
     this.#components = components;
@@ -48,6 +55,13 @@ export class SessionAuditor {
   addUnaudited(request: ClientRequest, server: ServerRole): void {
     this.#replicaNeedsAudit ||= server === 'replica';
     if (this.#unauditedRequests.length < MAX_UNAUDITED_REQUESTS) this.#unauditedRequests.push(request);
+    const { lookup } = this.#components.catalog;
+    const isUnknown = (call: FunctionCall): boolean =>
+      getBuiltinCategory(call.name) === null && lookup.getFunctionEffects(call) === null;
+    // `unknownFunctions` covers only reads. The catalog may have been loaded since they were classified.
+    for (const { parsed } of request.texts)
+      for (const { name } of [...parsed.unknownFunctions, ...parsed.functions.filter(isUnknown)])
+        if (this.#unknownFunctionNames.size < MAX_UNKNOWN_FUNCTIONS) this.#unknownFunctionNames.add(name);
   }
 
   /** Call this when a transaction has ended, but its connection is still in use and cannot be audited yet. */
@@ -99,14 +113,28 @@ export class SessionAuditor {
     const { state, backends, catalog } = this.#components;
     this.isAuditingPrimary = true;
     try {
-      await this.#runAudit(() =>
-        state.pins.needsAudit
-          ? auditSessionState(primary, state, backends.user, catalog.customSettingNames)
-          : readBackSessionSettings(primary, state),
-      );
+      await this.#runAudit(async () => {
+        if (!state.pins.needsAudit) return await readBackSessionSettings(primary, state);
+        await this.#pinIfUnknownFunctionsKeepState(primary);
+        await auditSessionState(primary, state, backends.user, catalog.customSettingNames);
+      });
     } finally {
       this.isAuditingPrimary = false;
     }
+  }
+
+  /**
+   * A client may call a function before the router has read it, for example right after CREATE EXTENSION. No audit
+   * shows the state that such a function keeps in memory, so the backend is asked how the function is declared.
+   */
+  async #pinIfUnknownFunctionsKeepState(primary: BackendConnection): Promise<void> {
+    const names = [...this.#unknownFunctionNames];
+    this.#unknownFunctionNames.clear();
+    if (names.length === 0) return;
+    const mayKeepState =
+      names.length >= MAX_UNKNOWN_FUNCTIONS ||
+      (await primary.query(buildStatefulFunctionsQuery(names.map(quoteAsciiLiteral)))).length > 0;
+    if (mayKeepState) this.#components.state.pins.add('state of an extension');
   }
 
   /**

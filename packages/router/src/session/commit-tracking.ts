@@ -62,7 +62,8 @@ export function createPendingCommit(
   const canConvertToExtended =
     isSingleWriteWithoutParameters(request) &&
     !connection.appliedSettings.receivesLogMessages &&
-    !catalog.mayHaveRules &&
+    !catalog.isStale &&
+    !request.texts.some(({ parsed }) => parsed.mayBeRewritten) &&
     !mayCallStatementTimestamp(request, catalog.lookup.snapshot);
   return isAutocommitWrite && (request.kind === 'extended' || canConvertToExtended)
     ? { xid: undefined, idQueryTiming: 'after-statement', term, timeline }

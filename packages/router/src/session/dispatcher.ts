@@ -169,8 +169,8 @@ export class RequestDispatcher {
     )
       return null;
     request.progress.hasWaitedForCatalog = true;
-    const { freshWaitMs } = context.options;
-    return catalog.mayFinishLoadingWithin(freshWaitMs) ? catalog.waitForLoad(freshWaitMs) : null;
+    const waitMs = catalog.getReadWaitMs(context.options.freshWaitMs);
+    return waitMs > 0 ? catalog.waitForLoad(waitMs) : null;
   }
 
   /**

@@ -8,7 +8,7 @@ import { BATCH_THRESHOLD, type ClientRequest, mayFetchFromPortalLater } from '..
 import type { InFlightRequest } from '../state/in-flight-request.ts';
 import { afterDatabaseCommand } from './database-commands.ts';
 
-const COMMITTED: DdlOutcome = { kind: 'committed' };
+const COMMITTED: DdlOutcome = { kind: 'committed', change: 'any' };
 
 /** Reports the schema changes of one session. */
 export class SchemaChangeTracker {
@@ -53,11 +53,12 @@ export class SchemaChangeTracker {
 
   #report(outcome: DdlOutcome): void {
     if (outcome.kind === 'none') return;
-    const { context, database } = this.#components;
+    const { context, database, catalog } = this.#components;
     const { databases, peers } = context;
     if (outcome.kind === 'committed') {
-      databases.onSchemaChange(database);
-      peers.broadcast({ kind: 'definition-changed', database });
+      const change = catalog.lookup.snapshot?.hasEventTriggers === false ? outcome.change : 'any';
+      databases.onSchemaChange(database, change);
+      peers.broadcast({ kind: 'definition-changed', database, change });
     } else if (databases.recordPreparedTransaction(outcome.name, outcome.hasDdl))
       peers.broadcast({ kind: 'prepared', name: outcome.name, hasChangedCatalog: outcome.hasDdl });
   }

@@ -3,6 +3,7 @@
 
 import { performance } from 'node:perf_hooks';
 import { describeRouteReason, type SessionConsistencyState } from '@understudy/core/routing';
+import type { ParsedQuery } from '@understudy/core/sql';
 import { backend, FrameScanner, FrontendMessageType, ProtocolError } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import type { SettingValueMap } from '../backend/settings-set.ts';
@@ -234,8 +235,8 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     this.processQueue();
   }
 
-  mayTypesHaveSideEffects(): boolean {
-    return this.#components.catalog.lookup.snapshot?.hasTypesWithSideEffects ?? true;
+  mayParameterTypeAddEffects(typeOid: number, query: ParsedQuery): boolean {
+    return this.#components.catalog.lookup.snapshot?.mayParameterTypeAddEffects(typeOid, query) ?? true;
   }
 
   onCopy(message: ClientMessage): void {

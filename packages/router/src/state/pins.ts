@@ -24,6 +24,7 @@ export interface SessionAuditResult {
 const PERMANENT_PINS: readonly BackendPinReason[] = [
   'a random seed',
   'loaded libraries',
+  'state of an extension',
   'what ends with its connection',
 ];
 /** State that reads can observe. While the session has any of it, its reads must stay on the primary. */
@@ -32,6 +33,7 @@ const PINS_VISIBLE_TO_READS: ReadonlySet<BackendPinReason> = new Set<BackendPinR
   'settings that cannot be known',
   'a random seed',
   'loaded libraries',
+  'state of an extension',
 ]);
 /** State that an audit cannot detect. It is assumed to exist once a statement that creates it has run. */
 const UNAUDITABLE_PINS: ReadonlySet<BackendPinReason> = new Set<BackendPinReason>([

@@ -324,7 +324,10 @@ export class SessionState {
     for (const effect of this.#applyCompletedRequest(inFlight, status)) this.pins.applyEffect(effect);
     this.transactionHasWritten ||= mayWrite(request);
     this.#mayHaveWrittenUndetected ||= mayWriteDespiteClassification(request);
-    if (sideEffects === 'unknown') this.pins.add('settings that cannot be known');
+    if (sideEffects === 'unknown') {
+      const isPermanent = request.texts.some(({ parsed }) => parsed.sideEffects === 'permanent');
+      this.pins.add(isPermanent ? 'state of an extension' : 'settings that cannot be known');
+    }
     // Query the backend's session state after the transaction if functions may have changed that state. Also query it
     // if a pinned session may have lost its pin: DDL can drop temporary objects, and user code can release locks.
     this.pins.needsAudit ||=

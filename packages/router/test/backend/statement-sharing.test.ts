@@ -23,7 +23,7 @@ function requestOf(...messages: readonly Buffer[]): ClientRequest {
     },
     onCopy: () => undefined,
     consumeLoneSync: () => false,
-    mayTypesHaveSideEffects: () => false,
+    mayParameterTypeAddEffects: () => false,
     areEarlierRequestsDone: () => true,
     isInReplicaTransaction: () => false,
     onTerminate: () => undefined,

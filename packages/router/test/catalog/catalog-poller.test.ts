@@ -1,4 +1,5 @@
-import { expect, test } from 'vitest';
+import { performance } from 'node:perf_hooks';
+import { expect, test, vi } from 'vitest';
 import { CatalogPoller } from '../../src/catalog/catalog-poller.ts';
 
 test('waiting repeatedly on a stopped poller does not starve the event loop', async () => {
@@ -13,4 +14,21 @@ test('waiting repeatedly on a stopped poller does not starve the event loop', as
   setImmediate(() => (others += 1));
   for (let calls = 0; calls < 3; calls++) await poller.waitForLoad(1);
   expect(others).toBe(1);
+});
+
+test('reads wait longer for the first poll, but only shortly after it began', () => {
+  const now = vi.spyOn(performance, 'now').mockReturnValue(1_000);
+  const poller = new CatalogPoller({
+    servers: () => [{ host: 'silent', port: 1 }],
+    open: () => new Promise(() => undefined),
+    onUpdate: () => undefined,
+    onReadability: () => undefined,
+  });
+  poller.recordUse([]);
+  const waits = [1_100, 9_000].flatMap(nowMs => {
+    now.mockReturnValue(nowMs);
+    return [poller.getReadWaitMs(20), poller.getReadWaitMs(0)];
+  });
+  now.mockRestore();
+  expect(waits).toEqual([400, 0, 20, 0]);
 });

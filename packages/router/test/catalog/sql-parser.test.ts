@@ -86,7 +86,7 @@ test.each([
       onCopy: () => undefined,
       onTerminate: () => undefined,
       consumeLoneSync: () => false,
-      mayTypesHaveSideEffects: () => false,
+      mayParameterTypeAddEffects: () => false,
       areEarlierRequestsDone: () => true,
       isInReplicaTransaction: () => false,
       canScanSql: () => true,

@@ -56,7 +56,7 @@ function listContents(index: CatalogIndex): readonly string[] {
     ...sources.flatMap(id => index.getDependencies(id).map(to => `${id} uses ${to}`)),
     ...[...builtinCallers].flatMap(([name, ids]) => [...ids].map(id => `${id} calls ${name}`)),
     ...foreignTables,
-    `rules: ${index.hasRules}`,
+    `rules: ${[...index.rewrittenWrites]}`,
   ].sort();
 }
 

@@ -92,7 +92,7 @@ test('a schema counts for a role as soon as the role may use it', async () => {
   const [app, admin] = [await connectAs('app'), await connectClient(fixture)];
   await admin.query('GRANT guest TO app');
   await waitForCatalog();
-  await app.query('SELECT count(*)');
+  await app.query('SELECT count(1)');
   expect(await lastRoute(app)).toContain('private.count()');
   await admin.query('REVOKE guest FROM app');
   await Promise.all([app.end(), admin.end()]);
@@ -130,6 +130,24 @@ describe.each(['simple', 'extended'])('with the %s protocol, a schema change is 
     expect(reported).toHaveBeenCalledTimes(times);
     reported.mockRestore();
   });
+});
+
+test("one client's DDL on plain tables leaves reads on replicas before the router has read it", async () => {
+  await waitForCatalog();
+  const [guest, app] = [await connectAs('guest'), await connectAs('app')];
+  const findCatalogBackend =
+    "SELECT pid FROM pg_stat_activity WHERE usename = 'understudy_router' AND datname = 'postgres' AND state = 'idle'";
+  const { pid } = await eventually(async () => (await sql(fixture.primary, findCatalogBackend))[0], 'an idle poller');
+  process.kill(Number(pid), 'SIGSTOP');
+  try {
+    for (const table of ['TEMP TABLE mine', 'TABLE private.mine'])
+      await guest.query(`SET search_path = private; CREATE ${table} (id serial PRIMARY KEY); DROP TABLE mine`);
+    await app.query('TABLE item');
+    expect(await lastRoute(app)).toMatch(/^n2/);
+  } finally {
+    process.kill(Number(pid), 'SIGCONT');
+  }
+  await Promise.all([guest.end(), app.end()]);
 });
 
 describe('a command for a whole database', () => {

@@ -88,6 +88,7 @@ export class CatalogGraph {
   #getOwnFlags(role: number, id: string): number {
     let { flags } = this.#getDirectEffects(id);
     if (flags & EffectFlag.unreadSource && this.index.unloggedTables.size > 0) flags |= EffectFlag.unloggedData;
+    if (this.index.rewrittenWrites.has(id)) flags |= EffectFlag.rewriteRule;
     const object = this.index.functions.get(id);
     if (object?.kind !== 'source') return flags;
     const runsAs = this.#getRoleInside(role, object);
@@ -117,7 +118,7 @@ export class CatalogGraph {
         // The source analysis itself detects an UPDATE of pg_settings.
         if (source.primaryReason !== null && word !== 'pg_settings') yield NameNode.write + word;
       }
-      if (this.#findTypes(word).length > 0) yield NameNode.type + word;
+      if (this.index.findTypes(word).length > 0) yield NameNode.type + word;
     }
     for (const name of source.calledNames) if (functions.named(name).length > 0) yield NameNode.function + name;
     for (const name of source.fieldNames) if (functions.named(name).length > 0) yield NameNode.field + name;
@@ -179,19 +180,10 @@ export class CatalogGraph {
       case NameNode.operator:
         return toIds(operators.named(name));
       case NameNode.type:
-        return toIds(this.#findTypes(name));
+        return toIds(this.index.findTypes(name));
       default:
         return this.index.getDependencies(id);
     }
-  }
-
-  #findTypes(name: string): readonly NamedObject[] {
-    const { types, castTypes } = this.index;
-    // PostgreSQL names the array type by prefixing an underscore.
-    const lists = [types.named(name), castTypes.named(name)];
-    if (name.startsWith('_')) lists.push(types.named(name.slice(1)), castTypes.named(name.slice(1)));
-    const found = lists.filter(list => list.length > 0);
-    return found.length > 1 ? found.flat() : (found[0] ?? []);
   }
 
   /** Returns true if the meaning of a relation or type name depends on the search path. */
@@ -202,7 +194,7 @@ export class CatalogGraph {
   /** Returns the number of schemas in which the node of a relation or type name finds an object. */
   #countSchemas(role: number, id: string): number {
     const name = id.slice(1);
-    const objects = id.startsWith(NameNode.read) ? this.index.relations.named(name) : this.#findTypes(name);
+    const objects = id.startsWith(NameNode.read) ? this.index.relations.named(name) : this.index.findTypes(name);
     if (objects.length === 0) return 0;
     const key = toKey(role, id);
     const count =

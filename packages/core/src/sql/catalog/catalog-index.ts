@@ -6,7 +6,7 @@
 
 import { type CatalogFingerprint, getOidRange } from './catalog-fingerprint.ts';
 import type { FunctionSourceAnalysis } from './function-source.ts';
-import type { FunctionKind, GlobalRows, ObjectRows, RelationKind } from './queries.ts';
+import type { FunctionKind, GlobalRows, ObjectRows, RelationKind, Signature } from './queries.ts';
 import { type AccessRows, RoleAccess } from './role-access.ts';
 
 /** The new contents of the parts of a catalog that have changed. */
@@ -42,6 +42,7 @@ export interface CatalogFunction extends NamedObject {
   readonly isCallableAsField: boolean;
   readonly isImmutable: boolean;
   readonly definer: number | null;
+  readonly signature: Signature | null;
   readonly analysis: FunctionSourceAnalysis | null;
 }
 
@@ -86,7 +87,8 @@ class ObjectTable<T extends NamedObject> {
 export class CatalogIndex {
   fingerprint: CatalogFingerprint = new Map();
   access: RoleAccess = new RoleAccess({ schemas: [], roles: [], memberships: [], databases: [] });
-  hasRules = false;
+  /** See `GlobalRows`. */
+  rewrittenWrites: ReadonlySet<string> = new Set();
   readonly relations: ObjectTable<CatalogRelation> = new ObjectTable();
   readonly functions: ObjectTable<CatalogFunction> = new ObjectTable();
   /** A composite type is listed with the ID of its relation. */
@@ -94,6 +96,11 @@ export class CatalogIndex {
   /** The types with user-defined casts. */
   castTypes: ObjectTable<NamedObject> = new ObjectTable();
   operators: ObjectTable<NamedObject> = new ObjectTable();
+  /** The targets of the implicit casts from each type; see `GlobalRows`. */
+  implicitCasts: Map<string, string[]> = new Map();
+  /** For the ID of each type in `types` other than a composite type, the OID of its array type. */
+  readonly #arrayTypes = new Map<string, number>();
+  readonly #elementTypes = new Map<number, string>();
   /** For each built-in function or marker that a definition calls, the IDs of the calling objects. */
   readonly builtinCallers: Map<string, Set<string>> = new Map();
   readonly foreignTables: Set<string> = new Set();
@@ -138,12 +145,21 @@ export class CatalogIndex {
     for (const rows of objects) this.#addObjects(rows, analyses);
   }
 
-  #replaceGlobalRows({ operators, types, dependencies, builtinCalls, hasRules }: GlobalRows): void {
-    this.hasRules = hasRules;
+  #replaceGlobalRows({
+    operators,
+    types,
+    implicitCasts,
+    dependencies,
+    builtinCalls,
+    rewrittenWrites,
+  }: GlobalRows): void {
+    this.rewrittenWrites = new Set(rewrittenWrites.flat());
     this.operators = new ObjectTable();
     for (const [id, schema, name] of operators) this.operators.add({ id: `f${id}`, schema, name });
     this.castTypes = new ObjectTable();
     for (const [id, schema, name] of types) this.castTypes.add({ id: `t${id}`, schema, name });
+    this.implicitCasts = new Map();
+    for (const [from, to] of implicitCasts) append(this.implicitCasts, from, to);
     this.#globalEdges = new Map();
     for (const [from, to] of dependencies) append(this.#globalEdges, from, to);
     for (const [from, name] of builtinCalls) append(this.#globalEdges, from, `b${name}`);
@@ -156,11 +172,38 @@ export class CatalogIndex {
       if (kind === 'foreign') this.foreignTables.add(relation.id);
       if (kind === 'unlogged') this.unloggedTables.add(relation.id);
     }
-    for (const [oid, schema, name, kind, version, isCallableAsField, , isImmutable, definer] of rows.functions) {
+    for (const [
+      oid,
+      schema,
+      name,
+      kind,
+      version,
+      isCallableAsField,
+      ,
+      isImmutable,
+      definer,
+      signature,
+    ] of rows.functions) {
       const [id, analysis] = [this.#register(`f${oid}`), analyses.get(oid) ?? null];
-      this.functions.add({ id, schema, name, kind, version, isCallableAsField, isImmutable, definer, analysis });
+      this.functions.add({
+        id,
+        schema,
+        name,
+        kind,
+        version,
+        isCallableAsField,
+        isImmutable,
+        definer,
+        signature,
+        analysis,
+      });
     }
-    for (const [oid, schema, name] of rows.types) this.types.add({ id: this.#register(`t${oid}`), schema, name });
+    for (const [oid, schema, name, arrayOid] of rows.types) {
+      const id = this.#register(`t${oid}`);
+      this.types.add({ id, schema, name });
+      this.#arrayTypes.set(id, arrayOid);
+      this.#elementTypes.set(arrayOid, id);
+    }
     for (const [from, to] of rows.dependencies) this.#addEdge(from, to);
     for (const [from, name] of rows.builtinCalls)
       if (this.#addEdge(from, `b${name}`))
@@ -180,6 +223,21 @@ export class CatalogIndex {
     return this.relations.get(key) ?? this.functions.get(key) ?? this.types.get(key);
   }
 
+  /** Returns the types that a name can refer to, in all schemas. */
+  findTypes(name: string): readonly NamedObject[] {
+    const { types, castTypes } = this;
+    // PostgreSQL names the array type by prefixing an underscore.
+    const lists = [types.named(name), castTypes.named(name)];
+    if (name.startsWith('_')) lists.push(types.named(name.slice(1)), castTypes.named(name.slice(1)));
+    const found = lists.filter(list => list.length > 0);
+    return found.length > 1 ? found.flat() : (found[0] ?? []);
+  }
+
+  /** Returns the ID of the type with this OID, or of its elements. Returns null for a row type or an unknown one. */
+  findTypeId(oid: number): string | null {
+    return this.types.get(`t${oid}`)?.id ?? this.#elementTypes.get(oid) ?? null;
+  }
+
   #register(id: string): string {
     append(this.#idsByRange, getOidRange(Number(id.slice(1))), id);
     return id;
@@ -187,6 +245,8 @@ export class CatalogIndex {
 
   #delete(id: string): void {
     for (const table of [this.relations, this.functions, this.types]) table.delete(id);
+    this.#elementTypes.delete(this.#arrayTypes.get(id) ?? 0);
+    this.#arrayTypes.delete(id);
     this.foreignTables.delete(id);
     this.unloggedTables.delete(id);
     for (const from of id.startsWith('r') ? [id, `w${id.slice(1)}`] : [id]) {

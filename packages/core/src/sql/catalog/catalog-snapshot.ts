@@ -2,7 +2,9 @@
 // types need the primary, and which have session side effects. Objects that the role's statements cannot reach, such as
 // those in another session's temporary schema, play no part.
 
-import type { FunctionCall } from '../statement/parsed-query.ts';
+import { getBuiltinCategory } from '../builtins/functions.ts';
+import { ANY_ARGUMENTS, type ArgumentShape } from '../statement/argument-shape.ts';
+import type { FunctionCall, ParsedQuery } from '../statement/parsed-query.ts';
 import { maxSideEffectLevel, type SideEffectLevel } from '../statement/side-effects.ts';
 import { ANY_OBJECT, type CatalogGraph, NameNode, toWriteId } from './catalog-graph.ts';
 import type { NamedObject } from './catalog-index.ts';
@@ -11,6 +13,8 @@ import { type CatalogLookup, ORDINARY_TABLE_EFFECTS, type RelationEffects } from
 import { NO_EFFECTS, type TransitiveEffects } from './dependency-closure.ts';
 import { EffectFlag, findWorstSideEffect } from './direct-effects.ts';
 import { analyzeFunctionSource } from './function-source.ts';
+import { type OverloadContext, OverloadFilter } from './overloads.ts';
+import { findParameterTypeFlags, type ParameterTypeFlags } from './parameter-types.ts';
 
 /**
  * Combines the effects of two objects, for example two objects with the same name. For each kind of effect, the more
@@ -36,7 +40,9 @@ export class CatalogSnapshot implements CatalogLookup {
   readonly #role: number;
   #summary: CodeSummary | null = null;
   #reachableFlags: number | null = null;
-  #hasTypesWithSideEffects: boolean | null = null;
+  readonly #overloadFilters = new WeakMap<OverloadContext, OverloadFilter>();
+  /** Has at most one entry for each type of the database. */
+  readonly #parameterTypeFlags = new Map<string | null, ParameterTypeFlags>();
 
   /** @param roleName The role that the sessions logged in as. Null stands for any role. */
   constructor(graph: CatalogGraph, roleName: string | null) {
@@ -55,6 +61,11 @@ export class CatalogSnapshot implements CatalogLookup {
   /** The session side effects that any DDL may have through event triggers. */
   get ddlSideEffects(): SideEffectLevel {
     return this.#getEffects('d').sideEffects;
+  }
+
+  /** True if DDL fires event triggers, which may run further DDL. */
+  get hasEventTriggers(): boolean {
+    return this.#graph.index.getDependencies('d').length > 0;
   }
 
   /** The names of the custom settings that any function of the database sets, including temporary functions. */
@@ -134,19 +145,36 @@ export class CatalogSnapshot implements CatalogLookup {
     return this.#has(EffectFlag.sessionLocks);
   }
 
-  /** True if converting a value to some type may leave session state, as through the check of a domain. */
-  get hasTypesWithSideEffects(): boolean {
-    this.#hasTypesWithSideEffects ??=
-      this.worstSideEffect !== 'nothing' &&
-      [...this.#graph.index.types.values()].some(({ id }) => this.#getEffects(id).sideEffects !== 'nothing');
-    return this.#hasTypesWithSideEffects;
+  /**
+   * Returns true if a parameter that the client declared with this user-defined type may make the query need the
+   * primary, or have worse side effects than its classification shows. An example is the check of a domain.
+   */
+  mayParameterTypeAddEffects(typeOid: number, { functions, destination, sideEffects }: ParsedQuery): boolean {
+    const id = this.#graph.index.findTypeId(typeOid);
+    const added = this.#parameterTypeFlags.get(id) ?? findParameterTypeFlags(this.#graph, this.#role, id);
+    this.#parameterTypeFlags.set(id, added);
+    let flags = added.always;
+    for (const { name } of functions) flags |= added.byFunctionName.get(name) ?? 0;
+    if (flags === 0) return false;
+    if (destination === 'replica' && flags & EffectFlag.needsPrimary) return true;
+    return (
+      maxSideEffectLevel(
+        sideEffects,
+        findWorstSideEffect(flag => (flags & flag) !== 0),
+      ) !== sideEffects
+    );
   }
 
-  getFunctionEffects({ schema, name }: FunctionCall): TransitiveEffects | null {
+  getFunctionEffects({ schema, name }: FunctionCall, statement?: OverloadContext): TransitiveEffects | null {
     if (schema !== null && /^pg_temp(_\d+)?$/.test(schema)) return TEMPORARY_FUNCTION_EFFECTS;
     const functions = this.#findCandidates(schema, this.#graph.index.functions.named(name));
     if (functions.length === 0) return null;
-    return this.#mergeEffectsOf(schema === null ? [NameNode.function + name] : functions.map(({ id }) => id));
+    const effects = this.#mergeEffectsOf(schema === null ? [NameNode.function + name] : functions.map(({ id }) => id));
+    if (statement === undefined || (effects.primaryReason === null && effects.sideEffects === 'nothing'))
+      return effects;
+    const callable = this.#findCallable(functions, statement, statement.argumentShapes.get(name));
+    // A call that no function accepts fails, unless the cached catalog lacks an overload.
+    return callable.length === 0 && getBuiltinCategory(name) === null ? effects : this.#mergeEffectsOf(callable);
   }
 
   /**
@@ -173,8 +201,19 @@ export class CatalogSnapshot implements CatalogLookup {
     };
   }
 
-  getOperatorEffects(name: string): TransitiveEffects {
-    return this.#getEffects(NameNode.operator + name);
+  mayRewriteWrite(schema: string | null, name: string): boolean {
+    const { relations, rewrittenWrites } = this.#graph.index;
+    if (rewrittenWrites.size === 0) return false;
+    // A write to a view also fires the rules of the view's table.
+    const ids = this.#findCandidates(schema, relations.named(name)).map(({ id }) => toWriteId(id));
+    return ['*', ...ids].some(id => this.#graph.getFlags(this.#role, id) & EffectFlag.rewriteRule);
+  }
+
+  getOperatorEffects(name: string, statement?: OverloadContext): TransitiveEffects {
+    const effects = this.#getEffects(NameNode.operator + name);
+    if (effects === NO_EFFECTS || statement === undefined) return effects;
+    const operators = this.#findCandidates(null, this.#graph.index.operators.named(name));
+    return this.#mergeEffectsOf(this.#findCallable(operators, statement, statement.operators.get(name)));
   }
 
   /**
@@ -199,6 +238,17 @@ export class CatalogSnapshot implements CatalogLookup {
     return schemaName === null
       ? this.#graph.filterSearchable(this.#role, objects)
       : objects.filter(({ schema }) => this.#graph.index.access.getSchemaName(schema) === schemaName);
+  }
+
+  /** Returns the IDs of the overloads that may accept one of the statement's lists of arguments. */
+  #findCallable(
+    overloads: readonly NamedObject[],
+    statement: OverloadContext,
+    shapes: readonly ArgumentShape[] = [ANY_ARGUMENTS],
+  ): readonly string[] {
+    const filter = this.#overloadFilters.get(statement) ?? new OverloadFilter(this.#graph.index, statement);
+    this.#overloadFilters.set(statement, filter);
+    return overloads.map(({ id }) => id).filter(id => filter.mayAccept(id, shapes));
   }
 
   #getEffects(id: string): TransitiveEffects {

@@ -7,24 +7,27 @@ import type { ClassificationReasonCode } from '../statement/reasons.ts';
 import type { SideEffectLevel } from '../statement/side-effects.ts';
 import { NO_EFFECTS, type TransitiveEffects } from './dependency-closure.ts';
 import { REPLICA_SAFE_EXTENSION_FUNCTIONS } from './extensions.ts';
+import type { OverloadContext } from './overloads.ts';
 
 /**
  * Looks up how using an object of a database affects a statement: whether the statement then needs the primary, and
  * whether it may change session state. An unqualified name is looked up in every schema, and the most restrictive match
- * wins. Lookups run for every new statement, so they must be fast and must not throw.
+ * wins. With a `statement`, the overloads that the statement cannot call are left out. Lookups run for every new statement, so they must be fast and must not throw.
  */
 export interface CatalogLookup {
   /** Returns the effects of a user-defined function, or null if no function of that name is known. */
-  getFunctionEffects(call: FunctionCall): TransitiveEffects | null;
+  getFunctionEffects(call: FunctionCall, statement?: OverloadContext): TransitiveEffects | null;
   /** Returns the effects of reading and writing a relation, or null if the relation is unknown. */
   getRelationEffects(schema: string | null, name: string): RelationEffects | null;
-  getOperatorEffects(name: string): TransitiveEffects;
+  getOperatorEffects(name: string, statement?: OverloadContext): TransitiveEffects;
   /** Returns the effects of casting a value to the type. */
   getTypeEffects(name: string): TransitiveEffects;
   /** Returns the effects of `row.name`, which PostgreSQL may resolve as the function call `name(row)`. */
   getFieldEffects(name: string): TransitiveEffects;
   /** Returns the effects of a PL/pgSQL block. */
   getCodeBlockEffects(source: string): TransitiveEffects;
+  /** Returns true if a rewrite rule (CREATE RULE) may apply to a write to the relation. */
+  mayRewriteWrite(schema: string | null, name: string): boolean;
   /** The effects that any statement may have through implicit casts. */
   readonly implicitCastEffects: TransitiveEffects;
   /**
@@ -76,6 +79,7 @@ export const EMPTY_CATALOG_LOOKUP: CatalogLookup = {
   getTypeEffects: () => NO_EFFECTS,
   getFieldEffects: () => NO_EFFECTS,
   getCodeBlockEffects: () => ({ primaryReason: 'DO', sideEffects: 'state' }),
+  mayRewriteWrite: () => false,
   implicitCastEffects: NO_EFFECTS,
   worstSideEffect: 'nothing',
   ddlSideEffects: 'nothing',
@@ -103,11 +107,11 @@ const primaryOnly = (code: ClassificationReasonCode): FunctionClassification => 
 
 /**
  * Classifies a function call. Consults the configured overrides first, then the table of built-ins, then the database's
- * user-defined functions.
+ * user-defined functions, whose effects are `userFunction`.
  */
 export function classifyFunction(
   call: FunctionCall,
-  catalog: CatalogLookup,
+  userFunction: TransitiveEffects | null,
   overrides: FunctionRoutingOverrides,
 ): FunctionClassification {
   const qualifiedName = call.schema === null ? call.name : `${call.schema}.${call.name}`;
@@ -116,7 +120,6 @@ export function classifyFunction(
   // A schema-qualified call of pg_is_in_recovery() goes to the primary, because tools use that form and act on the
   // result. For example, pg_dump omits the rows of unlogged tables if the function returns true.
   if (qualifiedName === 'pg_catalog.pg_is_in_recovery') return primaryOnly('function-of-server');
-  const userFunction = catalog.getFunctionEffects(call);
   if (call.schema === null || call.schema === 'pg_catalog') {
     const builtin = classifyBuiltin(call.name);
     // A user-defined function may have the same name as the built-in, and the argument types decide which function is

@@ -4,11 +4,7 @@ import { getLocalRelationScope } from '../builtins/functions.ts';
 import type { SideEffectLevel } from '../statement/side-effects.ts';
 import type { CatalogFunction, CatalogRelation } from './catalog-index.ts';
 import { TRACED_FLAG } from './dependency-closure.ts';
-import {
-  DYNAMIC_SQL_EXTENSION_FUNCTIONS,
-  EXTENSION_FUNCTIONS_WITH_HIDDEN_SESSION_STATE,
-  REPLICA_SAFE_EXTENSION_FUNCTIONS,
-} from './extensions.ts';
+import { DYNAMIC_SQL_EXTENSION_FUNCTIONS, REPLICA_SAFE_EXTENSION_FUNCTIONS } from './extensions.ts';
 import {
   type FunctionSourceAnalysis,
   getBuiltinPrimaryOnlyReason,
@@ -40,6 +36,8 @@ export const EffectFlag = {
   sessionLocks: 0x4000,
   /** A function whose source the router cannot analyze. It may run any SQL. */
   unreadSource: 0x8000,
+  permanentState: 0x10000,
+  rewriteRule: 0x20000,
 } as const;
 
 export interface DirectEffects {
@@ -53,11 +51,13 @@ const FLAG_BY_SIDE_EFFECT: Readonly<Record<SideEffectLevel, number>> = {
   transaction: EffectFlag.transactionState,
   state: EffectFlag.sessionState,
   unknown: EffectFlag.unknownState,
+  permanent: EffectFlag.permanentState,
 };
 
 /** Returns the most severe side effect whose flag passes the test. */
 export const findWorstSideEffect = (has: (flag: number) => boolean): SideEffectLevel =>
-  (['unknown', 'state', 'transaction'] as const).find(level => has(FLAG_BY_SIDE_EFFECT[level])) ?? 'nothing';
+  (['permanent', 'unknown', 'state', 'transaction'] as const).find(level => has(FLAG_BY_SIDE_EFFECT[level])) ??
+  'nothing';
 
 const effects = (primaryReason: string | null, sideEffects: SideEffectLevel = 'nothing', flags = 0): DirectEffects => ({
   primaryReason,
@@ -131,15 +131,15 @@ export function getDirectFunctionEffects({ name, kind, analysis }: CatalogFuncti
     case 'source':
       return analysis === null ? effects('too long to be read', 'unknown', UNREAD) : getSourceEffects(analysis);
     case 'volatile':
-      return REPLICA_SAFE_EXTENSION_FUNCTIONS.has(name)
-        ? NO_DIRECT_EFFECTS
-        : effects('volatile', EXTENSION_FUNCTIONS_WITH_HIDDEN_SESSION_STATE.has(name) ? 'unknown' : 'state');
+      return REPLICA_SAFE_EXTENSION_FUNCTIONS.has(name) ? NO_DIRECT_EFFECTS : effects('volatile', 'state');
+    case 'stateful':
+      return effects('may keep state for the session', 'permanent');
     case 'trigger':
       return effects('volatile');
     case 'opaque':
       return effects('in a language that is not read', 'state', UNREAD);
     case 'session-variables':
-      return effects('keeps variables for the session', 'unknown', UNREAD);
+      return effects('keeps variables for the session', 'permanent', UNREAD);
     default:
       return kind satisfies never;
   }

@@ -6,6 +6,7 @@ import type { SideEffectLevel } from '../statement/side-effects.ts';
 import type { CatalogSnapshot } from './catalog-snapshot.ts';
 import type { CatalogLookup, RelationEffects } from './database-facts.ts';
 import { NO_EFFECTS, type TransitiveEffects } from './dependency-closure.ts';
+import type { OverloadContext } from './overloads.ts';
 
 const CATALOG_NOT_LOADED: TransitiveEffects = {
   primaryReason: 'the catalogue has not been read yet',
@@ -19,16 +20,16 @@ const CATALOG_NOT_LOADED: TransitiveEffects = {
 export class LatestCatalogLookup implements CatalogLookup {
   snapshot: CatalogSnapshot | null = null;
 
-  getFunctionEffects(call: FunctionCall): TransitiveEffects | null {
-    return this.snapshot?.getFunctionEffects(call) ?? null;
+  getFunctionEffects(call: FunctionCall, statement?: OverloadContext): TransitiveEffects | null {
+    return this.snapshot?.getFunctionEffects(call, statement) ?? null;
   }
 
   getRelationEffects(schema: string | null, name: string): RelationEffects | null {
     return this.snapshot?.getRelationEffects(schema, name) ?? null;
   }
 
-  getOperatorEffects(name: string): TransitiveEffects {
-    return this.snapshot?.getOperatorEffects(name) ?? NO_EFFECTS;
+  getOperatorEffects(name: string, statement?: OverloadContext): TransitiveEffects {
+    return this.snapshot?.getOperatorEffects(name, statement) ?? NO_EFFECTS;
   }
 
   getTypeEffects(name: string): TransitiveEffects {
@@ -41,6 +42,10 @@ export class LatestCatalogLookup implements CatalogLookup {
 
   getCodeBlockEffects(source: string): TransitiveEffects {
     return this.snapshot?.getCodeBlockEffects(source) ?? CATALOG_NOT_LOADED;
+  }
+
+  mayRewriteWrite(schema: string | null, name: string): boolean {
+    return this.snapshot?.mayRewriteWrite(schema, name) ?? true;
   }
 
   get implicitCastEffects(): TransitiveEffects {

@@ -7,6 +7,7 @@
 import { PRIMARY_ONLY_BUILTINS } from '../builtins/functions.ts';
 import { SERVER_SPECIFIC_SETTINGS } from '../builtins/server-settings.ts';
 import type { OidSpan } from './catalog-fingerprint.ts';
+import { STATEFUL_EXTENSION_FUNCTIONS, STATELESS_EXTENSIONS } from './extensions.ts';
 import { getBuiltinSideEffectLevel } from './function-source.ts';
 
 /**
@@ -44,13 +45,17 @@ const selectRelations = (inSpan: string): string =>
  * - `source`: written in SQL or PL/pgSQL, so the source is analyzed.
  * - `trusted`: assumed to have no effects of its own. This covers immutable extension functions, stable extension
  *   functions without readable source, aliases of non-volatile built-in functions, and aggregates. An aggregate gets
- *   the effects of its support functions.
+ *   the effects of its support functions. It also covers the functions that SQL cannot call, which are often volatile
+ *   only because that is the default: handlers, validators, and those that take or return `internal`.
+ * - `stateful`: an extension function that may keep state in the backend's memory. It is declared PARALLEL RESTRICTED,
+ *   or is volatile and not PARALLEL SAFE. A function that uses such state must not be declared safe ("Parallel Safety"
+ *   in PostgreSQL's manual).
  * - `trigger`: a volatile extension trigger function, assumed to affect only rows.
  * - `volatile`: any other extension function, or a volatile built-in function.
  * - `opaque`: written in a language that is not analyzed.
  * - `session-variables`: like `opaque`, but also uses variables that outlive the call.
  */
-export type FunctionKind = 'source' | 'trusted' | 'volatile' | 'trigger' | 'opaque' | 'session-variables';
+export type FunctionKind = 'source' | 'trusted' | 'stateful' | 'volatile' | 'trigger' | 'opaque' | 'session-variables';
 
 /** Matches the variables of PL/Perl, PL/Python, PL/Tcl and PL/v8 that live as long as the connection. */
 const SESSION_VARIABLE_PATTERN = '_SHARED|\\m(GD|SD|global|our)\\M|globalThis';
@@ -70,7 +75,69 @@ export type FunctionRow = readonly [
   language: string,
   isImmutable: boolean,
   definer: number | null,
+  signature: Signature | null,
 ];
+
+/**
+ * The calls that a function accepts. `maxCount` is null for a variadic function.
+ *
+ * A type is given by its ID (see {@link DependencyEdgeRow}), and an array by the ID of its elements. A parameter's type
+ * is null unless it is a user-defined base type, enum or composite type, because values of other types can come from
+ * built-in functions or coercions. `resultTypes` lists the user-defined types of the result and the OUT parameters.
+ */
+export type Signature = readonly [
+  minCount: number,
+  maxCount: number | null,
+  parameterTypes: readonly (string | null)[],
+  resultTypes: readonly string[],
+];
+
+/** Builds a subquery for the ID of a type, or of its elements. `condition` can refer to that type as `core`. */
+const selectTypeId = (oid: string, condition = 'true'): string =>
+  `(SELECT CASE core.typrelid WHEN 0 THEN 't' || core.oid ELSE 'r' || core.typrelid END FROM pg_type core
+    WHERE core.oid = coalesce((SELECT e.oid FROM pg_type a JOIN pg_type e ON e.oid = a.typelem AND e.typarray = a.oid WHERE a.oid = ${oid}), ${oid})
+      AND ${condition})`;
+
+const IS_PARAMETER_TYPE =
+  "(core.typtype IN ('b', 'e') OR (SELECT relkind FROM pg_class WHERE oid = core.typrelid) = 'c')";
+
+/** A procedure has no signature, because CALL lists its OUT parameters too. */
+const FUNCTION_SIGNATURE = `CASE WHEN p.oid >= 16384 AND p.prokind <> 'p' THEN json_build_array(
+  p.pronargs - p.pronargdefaults, CASE p.provariadic WHEN 0 THEN p.pronargs END,
+  ARRAY(SELECT CASE WHEN type >= 16384 THEN ${selectTypeId('type', IS_PARAMETER_TYPE)} END
+    FROM unnest(p.proargtypes) WITH ORDINALITY arg (type, place) ORDER BY place),
+  ARRAY(SELECT ${selectTypeId('type')} FROM unnest(p.proallargtypes || p.prorettype, p.proargmodes) arg (type, mode)
+    WHERE type >= 16384 AND coalesce(mode, 'o') NOT IN ('i', 'v'))) END`;
+
+const FUNCTIONS_WITH_EXTENSIONS = `pg_proc p LEFT JOIN pg_language l ON l.oid = p.prolang
+  LEFT JOIN LATERAL (SELECT extname FROM pg_depend JOIN pg_extension x ON x.oid = refobjid
+    WHERE classid = 'pg_proc'::regclass AND objid = p.oid AND deptype = 'e' LIMIT 1) e ON true`;
+
+/** The {@link FunctionKind} of a row of `FUNCTIONS_WITH_EXTENSIONS`. */
+const FUNCTION_KIND = `CASE WHEN p.oid < 16384 THEN 'volatile'
+  WHEN p.prokind = 'a' THEN 'trusted'
+  WHEN l.lanname IN ('c', 'internal') AND ('internal'::regtype = ANY(p.proargtypes)
+    OR p.prorettype = ANY('{internal,language_handler,fdw_handler}'::regtype[])
+    OR p.oid = ANY(ARRAY(SELECT lanvalidator FROM pg_language UNION ALL SELECT fdwvalidator FROM pg_foreign_data_wrapper))) THEN 'trusted'
+  WHEN e.extname IS NOT NULL AND l.lanname = 'c' AND p.prorettype <> ALL('{trigger,event_trigger}'::regtype[])
+    AND (p.proparallel = 'r' OR (p.proparallel = 'u' AND p.provolatile = 'v'))
+    AND (e.extname <> ALL('{${STATELESS_EXTENSIONS.join()}}') OR p.proname = ANY('{${STATEFUL_EXTENSION_FUNCTIONS.join()}}')) THEN 'stateful'
+  WHEN e.extname IS NOT NULL AND p.provolatile = 'i' THEN 'trusted'
+  WHEN l.lanname IN ('sql', 'plpgsql') THEN 'source'
+  WHEN e.extname IS NOT NULL AND p.provolatile = 's' THEN 'trusted'
+  WHEN e.extname IS NOT NULL THEN CASE p.prorettype WHEN 'trigger'::regtype THEN 'trigger' ELSE 'volatile' END
+  WHEN l.lanname = 'internal' AND EXISTS (SELECT 1 FROM pg_proc own WHERE own.oid < 16384 AND own.prosrc = p.prosrc AND own.provolatile <> 'v') THEN 'trusted'
+  WHEN l.lanname NOT IN ('c', 'internal') AND p.prosrc ~ '${SESSION_VARIABLE_PATTERN}' THEN 'session-variables'
+  ELSE 'opaque' END`;
+
+/**
+ * Builds a query that returns a row if a function with one of these names may keep state in the backend's memory. It is
+ * for a client's idle connection, when the client has called functions that the router has not read yet.
+ * @param quotedNames SQL string constants.
+ */
+export const buildStatefulFunctionsQuery = (quotedNames: readonly string[]): string =>
+  `SET LOCAL search_path = pg_catalog, pg_temp; SELECT 1 FROM ${FUNCTIONS_WITH_EXTENSIONS}
+    WHERE p.proname = ANY(ARRAY[${quotedNames.join()}]::name[]) AND ${FUNCTION_KIND} IN ('stateful', 'session-variables') LIMIT 1`;
 
 /**
  * Lists the user-defined functions and the volatile built-in functions. The built-ins are included because a new
@@ -79,19 +146,10 @@ export type FunctionRow = readonly [
 const selectFunctions = (inSpan: string): string =>
   toJsonRows(
     `p.oid::int8, p.pronamespace::int8, p.proname,
-    CASE WHEN p.oid < 16384 THEN 'volatile'
-      WHEN p.prokind = 'a' THEN 'trusted'
-      WHEN e.objid IS NOT NULL AND p.provolatile = 'i' THEN 'trusted'
-      WHEN l.lanname IN ('sql', 'plpgsql') THEN 'source'
-      WHEN e.objid IS NOT NULL AND p.provolatile = 's' THEN 'trusted'
-      WHEN e.objid IS NOT NULL THEN CASE p.prorettype WHEN 'trigger'::regtype THEN 'trigger' ELSE 'volatile' END
-      WHEN l.lanname = 'internal' AND EXISTS (SELECT 1 FROM pg_proc own WHERE own.oid < 16384 AND own.prosrc = p.prosrc AND own.provolatile <> 'v') THEN 'trusted'
-      WHEN l.lanname NOT IN ('c', 'internal') AND p.prosrc ~ '${SESSION_VARIABLE_PATTERN}' THEN 'session-variables'
-      ELSE 'opaque' END,
+    ${FUNCTION_KIND},
     p.xmin::text, p.pronargs > 0 AND p.pronargs - p.pronargdefaults <= 1 AND (t.typtype IN ('c', 'd', 'p') OR p.provariadic <> 0),
-    l.lanname, p.provolatile = 'i', CASE WHEN p.prosecdef THEN p.proowner::int8 END`,
-    `pg_proc p LEFT JOIN pg_language l ON l.oid = p.prolang LEFT JOIN pg_type t ON t.oid = p.proargtypes[0]
-    LEFT JOIN LATERAL (SELECT objid FROM pg_depend WHERE classid = 'pg_proc'::regclass AND objid = p.oid AND deptype = 'e' LIMIT 1) e ON true
+    l.lanname, p.provolatile = 'i', CASE WHEN p.prosecdef THEN p.proowner::int8 END, ${FUNCTION_SIGNATURE}`,
+    `${FUNCTIONS_WITH_EXTENSIONS} LEFT JOIN pg_type t ON t.oid = p.proargtypes[0]
     WHERE p.oid ${inSpan} AND (p.oid >= 16384 OR (p.provolatile = 'v' AND p.prokind = 'f' AND p.prorettype <> 'trigger'::regtype))`,
   );
 
@@ -112,10 +170,10 @@ export const buildFunctionSourcesQuery = (ids: readonly number[]): string =>
  * A type that can run user-defined code in a cast or a comparison, such as a domain or a type with user-defined casts
  * or operators. Enums are listed too, so that an enum name that exists in several schemas is recognized as ambiguous.
  */
-export type TypeRow = readonly [id: number, schema: number, name: string];
+export type TypeRow = readonly [id: number, schema: number, name: string, arrayId: number];
 
 const selectTypes = (condition: string): string =>
-  toJsonRows('oid::int8, typnamespace::int8, typname', `pg_type WHERE ${condition}`);
+  toJsonRows('oid::int8, typnamespace::int8, typname, typarray::int8', `pg_type WHERE ${condition}`);
 
 /**
  * A dependency edge. An endpoint is a letter and an OID: `r` for reading a relation, `w` for writing to it, `c` for
@@ -256,20 +314,31 @@ export interface GlobalRows {
   readonly operators: readonly OperatorRow[];
   /** The types that have user-defined casts. They may be built in, and may also occur in {@link ObjectRows}. */
   readonly types: readonly TypeRow[];
+  /** The user-defined implicit casts. Types are identified as in a {@link Signature}, and `*` is any built-in type. */
+  readonly implicitCasts: readonly (readonly [from: string, to: string])[];
   readonly dependencies: readonly DependencyEdgeRow[];
   readonly builtinCalls: readonly BuiltinCallRow[];
-  /** True if there is a user-defined rewrite rule (CREATE RULE), other than the SELECT rules of views. */
-  readonly hasRules: boolean;
+  /** The writes that have a rewrite rule (CREATE RULE). A rule on a temporary relation is listed as `*`. */
+  readonly rewrittenWrites: readonly (readonly [id: string])[];
 }
 
+/**
+ * Lists the function of each user-defined cast with a node that every statement that runs the cast must use. A cast
+ * from a user-defined type belongs to that type, so that it does not affect other values of its target type. A cast
+ * from a built-in type belongs to its target, and so does an explicit cast from a table's row.
+ */
+const CAST_FUNCTIONS = `SELECT CASE
+    WHEN castsource >= 16384 AND (castcontext <> 'e' OR ${selectTypeId('castsource', "core.typrelid <> 0 AND (SELECT relkind FROM pg_class WHERE oid = core.typrelid) <> 'c'")} IS NULL)
+      THEN ${selectTypeId('castsource')}
+    WHEN castcontext = 'e' THEN 't' || casttarget
+    WHEN casttarget >= 16384 THEN ${selectTypeId('casttarget')}
+    ELSE '*' END AS node, castfunc FROM pg_cast WHERE oid >= 16384`;
+
 const GLOBAL_INDIRECT_CALLS = `SELECT 'f' || oprcode::oid, oprcode::oid FROM pg_operator WHERE oid >= 16384
-  UNION ALL SELECT unnest(ARRAY['t' || castsource, 't' || casttarget]), castfunc FROM pg_cast WHERE oid >= 16384
-  UNION ALL SELECT '*', castfunc FROM pg_cast WHERE oid >= 16384 AND castsource < 16384 AND castcontext <> 'e'`;
+  UNION ALL ${CAST_FUNCTIONS}`;
 
 const GLOBAL_DEPENDENCIES = `(
-  SELECT 't' || unnest(ARRAY[castsource, casttarget]) AS node, 'f' || castfunc AS target FROM pg_cast WHERE castfunc >= 16384
-  UNION SELECT 'r' || typrelid, 'f' || castfunc FROM pg_cast JOIN pg_type t ON t.oid = castsource WHERE castfunc >= 16384 AND typrelid <> 0 AND castcontext <> 'e'
-  UNION SELECT '*', 'f' || castfunc FROM pg_cast WHERE castfunc >= 16384 AND castsource < 16384 AND castcontext <> 'e'
+  SELECT node, 'f' || castfunc AS target FROM (${CAST_FUNCTIONS}) casts WHERE castfunc >= 16384
   UNION SELECT '*', 'f' || p.oid FROM pg_amproc a JOIN pg_proc p ON p.oid = amproc JOIN pg_language l ON l.oid = prolang
     WHERE a.oid >= 16384 AND amproclefttype < 16384 AND lanname IN ('sql', 'plpgsql')
   UNION SELECT 't' || amproclefttype, 'f' || amproc::oid FROM pg_amproc WHERE oid >= 16384 AND amproc::oid >= 16384
@@ -281,5 +350,6 @@ export const buildGlobalQuery = (): string => `WITH trees AS (${toCallTrees(GLOB
   SELECT json_build_object(
     'operators', ${toJsonRows('oprcode::oid::int8, oprnamespace::int8, oprname', 'pg_operator WHERE oid >= 16384')},
     'types', ${selectTypes('oid IN (SELECT unnest(ARRAY[castsource, casttarget]) FROM pg_cast WHERE oid >= 16384)')},
+    'implicitCasts', ${toJsonRows(`CASE WHEN castsource < 16384 THEN '*' ELSE ${selectTypeId('castsource')} END, ${selectTypeId('casttarget')}`, "pg_cast WHERE oid >= 16384 AND castcontext = 'i'")},
     'dependencies', ${toJsonRows('node, target', GLOBAL_DEPENDENCIES)}, 'builtinCalls', ${selectBuiltinCalls()},
-    'hasRules', EXISTS (SELECT FROM pg_rewrite WHERE ev_type <> '1' AND oid >= 16384))`;
+    'rewrittenWrites', ${toJsonRows("(SELECT CASE relpersistence WHEN 't' THEN '*' ELSE 'w' || ev_class END FROM pg_class WHERE oid = ev_class)", "pg_rewrite WHERE ev_type <> '1' AND oid >= 16384")})`;

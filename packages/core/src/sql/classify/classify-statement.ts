@@ -34,7 +34,9 @@ import {
   isTemporaryRelation,
   type StatementReferences,
 } from './collect-references.ts';
+import { getDdlSideEffects } from './ddl-side-effects.ts';
 import { getSessionEffectOfCall } from './function-effects.ts';
+import { isPlainTableDdl } from './plain-table-ddl.ts';
 import { type ReferencedObjectEffects, resolveReferencedObjectEffects } from './resolve-references.ts';
 
 /** One statement with all the results of its classification. */
@@ -54,6 +56,8 @@ export interface ClassifiedStatement {
   readonly dependsOnTime?: boolean;
   /** True for a SELECT that calls set_config() with arguments that depend neither on a table nor on the server. */
   readonly onlyCallsSetConfig?: boolean;
+  /** See `ParsedQuery`. */
+  readonly mayBeRewritten?: boolean;
   /**
    * True if the statement can share a backend with other clients' reads. Such a statement calls only functions of the
    * category `multiplexable`, and neither locks nor changes anything.
@@ -78,6 +82,14 @@ export function classifyStatement(node: unknown, context: ClassificationContext)
   if (!unwrapped)
     return { ...toClassifiedStatement({ kind: 'unknown', reason: reason('unparsable') }), sideEffects: 'unknown' };
   const { type, fields } = unwrapped;
+  const classified = classifyByNodeType(type, fields, context);
+  const { statement } = classified;
+  return statement.kind === 'write' && isPlainTableDdl(type, fields)
+    ? { ...classified, statement: { ...statement, isPlainTableDdl: true } }
+    : classified;
+}
+
+function classifyByNodeType(type: string, fields: ParseNode, context: ClassificationContext): ClassifiedStatement {
   switch (type) {
     case 'SelectStmt':
       return classifySelect(fields, context);
@@ -107,8 +119,8 @@ export function classifyStatement(node: unknown, context: ClassificationContext)
 }
 
 /**
- * Classifies a utility statement. Some utility statements, such as DDL, can run user-defined code without naming that
- * code. Those statements are assumed to have the worst side effect of any code in the database.
+ * Classifies a utility statement. EXECUTE does not show the code that it runs, so it is assumed to have the worst side
+ * effect of any code in the database.
  */
 function classifyUtility(type: string, fields: ParseNode, context: ClassificationContext): ClassifiedStatement {
   const { facts } = context;
@@ -118,12 +130,15 @@ function classifyUtility(type: string, fields: ParseNode, context: Classificatio
   // ALTER TABLE and EXECUTE both evaluate expressions, which may call functions. ALTER TABLE evaluates a new default
   // for the existing rows, and EXECUTE evaluates its arguments.
   if (type === 'AlterTableStmt' || type === 'ExecuteStmt') {
-    const { effects, functions, sideEffects } = classifyCalls(collectReferences(fields).calls, context);
+    const { effects, functions, sideEffects } = classifyCalls(collectReferences(fields), context);
     return {
       ...classified,
       effects: [...classified.effects, ...effects],
       functions,
-      sideEffects: maxSideEffectLevel(sideEffects, facts.worstSideEffect),
+      sideEffects: maxSideEffectLevel(
+        sideEffects,
+        type === 'ExecuteStmt' ? facts.worstSideEffect : getDdlSideEffects(type, fields, facts),
+      ),
     };
   }
   switch (classified.statement.reason.code) {
@@ -143,6 +158,7 @@ function classifyUtility(type: string, fields: ParseNode, context: Classificatio
     }
     case 'ddl':
     case 'maintenance':
+      return { ...classified, sideEffects: getDdlSideEffects(type, fields, facts) };
     case 'prepared-in-session':
       return { ...classified, sideEffects: facts.worstSideEffect };
     default:
@@ -195,7 +211,7 @@ function toClassifiedStatement(statement: Statement): ClassifiedStatement {
 /** Classifies a SELECT, VALUES or TABLE statement. */
 function classifySelect(fields: ParseNode, context: ClassificationContext): ClassifiedStatement {
   const references = collectReferences(fields);
-  const classifiedCalls = classifyCalls(references.calls, context);
+  const classifiedCalls = classifyCalls(references, context);
   const resolved = resolveReferencedObjectEffects(references, context.facts);
   const effects = references.createsTemporaryTable
     ? [...classifiedCalls.effects, { kind: 'temporary-object' } as const]
@@ -224,25 +240,30 @@ function classifySelect(fields: ParseNode, context: ClassificationContext): Clas
       sideEffects === 'nothing' &&
       !dependsOnTime &&
       onlyCallsSetConfig(references, effects, context),
+    mayBeRewritten: mayBeRewritten(references, context),
     isMultiplexable,
   };
 }
 
 function onlyCallsSetConfig(
-  { writeReason, relations, calls }: StatementReferences,
+  references: StatementReferences,
   effects: readonly SessionEffect[],
   context: ClassificationContext,
 ): boolean {
+  const { writeReason, relations, calls } = references;
   // The router reads a session's setting back by its name, so only a local setting may have a computed name.
   const isTracked = (effect: SessionEffect): boolean =>
     effect.kind === 'set-config' &&
     (effect.name === null ? effect.scope === 'transaction' : !isTransactionModeSetting(effect.name));
   if (writeReason !== null || relations.length > 0 || effects.length === 0 || !effects.every(isTracked)) return false;
   const others = calls.filter(call => getSessionEffectOfCall(call) === null);
-  const { reason, isMultiplexable } = classifyCalls(others, context);
+  const { reason, isMultiplexable } = classifyCalls({ ...references, calls: others }, context);
   // A user-defined function may read a table.
   return reason === null && isMultiplexable && others.every(call => context.facts.getFunctionEffects(call) === null);
 }
+
+const mayBeRewritten = ({ writtenRelations }: StatementReferences, { facts }: ClassificationContext): boolean =>
+  writtenRelations.some(({ schema, name }) => facts.mayRewriteWrite(schema, name));
 
 function toSelectStatement(
   references: StatementReferences,
@@ -290,7 +311,7 @@ function classifyWrite(
   createsTemporaryTable: boolean = false,
 ): ClassifiedStatement {
   const references = collectReferences(fields);
-  const classifiedCalls = classifyCalls(references.calls, context);
+  const classifiedCalls = classifyCalls(references, context);
   const effects: SessionEffect[] = createsTemporaryTable
     ? [...classifiedCalls.effects, { kind: 'temporary-object' }]
     : classifiedCalls.effects;
@@ -310,6 +331,7 @@ function classifyWrite(
     unknownFunctions: [],
     unknownRelations: [],
     sideEffects,
+    mayBeRewritten: mayBeRewritten(references, context),
     isMultiplexable: false,
   };
 }
@@ -330,7 +352,7 @@ interface ClassifiedCalls {
  * function, the known call is reported as the reason. The statement would still need the primary after a catalog reload
  * had identified the unknown function.
  */
-function classifyCalls(calls: readonly FunctionCallSite[], context: ClassificationContext): ClassifiedCalls {
+function classifyCalls(references: StatementReferences, context: ClassificationContext): ClassifiedCalls {
   const effects: SessionEffect[] = [];
   const functions = new Map<string, FunctionCall>();
   const unknownFunctions: FunctionCall[] = [];
@@ -338,7 +360,7 @@ function classifyCalls(calls: readonly FunctionCallSite[], context: Classificati
   let sideEffects: SideEffectLevel = 'nothing';
   let dependsOnTime = false;
   let isMultiplexable = true;
-  for (const call of calls) {
+  for (const call of references.calls) {
     const effect = getSessionEffectOfCall(call);
     if (effect) effects.push(effect);
     const qualifiedName = call.schema === null ? call.name : `${call.schema}.${call.name}`;
@@ -347,12 +369,12 @@ function classifyCalls(calls: readonly FunctionCallSite[], context: Classificati
     if (functions.has(qualifiedName)) continue;
     const functionCall = { schema: call.schema, name: call.name };
     functions.set(qualifiedName, functionCall);
-    const classification = classifyFunction(functionCall, context.facts, context.overrides);
+    const userFunction = context.facts.getFunctionEffects(functionCall, references);
+    const classification = classifyFunction(functionCall, userFunction, context.overrides);
     isMultiplexable &&= classification.kind === 'multiplexable';
     if (classification.kind === 'primary')
       definiteReason ??= reason(classification.code, classification.detail ?? qualifiedName);
     if (classification.kind === 'unknown') unknownFunctions.push(functionCall);
-    const userFunction = context.facts.getFunctionEffects(functionCall);
     dependsOnTime ||= isTimeDependentFunction(call.name) || userFunction?.dependsOnTime === true;
     // The side effects of built-in functions are already in `effects`. The exception is the built-ins that run SQL
     // passed as text (category `volatile`), which are handled below.

@@ -2,6 +2,13 @@
 // affect routing.
 
 import { getBuiltinCategory, getLocalRelationScope, isCommandIdColumn } from '../builtins/functions.ts';
+import {
+  ANY_ARGUMENTS,
+  type ArgumentShape,
+  getArgumentKind,
+  getArgumentShape,
+  toOperandShape,
+} from '../statement/argument-shape.ts';
 import type { FunctionCall } from '../statement/parsed-query.ts';
 import type { ClassificationReason, ClassificationReasonCode } from '../statement/reasons.ts';
 import {
@@ -12,6 +19,7 @@ import {
   getTextField,
   isNullConstant,
   isRecord,
+  unwrapNode,
 } from '../syntax/parse-tree.ts';
 import type { ParseNode } from '../syntax/parser.ts';
 
@@ -42,7 +50,10 @@ export interface StatementReferences {
   readonly writtenRelations: RelationName[];
   /** The names of the WITH queries. */
   readonly cteNames: Set<string>;
-  readonly operators: Set<string>;
+  /** For each operator name, the operands of each use. */
+  readonly operators: Map<string, ArgumentShape[]>;
+  /** For each unqualified function name, the arguments of each call. */
+  readonly argumentShapes: Map<string, ArgumentShape[]>;
   readonly types: Set<string>;
   /** The `name` of each `row.name` reference. It is either a column or a function called with field notation. */
   readonly fieldNames: Set<string>;
@@ -82,14 +93,17 @@ export function collectReferences(root: unknown): StatementReferences {
     relations: [],
     writtenRelations: [],
     cteNames: new Set(),
-    // JOIN … USING, IN and CASE use `=` without naming it.
-    operators: new Set(['=']),
+    // JOIN … USING, IN (SELECT …) and CASE use `=` without naming it. At least one of its operands then has a type.
+    operators: new Map([['=', [...ONE_TYPED_OPERAND]]]),
+    argumentShapes: new Map(),
     types: new Set(),
     fieldNames: new Set(),
     indirectionNames: new Set(),
     functionAliases: new Set(),
     qualifiedColumns: [],
   };
+  const aliases = new Set<string>();
+  const uses: (readonly [tag: string, node: ParseNode])[] = [];
   const stack: unknown[] = [root];
   while (stack.length > 0) {
     const node = stack.pop();
@@ -101,7 +115,11 @@ export function collectReferences(root: unknown): StatementReferences {
         const value = node[field];
         // The names in FOR UPDATE OF refer to entries of the FROM clause, and may be aliases.
         if (typeof value !== 'object' || value === null || field === 'lockedRels') continue;
-        if (isRecord(value)) visitNode(references, field, value);
+        if (isRecord(value)) {
+          visitNode(references, field, value);
+          if (value['aliasname'] !== undefined) aliases.add(getTextField(value, 'aliasname'));
+          if (CALLS_AND_OPERATORS.has(field)) uses.push([field, value]);
+        }
         children.push(value);
       }
       for (let i = children.length - 1; i >= 0; i--) stack.push(children[i]);
@@ -112,7 +130,58 @@ export function collectReferences(root: unknown): StatementReferences {
   if (references.functionAliases.has('')) for (const { name } of references.calls) references.functionAliases.add(name);
   for (const [qualifier, name] of references.qualifiedColumns)
     if (references.functionAliases.has(qualifier)) recordIndirection(references, name);
+  for (const name of [...references.cteNames, ...references.functionAliases]) aliases.add(name);
+  for (const [tag, node] of uses) recordArguments(references, tag, node, aliases);
   return references;
+}
+
+const CALLS_AND_OPERATORS: ReadonlySet<string> = new Set(['FuncCall', 'funccall', 'A_Expr', 'SubLink', 'SortBy']);
+const COMPARISONS: ReadonlySet<string> = new Set(['=', '<>', '<', '<=', '>', '>=']);
+const ONE_TYPED_OPERAND = [toOperandShape('typed', 'untyped'), toOperandShape('untyped', 'typed')];
+
+function recordArguments(
+  { argumentShapes, operators }: StatementReferences,
+  tag: string,
+  node: ParseNode,
+  aliases: ReadonlySet<string>,
+): void {
+  switch (tag) {
+    case 'A_Expr': {
+      const name = getLastNamePart(node, 'name');
+      for (const each of name.includes('BETWEEN') ? ['<', '<=', '>', '>='] : [name])
+        addShapes(operators, each, getOperandShapes(name, node, aliases));
+      return;
+    }
+    case 'SubLink':
+      return addShapes(operators, getLastNamePart(node, 'operName'), [toOperandShape('untyped', 'typed')]);
+    case 'SortBy':
+      return addShapes(operators, getLastNamePart(node, 'useOp'), [toOperandShape('typed', 'typed')]);
+    default: {
+      // The columns of WITHIN GROUP (ORDER BY …) are further arguments.
+      const shape = node['agg_within_group'] ? ANY_ARGUMENTS : getArgumentShape(getListField(node, 'args'), aliases);
+      return addShapes(argumentShapes, getLastNamePart(node, 'funcname'), [shape]);
+    }
+  }
+}
+
+function getOperandShapes(name: string, node: ParseNode, aliases: ReadonlySet<string>): readonly ArgumentShape[] {
+  const operands = [node['lexpr'], node['rexpr']].filter(operand => operand !== undefined);
+  const isConstant = (operand: unknown): boolean => ['A_Const', 'ParamRef'].includes(unwrapNode(operand)?.type ?? '');
+  // PostgreSQL compares two untyped constants as text (func_select_candidate in parse_func.c).
+  const isBuiltinComparison = COMPARISONS.has(name) && getListField(node, 'name').length === 1;
+  if (isBuiltinComparison && operands.length === 2 && operands.every(isConstant)) return ONE_TYPED_OPERAND;
+  return [toOperandShape(...operands.map(operand => getArgumentKind(operand, aliases)))];
+}
+
+/** A name with more distinct shapes than this is treated as if it had any arguments. */
+const MAX_SHAPES = 16;
+
+function addShapes(byName: Map<string, ArgumentShape[]>, name: string, added: readonly ArgumentShape[]): void {
+  const shapes = byName.get(name) ?? [];
+  const isSame = (a: ArgumentShape, b: ArgumentShape): boolean =>
+    a.minCount === b.minCount && a.maxCount === b.maxCount && a.kinds.join() === b.kinds.join();
+  for (const shape of added) if (!shapes.some(known => isSame(known, shape))) shapes.push(shape);
+  byName.set(name, shapes.length > MAX_SHAPES ? [ANY_ARGUMENTS] : shapes);
 }
 
 function visitNode(references: StatementReferences, tag: string, node: ParseNode): void {
@@ -146,12 +215,6 @@ function visitNode(references: StatementReferences, tag: string, node: ParseNode
     case 'CommonTableExpr':
       references.cteNames.add(getTextField(node, 'ctename'));
       return;
-    case 'A_Expr':
-      return recordOperator(references, getLastNamePart(node, 'name'));
-    case 'SubLink':
-      return recordOperator(references, getLastNamePart(node, 'operName'));
-    case 'SortBy':
-      return recordOperator(references, getLastNamePart(node, 'useOp'));
     case 'TypeName':
     case 'typeName':
       references.types.add(getLastNamePart(node, 'names'));
@@ -196,11 +259,6 @@ const toRelationName = (relation: ParseNode): RelationName => ({
 const getLastNamePart = (node: ParseNode, field: string): string =>
   getStringNodeValue(getListField(node, field).at(-1));
 
-function recordOperator(references: StatementReferences, name: string): void {
-  if (name.includes('BETWEEN')) for (const operator of ['<', '<=', '>', '>=']) references.operators.add(operator);
-  else references.operators.add(name);
-}
-
 function recordColumn(references: StatementReferences, column: ParseNode): void {
   const name = getLastNamePart(column, 'fields');
   if (isCommandIdColumn(name)) references.nonReplicatedReason ??= { code: 'relation-of-primary', detail: name };
@@ -218,6 +276,7 @@ function recordIndirection(references: StatementReferences, name: string): void 
   references.indirectionNames.add(name);
   if ((getBuiltinCategory(name) ?? 'multiplexable') !== 'multiplexable')
     references.calls.push({ schema: null, name, constantArguments: [] });
+  addShapes(references.argumentShapes, name, [ANY_ARGUMENTS]);
 }
 
 /**
@@ -225,8 +284,9 @@ function recordIndirection(references: StatementReferences, name: string): void 
  * methods are skipped.
  */
 function recordSamplingMethod(references: StatementReferences, method: string): void {
-  if (method !== 'system' && method !== 'bernoulli')
-    references.calls.push({ schema: null, name: method, constantArguments: [] });
+  if (method === 'system' || method === 'bernoulli') return;
+  references.calls.push({ schema: null, name: method, constantArguments: [] });
+  addShapes(references.argumentShapes, method, [ANY_ARGUMENTS]);
 }
 
 function recordRelation(references: StatementReferences, relation: ParseNode): void {

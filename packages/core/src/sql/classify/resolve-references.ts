@@ -57,7 +57,8 @@ export function resolveReferencedObjectEffects(
     else if (relation.schema !== null || !references.cteNames.has(relation.name))
       unknownRelations.push(formatRelationName(relation));
   }
-  for (const name of references.operators) applyEffects('operator-leads', facts.getOperatorEffects(name));
+  for (const name of references.operators.keys())
+    applyEffects('operator-leads', facts.getOperatorEffects(name, references));
   for (const name of references.types) applyEffects('type-leads', facts.getTypeEffects(name));
   for (const name of references.fieldNames) applyEffects('function-leads', facts.getFieldEffects(name));
   for (const name of references.indirectionNames)

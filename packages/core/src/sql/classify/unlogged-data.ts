@@ -37,7 +37,8 @@ export function findUnloggedDataUse(tree: ParseTree, catalog: CatalogLookup): Un
     if (movesRowsIntoUnloggedTable(node.fields)) return USES_UNLOGGED_DATA;
     if (node.type === 'DoStmt') reached.push(catalog.getCodeBlockEffects(getDoBlockSource(node.fields)));
     if (!STATEMENTS_THAT_USE_ROWS.has(node.type)) continue;
-    const { relations, writtenRelations, cteNames, calls, operators } = collectReferences(node.fields);
+    const references = collectReferences(node.fields);
+    const { relations, writtenRelations, cteNames, calls, operators } = references;
     for (const relation of [...relations, ...writtenRelations]) {
       const { schema, name } = relation;
       const effects = catalog.getRelationEffects(schema, name);
@@ -46,11 +47,11 @@ export function findUnloggedDataUse(tree: ParseTree, catalog: CatalogLookup): Un
       reached.push(effects);
     }
     for (const { schema, name } of calls) {
-      const effects = catalog.getFunctionEffects({ schema, name });
+      const effects = catalog.getFunctionEffects({ schema, name }, references);
       if (effects === null && getBuiltinCategory(name) === null) unknownNames.add(`${schema ?? ''}.${name}()`);
       reached.push(effects);
     }
-    for (const name of operators) reached.push(catalog.getOperatorEffects(name));
+    for (const name of operators.keys()) reached.push(catalog.getOperatorEffects(name, references));
   }
   if (reached.some(effects => effects?.usesUnloggedData)) return USES_UNLOGGED_DATA;
   return unknownNames.size === 0 ? NO_UNLOGGED_DATA : { isUsed: false, unknownNames: [...unknownNames] };

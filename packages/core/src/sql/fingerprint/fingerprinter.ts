@@ -357,9 +357,19 @@ export class Fingerprinter extends ConstantListSquasher {
     }
   }
 
+  #followsValues(): boolean {
+    const from = this.length - 'values'.length;
+    if (from < 0 || !this.tailEquals('values', from)) return false;
+    const before = this.bytes[from - 1] ?? SPACE;
+    return getByteClass(before) !== BYTE_CLASS_DOT && !IDENTIFIER_BYTE_TABLE[before];
+  }
+
   #openParen(): void {
     this.#parenDepth++;
-    this.openList(this.#literalMode === STRIP_LITERALS);
+    // The parentheses of a call are not a row, or `f(g(1), (2))` would lose an argument.
+    this.openList(
+      this.#literalMode === STRIP_LITERALS && (this.#previousTokenKind === AFTER_PUNCTUATION || this.#followsValues()),
+    );
     this.#previousTokenKind = AFTER_PUNCTUATION;
     if (!this.#expectsSettingCallParen) return;
     this.#expectsSettingCallParen = false;

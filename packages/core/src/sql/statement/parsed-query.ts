@@ -109,7 +109,8 @@ export interface FunctionCall {
  */
 export type Statement =
   | { readonly kind: 'read'; readonly reason: ClassificationReason }
-  | { readonly kind: 'write'; readonly reason: ClassificationReason }
+  /** `isPlainTableDdl` marks DDL that leaves the cached catalog safe to use (classify/plain-table-ddl.ts). */
+  | { readonly kind: 'write'; readonly reason: ClassificationReason; readonly isPlainTableDdl?: true }
   | { readonly kind: 'transaction'; readonly reason: ClassificationReason; readonly control: TransactionControl }
   | { readonly kind: 'session'; readonly reason: ClassificationReason; readonly effect: SessionEffect }
   | { readonly kind: 'utility'; readonly reason: ClassificationReason }
@@ -163,6 +164,8 @@ export interface ParsedQuery {
   /** True if the result depends on the current time, directly or through a view or function. */
   readonly dependsOnTime: boolean;
   readonly unloggedData: UnloggedDataUse;
+  /** True if a rewrite rule (CREATE RULE) may turn a write into several statements, each with its own result. */
+  readonly mayBeRewritten: boolean;
   /** True if the query does nothing but set, reset or show settings, and all values are constants or parameters. */
   readonly onlySetsConstants: boolean;
   /**

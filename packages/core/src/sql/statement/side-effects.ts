@@ -7,10 +7,17 @@
  * - `transaction`: state that ends with the transaction, such as a SET LOCAL.
  * - `state`: lasting state that the router can detect by querying the backend afterwards.
  * - `unknown`: lasting state that the router may be unable to query, such as custom settings with unknown names.
+ * - `permanent`: state in the memory of an extension or a language, which even DISCARD ALL does not remove.
  */
-export type SideEffectLevel = 'nothing' | 'transaction' | 'state' | 'unknown';
+export type SideEffectLevel = 'nothing' | 'transaction' | 'state' | 'unknown' | 'permanent';
 
-const SEVERITY: Readonly<Record<SideEffectLevel, number>> = { nothing: 0, transaction: 1, state: 2, unknown: 3 };
+const SEVERITY: Readonly<Record<SideEffectLevel, number>> = {
+  nothing: 0,
+  transaction: 1,
+  state: 2,
+  unknown: 3,
+  permanent: 4,
+};
 
 /** Returns the more severe of two side effect levels. */
 export const maxSideEffectLevel = (a: SideEffectLevel, b: SideEffectLevel): SideEffectLevel =>

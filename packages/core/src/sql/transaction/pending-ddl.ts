@@ -8,25 +8,29 @@ const MAX_SAVEPOINTS = 1_000;
 /** Returns true for DDL, and for DO blocks, because migrations often run DDL in them. */
 export const mayChangeCatalog = ({ reason }: Statement): boolean => reason.code === 'ddl' || reason.code === 'do-block';
 
+/** `plain-tables` means that every statement was marked `isPlainTableDdl`. */
+export type SchemaChange = 'plain-tables' | 'any';
+
 /** How a statement made DDL visible: at once, or whenever the prepared transaction `name` is committed. */
 export type DdlOutcome =
   | { readonly kind: 'none' }
-  | { readonly kind: 'committed' }
+  | { readonly kind: 'committed'; readonly change: SchemaChange }
   | { readonly kind: 'prepared'; readonly name: string; readonly hasDdl: boolean };
 
 const NONE: DdlOutcome = { kind: 'none' };
 
 /** Whether the open transaction of one session has run DDL that has not been rolled back. */
 export class PendingDdl {
-  #hasDdl = false;
-  readonly #savepoints: { readonly name: string; readonly hadDdl: boolean }[] = [];
+  #change: SchemaChange | null = null;
+  readonly #savepoints: { readonly name: string; readonly change: SchemaChange | null }[] = [];
 
   /**
    * Records a statement that the server has completed. `isAborted` is true if the transaction had failed before; COMMIT
    * and PREPARE TRANSACTION then roll back.
    */
   apply(statement: Statement, isAborted: boolean): DdlOutcome {
-    this.#hasDdl ||= mayChangeCatalog(statement);
+    if (mayChangeCatalog(statement) && this.#change !== 'any')
+      this.#change = statement.kind === 'write' && statement.isPlainTableDdl ? 'plain-tables' : 'any';
     if (statement.kind !== 'transaction') return NONE;
     const { control } = statement;
     switch (control.kind) {
@@ -39,12 +43,13 @@ export class PendingDdl {
       }
       case 'savepoint':
         if (this.#savepoints.length === MAX_SAVEPOINTS) this.#savepoints.length = 0;
-        this.#savepoints.push({ name: control.name, hadDdl: this.#hasDdl });
+        this.#savepoints.push({ name: control.name, change: this.#change });
         return NONE;
       case 'release':
       case 'rollback-to': {
         const index = this.#savepoints.findLastIndex(({ name }) => name === control.name);
-        if (control.kind === 'rollback-to') this.#hasDdl = this.#savepoints[index]?.hadDdl ?? this.#hasDdl;
+        const savepoint = this.#savepoints[index];
+        if (control.kind === 'rollback-to' && savepoint !== undefined) this.#change = savepoint.change;
         this.#savepoints.length = Math.max(0, control.kind === 'release' ? index : index + 1);
         return NONE;
       }
@@ -55,9 +60,9 @@ export class PendingDdl {
 
   /** Records the end of the transaction. Call this directly if no statement ended it, as with autocommit. */
   endTransaction(isCommitted: boolean): DdlOutcome {
-    const hadDdl = this.#hasDdl;
-    this.#hasDdl = false;
+    const change = this.#change;
+    this.#change = null;
     if (this.#savepoints.length > 0) this.#savepoints.length = 0;
-    return hadDdl && isCommitted ? { kind: 'committed' } : NONE;
+    return change !== null && isCommitted ? { kind: 'committed', change } : NONE;
   }
 }

@@ -171,18 +171,29 @@ describe('the transitive effects of a statement', () => {
     expect(new SqlClassifier({ parser, facts }).classifyText(sql).parsed.dependsOnTime).toBe(dependsOnTime);
   });
 
+  it.each([
+    ['insert into log values (1)', 'w40', true],
+    ['with d as (delete from log returning 1) select 1', 'w40', true],
+    ['update ticket set a = 1', 'w40', true],
+    ['insert into item select * from log', 'w20', false],
+    ['insert into item values (1)', '*', true],
+  ])('%s, with a rule on %s, may be rewritten: %s', (sql, id, expected) => {
+    const facts = snapshotOf({ ...SHOP, dependencies: [['w10', 'w40']], rewrittenWrites: [id] });
+    expect(new SqlClassifier({ parser, facts }).classifyText(sql).parsed.mayBeRewritten).toBe(expected);
+  });
+
   it('lists the custom settings that code sets', () => {
     expect([...snapshotOf(SHOP).customSettingNames]).toEqual(['shop.tenant']);
   });
 
-  it('treats variables that outlive the call as an unknown side effect', () => {
+  it('treats variables that outlive the call as a permanent side effect', () => {
     const functions = [
       ...SHOP.functions,
       [30, 'shop', 'remember', 'session-variables', '1', false, 'plperl', false] as const,
     ];
     const facts = snapshotOf({ ...SHOP, functions });
     expect(new SqlClassifier({ parser, facts }).classifyText("select remember('me')").parsed.sideEffects).toBe(
-      'unknown',
+      'permanent',
     );
   });
 

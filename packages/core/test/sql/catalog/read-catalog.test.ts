@@ -8,8 +8,8 @@ const NO_ROWS = { types: [], dependencies: [], builtinCalls: [] };
 const RESULTS = {
   fingerprint: [-2, -1, 15].map(part => [part, 1, '1']),
   access: ACCESS,
-  global: { ...NO_ROWS, operators: [], hasRules: false },
-  objects: { ...NO_ROWS, relations: [], functions: [[16384, 2, 'f', 'source', '1', false, 'sql', false, null]] },
+  global: { ...NO_ROWS, operators: [], implicitCasts: [], rewrittenWrites: [] },
+  objects: { ...NO_ROWS, relations: [], functions: [[16384, 2, 'f', 'source', '1', false, 'sql', false, null, null]] },
   sources: [[16384, 'select 1', null]],
 };
 
@@ -18,7 +18,7 @@ function read(change: Partial<Record<keyof typeof RESULTS, unknown>>) {
   const answer = (sql: string): unknown => {
     if (sql === CATALOG_FINGERPRINT_QUERY) return results.fingerprint;
     if (sql === ACCESS_QUERY) return results.access;
-    if (sql.includes("'hasRules'")) return results.global;
+    if (sql.includes("'operators'")) return results.global;
     if (sql.includes("'relations'")) return results.objects;
     return sql.includes('proconfig') ? results.sources : undefined;
   };

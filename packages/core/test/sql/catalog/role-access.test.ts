@@ -61,7 +61,7 @@ describe.each([
     'select i.count from shop.item i',
     'select total()',
     'do $$ begin perform count(*); end $$',
-    'analyze',
+    'truncate item cascade',
   ])('%s', sql => expect(sideEffectsOf(catalog, role, sql)).toBe(expected));
 
   it('and the properties of all code agree', () => {
@@ -94,7 +94,7 @@ describe('an object in a schema that the role cannot use', () => {
     ],
   ])('counts if %s leads to it', (_, sql, change) => {
     const changed = { ...catalog, ...change };
-    expect([sideEffectsOf(changed, 'app', sql), sideEffectsOf(changed, 'app', 'analyze')]).toEqual([
+    expect([sideEffectsOf(changed, 'app', sql), sideEffectsOf(changed, 'app', 'truncate item cascade')]).toEqual([
       'unknown',
       'unknown',
     ]);
@@ -130,7 +130,10 @@ describe('in a database with too many functions to follow dynamic SQL', () => {
     ['pg_temp_3', [['w10', 'f1']], 'unknown'],
   ] as const)('code in %s with the dependencies %j counts as %s', (schema, dependencies, expected) => {
     const catalog = enlarge({ ...withNamesakesIn(schema), dependencies });
-    expect([dynamicSql, 'analyze'].map(sql => sideEffectsOf(catalog, 'app', sql))).toEqual([expected, expected]);
+    expect([dynamicSql, 'truncate item cascade'].map(sql => sideEffectsOf(catalog, 'app', sql))).toEqual([
+      expected,
+      expected,
+    ]);
     expect(sideEffectsOf(catalog, 'app', 'select total()')).toBe('nothing');
   });
 });

@@ -6,6 +6,7 @@ import type {
   DependencyEdgeRow,
   FunctionKind,
   RelationKind,
+  Signature,
 } from '../../../src/sql/catalog/queries.ts';
 import type { AccessRows } from '../../../src/sql/catalog/role-access.ts';
 import { CatalogGraph, CatalogIndex, CatalogSnapshot } from '../../../src/sql/index.ts';
@@ -21,8 +22,14 @@ export interface SampleCatalog {
   readonly types: readonly Named[];
   readonly dependencies: readonly DependencyEdgeRow[];
   readonly builtinCalls: readonly BuiltinCallRow[];
+  readonly signatures?: Readonly<Record<number, Signature>>;
+  readonly implicitCasts?: readonly DependencyEdgeRow[];
+  readonly rewrittenWrites?: readonly string[];
   readonly sourceFacts: ReadonlyMap<number, FunctionSourceAnalysis>;
 }
+
+/** The OID of a type's array is the type's OID plus this number. */
+export const ARRAY_OID_OFFSET = 1_000;
 
 const ADMIN = 1;
 export const APP = 2;
@@ -68,18 +75,30 @@ export function snapshotOf(catalog: SampleCatalog, role: string | null = null): 
     global: {
       operators: catalog.operators.map(([id, schema, name]) => [id, schemaId(schema), name]),
       types: [],
+      implicitCasts: catalog.implicitCasts ?? [],
       dependencies: catalog.dependencies.filter(isGlobal),
       builtinCalls: [],
-      hasRules: false,
+      rewrittenWrites: (catalog.rewrittenWrites ?? []).map(id => [id]),
     },
     objects: [
       {
         relations: catalog.relations.map(([id, schema, name, kind]) => [id, schemaId(schema), name, kind]),
         functions: catalog.functions.map(
           ([id, schema, name, kind, version, isField, language, isImmutable, definer = null]) =>
-            [id, schemaId(schema), name, kind, version, isField, language, isImmutable, definer] as const,
+            [
+              id,
+              schemaId(schema),
+              name,
+              kind,
+              version,
+              isField,
+              language,
+              isImmutable,
+              definer,
+              catalog.signatures?.[id] ?? null,
+            ] as const,
         ),
-        types: catalog.types.map(([id, schema, name]) => [id, schemaId(schema), name]),
+        types: catalog.types.map(([id, schema, name]) => [id, schemaId(schema), name, id + ARRAY_OID_OFFSET]),
         dependencies: catalog.dependencies,
         builtinCalls: catalog.builtinCalls,
       },

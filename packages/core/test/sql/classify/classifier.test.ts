@@ -184,6 +184,7 @@ describe('StatementCache', () => {
     sideEffects: 'nothing',
     dependsOnTime: false,
     unloggedData: { isUsed: false, unknownNames: [] },
+    mayBeRewritten: false,
     onlySetsConstants: false,
     isTransactionSetup: false,
   } as const;

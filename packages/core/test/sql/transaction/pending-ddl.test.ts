@@ -31,3 +31,38 @@ it.each([
   });
   expect(outcomes).toEqual(expected);
 });
+
+it.each([
+  ['create table t (id serial primary key, at timestamptz default now(), a text[] check (a <> $$x$$))', 'plain-tables'],
+  ['create table s.t (id bigint generated always as identity, p int references p on delete cascade)', 'plain-tables'],
+  ['create table t as select generate_series(1, 9)', 'plain-tables'],
+  ['create temp table t as select f(a) from u', 'plain-tables'],
+  ['create index on t (lower(a)); alter table t add b int, drop a; truncate t; drop table t', 'plain-tables'],
+  ['savepoint a; create view v as select 1; rollback to a; drop table t', 'plain-tables'],
+  ['create view v as select 1; drop table t', 'any'],
+  ['create unlogged table t ()', 'any'],
+  ['create unlogged table t as select 1', 'any'],
+  ['create table t () using columnar', 'any'],
+  ['create table t (m mood)', 'any'],
+  ['create table t of pair', 'any'],
+  ['create table t (a int default f())', 'any'],
+  ['create table t (a int default s.abs(1))', 'any'],
+  ['create table t (a bool default pg_try_advisory_lock(1))', 'any'],
+  ['create table t (a int check (a @@@ 1))', 'any'],
+  ['create table t (a int check (t.f))', 'any'],
+  ['create table t (like u)', 'any'],
+  ['create table t () inherits (u)', 'any'],
+  ['create table t partition of u default', 'any'],
+  ['create table t as table u', 'any'],
+  ['create index on t (f(a))', 'any'],
+  ['alter table t add a mood', 'any'],
+  ['alter table t alter a type mood', 'any'],
+  ['alter table t add foreign key (a) references u on delete cascade', 'any'],
+  ['alter table t set unlogged', 'any'],
+  ['alter table t rename to u', 'any'],
+  ['drop function f', 'any'],
+])('%s is a change of the kind %s', (script, change) => {
+  const pending = new PendingDdl();
+  for (const statement of classifier.classifyText(script).parsed.statements) pending.apply(statement, false);
+  expect(pending.endTransaction(true)).toEqual({ kind: 'committed', change });
+});

@@ -47,7 +47,7 @@ export class WorkerPeerHandler implements PeerMessageHandler {
   handleNotification(notification: WorkerPeerNotification): void {
     switch (notification.kind) {
       case 'definition-changed':
-        this.#context.databases.onSchemaChange(notification.database);
+        this.#context.databases.onSchemaChange(notification.database, notification.change);
         return;
       case 'prepared':
         this.#context.databases.recordPreparedTransaction(notification.name, notification.hasChangedCatalog);

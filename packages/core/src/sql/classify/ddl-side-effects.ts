@@ -1,0 +1,49 @@
+// Finds the session side effects of DDL and maintenance commands. Such a command can run user-defined code, for example
+// a default, a check or an index expression.
+
+import type { CatalogLookup } from '../catalog/database-facts.ts';
+import { maxSideEffectLevel, type SideEffectLevel } from '../statement/side-effects.ts';
+import { isRecord } from '../syntax/parse-tree.ts';
+import type { ParseNode } from '../syntax/parser.ts';
+
+/**
+ * Returns the side effects of a command, given the type and fields of its parse node.
+ *
+ * The backend is audited if any code in the database has side effects. The levels that pin a session must come from an
+ * object that the command names, because otherwise one installed extension would pin every session that runs DDL.
+ */
+export function getDdlSideEffects(type: string, fields: ParseNode, facts: CatalogLookup): SideEffectLevel {
+  const worst = facts.worstSideEffect;
+  // TRUNCATE … CASCADE fires the triggers of tables that it does not name.
+  if (
+    maxSideEffectLevel(worst, 'state') === 'state' ||
+    (type === 'TruncateStmt' && fields['behavior'] === 'DROP_CASCADE')
+  )
+    return worst;
+  const levels = [facts.ddlSideEffects, facts.implicitCastEffects.sideEffects];
+  for (const text of collectStrings(fields))
+    levels.push(
+      facts.getFunctionEffects({ schema: null, name: text })?.sideEffects ?? 'nothing',
+      facts.getRelationEffects(null, text)?.writeSideEffects ?? 'nothing',
+      facts.getTypeEffects(text).sideEffects,
+      facts.getOperatorEffects(text).sideEffects,
+      // The session may call a new function before the router has read it.
+      type === 'CreateFunctionStmt' && text.includes('(') ? facts.getCodeBlockEffects(text).sideEffects : 'nothing',
+    );
+  return levels.reduce(maxSideEffectLevel, 'state');
+}
+
+/** Returns the names and string constants in a parse tree. Each kind of command keeps its names in other fields. */
+function collectStrings(root: ParseNode): ReadonlySet<string> {
+  const strings = new Set<string>();
+  const stack: unknown[] = [root];
+  while (stack.length > 0) {
+    const node = stack.pop();
+    if (!isRecord(node) && !Array.isArray(node)) continue;
+    for (const [field, value] of Object.entries(node)) {
+      if (typeof value !== 'string') stack.push(value);
+      else if (field === 'sval' || field === 'relname') strings.add(value);
+    }
+  }
+  return strings;
+}
