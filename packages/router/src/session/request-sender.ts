@@ -91,6 +91,8 @@ export class RequestSender {
         !connection.pendingResponses.needsInputToFinishCopy &&
         (statusBefore !== 'I' || !isReadWithoutPrepareOrClose(request))
       ) {
+        // The BEGIN that precedes the request replaces the backend's unnamed statement.
+        if (isTransactionWithoutBackend) connection.statementCache.dropUnnamed();
         const toValidate = findStatementsNeedingColumnCheck(request, connection);
         if (toValidate.length > 0 && inFlight.size > 0) return 'blocked';
         if (toValidate.length > 0) {

@@ -90,6 +90,18 @@ export const SCHEMA_CHANGE_SCENARIOS: Readonly<
       send(encodeQuery('select count(*) from people')),
     ],
   },
+  // A statement with a time literal is not shared, so the backend holds it as its unnamed statement.
+  'such a write is not executed as the first statement of a transaction either': {
+    setup: PEOPLE,
+    steps: [
+      prepare("insert into people (name) values ('today'::date::text) returning *"),
+      change('alter table people add city text'),
+      send(encodeQuery('begin')),
+      run(),
+      send(encodeQuery('commit')),
+      send(encodeQuery('select count(*) from people')),
+    ],
+  },
   'parameters keep the types that were described to the client': {
     setup:
       "drop table if exists counted; create table counted (n int, v text); insert into counted values (7, 'seven')",
