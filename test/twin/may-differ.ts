@@ -227,8 +227,8 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: 'DDL in a database that has code with unknown effects on the session',
-    how: 'If any function or default in the database sets the random seed or a setting whose name the router cannot determine, a client that runs DDL keeps its server connection, and may be disconnected if that connection ends. If the client logged in with the startup parameter `role`, and ran `SET ROLE NONE` while it already had a transaction or other state on a connection, DDL undoes that: the client has its startup role again.',
-    why: 'The router assumes that DDL may run any code of the database, and cannot tell `SET ROLE NONE` from a reset by that code.',
+    how: 'If DDL names a table, type or function whose code sets the random seed or a setting whose name the router cannot determine, the client keeps its server connection, and may be disconnected if that connection ends. If the client logged in with the startup parameter `role`, and ran `SET ROLE NONE` while it already had a transaction or other state on a connection, DDL undoes that: the client has its startup role again.',
+    why: 'The router assumes that DDL may run the code of any object that it names, and cannot tell `SET ROLE NONE` from a reset by that code.',
     isSilent: true,
     allows: null,
   },

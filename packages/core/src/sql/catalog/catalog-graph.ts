@@ -22,6 +22,7 @@ import {
 } from './direct-effects.ts';
 import type { FunctionSourceAnalysis } from './function-source.ts';
 import { isMutableItself } from './mislabeled-immutable.ts';
+import { findOverloadsCalledBy } from './overloads.ts';
 import { UNRESTRICTED_ROLE } from './role-access.ts';
 
 /** The ID of a name's node is one of these letters followed by the name. */
@@ -140,8 +141,12 @@ export class CatalogGraph {
       // The dependencies of a function include its argument defaults, which run as the caller, and those of an
       // SQL-standard body, which run as the definer.
       if (runsAs !== role) for (const to of this.index.getDependencies(id)) dependencies.push(toKey(runsAs, to));
-      if (object.analysis !== null)
-        for (const to of this.findReferencedIds(object.analysis)) dependencies.push(toKey(runsAs, to));
+      const called = findOverloadsCalledBy(this.index, object);
+      for (const to of object.analysis === null ? [] : this.findReferencedIds(object.analysis)) {
+        const overloads = to.startsWith(NameNode.function) ? called.get(to.slice(1)) : undefined;
+        if (overloads === undefined) dependencies.push(toKey(runsAs, to));
+        else for (const each of this.filterSearchable(runsAs, overloads)) dependencies.push(toKey(runsAs, each.id));
+      }
     }
     // The action of a foreign key runs as the owner of the referencing table (ri_triggers.c).
     if (id.startsWith('c')) dependencies.push(toKey(UNRESTRICTED_ROLE, toWriteId(id)));

@@ -19,6 +19,7 @@ import { type SqlToken, tokenizeSql } from '../syntax/tokenizer.ts';
 import { hasNonTransactionalEffect } from '../transaction/replayable.ts';
 import { findFromClauseFunctionAliases } from './function-aliases.ts';
 import { getTokenOperators } from './operators.ts';
+import { findTypedCalls } from './typed-calls.ts';
 import { WorkBudget, WorkBudgetExceeded } from './work-budget.ts';
 
 /**
@@ -40,6 +41,8 @@ export interface FunctionSourceAnalysis {
   readonly identifiers: ReadonlySet<string>;
   /** The names that are followed by an opening parenthesis. */
   readonly calledNames: ReadonlySet<string>;
+  /** Those of `calledNames` whose first argument always has a type of its own; see typed-calls.ts. */
+  readonly typedCalls: ReadonlySet<string>;
   /** The names that follow a dot, since `row.f` can call f(row). */
   readonly fieldNames: ReadonlySet<string>;
   readonly operators: ReadonlySet<string>;
@@ -135,7 +138,8 @@ export function analyzeFunctionSource(
   language: SourceLanguage,
   settings: readonly string[] = [],
 ): FunctionSourceAnalysis {
-  const analyzer = new SourceAnalyzer(tokenizeSql(source), language, new WorkBudget(source.length));
+  const tokens = tokenizeSql(source);
+  const analyzer = new SourceAnalyzer(tokens, language, new WorkBudget(source.length));
   try {
     analyzer.runWithSettings(settings);
   } catch (error) {
@@ -175,6 +179,7 @@ export function analyzeFunctionSource(
     calledNames,
     fieldNames,
     operators,
+    typedCalls: findTypedCalls(tokens),
     customSettingNames: analyzer.customSettingNames,
     resetSettingNames: analyzer.resetSettingNames,
   };
@@ -195,7 +200,7 @@ export function getBuiltinPrimaryOnlyReason(name: string): string | null {
 }
 
 /** A single pass over the tokens of a function body or, with the language `fragment`, of a piece of dynamic SQL. */
-class SourceAnalyzer implements FunctionSourceAnalysis {
+class SourceAnalyzer implements Omit<FunctionSourceAnalysis, 'typedCalls'> {
   readonly #tokens: readonly SqlToken[];
   readonly #language: SourceLanguage | 'fragment';
   readonly #functionAliases: ReadonlySet<string>;

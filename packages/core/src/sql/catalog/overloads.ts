@@ -4,8 +4,9 @@
 // hold a value at all: through its relations, the types that it names, the results of its functions and operators, and
 // implicit casts. A parameter of any other type accepts only an argument without a type of its own.
 
-import type { ArgumentShape } from '../statement/argument-shape.ts';
-import type { CatalogIndex, NamedObject } from './catalog-index.ts';
+import { getBuiltinCategory } from '../builtins/functions.ts';
+import { ANY_ARGUMENTS, type ArgumentShape } from '../statement/argument-shape.ts';
+import type { CatalogFunction, CatalogIndex, NamedObject } from './catalog-index.ts';
 
 /** The parts of a statement that decide which overloads it can call. */
 export interface OverloadContext {
@@ -59,9 +60,12 @@ export class ReachableTypes {
 export class OverloadFilter {
   readonly #index: CatalogIndex;
   readonly #context: OverloadContext;
+  readonly #functionId: string | null;
   #types: ReachableTypes | null = null;
 
-  constructor(index: CatalogIndex, context: OverloadContext) {
+  /** @param functionId The function whose source `context` describes, if any. */
+  constructor(index: CatalogIndex, context: OverloadContext, functionId: string | null = null) {
+    this.#functionId = functionId;
     this.#index = index;
     this.#context = context;
   }
@@ -88,6 +92,7 @@ export class OverloadFilter {
     const index = this.#index;
     const reached = new ReachableTypes(index);
     this.#types = reached;
+    if (this.#functionId !== null) reached.add(this.#functionId);
     for (const { name } of [...relations, ...writtenRelations]) {
       // The columns of a temporary table are unknown.
       if (index.relations.named(name).length === 0 && !cteNames.has(name)) reached.addAll();
@@ -117,4 +122,44 @@ export class OverloadFilter {
     }
     return reached;
   }
+}
+
+const TYPED_FIRST_ARGUMENT: readonly ArgumentShape[] = [{ ...ANY_ARGUMENTS, kinds: ['typed'], minCount: 1 }];
+/** With one schema per tenant, following each name of each function to all its namesakes would take quadratic time. */
+const MAX_NAMESAKES = 32;
+
+/**
+ * Returns the overloads that a function's source can call, by name. A name that is
+ * missing from the result stands for all its overloads.
+ */
+export function findOverloadsCalledBy(
+  index: CatalogIndex,
+  { id, signature, analysis }: CatalogFunction,
+): ReadonlyMap<string, readonly CatalogFunction[]> {
+  const called = new Map<string, readonly CatalogFunction[]>();
+  if (analysis === null || signature === null || signature[4] === true) return called;
+  const { identifiers, calledNames, typedCalls, fieldNames, operators } = analysis;
+  const names = [...typedCalls].filter(name => index.functions.named(name).some(each => each.signature?.[2][0]));
+  const hasManyNamesakes = (name: string): boolean =>
+    [index.relations, index.functions, index.types].some(table => table.named(name).length > MAX_NAMESAKES);
+  if (names.length === 0 || [...identifiers].some(hasManyNamesakes)) return called;
+  const context: OverloadContext = {
+    relations: [],
+    writtenRelations: [],
+    cteNames: new Set(),
+    types: identifiers,
+    fieldNames,
+    indirectionNames: new Set(),
+    argumentShapes: new Map(
+      [...calledNames].map(name => [name, typedCalls.has(name) ? TYPED_FIRST_ARGUMENT : [ANY_ARGUMENTS]]),
+    ),
+    operators: new Map([...operators].map(name => [name, [ANY_ARGUMENTS]])),
+  };
+  const filter = new OverloadFilter(index, context, id);
+  for (const name of names) {
+    const overloads = index.functions.named(name).filter(each => filter.mayAccept(each.id, TYPED_FIRST_ARGUMENT));
+    // A call that no function accepts fails, unless it calls a built-in function or the index lacks an overload.
+    if (overloads.length > 0 || getBuiltinCategory(name) !== null) called.set(name, overloads);
+  }
+  return called;
 }

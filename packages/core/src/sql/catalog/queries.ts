@@ -84,12 +84,14 @@ export type FunctionRow = readonly [
  * A type is given by its ID (see {@link DependencyEdgeRow}), and an array by the ID of its elements. A parameter's type
  * is null unless it is a user-defined base type, enum or composite type, because values of other types can come from
  * built-in functions or coercions. `resultTypes` lists the user-defined types of the result and the OUT parameters.
+ * `isGeneric` is true if the function can receive values of any type, as a trigger or a polymorphic function does.
  */
 export type Signature = readonly [
   minCount: number,
   maxCount: number | null,
   parameterTypes: readonly (string | null)[],
   resultTypes: readonly string[],
+  isGeneric?: boolean,
 ];
 
 /** Builds a subquery for the ID of a type, or of its elements. `condition` can refer to that type as `core`. */
@@ -107,7 +109,8 @@ const FUNCTION_SIGNATURE = `CASE WHEN p.oid >= 16384 AND p.prokind <> 'p' THEN j
   ARRAY(SELECT CASE WHEN type >= 16384 THEN ${selectTypeId('type', IS_PARAMETER_TYPE)} END
     FROM unnest(p.proargtypes) WITH ORDINALITY arg (type, place) ORDER BY place),
   ARRAY(SELECT ${selectTypeId('type')} FROM unnest(p.proallargtypes || p.prorettype, p.proargmodes) arg (type, mode)
-    WHERE type >= 16384 AND coalesce(mode, 'o') NOT IN ('i', 'v'))) END`;
+    WHERE type >= 16384 AND coalesce(mode, 'o') NOT IN ('i', 'v')),
+  p.prorettype = 'trigger'::regtype OR EXISTS (SELECT FROM pg_type WHERE oid = ANY(p.proargtypes) AND (typtype = 'p' OR typelem = 'record'::regtype))) END`;
 
 const FUNCTIONS_WITH_EXTENSIONS = `pg_proc p LEFT JOIN pg_language l ON l.oid = p.prolang
   LEFT JOIN LATERAL (SELECT extname FROM pg_depend JOIN pg_extension x ON x.oid = refobjid

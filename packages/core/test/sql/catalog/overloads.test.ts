@@ -155,6 +155,31 @@ it.each([
 });
 
 it.each([
+  ['select size(a), size(i.a), lower(abs(a)) from item i', null, 'replica'],
+  ['with w as (select a from item) select size(w.a) from w', null, 'replica'],
+  ['select size(m) from moods', null, 'primary'],
+  ['select size(best_mood())', null, 'primary'],
+  ['select size(a), size(null) from item', null, 'primary'],
+  ["select size('sad')", null, 'primary'],
+  ['select size(row(1, 2))', null, 'primary'],
+  ['select size(s) from (select 1, 2) as s', null, 'primary'],
+  ['select size(s.*) from (select 1, 2) s', null, 'primary'],
+  ['with w as (select 1, 2) select size(s) from w s', null, 'primary'],
+  ['fetch c into r; return size(r.m)', null, 'primary'],
+  ['select size(argument)', 'mood', 'primary'],
+  ['select size(argument)', 'anyelement', 'primary'],
+])('a function with the source %s and the parameter %s runs on the %s', (source, parameter, destination) => {
+  const facts = snapshotOf({
+    ...CATALOG,
+    functions: [...CATALOG.functions, [30, 'shop', 'f', 'source', '1', false, 'plpgsql', false]],
+    signatures: { ...CATALOG.signatures, 30: [0, 1, [null], [], parameter === 'anyelement'] },
+    dependencies: [...CATALOG.dependencies, ...(parameter === 'mood' ? [['f30', `t${MOOD}`] as const] : [])],
+    sourceFacts: new Map([[30, analyzeFunctionSource(source, 'plpgsql')]]),
+  });
+  expect(new SqlClassifier({ parser, facts }).classifyText('select f()').parsed.destination).toBe(destination);
+});
+
+it.each([
   ['plain', PLAIN, false],
   ['plain[]', PLAIN + ARRAY_OID_OFFSET, false],
   ['mood', MOOD, true],

@@ -29,6 +29,9 @@ beforeAll(async () => {
      CREATE CAST (int AS odd) WITH FUNCTION to_odd AS IMPLICIT;
      CREATE FUNCTION to_money(item) RETURNS money RETURN noted()::int::money;
      CREATE CAST (item AS money) WITH FUNCTION to_money;
+     CREATE FUNCTION measure(x anyelement) RETURNS text LANGUAGE plpgsql AS 'BEGIN RETURN upper(x); END';
+     CREATE FUNCTION shout(x text) RETURNS text LANGUAGE plpgsql AS 'BEGIN RETURN upper(x); END';
+     CREATE FUNCTION upper(mood) RETURNS bool RETURN noted();
      CREATE TABLE moods (m mood[]); CREATE TABLE whims (w whim); CREATE TABLE odds (o odd)`,
   );
 });
@@ -38,6 +41,7 @@ test.each([
   ['a type with volatile index support', "SELECT s::seg FROM item WHERE s && '1'"],
   ['a volatile sampling method', 'SELECT FROM item TABLESAMPLE system_rows (1)'],
   ['a volatile namesake of a built-in function', 'SELECT gen_random_uuid()'],
+  ['an overload for another type in a function', "SELECT shout('a')"],
   ['overloads for other types and more arguments', "SELECT length(name) FROM item WHERE name = 'a'"],
 ])('a replica runs a read despite %s', async (_, text) => {
   expect(await routeOf(await connectClient(fixture), text)).toBe('replica');
@@ -47,6 +51,7 @@ test.each([
   ['an element of an array', 'SELECT length(m[1]) FROM moods'],
   ['an OUT parameter', 'SELECT length(m[1]) FROM best()'],
   ['an implicit cast', 'SELECT length(w) FROM whims'],
+  ['a polymorphic function', 'SELECT measure(m[1]) FROM moods'],
   ['a default argument', 'SELECT length(id, id) FROM item'],
   ['an operator', "SELECT FROM moods WHERE m[1] = 'sad'"],
   ['a cast from a column', 'SELECT seg_size(o) FROM odds'],

@@ -61,7 +61,8 @@ const POSTGIS_TABLES = `
   INSERT INTO place SELECT 1, g, g, st_addband(st_makeemptyraster(2, 2, 0, 2, 1, -1, 0, 0, 4326), '8BUI'::text, 1) FROM st_point(1, 1, 4326) g;
   CREATE INDEX ON place USING gist (g); CREATE INDEX ON place USING brin (g); CREATE INDEX ON place USING spgist (geo);
   CREATE VIEW near AS SELECT id, st_srid(g) FROM place WHERE st_dwithin(geo, 'POINT(1 1)', 10);
-  CREATE FUNCTION nearest(to_point geometry) RETURNS int STABLE LANGUAGE sql AS 'SELECT id FROM place ORDER BY g <-> to_point LIMIT 1';
+  CREATE FUNCTION nearest(to_point geometry) RETURNS int STABLE LANGUAGE sql AS 
+    'SELECT id FROM place WHERE st_srid(g) = st_srid(to_point) ORDER BY st_simplify(g, 1) <-> to_point LIMIT 1';
   SELECT topology.createtopology('map', 4326); CREATE TABLE parcel (id int);
   SELECT topology.addtopogeometrycolumn('map', 'public', 'parcel', 'shape', 'POINT')`;
 
@@ -115,7 +116,7 @@ function testInstallation(getBin: () => string | undefined, extensions: string[]
 
   test('DDL does not pin its session', async () => {
     const c = await connectClient(fixture);
-    await c.query('CREATE TABLE made (id int PRIMARY KEY); ALTER TABLE made ADD name text; ANALYZE made');
+    await c.query('CREATE TABLE made (id int PRIMARY KEY, c cube); ALTER TABLE made ADD name text; ANALYZE made');
     await eventually(async () => (await routeOf(c, 'TABLE made')) === 'replica', 'a replica answers');
   });
 
