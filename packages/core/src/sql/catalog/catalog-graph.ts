@@ -7,6 +7,7 @@
 // A node is evaluated for a role, because a SECURITY DEFINER function resolves names as its owner. The key of a node in
 // the closure is therefore the role's OID, a space and the node's ID.
 
+import { getCatalogTypeNames } from '../builtins/type-names.ts';
 import type { CatalogFunction, CatalogIndex, NamedObject } from './catalog-index.ts';
 import { type CodeSummary, summarizeCode } from './code-summary.ts';
 import { DependencyClosure, type GraphNode, NO_EFFECTS, type TransitiveEffects } from './dependency-closure.ts';
@@ -119,7 +120,7 @@ export class CatalogGraph {
         // The source analysis itself detects an UPDATE of pg_settings.
         if (source.primaryReason !== null && word !== 'pg_settings') yield NameNode.write + word;
       }
-      if (this.index.findTypes(word).length > 0) yield NameNode.type + word;
+      for (const name of getCatalogTypeNames(word)) if (this.index.findTypes(name).length > 0) yield NameNode.type + name;
     }
     for (const name of source.calledNames) if (functions.named(name).length > 0) yield NameNode.function + name;
     for (const name of source.fieldNames) if (functions.named(name).length > 0) yield NameNode.field + name;

@@ -97,9 +97,10 @@ let fixture: ProxyFixture;
 function testInstallation(getBin: () => string | undefined, extensions: string[], tables: string, reads: string[]) {
   beforeAll(async () => {
     fixture = await startProxyOn(await startTestCluster(2, {}, getBin()), { holdTimeoutMs: 60_000 });
-    const available = (await sql(fixture.primary, 'SELECT name FROM pg_available_extensions')).map(row => row['name']);
+    const rows = await sql(fixture.primary, 'SELECT name FROM pg_available_extensions');
+    const available = new Set(rows.map(row => row['name']));
     // Some modules exist only in some versions of PostgreSQL.
-    const names = [...CONTRIB.filter(name => available.includes(name)), ...extensions];
+    const names = [...CONTRIB.filter(name => available.has(name)), ...extensions];
     await define(
       fixture,
       `${names.map(name => `CREATE EXTENSION IF NOT EXISTS "${name}" CASCADE`).join(';')}; ${CONTRIB_TABLES}; ${tables};
