@@ -20,7 +20,7 @@ const POLL_INTERVAL_MS = 1_000;
 const POLL_BACKOFF_FACTOR = 20;
 /** `getReadWaitMs` assumes that a poll can be up to this many times faster than the previous one. */
 const MAX_POLL_SPEEDUP = 3;
-/** The first poll must also connect, and may read the whole catalog. Reads wait for it until this long after it began. */
+/** The first poll connects and reads the whole catalog. Reads wait for it until this long after it began. */
 const FIRST_POLL_WAIT_MS = 500;
 /**
  * When polls have failed for this long, the catalog counts as unreadable. A shorter outage, such as a failover, is not
@@ -181,8 +181,8 @@ export class CatalogPoller {
   }
 
   /**
-   * Returns how long a read should wait for the copy, which is normally `freshWaitMs`. Returns 0 if the poll is unlikely
-   * to finish by then, judging by the duration of the previous one.
+   * Returns how long a read should wait for the copy, which is normally `freshWaitMs`. Returns 0 if the poll is
+   * unlikely to finish by then, judging by the duration of the previous one.
    */
   getReadWaitMs(freshWaitMs: number): number {
     const firstPollLeftMs = this.#pollingSinceMs + FIRST_POLL_WAIT_MS - performance.now();

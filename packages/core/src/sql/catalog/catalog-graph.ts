@@ -120,7 +120,8 @@ export class CatalogGraph {
         // The source analysis itself detects an UPDATE of pg_settings.
         if (source.primaryReason !== null && word !== 'pg_settings') yield NameNode.write + word;
       }
-      for (const name of getCatalogTypeNames(word)) if (this.index.findTypes(name).length > 0) yield NameNode.type + name;
+      for (const name of getCatalogTypeNames(word))
+        if (this.index.findTypes(name).length > 0) yield NameNode.type + name;
     }
     for (const name of source.calledNames) if (functions.named(name).length > 0) yield NameNode.function + name;
     for (const name of source.fieldNames) if (functions.named(name).length > 0) yield NameNode.field + name;

@@ -12,7 +12,8 @@ import type { OverloadContext } from './overloads.ts';
 /**
  * Looks up how using an object of a database affects a statement: whether the statement then needs the primary, and
  * whether it may change session state. An unqualified name is looked up in every schema, and the most restrictive match
- * wins. With a `statement`, the overloads that the statement cannot call are left out. Lookups run for every new statement, so they must be fast and must not throw.
+ * wins. With a `statement`, the overloads that the statement cannot call are left out. Lookups run for every new
+ * statement, so they must be fast and must not throw.
  */
 export interface CatalogLookup {
   /** Returns the effects of a user-defined function, or null if no function of that name is known. */
