@@ -120,7 +120,7 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: '`currval()`, `lastval()`',
-    how: "A client sees its own value as long as it keeps its server connection. With few clients, it nearly always does. If another client has taken the connection, the call fails with 55000, `not yet defined in this session`. Only the first clients in a pool to call these functions may get another client's value, if they wrote without generating one themselves. So may a call that is sent in one message or group with a `SET TRANSACTION` that says `DEFERRABLE` or `SNAPSHOT`, or that is not the first statement there. `RETURNING` always works.",
+    how: "A client sees its own value as long as it keeps its server connection. With few clients, it nearly always does. If another client has taken the connection, or after a failover, the call fails with 55000, `not yet defined in this session`. Only the first clients in a pool to call these functions may get another client's value, if they wrote without generating one themselves. So may a call that is sent in one message or group with a `SET TRANSACTION` that says `DEFERRABLE` or `SNAPSHOT`, or that is not the first statement there. `RETURNING` always works.",
     why: 'The server keeps these values per connection, and offers no way to restore them.',
     isSilent: true,
     allows: null,
@@ -185,6 +185,12 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     what: '`idle_session_timeout`, `idle_in_transaction_session_timeout`',
     how: 'They close server connections. A client that is not holding one is unaffected. For clients, use `proxy.idleTimeoutMs` and `proxy.idleInTransactionTimeoutMs`.',
     why: 'An idle client holds nothing on a server.',
+    allows: null,
+  },
+  {
+    what: 'Parameters that are reported after a configuration reload',
+    how: 'A client that logs in within five seconds of the reload, and one whose `RESET ALL` or `DISCARD ALL` the router answers, may be told the old default of a parameter such as `TimeZone`. Its next statement on the primary corrects that.',
+    why: 'The router does not ask the primary for these.',
     allows: null,
   },
   {

@@ -14,6 +14,7 @@ export const PARSE_COMPLETE: Buffer = emptyMessage(BackendMessageType.parseCompl
 export const BIND_COMPLETE: Buffer = emptyMessage(BackendMessageType.bindComplete);
 export const CLOSE_COMPLETE: Buffer = emptyMessage(BackendMessageType.closeComplete);
 export const NO_DATA: Buffer = emptyMessage(BackendMessageType.noData);
+export const EMPTY_QUERY_RESPONSE: Buffer = emptyMessage(BackendMessageType.emptyQueryResponse);
 
 export const READY_FOR_QUERY: Readonly<Record<TransactionStatus, Buffer>> = {
   I: new MessageWriter().byte(0x49).frame(BackendMessageType.readyForQuery),

@@ -237,6 +237,10 @@ function generateSimpleQuery(
 ): readonly Message[] {
   const { r, on } = context;
   if (on('copy') && r.chance(0.05)) return generateCopy(context);
+  // The DEALLOCATE of a protocol-level statement must be alone in its query.
+  const [name] = client.prepared.keys();
+  if (name !== undefined && r.chance(0.1) && client.prepared.delete(name))
+    return [{ type: 'Q', sql: `deallocate ${name}` }];
   const count = on('texts') && r.chance(0.12) ? r.int(2, 3) : 1;
   const sql = Array.from({ length: count }, () => statement(client, all, context)).join('; ');
   return [{ type: 'Q', sql }];
@@ -324,7 +328,11 @@ function useNamed({ prepared }: ClientModel, context: GeneratorContext): Message
   const values = prepared.get(name);
   if (values !== undefined && r.chance(0.1)) {
     prepared.delete(name);
-    return [{ type: 'C', of: 'S', name }];
+    const deallocate: Message[] = [
+      { type: 'P', name: '', sql: `deallocate ${name}` },
+      ...bindAndExecute('', '', [], 0),
+    ];
+    return r.chance(0.5) ? deallocate : [{ type: 'C', of: 'S', name }];
   }
   if (values !== undefined) return bindAndExecute('', name, values, 0, r.chance(0.4));
   const form = r.chance(0.7) ? r.pick(WITH_VALUES) : { sql: `select * from ${r.pick(world.relations)}`, values: [[]] };

@@ -155,6 +155,7 @@ export const SESSION_STATEMENTS: readonly StatementTemplate[] = [
     weight: 2,
     make: oneOf(
       `select set_config('app¤.who', 'three', false)`,
+      `select set_config('TimeZone', 'Asia/Tokyo', false)`,
       `select set_config('search_path', 'w§b', true)`,
       `select set_config('app¤.who', 'four', true)`,
     ),
@@ -203,7 +204,14 @@ export const SESSION_STATEMENTS: readonly StatementTemplate[] = [
   {
     feature: 'discard',
     weight: 1,
-    make: oneOf('discard all', 'discard temp', 'discard plans', 'discard sequences', 'reset all'),
+    make: oneOf(
+      'discard all',
+      'discard temp',
+      'discard plans',
+      'discard sequences',
+      'reset all',
+      'select pg_advisory_unlock_all(); close all; unlisten *; reset all',
+    ),
   },
   { feature: 'sequences', weight: 2, make: oneOf(`select currval('w§a.seq')`, 'select lastval()') },
   {
@@ -292,7 +300,16 @@ export const SESSION_STATEMENTS: readonly StatementTemplate[] = [
   {
     feature: null,
     weight: 1,
-    make: oneOf('select 1 as one', '', 'select', 'values (1), (2)', 'table w§a.item', 'explain (costs off) select 1'),
+    make: oneOf(
+      'select 1 as one',
+      '',
+      ';',
+      '/* ping */',
+      'select',
+      'values (1), (2)',
+      'table w§a.item',
+      'explain (costs off) select 1',
+    ),
   },
 ];
 

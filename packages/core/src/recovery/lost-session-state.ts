@@ -15,7 +15,6 @@ export type BackendPinReason =
   | 'cursors with hold'
   | 'statements prepared with SQL'
   | 'settings that cannot be known'
-  | 'sequence values'
   | 'a random seed'
   | 'loaded libraries'
   | 'state of an extension'

@@ -29,6 +29,7 @@ export * from './statement/hints.ts';
 export * from './statement/parsed-query.ts';
 export * from './statement/reasons.ts';
 export * from './statement/router-commands.ts';
+export * from './statement/session-setup.ts';
 export * from './statement/set-statement.ts';
 export type { SideEffectLevel } from './statement/side-effects.ts';
 export * from './syntax/encodings.ts';

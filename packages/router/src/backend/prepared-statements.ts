@@ -97,6 +97,8 @@ export class BackendStatementCache {
   mayResolveNamesDifferently = false;
   /** True if the next Parse must be sent to the backend, even if the router could answer it from its cache. */
   mustSendNextParse = false;
+  /** True if the router has answered a statement that would have replaced the backend's unnamed portal. */
+  mustCloseUnnamedPortal = false;
   /** True if the session has temporary objects, which can shadow other objects. */
   hasTempObjects = false;
   #statementsToClose: BackendPreparedStatement[] = [];

@@ -188,7 +188,25 @@ export class FreshnessTracker {
    * is a standby cluster, or the tracker has stopped.
    */
   async waitUntilReplayed(id: MemberId, barrier: ReadBarrier): Promise<boolean> {
-    const deadlineAtMs = performance.now() + this.#positions.view.policy.freshWaitMs;
+    return (await this.#waitUntilReplayed(id, barrier, this.#positions.view.policy.freshWaitMs)) !== 'behind';
+  }
+
+  /**
+   * Resolves to true if, within `timeoutMs`, replica `id` is known to have replayed everything that was committed
+   * before this call, by any route.
+   */
+  async hasReplayedEveryCommit(id: MemberId, timeoutMs: number): Promise<boolean> {
+    this.#positions.recordRead();
+    const barrier = { probeId: nextProbeId(this.#positions.probes), floor: null };
+    return (await this.#waitUntilReplayed(id, barrier, timeoutMs)) === 'replayed';
+  }
+
+  async #waitUntilReplayed(
+    id: MemberId,
+    barrier: ReadBarrier,
+    timeoutMs: number,
+  ): Promise<'replayed' | 'behind' | 'unknown'> {
+    const deadlineAtMs = performance.now() + timeoutMs;
     for (;;) {
       const { topology } = this.#positions.view;
       if (
@@ -197,18 +215,18 @@ export class FreshnessTracker {
         topology.isStale ||
         getStandbyClusterSource(topology) !== null
       )
-        return true;
+        return 'unknown';
       this.#viewAtBarrier(barrier);
       const state = this.#positions.getServerState(id);
       if (barrier.floor !== null && state !== undefined && hasReachedLsnFloor(state.position, barrier.floor, topology))
-        return true;
+        return 'replayed';
       const leftMs = deadlineAtMs - performance.now();
-      if (leftMs <= 0) return false;
+      if (leftMs <= 0) return 'behind';
       const done =
         barrier.floor === null
           ? this.#positions.waiters.waitForProbe(barrier.probeId, leftMs)
           : this.#positions.waiters.waitForReplay(barrier.floor.lsn, leftMs);
-      if (barrier.floor === null) this.#positions.probePrimary('floor');
+      if (barrier.floor === null) this.#positions.primaryProber?.requestProbe(barrier.probeId);
       else this.#positions.pollReplicas();
       await done;
     }

@@ -1,6 +1,7 @@
 // Responds to the requests that are not sent to any backend:
 // - `SET understudy.…` and `SHOW understudy.…` (router commands)
 // - transaction control, such as BEGIN and COMMIT, while the transaction is on no server
+// - commands that concern only state in the router, such as DEALLOCATE
 // - requests that arrive after the session's transaction was lost with its connection
 // - requests that the router fails with an error of its own
 
@@ -94,9 +95,19 @@ export class LocalResponder {
     return failure;
   }
 
-  sendResults(request: ClientRequest, results: readonly LocalStatementResult[]): void {
-    if (this.#state.status === 'I') this.#client.flushNotifications();
-    for (const message of encodeLocalResponse(request, results, this.#state.status)) this.#client.add(message);
+  /** `resetNames` are the settings that the request has returned to their values at login. */
+  sendResults(
+    request: ClientRequest,
+    results: readonly LocalStatementResult[],
+    resetNames: readonly string[] = [],
+  ): void {
+    const { status } = this.#state;
+    if (status === 'I') this.#client.flushNotifications();
+    for (const message of encodeLocalResponse(request, results, status)) {
+      if (resetNames.length > 0 && message === backend.READY_FOR_QUERY[status])
+        this.#client.sendResetParameters(new Set(resetNames));
+      this.#client.add(message);
+    }
     for (const { statement } of request.messages) if (statement !== null) statement.state = 'accepted';
     // If the request has no Sync yet, its remaining messages may be meant for a backend. Reset the request, so that
     // those messages are routed as a new request.

@@ -4,7 +4,7 @@
 // This file also has the functions that audit a backend. An audit is a query that finds out which session state, such
 // as settings and temporary tables, the backend holds.
 
-import { type RoutableServer, withSettingNames } from '@understudy/core/routing';
+import { type OwnerField, type RoutableServer, withoutOwner, withSettingNames } from '@understudy/core/routing';
 import type { BackendConnection, BackendConnectionOwner } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
 import { SettingValueMap } from '../backend/settings-set.ts';
@@ -53,6 +53,8 @@ export class SessionBackends {
    * on the idle ones.
    */
   #prefersNewPrimaryConnection = false;
+  /** For each field, the connections that the session has had since {@link disownLeftovers}. */
+  #disowned: Map<OwnerField, WeakSet<BackendConnection>> | null = null;
 
   constructor(context: SessionContext, owner: BackendConnectionOwner, user: PoolUser) {
     this.#context = context;
@@ -166,7 +168,24 @@ export class SessionBackends {
     this.#pendingCheckout?.cancel();
   }
 
+  /**
+   * Makes the session treat what it has left on any connection like another client's leftovers, which a checkout
+   * removes before they can be observed. This defers the primary's part of RESET ALL and DISCARD ALL.
+   */
+  disownLeftovers(field: OwnerField): void {
+    (this.#disowned ??= new Map()).set(field, new WeakSet());
+    this.forEach(connection => this.#disownOnce(connection));
+  }
+
+  #disownOnce(connection: BackendConnection): void {
+    for (const [field, connections] of this.#disowned ?? []) {
+      if (!connections.has(connection)) connection.leftovers = withoutOwner(connection.leftovers, field, this);
+      connections.add(connection);
+    }
+  }
+
   #attach(connection: BackendConnection): BackendConnection {
+    this.#disownOnce(connection);
     connection.owner = this.#owner;
     connection.isAwaitingFirstResponse = true;
     connection.hasSentLivenessCheck = false;

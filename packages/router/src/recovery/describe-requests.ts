@@ -5,6 +5,7 @@ import { isEndOfTransaction } from '@understudy/core/sql';
 import { MAX_REQUEST_ATTEMPTS } from '../frontend/in-flight-queue.ts';
 import {
   type ClientRequest,
+  findSessionSetupServer,
   getUnresolvedCatalogNames,
   isPlainCommit,
   isReplayable,
@@ -38,7 +39,9 @@ export function describeLostRequests(
       isComplete: request.complete,
       isSplit,
       isOutOfAttempts: request.progress.attempts >= MAX_REQUEST_ATTEMPTS,
-      isReplicaRead: request.kind !== 'function' && request.destination === 'replica' && request.complete,
+      isReplicaRead:
+        (request.kind !== 'function' && request.destination === 'replica' && request.complete) ||
+        findSessionSetupServer(request) !== null,
       doubtfulRead: describeDoubtfulRead(request),
       mayCommit: mayCommit(request, statusBefore, statusBefore !== 'I' && mayHaveWritten),
       mayHaveExternalEffects: mayHaveExternalEffects(request),

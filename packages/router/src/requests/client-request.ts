@@ -2,12 +2,14 @@
 // that describe what a request may do.
 
 import {
+  findSetupServer,
   getSoleTransactionControl,
   getTransactionEndCommand,
   isQueryReplayable,
   predictStatusAfterStatements,
   type QueryDestination,
   type SessionEffect,
+  type SetupServer,
   type SideEffectLevel,
   type SqlClassifier,
   type Statement,
@@ -341,6 +343,11 @@ export function isOnlySetOrShow({ complete, texts }: ClientRequest): boolean {
       ? SET_OR_RESET_EFFECTS.has(statement.effect.kind)
       : statement.kind === 'utility' && statement.reason.code === 'show';
   return complete && texts.length > 0 && texts.every(text => text.parsed.statements.every(isSetOrShow));
+}
+
+/** Returns the replicas that can run the request, or null unless it only sets up or cleans a session. */
+export function findSessionSetupServer({ complete, runsUnknownSql, texts }: ClientRequest): SetupServer | null {
+  return complete && !runsUnknownSql ? findSetupServer(texts.map(({ parsed }) => parsed)) : null;
 }
 
 /**

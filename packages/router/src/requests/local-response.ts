@@ -7,6 +7,7 @@ import type { ClientRequest } from './client-request.ts';
 export interface LocalStatementResult {
   readonly columns: readonly string[];
   readonly rows: readonly (readonly (string | null)[])[];
+  /** Empty for an empty query. */
   readonly tag: string;
 }
 
@@ -64,5 +65,5 @@ export function encodeLocalResponse(
 
 function pushRowsAndCommandComplete(out: Buffer[], result: LocalStatementResult): void {
   for (const row of result.rows) out.push(backend.encodeDataRow(row));
-  out.push(backend.encodeCommandComplete(result.tag));
+  out.push(result.tag === '' ? backend.EMPTY_QUERY_RESPONSE : backend.encodeCommandComplete(result.tag));
 }

@@ -6,8 +6,8 @@ import type { ErrorFields } from '@understudy/wire';
  * Errors that a replica may return where the primary would not. They include an attempted write (25006), a recovery
  * conflict (40001, 40P01), a server that is stopping or starting (57P01, 57P03), missing or corrupt files (58P01,
  * 58030, XX001, XX002), a function unavailable during recovery (55000), a full disk or too many open files (53100,
- * 53000), a cursor that the session holds on the primary (34000), and an attempt to make the transaction writable
- * (25001).
+ * 53000), a cursor that the session holds on the primary (34000), an attempt to make the transaction writable (25001),
+ * and the name of a setting whose prefix another client's library has reserved (42602).
  */
 const REPLICA_ERROR_CODES: ReadonlySet<string> = new Set([
   '25001',
@@ -15,6 +15,7 @@ const REPLICA_ERROR_CODES: ReadonlySet<string> = new Set([
   '34000',
   '40001',
   '40P01',
+  '42602',
   '0A000',
   '53000',
   '53100',

@@ -29,6 +29,8 @@ export interface RequestProgress {
    * effect.
    */
   usedStaleCatalog: boolean;
+  /** The session has temporary objects, but the request is a read that cannot observe them or any other pin. */
+  avoidsTemporaryObjects: boolean;
   /**
    * The read barrier, which defines the commits that a read must see. Null until the request is first routed as a read.
    */
@@ -86,6 +88,7 @@ export function createRequestProgress(): RequestProgress {
     primaryReason: null,
     needsDedicatedConnection: false,
     usedStaleCatalog: false,
+    avoidsTemporaryObjects: false,
     barrier: null,
     barrierMessageCount: 0,
     replicaWaitStartMs: 0,

@@ -256,7 +256,7 @@ export class RequestReader implements FrameHandler {
     const name = getDeallocatedName(sql);
     if (name !== null && this.#mustWaitForName(name)) return false;
     const request = this.#getOrCreateOpenRequest('query');
-    const target = name === null ? null : this.#statementNames.get(name);
+    const target = this.#findStatementToDeallocate(name);
     const change = this.#applyDeallocations(sql, target, request);
     if (this.#statementNames.get('') !== null) this.#statementNames.remove([''], request);
     this.#completeWithoutSync(
@@ -277,6 +277,12 @@ export class RequestReader implements FrameHandler {
     if (sql === null) markRunsUnknownSql(request);
     else addSqlTextToRequest(request, sql, true);
     this.#receiver.onRequest(appendMessage(request, clientMessage));
+  }
+
+  /** A statement whose Parse has failed does not exist, so its DEALLOCATE must fail too. */
+  #findStatementToDeallocate(name: string | null): ClientPreparedStatement | null {
+    const statement = name === null ? null : this.#statementNames.get(name);
+    return statement?.state === 'refused' ? null : statement;
   }
 
   /** Removes the names of the prepared statements that `sql` deallocates when it is executed. */
@@ -362,7 +368,7 @@ export class RequestReader implements FrameHandler {
       backendStatement: null,
       classification: text.classification,
       conflictsWith: existing !== null && existing.state !== 'refused' ? existing : null,
-      deallocates: deallocatedStatementName === null ? null : this.#statementNames.get(deallocatedStatementName),
+      deallocates: this.#findStatementToDeallocate(deallocatedStatementName),
       state: 'pending',
       parsedFromCache: false,
     };

@@ -60,6 +60,7 @@ export function sendRequest(
   beforeSync: (() => void) | null = null,
 ): void {
   closeEvictedStatements(connection, context.maxServerStatements);
+  if (connection.statementCache.mustCloseUnnamedPortal) closeUnnamedPortal(connection);
   if (request.progress.sentMessageCount === 0) request.progress.resultTypeChanged = false;
   if (request.progress.invalidStatement?.connection !== connection) request.progress.invalidStatement = null;
   updateConnectionFlags(request, connection);
@@ -395,6 +396,14 @@ function closeUnnamed(connection: BackendConnection): void {
 }
 
 const CLOSE_UNNAMED: Buffer = frontend.encodeClose({ kind: 'statement', name: '' });
+
+function closeUnnamedPortal(connection: BackendConnection): void {
+  connection.statementCache.mustCloseUnnamedPortal = false;
+  connection.writeBuffer.add(CLOSE_UNNAMED_PORTAL);
+  connection.expectResponse(INTERNAL_CLOSE_RESPONSE);
+}
+
+const CLOSE_UNNAMED_PORTAL: Buffer = frontend.encodeClose({ kind: 'portal', name: '' });
 
 function sendDescribeOrCloseOfMissingStatement(message: ClientMessage, connection: BackendConnection): void {
   const { name } = frontend.readDescribeOrCloseTarget(message.chunk, message.start, message.end);

@@ -187,11 +187,28 @@ export class SessionAuditor {
     this.#replicaNeedsAudit = false;
     if (!needsAudit && !settings.needsReadBack) return closeIfSettingsUntracked();
     const audit = this.#runAudit(async () => {
-      if (!needsAudit) return await readBackSessionSettings(replica, state);
+      if (!needsAudit) return await this.#readBackFromReplica(replica);
       const { pins } = await auditSessionSettings(replica, state, backends.user, catalog.customSettingNames);
       if (pins.includes('advisory locks')) this.#loop.fail(sessionLockOnReplicaError());
     });
     this.#waiter.blockOn(audit.then(closeIfSettingsUntracked));
+  }
+
+  /**
+   * A replica accepts some settings under which it refuses the read-back, such as a default isolation level of
+   * serializable. The settings then count as lost with the connection, and are set again on the primary.
+   */
+  async #readBackFromReplica(replica: BackendConnection): Promise<void> {
+    const { state } = this.#components;
+    try {
+      await readBackSessionSettings(replica, state);
+    } catch (error) {
+      if (!(error instanceof StatementRefused)) throw error;
+      state.settingsRejectedByReplicas = state.settings.current;
+      const cause = new Error(`the settings of a session could not be read: ${error.message}`);
+      replica.destroy(cause);
+      throw cause;
+    }
   }
 }
 

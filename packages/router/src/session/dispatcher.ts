@@ -16,11 +16,14 @@ import { SessionRecovery } from '../recovery/session-recovery.ts';
 import {
   type ClientRequest,
   getUnresolvedCatalogNames,
+  isOnlySetOrShow,
   isSyntacticallyRead,
   reclassifyRequest,
 } from '../requests/client-request.ts';
 import { isSkipped, READY } from '../requests/request-state.ts';
 import { SessionCheckout } from './checkout.ts';
+import { BackendKeepalive } from './keepalive.ts';
+import { runLocalCommand } from './local-commands.ts';
 import type { MultiplexedReader } from './multiplexed-read.ts';
 import type { RequestOutcomeHandler } from './outcome-handler.ts';
 import { PipelineGate } from './pipelining.ts';
@@ -43,6 +46,7 @@ export class RequestDispatcher {
   readonly #primary: PrimaryDispatcher;
   readonly #reads: ReadDispatcher;
   readonly #replicaTransaction: ReplicaTransactionDispatcher;
+  readonly #keepalive: BackendKeepalive;
   readonly #pipelineGate = new PipelineGate();
 
   constructor(
@@ -55,6 +59,7 @@ export class RequestDispatcher {
     this.#components = components;
     this.#waiter = waiter;
     this.#recovery = new SessionRecovery(components, waiter);
+    this.#keepalive = new BackendKeepalive(components, loop, () => multiplexedReader.isInFlight);
     this.#checkout = new SessionCheckout(components);
     this.#sender = new RequestSender(components, waiter, loop, this.#recovery);
     this.#primary = new PrimaryDispatcher(components, waiter, loop, this.#checkout, this.#sender);
@@ -103,13 +108,14 @@ export class RequestDispatcher {
   }
 
   #getRouteContext(request: ClientRequest): RouteContext {
-    const { context, inFlight } = this.#components;
+    const { context, inFlight, backends } = this.#components;
     const { topology } = context.topologyTracker;
     const dependsOnTime = request.texts.some(text => text.parsed.dependsOnTime);
     return {
       hasInFlight: inFlight.size > 0,
       status: this.#sender.predictedStatus,
       transactionServerRole: this.#transactionConnection?.role ?? null,
+      hasDedicatedBackend: backends.user.connectionSharing === 'dedicated' || context.options.poolMode === 'session',
       clusterMode: getStandbyClusterSource(topology) === null ? 'read-write' : 'standby',
       fullPrimary: topology.isFull && topology.primary.kind === 'open' ? topology.primary.server.id : null,
       clockWaitMs: dependsOnTime ? request.arrivedAtMs + context.positions.maxReplicaClockLagMs - performance.now() : 0,
@@ -119,6 +125,7 @@ export class RequestDispatcher {
   }
 
   #follow(route: Route, request: ClientRequest): DispatchResult {
+    if (route.kind !== 'primary' && route.kind !== 'continue') this.#keepalive.onRequestElsewhere();
     switch (route.kind) {
       case 'await':
         return 'blocked';
@@ -130,6 +137,9 @@ export class RequestDispatcher {
         return this.#replicaTransaction.dispatchContinuation(request);
       case 'router':
         return this.#respondLocally(request);
+      case 'local':
+        runLocalCommand(this.#components, request, route.command);
+        return 'dispatched';
       case 'disk-full':
         this.#components.responder.fail(request, diskFullError(route.member));
         return 'dispatched';
@@ -159,7 +169,8 @@ export class RequestDispatcher {
     const { context, catalog, inFlight } = this.#components;
     const names = getUnresolvedCatalogNames(request);
     const isLoading = catalog.recordUse(names);
-    request.progress.usedStaleCatalog = catalog.isStale;
+    request.progress.usedStaleCatalog = catalog.isStale && !isOnlySetOrShow(request);
+    request.progress.avoidsTemporaryObjects = this.#avoidsTemporaryObjects(request);
     if (
       !isLoading ||
       request.progress.hasWaitedForCatalog ||
@@ -171,6 +182,14 @@ export class RequestDispatcher {
     request.progress.hasWaitedForCatalog = true;
     const waitMs = catalog.getReadWaitMs(context.options.freshWaitMs);
     return waitMs > 0 ? catalog.waitForLoad(waitMs) : null;
+  }
+
+  #avoidsTemporaryObjects({ complete, texts }: ClientRequest): boolean {
+    const { state, classifier, catalog } = this.#components;
+    const names = state.pins.namesVisibleToReads;
+    const { snapshot } = catalog.lookup;
+    if (names === null || snapshot === null || !complete) return false;
+    return texts.every(text => classifier.avoidsTemporaryObjects(text, names, snapshot.index));
   }
 
   /**

@@ -68,6 +68,7 @@ export async function explainRoute(
     hasInFlight: false,
     status: state.status,
     transactionServerRole: null,
+    hasDedicatedBackend: context.options.poolMode === 'session',
     clusterMode: isStandby ? 'standby' : 'read-write',
     fullPrimary: null,
     // A delay that the router would accept does not change the route.
@@ -89,6 +90,7 @@ export async function explainRoute(
           }
         : { destination: 'primary', servers: [primary], reason: route.reason, parsed };
     case 'router':
+    case 'local':
       return { destination: 'router', servers: [], reason: getDestinationReason(request), parsed };
     case 'await':
     case 'delay':

@@ -4,7 +4,7 @@
 
 import { performance } from 'node:perf_hooks';
 import { withSettingNames } from '@understudy/core/routing';
-import type { SideEffectLevel } from '@understudy/core/sql';
+import type { SessionEffect, SideEffectLevel } from '@understudy/core/sql';
 import type { ErrorFields, TransactionStatus } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { SettingValueMap } from '../backend/settings-set.ts';
@@ -16,6 +16,7 @@ import { recoverFromConnectionLoss } from '../recovery/connection-loss.ts';
 import { recordLeadingPrimaryRead } from '../recovery/unnoticed-writes.ts';
 import {
   type ClientRequest,
+  findSessionSetupServer,
   getSideEffectsOfCalledCode,
   invalidateClassification,
   isCommit,
@@ -24,7 +25,7 @@ import {
   runsUserCode,
 } from '../requests/client-request.ts';
 import { getAttemptedSessionEffects, getCommittedDiscardEffects } from '../state/applied-effects.ts';
-import { customSettingNamesDefinedBy } from '../state/checkout-facts.ts';
+import { customSettingNamesDefinedBy, readsSequenceState } from '../state/checkout-facts.ts';
 import { type InFlightRequest, toStatementSample } from '../state/in-flight-request.ts';
 import {
   findSettingResetsStillInEffect,
@@ -111,11 +112,15 @@ export class RequestOutcomeHandler implements InFlightObserver {
     context.freshness.recordReplicaRead(connection.member, state.consistencyState);
     if (entry.isStandalone) state.applyStandaloneRead(request, entry.failed);
     const inTransaction =
-      entry.statusBefore !== 'I' || status !== 'I' || (request.effects.length > 0 && isOnlySetOrShow(request));
+      entry.statusBefore !== 'I' ||
+      status !== 'I' ||
+      (request.effects.length > 0 && (isOnlySetOrShow(request) || findSessionSetupServer(request) !== null));
     // The transaction may run DDL on the primary later, and then roll back to a savepoint that it has set here.
     if (inTransaction) this.#schemaChanges.onCompleted(entry, status);
     if (inTransaction && state.applyReplicaCompletion(entry, status) === 'dirty')
       connection.updateLeftovers({ mayHaveUntrackedSettings: true });
+    if (request.effects.some(({ kind }) => kind === 'reset-all'))
+      this.#components.backends.disownLeftovers('lastSession');
     if (sideEffects !== 'nothing') this.auditor.addUnaudited(request, 'replica');
   }
 
@@ -131,6 +136,7 @@ export class RequestOutcomeHandler implements InFlightObserver {
     if (mayWrite(request)) stats.writes += 1;
     else recordDurationAndResponseSize(entry, durationMs);
     this.#schemaChanges.onCompleted(entry, status);
+    this.#trackSequenceValues(entry);
     if (sideEffects !== 'nothing') this.auditor.addUnaudited(request, 'primary');
     if (sideEffects !== 'nothing' || request.statements.some(runsUserCode)) {
       state.recordPossibleDdl(performance.now());
@@ -139,6 +145,14 @@ export class RequestOutcomeHandler implements InFlightObserver {
     if (state.applyPrimaryCompletion(entry, status, sideEffects)) freshness.recordCommit(state.consistencyState);
     else if (status === 'I' && !isOnlySetOrShow(request)) freshness.recordPrimaryRead(state.consistencyState);
     recordLeadingPrimaryRead(state, request);
+  }
+
+  #trackSequenceValues({ request, connection }: InFlightRequest): void {
+    const { sequenceHold, transactionHasWritten } = this.#components.state;
+    const readsValue = request.effects.some(readsSequenceState);
+    if (readsValue) connection.pool?.recordCurrvalUse();
+    if (request.effects.some(discardsSequenceState)) sequenceHold.end();
+    sequenceHold.onCompleted({ readsEarlierValue: readsValue && !transactionHasWritten }, performance.now());
   }
 
   onReadyForQueryForwarded({ connection, request }: InFlightRequest, status: TransactionStatus): void {
@@ -238,6 +252,9 @@ export class RequestOutcomeHandler implements InFlightObserver {
     this.#loop.flushClient();
   }
 }
+
+const discardsSequenceState = (effect: SessionEffect): boolean =>
+  effect.kind === 'discard' && (effect.target === 'all' || effect.target === 'sequences');
 
 /**
  * Records the duration and response size of a single-statement request. These measurements decide whether the statement

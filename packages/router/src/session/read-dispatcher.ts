@@ -24,7 +24,7 @@ import { MAX_REQUEST_ATTEMPTS } from '../frontend/in-flight-queue.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
 import { CheckoutSuperseded, ReplicaLacksRoleChangesError, type ServerRole } from '../pool/open-connection.ts';
-import type { ClientRequest } from '../requests/client-request.ts';
+import { type ClientRequest, findSessionSetupServer } from '../requests/client-request.ts';
 import type { SessionCheckout } from './checkout.ts';
 import type { MultiplexedReader } from './multiplexed-read.ts';
 import type { PrimaryDispatcher } from './primary-dispatcher.ts';
@@ -131,10 +131,11 @@ export class ReadDispatcher {
     }
   }
 
-  /** The options that keep reads off the primary do not apply to a transaction that may write there anyway. */
+  /** The options that keep reads off the primary apply neither to SET nor to a transaction that may write. */
   #dispatchWithoutReplica(request: ClientRequest, { kind, reason }: RouteDecision): DispatchResult {
     const { context, state, responder } = this.#components;
-    if (state.isTransactionWritable && context.topologyTracker.topology.primary.kind === 'open')
+    const mayUsePrimary = state.isTransactionWritable || findSessionSetupServer(request) !== null;
+    if (mayUsePrimary && context.topologyTracker.topology.primary.kind === 'open')
       return this.#primary.dispatch(request, routeReason(reason));
     if (kind === 'hold') return this.#waiter.blockOn(this.#waiter.waitForTopology(request));
     responder.fail(request, this.#createRouteError(reason));

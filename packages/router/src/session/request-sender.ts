@@ -33,7 +33,7 @@ import { createStartupSettingsRestorer } from '../state/resets.ts';
 import { createPendingCommit, requestTransactionIdIfNeeded } from './commit-tracking.ts';
 import { makeWayForDatabaseCommands } from './database-commands.ts';
 import { getDestinationReason } from './route.ts';
-import { getSetTransactionBeforeFirstQuery } from './transaction-modes.ts';
+import { getSetTransactionBeforeFirstQuery, takeSkippedSnapshot } from './transaction-modes.ts';
 
 /**
  * `dispatched` if the request at the head of the queue was sent to a backend or answered by the router, `blocked` if it
@@ -105,6 +105,7 @@ export class RequestSender {
         }
       }
       if (isTransactionWithoutBackend) beginTransactionOn(transaction, connection, request);
+      else if (inFlight.size === 0) takeSkippedSnapshot(request, state, connection);
       request.progress.inTransaction = statusBefore !== 'I';
       this.recordPrimaryWaitTime(request);
       const isRetryable =

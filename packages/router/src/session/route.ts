@@ -9,11 +9,13 @@ import {
   isClassificationCode,
   type RouteReason,
   routeReason,
+  STRONG_CONSISTENCY,
 } from '@understudy/core/routing';
 import { continuesAfterFailedTransaction, isReplicaSafeInTransaction, needsDiskSpace } from '@understudy/core/sql';
 import type { TransactionStatus } from '@understudy/wire';
 import {
   type ClientRequest,
+  findSessionSetupServer,
   isOnlySetOrShow,
   isSyntacticallyRead,
   mayFetchFromPortalLater,
@@ -26,6 +28,7 @@ import {
   mayUseTransactionTime,
 } from '../requests/leading-requests.ts';
 import { isSkipped } from '../requests/request-state.ts';
+import { findLocalCommand, type LocalCommand } from '../state/local-commands.ts';
 import type { OpenTransaction } from '../state/open-transaction.ts';
 import type { SessionState } from '../state/session-state.ts';
 
@@ -41,6 +44,8 @@ export type Route =
   | { readonly kind: 'continue' }
   /** The router answers the request without a backend. */
   | { readonly kind: 'router' }
+  /** The router runs a command that concerns only the state that it keeps for the session. */
+  | { readonly kind: 'local'; readonly command: LocalCommand }
   /** Send to the replica on which the transaction is open. */
   | { readonly kind: 'transaction-replica' }
   /** Move the transaction from its replica to the primary. */
@@ -60,6 +65,8 @@ export interface RouteContext {
    * open on a server.
    */
   readonly transactionServerRole: 'primary' | 'replica' | null;
+  /** True if the session keeps one backend until it ends: in pool mode `session`, or because of a login trigger. */
+  readonly hasDedicatedBackend: boolean;
   /** Whether the cluster accepts writes, or is a standby of another cluster. */
   readonly clusterMode: 'read-write' | 'standby';
   /** The primary, if it accepts requests but its disk is full. */
@@ -80,6 +87,7 @@ export const IDLE_ROUTE_CONTEXT: RouteContext = {
   hasInFlight: false,
   status: 'I',
   transactionServerRole: null,
+  hasDedicatedBackend: false,
   clusterMode: 'read-write',
   fullPrimary: null,
   clockWaitMs: 0,
@@ -102,6 +110,8 @@ export function decideRoute(request: ClientRequest, state: SessionState, context
   // determines which server is needed.
   if (transactionServerRole === null && state.isDeferredTransactionControl(request))
     return { kind: hasInFlight ? 'await' : 'router' };
+  const command = findLocalCommand(request, state, context.hasDedicatedBackend);
+  if (command !== null) return hasInFlight ? { kind: 'await' } : { kind: 'local', command };
   const route =
     status === 'I' ? routeOutsideTransaction(request, state, context) : routeInTransaction(request, state, context);
   const { fullPrimary } = context;
@@ -132,7 +142,17 @@ function routeOutsideTransaction(request: ClientRequest, state: SessionState, co
   if (clusterMode === 'standby' && isOnlySetOrShow(request)) return { kind: 'read', level: EVENTUAL_CONSISTENCY };
   // Nothing can write in a standby cluster, so a replica may run any read, whichever functions the read calls.
   if (clusterMode === 'standby' && isSyntacticallyRead(request)) return routeRead(request, state, context);
-  return { kind: 'primary', reason: getDestinationReason(request) };
+  return routeSessionSetup(request, state, context) ?? { kind: 'primary', reason: getDestinationReason(request) };
+}
+
+/** Routes SET and similar statements to a replica, unless the session holds a backend that they must take effect on. */
+function routeSessionSetup(request: ClientRequest, state: SessionState, context: RouteContext): Route | null {
+  const server = findSessionSetupServer(request);
+  if (server === null || state.pins.isPinned || context.hasDedicatedBackend) return null;
+  // If an earlier read were retried, the response to this request would be discarded, but not its effect.
+  if (context.hasInFlight) return { kind: 'await' };
+  if (request.progress.usedStaleCatalog) return null;
+  return { kind: 'read', level: server === 'any-replica' ? EVENTUAL_CONSISTENCY : STRONG_CONSISTENCY };
 }
 
 /** Returns why neither the request's text nor the replicas' freshness matter for its route, or null if they do. */
@@ -141,7 +161,8 @@ function findReasonToUsePrimary(request: ClientRequest, state: SessionState): Ro
   if (state.routerSettings.route === 'primary') return routeReason('asked-for-primary');
   const settings = state.settings.current;
   if (state.settingsRejectedByReplicas === settings) return routeReason('settings-refused');
-  if (state.pins.requiresReadsOnPrimary) return routeReason('session-pinned');
+  if (state.pins.requiresReadsOnPrimary && !request.progress.avoidsTemporaryObjects)
+    return routeReason('session-pinned');
   if (settings.values.get('default_transaction_isolation') === 'serializable')
     return routeReason('serializable-default');
   return null;
@@ -158,15 +179,15 @@ function routeRead(request: ClientRequest, state: SessionState, context: RouteCo
   return context.hasInFlight ? { kind: 'await' } : { kind: 'delay', ms: context.clockWaitMs };
 }
 
-const STRONG: ConsistencyLevel = { kind: 'strong' };
-
 /** Returns the level of a read. In a transaction that may write it is `strong`, because a write may depend on it. */
 export function getConsistencyLevel(
   request: ClientRequest,
   state: SessionState,
   clusterMode: RouteContext['clusterMode'],
 ): ConsistencyLevel {
-  return clusterMode === 'read-write' && state.isTransactionWritable ? STRONG : state.consistencyLevelFor(request);
+  return clusterMode === 'read-write' && state.isTransactionWritable
+    ? STRONG_CONSISTENCY
+    : state.consistencyLevelFor(request);
 }
 
 function routeInTransaction(request: ClientRequest, state: SessionState, context: RouteContext): Route {

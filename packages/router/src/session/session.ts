@@ -99,6 +99,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   #ended = false;
   #requestCount = 0;
   #idleTimer: NodeJS.Timeout | null = null;
+  #sequenceHoldTimer: NodeJS.Timeout | undefined;
 
   constructor({ context, socket, user, settings, routerSettings, token, onRoute, onEnd }: SessionOptions) {
     const { options, databases } = context;
@@ -401,7 +402,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
       case 'session':
         return true;
       case 'auto':
-        return state.pins.isPinned;
+        return state.pins.isPinned || this.#holdsSequenceValues();
       case 'transaction':
         if (!state.pins.isPinned) return false;
         // Transaction mode does not preserve session state. Close the connection, so that no other client sees that
@@ -412,6 +413,15 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
         primary.destroy(new Error('the session left state on its connection'));
         return true;
     }
+  }
+
+  /** Returns true while the session's `SequenceHold` lasts, and makes the loop run again when it ends. */
+  #holdsSequenceValues(): boolean {
+    const remainingMs = this.#components.state.sequenceHold.getRemainingMs(performance.now());
+    if (remainingMs === 0) return false;
+    clearTimeout(this.#sequenceHoldTimer);
+    this.#sequenceHoldTimer = setTimeout(() => this.#resume(), remainingMs).unref();
+    return true;
   }
 
   // ---- External events

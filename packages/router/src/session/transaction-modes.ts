@@ -3,8 +3,23 @@
 
 import { buildEarlySetTransactionSql } from '@understudy/core/sql';
 import { FrontendMessageType } from '@understudy/wire';
+import type { BackendConnection } from '../backend/connection.ts';
 import { type ClientRequest, mustRunBeforeFirstSnapshot } from '../requests/client-request.ts';
 import type { SessionState } from '../state/session-state.ts';
+
+/**
+ * Takes a snapshot before a request that sets transaction modes, if the transaction should have one. The router may
+ * have answered the only statement that takes one, and the server must still reject the modes. No request may be in
+ * flight.
+ */
+export function takeSkippedSnapshot(
+  request: ClientRequest,
+  { status, transaction }: SessionState,
+  connection: BackendConnection,
+): void {
+  if (status === 'T' && transaction?.hasRunQuery && mustRunBeforeFirstSnapshot(request))
+    connection.prependStatement('SELECT');
+}
 
 /**
  * Returns the SQL to run before an internal query that takes a snapshot. The result is one of:

@@ -14,8 +14,8 @@ const NON_TRANSACTIONAL_EFFECTS: ReadonlySet<SessionEffect['kind']> = new Set<Se
   'load',
   'random-seed',
   'pin-backend',
-  // Reading sequence state, as currval() does, counts too. The client is likely to read that state again, so it stays
-  // on the backend that holds the state.
+  // Reading sequence state, as currval() does, counts too. The client is likely to read that state again, so it keeps
+  // the backend that holds the state.
   'read-sequence-state',
 ]);
 

@@ -17,7 +17,8 @@ import type { SessionAuditResult } from './pins.ts';
  * and it calls the functions behind PostgreSQL's views directly, once each.
  */
 export const buildSessionAuditQuery = (user: string, customNames: readonly string[]): string => `SELECT
-  EXISTS (SELECT FROM pg_catalog.pg_depend WHERE refclassid OPERATOR(pg_catalog.=) ${PG_NAMESPACE_OID} AND refobjid OPERATOR(pg_catalog.=) pg_catalog.pg_my_temp_schema()),
+  ${hexEncodeSqlExpression(`pg_catalog.to_json(ARRAY(SELECT (pg_catalog.pg_identify_object(classid, objid, 0)).name FROM pg_catalog.pg_depend
+    WHERE refclassid OPERATOR(pg_catalog.=) ${PG_NAMESPACE_OID} AND refobjid OPERATOR(pg_catalog.=) pg_catalog.pg_my_temp_schema() LIMIT ${MAX_TEMPORARY_NAMES + 1}))`)},
   EXISTS (SELECT FROM pg_catalog.pg_lock_status() WHERE locktype OPERATOR(pg_catalog.=) 'advisory' AND pid OPERATOR(pg_catalog.=) pg_catalog.pg_backend_pid()),
   EXISTS (SELECT FROM pg_catalog.pg_cursor() WHERE is_holdable),
   pg_catalog.bool_or(from_sql),
@@ -41,6 +42,9 @@ const TRANSACTION_SETTINGS: ReadonlySet<string> = new Set([
   'transaction_deferrable',
 ]);
 
+/** A session with more temporary objects than this reads only on the primary. */
+const MAX_TEMPORARY_NAMES = 100;
+
 /** NamespaceRelationId in pg_namespace.h */
 const PG_NAMESPACE_OID = "'2615'";
 
@@ -50,7 +54,9 @@ export function parseSessionAuditRow(row: readonly (string | null)[] | undefined
   const [temporary, locks, cursors, sqlPrepared] = row;
   const [channels, settings, role, user, custom] = row.slice(4, -1).map(decodeHexText);
   const pins: BackendPinReason[] = [];
-  if (temporary === 't') pins.push('temporary objects');
+  // Functions and operators have no name here. PostgreSQL finds temporary ones only if they are schema-qualified.
+  const temporaryNames = JSON.parse(decodeHexText(temporary) ?? '[]') as (string | null)[];
+  if (temporaryNames.length > 0) pins.push('temporary objects');
   if (locks === 't') pins.push('advisory locks');
   if (cursors === 't') pins.push('cursors with hold');
   if (sqlPrepared === 't') pins.push('statements prepared with SQL');
@@ -60,12 +66,16 @@ export function parseSessionAuditRow(row: readonly (string | null)[] | undefined
   if (user !== null && user !== undefined) sessionSettings.set('session_authorization', user);
   return {
     pins,
+    temporaryNames:
+      temporaryNames.length > MAX_TEMPORARY_NAMES ? null : new Set(temporaryNames.map(name => unquote(name ?? ''))),
     channels: JSON.parse(channels ?? '[]') as string[],
     settings: sessionSettings,
     customSettings: toSettingsMap(parseSettingValues(custom), name => !(name in listedSettings)),
     hasPreparedStatements: row.at(-1) === 't',
   };
 }
+
+const unquote = (name: string): string => (name.startsWith('"') ? name.slice(1, -1).replaceAll('""', '"') : name);
 
 type SettingValues = Readonly<Record<string, string | null>>;
 

@@ -47,7 +47,8 @@ export function describeRequestForCheckout(request: ClientRequest, allowsEarlier
 
 const isTransactionControl = ({ kind }: Statement): boolean => kind === 'transaction';
 const isQuery = ({ kind }: Statement): boolean => kind !== 'session' && kind !== 'transaction';
-const readsSequenceState = ({ kind }: SessionEffect): boolean => kind === 'read-sequence-state';
+/** Returns true for the effect of currval() and lastval(). */
+export const readsSequenceState = ({ kind }: SessionEffect): boolean => kind === 'read-sequence-state';
 
 function readsSettings({ parsed }: StatementCacheEntry): boolean {
   for (const { name } of parsed.functions) if (name === 'current_setting') return true;

@@ -8,6 +8,8 @@ import type { SessionEffect } from '@understudy/core/sql';
 /** The session state that an audit found on a backend. */
 export interface SessionAuditResult {
   readonly pins: readonly BackendPinReason[];
+  /** The names of the temporary relations and types. Null if there are too many. */
+  readonly temporaryNames: ReadonlySet<string> | null;
   readonly channels: readonly string[];
   /**
    * The built-in and extension settings that were set in the session. Custom settings are in `customSettings`, because
@@ -38,7 +40,6 @@ const PINS_VISIBLE_TO_READS: ReadonlySet<BackendPinReason> = new Set<BackendPinR
 /** State that an audit cannot detect. It is assumed to exist once a statement that creates it has run. */
 const UNAUDITABLE_PINS: ReadonlySet<BackendPinReason> = new Set<BackendPinReason>([
   'settings that cannot be known',
-  'sequence values',
   ...PERMANENT_PINS,
 ]);
 
@@ -52,6 +53,7 @@ export class BackendPins {
   #channels: ReadonlySet<string> = NO_CHANNELS;
   /** Channels that the session may have been listening on when the open transaction began. */
   #channelsAtTransactionStart: ReadonlySet<string> = NO_CHANNELS;
+  #temporaryNames: ReadonlySet<string> | null = null;
   /** True if the backend must be audited before another session may use it. */
   needsAudit = false;
 
@@ -88,15 +90,14 @@ export class BackendPins {
         this.#pins.delete('temporary objects');
         return;
       case 'sequences':
-        this.#pins.delete('sequence values');
-        return;
       case 'plans':
         return;
     }
   }
 
   /** Replaces the assumed state with the result of an audit. */
-  applyAudit(audit: Pick<SessionAuditResult, 'pins' | 'channels'>): void {
+  applyAudit(audit: Pick<SessionAuditResult, 'pins' | 'channels' | 'temporaryNames'>): void {
+    this.#temporaryNames = audit.temporaryNames;
     for (const pin of this.#pins) if (!UNAUDITABLE_PINS.has(pin)) this.#pins.delete(pin);
     for (const pin of audit.pins) this.#pins.add(pin);
     this.#channels = audit.channels.length === 0 ? NO_CHANNELS : new Set(audit.channels);
@@ -145,6 +146,25 @@ export class BackendPins {
    */
   get requiresReadsOnPrimary(): boolean {
     for (const pin of this.#pins) if (PINS_VISIBLE_TO_READS.has(pin)) return true;
+    return false;
+  }
+
+  /**
+   * The names of the temporary relations and types, if they are known and are the only state that reads can observe.
+   * Otherwise null.
+   */
+  get namesVisibleToReads(): ReadonlySet<string> | null {
+    if (this.needsAudit || !this.#pins.has('temporary objects')) return null;
+    for (const pin of this.#pins) if (pin !== 'temporary objects' && PINS_VISIBLE_TO_READS.has(pin)) return null;
+    return this.#temporaryNames;
+  }
+
+  /**
+   * True if a transaction on a replica could miss some of the session's state. Its FETCH and CLOSE may name a cursor on
+   * the primary. Statements that use locks, channels or PREPARE move the transaction to the primary anyway.
+   */
+  get requiresTransactionsOnPrimary(): boolean {
+    for (const pin of this.#pins) if (pin !== 'advisory locks' && pin !== 'statements prepared with SQL') return true;
     return false;
   }
 
@@ -199,8 +219,6 @@ function pinCreatedBy(effect: SessionEffect): BackendPinReason | null {
       return 'statements prepared with SQL';
     case 'declare-cursor':
       return effect.withHold ? 'cursors with hold' : null;
-    case 'read-sequence-state':
-      return 'sequence values';
     case 'random-seed':
       return 'a random seed';
     case 'load':

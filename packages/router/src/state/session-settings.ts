@@ -1,7 +1,7 @@
 // Tracks the PostgreSQL settings of a session, so that they can be applied to whichever backend serves it. Includes the
 // queries that read changed settings back.
 
-import type { SessionEffect } from '@understudy/core/sql';
+import { isRoleSetting, type SessionEffect } from '@understudy/core/sql';
 import { decodeHexText, hexEncodeSqlExpression, quoteAsciiLiteral, SettingValueMap } from '../backend/settings-set.ts';
 
 /** Settings that SET SESSION CHARACTERISTICS changes. */
@@ -64,6 +64,17 @@ export class SessionSettings {
 
   get current(): SettingValueMap {
     return this.#current;
+  }
+
+  /**
+   * Returns to the startup settings, as RESET ALL (`except-role`) or DISCARD ALL (`with-role`) does. Returns the names
+   * of the parameters that may have changed. No read-back may be pending.
+   */
+  resetAll(scope: 'with-role' | 'except-role'): readonly string[] {
+    const { values } = this.#startupSettings;
+    const names = [...this.#current.values.keys()].filter(name => scope === 'with-role' || !isRoleSetting(name));
+    this.#current = this.#current.with(names.map(name => [name, values.get(name) ?? null]));
+    return names.some(isRoleSetting) ? [...names, 'is_superuser'] : names;
   }
 
   get needsReadBack(): boolean {

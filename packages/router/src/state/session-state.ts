@@ -52,6 +52,7 @@ import type { InFlightRequest } from './in-flight-request.ts';
 import { OpenTransaction } from './open-transaction.ts';
 import { BackendPins } from './pins.ts';
 import { type LastRoute, type RouterSettings, toConsistencyLevel } from './router-settings.ts';
+import { SequenceHold } from './sequence-hold.ts';
 import { MAX_UNAUDITED_REQUESTS, SessionLoss } from './session-loss.ts';
 import type { SessionSettings } from './session-settings.ts';
 import { RouterSettingScopes } from './setting-scopes.ts';
@@ -71,7 +72,6 @@ const CONNECTION_BOUND_EFFECTS: ReadonlySet<SessionEffect['kind']> = new Set<Ses
   'prepare',
   'deallocate',
   'advisory-lock',
-  'advisory-unlock',
   'declare-cursor',
   'load',
   'discard',
@@ -87,6 +87,7 @@ const MAX_SETTING_REQUEST_BYTES = 16 * 1024;
 export class SessionState {
   readonly settings: SessionSettings;
   readonly pins: BackendPins = new BackendPins();
+  readonly sequenceHold: SequenceHold = new SequenceHold();
   /**
    * Names of the custom settings that the client has used. On a direct connection to PostgreSQL, these settings would
    * stay defined for the rest of the session.
@@ -161,6 +162,13 @@ export class SessionState {
     return this.transactionMayHaveWritten || this.settings.needsReadBack || this.pins.needsAudit;
   }
 
+  /** True if the session's backend may hold state that `settings` and `pins` do not show yet. */
+  get mayHaveUnauditedState(): boolean {
+    return (
+      this.pins.needsAudit || this.#isReplicaConnectionDirty || (this.status === 'I' && this.settings.needsReadBack)
+    );
+  }
+
   recordPossibleDdl(nowMs: number): void {
     this.#lastPossibleDdlAtMs = nowMs;
   }
@@ -176,7 +184,7 @@ export class SessionState {
   /**
    * Returns true if the open transaction may run on a replica. The transaction must be read-only, not SERIALIZABLE, and
    * not sent to the primary by a hint. In a standby cluster, a transaction is read-only by default. In a read-write
-   * cluster, the session must also have no pins other than LISTEN, and `mustStartTransactionsOnPrimary` must be false.
+   * cluster, the session's pins must also allow it, and `mustStartTransactionsOnPrimary` must be false.
    */
   mayRunOnReplica({ modes, hints }: OpenTransaction, clusterMode: 'read-write' | 'standby'): boolean {
     if (modes === null || hints.route === 'primary') return false;
@@ -184,7 +192,7 @@ export class SessionState {
     if (clusterMode === 'standby')
       return canRunTransactionOnReplica(modes, { ...defaults, readOnly: readOnly ?? true });
     return (
-      !this.pins.hasPinsOtherThanListen &&
+      !this.pins.requiresTransactionsOnPrimary &&
       !this.mustStartTransactionsOnPrimary &&
       canRunTransactionOnReplica(modes, { ...defaults, readOnly })
     );
@@ -322,6 +330,9 @@ export class SessionState {
   applyPrimaryCompletion(inFlight: InFlightRequest, status: TransactionStatus, sideEffects: SideEffectLevel): boolean {
     const { request } = inFlight;
     for (const effect of this.#applyCompletedRequest(inFlight, status)) this.pins.applyEffect(effect);
+    // A replay might find another value, and nothing in the response of a write would show that.
+    if (request.effects.some(({ kind }) => kind === 'read-sequence-state'))
+      this.transaction?.disableReplay('it has called currval() or lastval()');
     this.transactionHasWritten ||= mayWrite(request);
     this.#mayHaveWrittenUndetected ||= mayWriteDespiteClassification(request);
     if (sideEffects === 'unknown') {

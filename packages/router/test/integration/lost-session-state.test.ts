@@ -7,8 +7,13 @@ import {
   waitForReplicaCatchUp,
   waitForSleepingQueries,
 } from '../../../../test/support/manual-failover.ts';
-import { eventually, sql } from '../../../../test/support/postgres-fixture.ts';
-import { connectClient, lastRoute, toRoutableServer } from '../../../../test/support/proxy-fixture.ts';
+import { eventually, sql, type TestMember } from '../../../../test/support/postgres-fixture.ts';
+import {
+  connectClient,
+  lastRoute,
+  topologyWithPrimary,
+  toRoutableServer,
+} from '../../../../test/support/proxy-fixture.ts';
 import {
   blockCatalogRefresh,
   fixture,
@@ -194,16 +199,30 @@ test('a lock holder whose commit is in doubt is closed without waiting for the n
   expect(await outcome).toMatchObject({ severity: 'FATAL', code: '08007' });
 });
 
-test('constants that were set just before a failover are set again, and other values count as lost', async () => {
-  // The router reads settings back with convert_to(), which now blocks on the old primary if the setting has a marker.
+/** The router reads settings back with convert_to(). This makes it block on these servers if a setting has a marker. */
+async function blockReadBackOn(members: readonly TestMember[]): Promise<void> {
+  const sleeps = members.map(member => `${sleepOnlyOn(member)}::text`).join(' || ');
   await sql(
     fixture.primary,
     `ALTER FUNCTION pg_catalog.convert_to(text, name) RENAME TO convert_to_original;
      CREATE FUNCTION pg_catalog.convert_to(text, name) RETURNS bytea STABLE LANGUAGE sql AS
-       $$ SELECT convert_to_original($1, $2) FROM (SELECT CASE WHEN $1 LIKE '%marked%' THEN ${sleepOnlyOn(fixture.primary)} END OFFSET 0) s $$`,
+       $$ SELECT convert_to_original($1, $2) FROM (SELECT CASE WHEN $1 LIKE '%marked%' THEN ${sleeps} END OFFSET 0) s $$`,
   );
   await waitForReplicaCatchUp(fixture);
   await waitForCatalog(await connectClient(fixture));
+}
+
+test('a constant that was set on a replica is set again if that replica is lost', async () => {
+  await blockReadBackOn([n2, n3]);
+  const c = await connectClient(fixture);
+  await c.query("set application_name = 'marked'");
+  await waitForSleepingQueries([n2, n3]);
+  fixture.topology.set(topologyWithPrimary(1, fixture.primary, []));
+  expect((await c.query('show application_name')).rows).toEqual([{ application_name: 'marked' }]);
+});
+
+test('constants that were set just before a failover are set again, and other values count as lost', async () => {
+  await blockReadBackOn([fixture.primary]);
   const scripts: readonly (readonly (string | pg.QueryConfig)[])[] = [
     ["set app.tenant = 'marked'"],
     ["set work_mem = '7MB'; select set_config('app.tenant', 'marked', false)"],
@@ -212,7 +231,8 @@ test('constants that were set just before a failover are set again, and other va
     ["select set_config('app.tenant', 'marked' || random(), false)"],
   ];
   const clients = await Promise.all(scripts.map(() => connectClient(fixture)));
-  for (const [i, c] of clients.entries()) for (const statement of scripts[i]!) await c.query(statement);
+  for (const [i, c] of clients.entries())
+    for (const statement of ["set understudy.route = 'primary'", ...scripts[i]!]) await c.query(statement);
   await waitForSleepingQueries([fixture.primary], clients.length);
   const closed = whenClosed(clients.pop()!);
   await waitForReplicaCatchUp(fixture);
@@ -224,4 +244,28 @@ test('constants that were set just before a failover are set again, and other va
       'SELECT [["marked"]] I',
       'SELECT [["1"]] I',
     ]);
+});
+
+test('neither DEALLOCATE nor an earlier lastval() keeps a session from continuing', async () => {
+  const [deallocating, inserting, linking] = [
+    await connectClient(fixture),
+    await connectClient(fixture),
+    await connectClient(fixture),
+  ];
+  await waitForCatalog(deallocating);
+  for (const c of [inserting, linking]) {
+    await c.query('INSERT INTO post DEFAULT VALUES');
+    await c.query('SELECT lastval()');
+  }
+  await linking.query('BEGIN');
+  await linking.query('INSERT INTO t VALUES (lastval() + 10)');
+  await deallocating.query('BEGIN');
+  await deallocating.query({ name: 's', text: 'INSERT INTO t VALUES (1)' });
+  await deallocating.query('DEALLOCATE s');
+  await fixture.primary.server.fence();
+  await failOverTo(fixture, n2, n3);
+  expect((await deallocating.query('COMMIT')).command).toBe('COMMIT');
+  await expect(linking.query('COMMIT')).rejects.toMatchObject({ code: '57P01' });
+  await expect(inserting.query('SELECT lastval()')).rejects.toMatchObject({ code: '55000' });
+  expect((await inserting.query('SELECT i FROM t')).rows).toEqual([{ i: 1 }]);
 });

@@ -204,7 +204,7 @@ describe('backends shared by sessions', () => {
       await a.query("SELECT nextval('numbers')");
       await b.query("SELECT nextval('numbers')");
       await expect(a.query("SELECT currval('numbers')")).rejects.toMatchObject({ code: '55000' });
-      // The router now knows that this client calls currval, and pins its backend.
+      // The router now knows that this client calls currval, and lets it keep its backend.
       const later = b.query("SELECT nextval('numbers')");
       expect(await queryValue(a, "SELECT nextval('numbers')")).toBe('3');
       expect(await queryValue(a, "SELECT currval('numbers')")).toBe('3');

@@ -1,4 +1,5 @@
 import { once } from 'node:events';
+import { readFile } from 'node:fs/promises';
 import { connect } from 'node:net';
 import { encodeStartupMessage, frontend } from '@understudy/wire';
 import type pg from 'pg';
@@ -13,6 +14,7 @@ import {
   startTestCluster,
 } from '../../../../test/support/proxy-fixture.ts';
 import { formatWireMessage, WireClient } from '../../../../test/support/wire-client.ts';
+import { DRIVER_SCHEMA, DRIVER_SESSIONS, type DriverSession, RELATED_SESSIONS } from './support/driver-sessions.ts';
 
 const { encodeBind, encodeExecute, encodeParse, encodeQuery, SYNC } = frontend;
 
@@ -61,6 +63,100 @@ const extended = (text: string, name = ''): Buffer[] => [
   encodeExecute(),
   SYNC,
 ];
+
+describe('the statements that drivers send', () => {
+  beforeAll(() => sql(fixture.primary, DRIVER_SCHEMA));
+
+  async function run(port: number, session: DriverSession): Promise<readonly string[][]> {
+    const c = await WireClient.login(port, 'driver', 'secret', { application_name: 'driver' });
+    const responses: string[][] = [];
+    for (const messages of session) {
+      c.send(...messages);
+      responses.push((await c.untilReady()).map(formatWireMessage));
+    }
+    await c.end();
+    return responses;
+  }
+
+  const countLinesOnPrimary = async (text = ' driver@'): Promise<number> =>
+    (await readFile(fixture.primary.spec.paths.logFile, 'utf8')).split(text).length;
+
+  test.each(Object.entries(DRIVER_SESSIONS))('%s does not use the primary', async (_name, session) => {
+    const before = await countLinesOnPrimary();
+    const direct = await run(fixture.primary.spec.settings.port, session);
+    expect(await countLinesOnPrimary()).toBeGreaterThan(before);
+    // The router uses the primary for the first login of a role, and until it has read the catalog.
+    await eventually(async () => {
+      const lines = await countLinesOnPrimary();
+      await run(fixture.port, session);
+      return (await countLinesOnPrimary()) === lines;
+    }, 'a session adds nothing to the log of the primary');
+    expect(await run(fixture.port, session)).toEqual(direct);
+  });
+
+  test.each(Object.entries(RELATED_SESSIONS))('%s is as on a server', (_name, session) =>
+    expectSameAsDirect(port => run(port, session)),
+  );
+
+  test('a login is checked on a replica, but never against an old password', async () => {
+    await sql(fixture.primary, "ALTER ROLE understudy_router SET log_statement = 'all'");
+    await sql(fixture.primary, "CREATE ROLE visitor LOGIN PASSWORD 'old'");
+    const { port, proxy } = await startExtraProxy(fixture, { strongSees: 'this-router' });
+    const logIn = async (password: string): Promise<void> => (await WireClient.login(port, 'visitor', password)).end();
+    await eventually(async () => {
+      const lookups = await countLinesOnPrimary('user_secret');
+      await logIn('old');
+      return lookups > 1 && (await countLinesOnPrimary('user_secret')) === lookups;
+    }, 'a login does not query the primary');
+    await sql(fixture.replicas[0]!, 'SELECT pg_wal_replay_pause()');
+    try {
+      await sql(fixture.primary, "ALTER ROLE visitor PASSWORD 'new'");
+      await expect(logIn('old')).rejects.toThrow('password authentication failed');
+    } finally {
+      await sql(fixture.replicas[0]!, 'SELECT pg_wal_replay_resume()');
+      await sql(fixture.primary, 'ALTER ROLE understudy_router RESET log_statement');
+      await proxy.stop();
+    }
+  });
+
+  const waitForPinned = (count: number): Promise<unknown> =>
+    eventually(async () => fixture.proxy.stats().sessions.pinned === count, `${count} clients are pinned`);
+
+  test.each([
+    ['DECLARE c CURSOR WITH HOLD FOR SELECT 1', 'CLOSE c'],
+    ['CREATE TEMP TABLE own ()', 'DROP TABLE own'],
+    ['SELECT pg_advisory_lock(7)', 'SELECT pg_advisory_unlock(7)'],
+    ['LISTEN news', 'UNLISTEN news'],
+    ['PREPARE q AS SELECT 1', 'DEALLOCATE q'],
+  ])('after %s, reads use a replica, and %s ends the pin', async (pin, release) => {
+    const c = await connectClient(fixture);
+    await c.query(pin);
+    await eventually(
+      async () => (await c.query('SELECT count(*) FROM driven')) && (await lastRoute(c)).startsWith('n2'),
+      'a read runs on the replica',
+    );
+    await waitForPinned(1);
+    await c.query(release);
+    await waitForPinned(0);
+    await c.end();
+  });
+
+  test('the backend of a pinned session does not stay idle while its client reads on a replica', async () => {
+    const c = await connectClient(fixture);
+    const [{ pid }] = (await c.query('SELECT pg_backend_pid() AS pid, pg_advisory_lock(8)')).rows;
+    await eventually(
+      async () => (await c.query('SELECT 1')) && (await lastRoute(c)).startsWith('n2'),
+      'it reads there',
+    );
+    const idleSince = async (): Promise<unknown> =>
+      (await sql(fixture.primary, `SELECT state_change::text FROM pg_stat_activity WHERE pid = ${pid}`))[0]?.[
+        'state_change'
+      ];
+    const before = await idleSince();
+    await eventually(async () => (await c.query('SELECT 1')) && (await idleSince()) !== before, 'the backend is woken');
+    await c.end();
+  });
+});
 
 describe('internal queries of the router are invisible', () => {
   const exchanges = [

@@ -8,6 +8,7 @@ import { SettingValueMap } from '../../src/backend/settings-set.ts';
 import { appendMessage, type ClientRequest } from '../../src/requests/client-request.ts';
 import { setSkipped } from '../../src/requests/request-state.ts';
 import { decideRoute, IDLE_ROUTE_CONTEXT, type Route, type RouteContext } from '../../src/session/route.ts';
+import type { LocalCommand } from '../../src/state/local-commands.ts';
 import { SessionSettings } from '../../src/state/session-settings.ts';
 import { SessionState } from '../../src/state/session-state.ts';
 import { requestFromSql } from '../requests.ts';
@@ -104,6 +105,27 @@ table('a request that needs no choice of server', {}, [
   ['ends an empty transaction', 'COMMIT', { before: ['BEGIN'] }, ROUTER],
 ]);
 
+const local = (command: LocalCommand): Route => ({ kind: 'local', command });
+table('a command that concerns only the state in the router', {}, [
+  ['is an empty query', '-- ping', {}, local('')],
+  ['is DISCARD ALL', 'DISCARD ALL', {}, local('DISCARD ALL')],
+  ['is RESET ALL', 'RESET ALL', {}, local('RESET')],
+  ['is DEALLOCATE ALL, also in a transaction', 'DEALLOCATE ALL', { before: ['BEGIN', WRITE] }, local('DEALLOCATE ALL')],
+  ['waits for earlier responses', 'DISCARD ALL', { context: busy }, AWAIT],
+  ['is not the empty query of a pinned session', '', { before: ['LISTEN a'] }, primary('')],
+  ['is not its DISCARD ALL', 'DISCARD ALL', { before: ['LISTEN a'] }, primary('')],
+  ['is not DISCARD ALL on a dedicated backend', 'DISCARD ALL', { context: { hasDedicatedBackend: true } }, primary('')],
+  ['is not DISCARD ALL in a transaction', 'DISCARD ALL', { before: ['BEGIN'] }, primary('')],
+  ['is not DEALLOCATE ALL after PREPARE', 'DEALLOCATE ALL', { before: ['PREPARE q AS SELECT'] }, primary('')],
+  ['is not DEALLOCATE of an unknown name', 'DEALLOCATE q', {}, primary('')],
+  [
+    'is not a DEALLOCATE that takes the snapshot of its transaction',
+    'DEALLOCATE ALL',
+    { before: ['BEGIN ISOLATION LEVEL REPEATABLE READ'] },
+    primary(''),
+  ],
+]);
+
 table('outside a transaction', {}, [
   ["a read has the session's level", READ, {}, STRONG_READ],
   ['a read may be pipelined', READ, { context: busy }, STRONG_READ],
@@ -111,7 +133,29 @@ table('outside a transaction', {}, [
   ['a write names its reason', WRITE, {}, primary('INSERT')],
   ['a batch names the statement that needs the primary', [READ, WRITE], {}, primary('INSERT')],
   ['a request without a text needs the primary', [], {}, primary('')],
-  ['a SET runs on the primary', 'SET work_mem = 64', {}, primary('')],
+  ['a common SET runs on any replica', 'SET work_mem = 64', {}, EVENTUAL_READ],
+  ['so does set_config()', "SELECT set_config('TimeZone', $1, false)", {}, EVENTUAL_READ],
+  ['a SET that depends on privileges needs a fresh replica', ['SET jit = off', 'SET ROLE a'], {}, STRONG_READ],
+  ['a SET waits for earlier responses', 'SET work_mem = 64', { context: busy }, AWAIT],
+  ['a SET of a pinned session runs on its backend', 'SET work_mem = 64', { before: ['LISTEN a'] }, primary('')],
+  [
+    'so does one with a dedicated backend',
+    'SET work_mem = 64',
+    { context: { hasDedicatedBackend: true } },
+    primary(''),
+  ],
+  ['a SET with a read needs the primary', ['SET work_mem = 64', READ], {}, primary('')],
+  ['so does a computed value', "SELECT set_config('a.b', random()::text, false)", {}, primary('')],
+  ['so does a computed name', 'SELECT set_config($1, $2, false)', {}, primary('')],
+  ['so does a transaction mode', "SELECT set_config('transaction_read_only', 'off', false)", {}, primary('')],
+  ['so does a serializable default', 'SET default_transaction_isolation = serializable', {}, primary('')],
+  ['so does the CLOSE of one cursor', 'CLOSE c', {}, primary('')],
+  [
+    'a read that avoids the temporary tables may use a replica',
+    READ,
+    { before: ['CREATE TEMP TABLE t ()'], request: progress({ avoidsTemporaryObjects: true }) },
+    STRONG_READ,
+  ],
   ['a read that a replica refused needs the primary', READ, { request: refused }, primary('refused it: n2')],
   ['a session may ask for the primary', READ, { before: ["SET understudy.route = 'primary'"] }, primary('primary')],
   [
@@ -200,6 +244,18 @@ table('the first statement of a transaction', { before: [BEGIN_READ] }, [
     READ,
     { before: ["SET understudy.route = 'primary'", BEGIN_READ] },
     primary('primary'),
+  ],
+  [
+    'reads on a replica beside an advisory lock',
+    READ,
+    { before: ['SELECT pg_advisory_lock(1)', BEGIN_READ] },
+    STRONG_READ,
+  ],
+  [
+    'needs the primary to fetch from a held cursor',
+    'FETCH c',
+    { before: ['DECLARE c CURSOR WITH HOLD FOR SELECT 1', BEGIN_READ] },
+    primary('cursor'),
   ],
   ['needs the primary with a stale catalog', READ, { request: stale }, primary('just changed')],
   [

@@ -43,8 +43,8 @@ export const ROUTES: readonly RouteCase[] = [
   },
   {
     what: 'a read of a session with state that only the primary has',
-    before: ['CREATE TEMPORARY TABLE mine (i int)'],
-    statement: 'SELECT 1',
+    before: ['CREATE TEMPORARY TABLE routed (i int)'],
+    statement: 'SELECT i FROM routed',
     to: 'primary',
   },
   { what: 'a read of a session that listens', before: ['LISTEN news'], statement: 'SELECT 1', to: 'replica' },

@@ -25,6 +25,7 @@ import { explainForRole } from './admin/explain.ts';
 import type { AdminRowProviders, ServerTableRow } from './admin/tables.ts';
 import { type AuthenticatedClient, ClientAcceptor } from './auth/client-acceptor.ts';
 import { ClientTls } from './auth/client-tls.ts';
+import { LoginLookup } from './auth/login-lookup.ts';
 import { pipeReplicationClientToPrimary } from './auth/replication-passthrough.ts';
 import { ScramVerifierStore } from './auth/verifier-store.ts';
 import { ClientRegistry, type ConnectedClient } from './client-registry.ts';
@@ -97,7 +98,12 @@ export class ProxyServer {
           ),
       },
     });
-    const verifiers: ScramVerifierStore = new ScramVerifierStore(this.#options, () => router.serverAddresses);
+    const loginLookup: LoginLookup = new LoginLookup(this.#options, router.context);
+    const verifiers: ScramVerifierStore = new ScramVerifierStore(
+      this.#options,
+      () => router.serverAddresses,
+      loginLookup,
+    );
     const acceptor = new ClientAcceptor({
       options: this.#options,
       tls: this.#options.tls === null ? null : await ClientTls.create(this.#options.tls),

@@ -57,6 +57,20 @@ export function withUse(
   };
 }
 
+const ENDED_SESSION: SessionIdentity = { hasEnded: true };
+
+/** The fields that say whose settings and plans, and whose sequence values, a backend holds. */
+export type OwnerField = 'lastSession' | 'sequenceOwner';
+
+/** Returns the leftovers with `session` replaced in this field by a session that has ended. */
+export function withoutOwner(
+  leftovers: ConnectionLeftovers,
+  field: OwnerField,
+  session: SessionIdentity,
+): ConnectionLeftovers {
+  return leftovers[field] === session ? { ...leftovers, [field]: ENDED_SESSION } : leftovers;
+}
+
 /** Returns the leftovers after these settings were set. Names without a dot are built in, and leave nothing. */
 export function withSettingNames(leftovers: ConnectionLeftovers, names: Iterable<string>): ConnectionLeftovers {
   const customNames = [...names].filter(name => name.includes('.'));

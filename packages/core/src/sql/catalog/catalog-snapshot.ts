@@ -7,7 +7,7 @@ import { ANY_ARGUMENTS, type ArgumentShape } from '../statement/argument-shape.t
 import type { FunctionCall, ParsedQuery } from '../statement/parsed-query.ts';
 import { maxSideEffectLevel, type SideEffectLevel } from '../statement/side-effects.ts';
 import { ANY_OBJECT, type CatalogGraph, NameNode, toWriteId } from './catalog-graph.ts';
-import type { NamedObject } from './catalog-index.ts';
+import type { CatalogIndex, NamedObject } from './catalog-index.ts';
 import type { CodeSummary } from './code-summary.ts';
 import { type CatalogLookup, ORDINARY_TABLE_EFFECTS, type RelationEffects } from './database-facts.ts';
 import { NO_EFFECTS, type TransitiveEffects } from './dependency-closure.ts';
@@ -48,6 +48,10 @@ export class CatalogSnapshot implements CatalogLookup {
   constructor(graph: CatalogGraph, roleName: string | null) {
     this.#graph = graph;
     this.#role = graph.index.access.resolveRole(roleName);
+  }
+
+  get index(): CatalogIndex {
+    return this.#graph.index;
   }
 
   get implicitCastEffects(): TransitiveEffects {

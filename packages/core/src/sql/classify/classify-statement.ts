@@ -125,6 +125,7 @@ function classifyByNodeType(type: string, fields: ParseNode, context: Classifica
 function classifyUtility(type: string, fields: ParseNode, context: ClassificationContext): ClassifiedStatement {
   const { facts } = context;
   const classified = toClassifiedStatement(classifyUtilityByNodeType(type, fields));
+  if (type === 'DeallocateStmt') return classified;
   if (type === 'PrepareStmt')
     return { ...classified, effects: [...classified.effects, ...getPrepareStatementEffects(fields, context)] };
   // ALTER TABLE and EXECUTE both evaluate expressions, which may call functions. ALTER TABLE evaluates a new default

@@ -7,7 +7,10 @@ import type { ParseTree } from '../syntax/parser.ts';
 /** The fields of a SELECT that has nothing but a select list. */
 const BARE_SELECT_FIELDS: ReadonlySet<string> = new Set(['targetList', 'limitOption', 'op']);
 
-/** Returns true if each statement is SET, RESET, SHOW, DISCARD, or a SELECT of set_config() calls with constants. */
+/**
+ * Returns true if each statement is SET, RESET, SHOW, DISCARD, or a SELECT of set_config() calls with constants. The
+ * commands with which pools release all cursors, channels and locks also count.
+ */
 export function onlySetsConstants(tree: ParseTree): boolean {
   return (tree.stmts ?? []).every(({ stmt }) => {
     const node = unwrapNode(stmt);
@@ -17,7 +20,10 @@ export function onlySetsConstants(tree: ParseTree): boolean {
         return getTextField(node.fields, 'kind') !== 'VAR_SET_CURRENT';
       case 'VariableShowStmt':
       case 'DiscardStmt':
+      case 'UnlistenStmt':
         return true;
+      case 'ClosePortalStmt':
+        return getTextField(node.fields, 'portalname') === '';
       case 'SelectStmt':
         return (
           Object.keys(node.fields).every(field => BARE_SELECT_FIELDS.has(field)) &&
@@ -35,7 +41,7 @@ function isConstant(expression: unknown, isArgument = false): boolean {
   if (node?.type === 'FuncCall' && !isArgument) {
     const name = getListField(node.fields, 'funcname').map(getStringNodeValue).join('.');
     return (
-      (name === 'set_config' || name === 'pg_catalog.set_config') &&
+      /^(?:pg_catalog\.)?(?:set_config|pg_advisory_unlock_all)$/.test(name) &&
       getListField(node.fields, 'args').every(argument => isConstant(argument, true))
     );
   }

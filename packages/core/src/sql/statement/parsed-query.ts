@@ -166,7 +166,10 @@ export interface ParsedQuery {
   readonly unloggedData: UnloggedDataUse;
   /** True if a rewrite rule (CREATE RULE) may turn a write into several statements, each with its own result. */
   readonly mayBeRewritten: boolean;
-  /** True if the query does nothing but set, reset or show settings, and all values are constants or parameters. */
+  /**
+   * True if the query does nothing but set, reset or show settings and release session state, and all values are
+   * constants or parameters.
+   */
   readonly onlySetsConstants: boolean;
   /**
    * True if the query only handles savepoints or changes settings, and reads no table to do so. Running it again on

@@ -13,6 +13,7 @@ import {
 import { parseScramVerifier, type ScramSecret, type ScramVerifier } from '@understudy/wire';
 import type { ProxyOptions } from '../options.ts';
 import { deriveVerifierWithServerSalt } from './derive-verifier.ts';
+import type { LoginLookup } from './login-lookup.ts';
 
 /**
  * The two FROM items that can supply a role's verifier. `function` calls a SECURITY DEFINER function that is created
@@ -74,6 +75,7 @@ export class ScramVerifierStore {
   readonly #options: ProxyOptions;
   /** Returns the servers to query, in order of preference. */
   readonly #servers: () => readonly ServerAddress[];
+  readonly #lookup: LoginLookup;
   readonly #cache = new Map<string, CacheEntry>();
   readonly #pendingLookups = new Map<
     string,
@@ -87,7 +89,8 @@ export class ScramVerifierStore {
   readonly #pendingConnects = new Set<AbortController>();
   #term = 0;
 
-  constructor(options: ProxyOptions, servers: () => readonly ServerAddress[]) {
+  constructor(options: ProxyOptions, servers: () => readonly ServerAddress[], lookup: LoginLookup) {
+    this.#lookup = lookup;
     this.#options = options;
     this.#servers = servers;
   }
@@ -149,6 +152,7 @@ export class ScramVerifierStore {
   }
 
   end(): void {
+    this.#lookup.end();
     this.#connection?.end();
     this.#connection = null;
   }
@@ -193,8 +197,8 @@ export class ScramVerifierStore {
   }
 
   async #fetchFromServer(sql: string): Promise<RoleRecord | null> {
-    const [row] = await this.#query(sql);
-    const [text, limit] = row ?? [];
+    const row = await this.#queryLogin(sql);
+    const [text, limit] = row;
     const verifier = typeof text === 'string' ? parseScramVerifier(text) : null;
     return verifier === null ? null : { verifier, connectionLimit: Number(limit ?? -1), login: parseLoginProfile(row) };
   }
@@ -212,7 +216,7 @@ export class ScramVerifierStore {
     if (password === undefined) return null;
     const verifier = await this.#deriveVerifier(user, database, password);
     if (verifier === null) return null;
-    const [row] = await this.#query(loginProfileQuery(user, database));
+    const row = await this.#queryLogin(loginProfileQuery(user, database));
     return { verifier, connectionLimit: -1, login: parseLoginProfile(row) };
   }
 
@@ -224,6 +228,10 @@ export class ScramVerifierStore {
       parseScramVerifier(password) ??
       (await deriveVerifierWithServerSalt(this.#servers(), user, password, this.#options))
     );
+  }
+
+  #queryLogin(sql: string): Promise<readonly (string | null)[]> {
+    return this.#lookup.query(sql, text => this.#query(text));
   }
 
   async #query(sql: string): Promise<(string | null)[][]> {

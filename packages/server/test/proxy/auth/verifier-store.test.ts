@@ -1,7 +1,8 @@
 import { once } from 'node:events';
 import { createServer, type Server, type Socket } from 'node:net';
-import type { ServerAddress } from '@understudy/router';
+import type { ServerAddress, SessionContext } from '@understudy/router';
 import { afterEach, describe, expect, it } from 'vitest';
+import { LoginLookup } from '../../../src/proxy/auth/login-lookup.ts';
 import { ScramVerifierStore } from '../../../src/proxy/auth/verifier-store.ts';
 import { DEFAULT_PROXY_OPTIONS } from '../../../src/proxy/options.ts';
 
@@ -48,7 +49,9 @@ describe('VerifierStore', () => {
     servers.push(await SilentServer.start(), await SilentServer.start());
     const [lost, next] = servers as [SilentServer, SilentServer];
     const options = { ...DEFAULT_PROXY_OPTIONS, router: ROUTER, connectTimeoutMs: 3_600_000 };
-    const verifiers = new ScramVerifierStore(options, () => [lost.address, next.address]);
+    // The first lookup of a role asks no replica, and so needs no router.
+    const loginLookup = new LoginLookup(options, {} as SessionContext);
+    const verifiers = new ScramVerifierStore(options, () => [lost.address, next.address], loginLookup);
     const lookup = verifiers.lookup('anna', 'anna');
     await lost.connected;
     verifiers.onTermChange(1);

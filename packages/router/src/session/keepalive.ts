@@ -1,0 +1,67 @@
+// Keeps the backends that a session holds from timing out while its client is busy elsewhere.
+//
+// A backend counts the time since its last message against idle_session_timeout or
+// idle_in_transaction_session_timeout. It does not see the requests that a replica or the router answers. A Sync
+// restarts those timers (PostgresMain in postgres.c) and runs no statement. The Syncs stop when the client is idle, so
+// the timeouts still end an idle client.
+
+import { frontend } from '@understudy/wire';
+import type { BackendConnection } from '../backend/connection.ts';
+import { SHARED_PENDING_RESPONSE_BY_KIND } from '../backend/pending-responses.ts';
+import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
+
+/** A timeout may end a session this much later than on a single server, and a shorter one may end a busy session. */
+const INTERVAL_MS = 100;
+
+/** Sends the Syncs of one session. */
+export class BackendKeepalive {
+  readonly #components: SessionComponents;
+  readonly #loop: SessionLoop;
+  readonly #isReadingOnLane: () => boolean;
+  #isScheduled = false;
+
+  constructor(components: SessionComponents, loop: SessionLoop, isReadingOnLane: () => boolean) {
+    this.#components = components;
+    this.#loop = loop;
+    this.#isReadingOnLane = isReadingOnLane;
+  }
+
+  /** Call this for each request that does not go to the primary. */
+  onRequestElsewhere(): void {
+    const { backends, state } = this.#components;
+    if (this.#isScheduled || (backends.primary === null && !state.isTransactionOnReplica)) return;
+    this.#isScheduled = true;
+    setTimeout(() => this.#onTimer(), INTERVAL_MS).unref();
+  }
+
+  #onTimer(): void {
+    const { state, backends, inFlight, queue } = this.#components;
+    this.#isScheduled = false;
+    if (this.#loop.ended) return;
+    backends.forEach(connection => {
+      // A Sync in the middle of a client's request would commit that request.
+      if (inFlight.last?.connection !== connection && connection.pendingResponses.size === 0)
+        this.#sendSync(connection);
+    });
+    const isBusy = inFlight.last?.connection.role === 'replica' || queue.size > 0 || this.#isReadingOnLane();
+    // idle_session_timeout does not apply in a transaction, which the backend may not have begun yet.
+    if (isBusy || (state.status !== 'I' && backends.primary?.status === 'I')) this.onRequestElsewhere();
+  }
+
+  #sendSync(connection: BackendConnection): void {
+    if (connection.isLost) return;
+    // A connection with a pending response cannot return to its pool, so the session must look at it again.
+    const onDone = (): void => void setImmediate(() => this.#resume());
+    // Only a FATAL error can precede the response, and the loss of the connection reports it.
+    const onError = (): void => undefined;
+    connection.expectResponse({ ...SHARED_PENDING_RESPONSE_BY_KIND.sync, isInternal: true, onDone, onError });
+    connection.statementCache.endSyncGroup();
+    connection.writeBuffer.add(frontend.SYNC);
+    connection.writeBuffer.flush();
+  }
+
+  #resume(): void {
+    this.#loop.processQueue();
+    this.#loop.flushClient();
+  }
+}

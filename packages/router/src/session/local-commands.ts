@@ -1,0 +1,37 @@
+// Runs the commands that `findLocalCommand` recognizes, and responds as PostgreSQL does. The request reader has already
+// removed the names of the statements that a command drops. Backends keep those statements for other clients.
+
+import { inFailedTransactionError } from '../errors.ts';
+import type { SessionComponents } from '../frontend/session-components.ts';
+import type { ClientRequest } from '../requests/client-request.ts';
+import { commandTagResult } from '../requests/local-response.ts';
+import type { LocalCommand } from '../state/local-commands.ts';
+
+/** Applies the command to the session, unless the request only prepares it, and sends the response. */
+export function runLocalCommand(components: SessionComponents, request: ClientRequest, command: LocalCommand): void {
+  if (components.state.status === 'E' && command !== '')
+    return components.responder.sendError(request, inFailedTransactionError(), 'E');
+  const resetNames = request.statements.length === 0 ? [] : applyCommand(components, request, command);
+  components.responder.sendResults(request, [commandTagResult(command)], resetNames);
+}
+
+/** Returns the names of the settings that have returned to their values at login. */
+function applyCommand(
+  { state, backends }: SessionComponents,
+  request: ClientRequest,
+  command: LocalCommand,
+): readonly string[] {
+  const { transaction } = state;
+  if (transaction !== null) {
+    transaction.recordPlainRead(request);
+    if (transaction.connection !== null) transaction.connection.statementCache.mustCloseUnnamedPortal = true;
+  }
+  if (command !== 'DISCARD ALL' && command !== 'RESET') return [];
+  state.routerSettingScopes.applyStatements(request.statements, false, false);
+  backends.disownLeftovers('lastSession');
+  if (command === 'DISCARD ALL') {
+    backends.disownLeftovers('sequenceOwner');
+    state.sequenceHold.end();
+  }
+  return state.settings.resetAll(command === 'DISCARD ALL' ? 'with-role' : 'except-role');
+}
