@@ -84,7 +84,10 @@ export class SessionCheckout {
   async #reset(connection: BackendConnection, step: ResetStep, setTransactionSql: string | null): Promise<void> {
     const { state, backends } = this.#components;
     const settings = state.settings.current;
-    const keepsPlans = connection.leftovers.lastSession === backends && state.pins.requiresReadsOnPrimary;
+    const keepsPlans =
+      connection.role === 'primary' &&
+      connection.leftovers.lastSession === backends &&
+      state.pins.requiresReadsOnPrimary;
     if (step.kind === 'apply-settings' && keepsPlans) return await reapplySettings(connection, settings);
     if (setTransactionSql) await connection.query(setTransactionSql);
     await runResetStep(connection, step, backends, settings);

@@ -135,11 +135,6 @@ export class BackendPins {
     return this.#pins.size > 0 || this.#channels.size > 0;
   }
 
-  /** True if the backend holds session state other than LISTEN channels. */
-  get hasPinsOtherThanListen(): boolean {
-    return this.#pins.size > 0;
-  }
-
   /**
    * True if the session has a pin that reads can observe, so that its reads must also run on its backend on the
    * primary.

@@ -184,6 +184,12 @@ export const RELATED_SESSIONS: Readonly<Record<string, DriverSession>> = {
     "SELECT to_regclass('pg_temp.driven') IS NULL",
     "SELECT 'driven'::regclass = 'public.driven'::regclass",
   ),
+  'a custom setting beside a temporary table': simple(
+    'CREATE TEMP TABLE own ()',
+    'SELECT random() < 1',
+    "SET app.beside = 'a'",
+    "SELECT current_setting('app.beside'), random() < 1",
+  ),
   'settings after RESET ALL and DISCARD ALL': simple(
     "SET TIME ZONE 'Asia/Tokyo'",
     "SET app.tenant = 'a'",
