@@ -21,6 +21,17 @@ export function isSameStatementDescription(a: StatementDescription, b: Statement
   return a === b || (a.resultColumnsHash === b.resultColumnsHash && a.parameterTypes.equals(b.parameterTypes));
 }
 
+/** Lower OIDs belong to built-in objects (FirstNormalObjectId in transam.h). */
+const FIRST_USER_OID = 16_384;
+
+/** Returns the OIDs of the user-defined types in a list that is encoded as at the end of a Parse message. */
+export function listUserDefinedTypes(bytes: Buffer, start = 0): readonly number[] {
+  const oids: number[] = [];
+  for (let at = start + 2; at + 4 <= bytes.length; at += 4)
+    if (bytes.readUInt32BE(at) >= FIRST_USER_OID) oids.push(bytes.readUInt32BE(at));
+  return oids;
+}
+
 const NO_PARAMETERS: Buffer = Buffer.alloc(2);
 const BYTES_AFTER_COLUMN_NAME = 18;
 

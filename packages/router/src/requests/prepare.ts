@@ -28,6 +28,7 @@ import {
 } from '../backend/query-text-cache.ts';
 import { createPendingDescribeResponse, type StatementDescription } from '../backend/statement-description.ts';
 import type { ClientMessage, ClientRequest } from './client-request.ts';
+import { PARAMETER_CHECK_NAME, sendParameterCheck } from './parameter-check.ts';
 
 /** A request and the connection on which it is being sent. */
 export interface RequestOnConnection {
@@ -228,6 +229,11 @@ function closeBackendStatement(statement: BackendPreparedStatement, connection: 
   connection.expectResponse(INTERNAL_CLOSE_RESPONSE);
 }
 
+/** Returns true if the backend has the statement, under a name or as its unnamed statement. */
+export const isPrepared = (statement: ClientPreparedStatement, { statementCache }: BackendConnection): boolean =>
+  (statement.backendStatement !== null && statementCache.has(statement.backendStatement)) ||
+  statementCache.hasUnnamed(statement);
+
 /** Prepares the statement on the backend if necessary, and returns the backend's name for the statement. */
 export function ensurePrepared(statement: ClientPreparedStatement, target: RequestOnConnection): string {
   const { connection } = target;
@@ -380,7 +386,7 @@ export function findStatementsNeedingColumnCheck(
     const { backendStatement } = statement;
     if (statement.state !== 'accepted' || backendStatement === null || !backendStatement.description?.resultColumnsHash)
       continue;
-    if (connection.statementCache.has(backendStatement) || connection.statementCache.hasUnnamed(statement)) continue;
+    if (isPrepared(statement, connection)) continue;
     if (!messages.some(other => other.type === FrontendMessageType.parse && other.statement === statement))
       (found ??= []).push(statement);
   }
@@ -394,6 +400,7 @@ const NO_STATEMENTS: readonly ClientPreparedStatement[] = [];
  * null if all are valid. Rejects with `StatementRefused` if preparing aborted the open transaction or was cancelled.
  */
 export async function prepareAndFindInvalidStatement(
+  { messages: [first] }: ClientRequest,
   statements: readonly ClientPreparedStatement[],
   connection: BackendConnection,
   textCache: QueryTextCache,
@@ -402,6 +409,13 @@ export async function prepareAndFindInvalidStatement(
   let firstInvalid = null as { readonly statement: ClientPreparedStatement; readonly outcome: PrepareOutcome } | null;
   const parseResponse = { ...INTERNAL_PARSE_RESPONSE, onError: (fields: ErrorFields) => (rejection = fields) };
   await new Promise<void>((resolve, reject) => {
+    // The error of a later Bind must not overtake the responses to the messages before it.
+    if (first?.type === FrontendMessageType.bind && first.statement !== null && statements.includes(first.statement)) {
+      const name = first.statement.clientName;
+      sendParameterCheck(first, connection, fields => {
+        rejection = { ...fields, message: fields.message.replace(`"${PARAMETER_CHECK_NAME}"`, () => `"${name}"`) };
+      });
+    }
     for (const statement of statements) {
       const backendStatement = resolveBackendStatement(statement, connection, textCache);
       if (connection.statementCache.has(backendStatement)) continue;

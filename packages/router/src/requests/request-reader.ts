@@ -11,6 +11,7 @@ import {
 import { FRAME_HEADER_BYTES, type FrameHandler, FrontendMessageType, frontend, ProtocolError } from '@understudy/wire';
 import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
 import type { CachedQueryText, QueryTextCache } from '../backend/query-text-cache.ts';
+import { listUserDefinedTypes } from '../backend/statement-description.ts';
 import { messageTooLargeError, tooManyPreparedStatementsError } from '../errors.ts';
 import {
   addSqlTextToRequest,
@@ -537,20 +538,13 @@ function getDeallocatedName({ parsed }: StatementCacheEntry): string | null {
   return effect?.kind === 'deallocate' ? effect.name : null;
 }
 
-/** Lower OIDs belong to built-in objects (FirstNormalObjectId in transam.h). */
-const FIRST_USER_OID = 16_384;
-
 function mayParameterTypesAddEffects(
   { text, classification }: ClientPreparedStatement,
   receiver: RequestReceiver,
 ): boolean {
-  const { textAndParameterTypes: bytes, textBytes } = text;
-  // The OIDs follow their 16-bit count.
-  for (let at = textBytes + 2; at + 4 <= bytes.length; at += 4) {
-    const oid = bytes.readUInt32BE(at);
-    if (oid >= FIRST_USER_OID && receiver.mayParameterTypeAddEffects(oid, classification.parsed)) return true;
-  }
-  return false;
+  return listUserDefinedTypes(text.textAndParameterTypes, text.textBytes).some(oid =>
+    receiver.mayParameterTypeAddEffects(oid, classification.parsed),
+  );
 }
 
 /** Marks a request as running something whose text the router has not seen, and routes the request to the primary. */

@@ -26,11 +26,13 @@ import {
   getSideEffectsOfCalledCode,
 } from './client-request.ts';
 import { sendInternalExtendedCommand, sendQueryWithInternalCommands } from './internal-commands.ts';
+import { sendParameterCheck } from './parameter-check.ts';
 import {
   ensurePrepared,
   getOrCreateBackendStatement,
   INTERNAL_CLOSE_RESPONSE,
   INTERNAL_PARSE_RESPONSE,
+  isPrepared,
   REFUSED_MESSAGE_TYPE,
   type RequestOnConnection,
   sendFailingParse,
@@ -360,6 +362,7 @@ function sendBind(message: ClientMessage, target: RequestOnConnection): void {
     sendRenamedBind(message, escapeReservedStatementName(name), connection);
     return;
   }
+  if (!isPrepared(statement, connection)) sendParameterCheck(message, connection);
   if (statement === target.request.progress.invalidStatement?.statement)
     return sendFailingParse(target.request.progress.invalidStatement.error, connection);
   const name = ensurePrepared(statement, target);

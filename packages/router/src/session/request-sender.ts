@@ -173,7 +173,7 @@ export class RequestSender {
       const setTransactionSql = getSetTransactionBeforeFirstQuery(request, state);
       if (setTransactionSql !== null && setTransactionSql !== '') await connection.query(setTransactionSql);
       request.progress.invalidStatement = await this.#waiter.awaitOrInterruptOnCancel(
-        prepareAndFindInvalidStatement(statements, connection, sendContext.textCache),
+        prepareAndFindInvalidStatement(request, statements, connection, sendContext.textCache),
         () => void connection.cancel(context.options.connectTimeoutMs),
       );
       if (request.progress.invalidStatement !== null) recordFailure();
