@@ -20,11 +20,11 @@ export type VisibilityOutcome =
   | { readonly kind: 'no-primary' }
   | { readonly kind: 'failed'; readonly reason: string };
 
-/** A replica that has not answered within this time counts as lost. */
+/** The longest wait for one answer of a replica. */
 const REPLICA_TIMEOUT_MS = 500;
-/** After a failover, a replica has this long to follow the new primary. */
-const FOLLOW_TIMEOUT_MS = 3_000;
-/** If the replica is lost, the primary's running transactions have this long to end. */
+/** A replica has this long to answer again, or to follow the new primary after a failover. */
+const RETRY_TIMEOUT_MS = 3_000;
+/** Before the replica is asked again, the primary's running transactions have this long to end. */
 const RUNNING_TRANSACTIONS_TIMEOUT_MS = 1_000;
 const MAX_BACKOFF_MS = 50;
 
@@ -59,7 +59,7 @@ export class CommitVisibility {
    * impossible to ensure. Never rejects. `deadlineAtMs` is on the monotonic clock.
    */
   async confirm(replica: ReplicaRun, deadlineAtMs: number): Promise<VisibilityOutcome> {
-    const followDeadlineAtMs = Math.min(deadlineAtMs, performance.now() + FOLLOW_TIMEOUT_MS);
+    const retryDeadlineAtMs = Math.min(deadlineAtMs, performance.now() + RETRY_TIMEOUT_MS);
     for (;;) {
       const { topology } = this.#positions.view;
       const primary = this.#positions.primaryProber?.monitor;
@@ -67,9 +67,14 @@ export class CommitVisibility {
       try {
         const hiddenIds = await this.#findHiddenCommits(replica, primary, topology);
         if (hiddenIds !== null) return await waitUntilVisible(primary, hiddenIds, deadlineAtMs);
-        if (topology.term === replica.term) return await waitForRunningTransactions(primary, replica);
-        if (performance.now() >= followDeadlineAtMs)
-          return failed(`it may have read rows on ${replica.member} that were lost in a failover`);
+        const isSameTerm = topology.term === replica.term;
+        if (isSameTerm && (await waitForRunningTransactions(primary))) return VISIBLE;
+        if (performance.now() >= retryDeadlineAtMs)
+          return failed(
+            isSameTerm
+              ? `it has read on ${replica.member}, which was lost, and may have seen rows that the primary does not show yet`
+              : `it may have read rows on ${replica.member} that were lost in a failover`,
+          );
       } catch (error) {
         if (performance.now() >= deadlineAtMs) return failed(`the primary did not answer: ${(error as Error).message}`);
       }
@@ -115,16 +120,14 @@ async function waitUntilVisible(
     : failed('it has read on a replica, where commits are visible that no synchronous standby has acknowledged');
 }
 
-/** Without the replica, any transaction that is running on the primary may be one whose commit the replica showed. */
-async function waitForRunningTransactions(
-  primary: WalPositionMonitor,
-  { member }: ReplicaRun,
-): Promise<VisibilityOutcome> {
+/**
+ * Without the replica, any transaction that is running on the primary may be one whose commit the replica showed.
+ * Returns true if all of them have ended in time.
+ */
+async function waitForRunningTransactions(primary: WalPositionMonitor): Promise<boolean> {
   const ids = await queryValue(primary, `SELECT array_agg(transactionid) ${RUNNING_TRANSACTIONS}`);
   const condition = `SELECT count(*) = 0 ${RUNNING_TRANSACTIONS} AND transactionid = ANY ('${ids}'::xid[])`;
-  return ids === null || (await pollUntilTrue(primary, condition, performance.now() + RUNNING_TRANSACTIONS_TIMEOUT_MS))
-    ? VISIBLE
-    : failed(`it has read on ${member}, which was lost, and may have seen rows that the primary does not show yet`);
+  return ids === null || (await pollUntilTrue(primary, condition, performance.now() + RUNNING_TRANSACTIONS_TIMEOUT_MS));
 }
 
 async function pollUntilTrue(monitor: WalPositionMonitor, sql: string, deadlineAtMs: number): Promise<boolean> {

@@ -130,11 +130,17 @@ export class RequestWaiter {
     return this.awaitOrFailOnCancel(request, backends.acquire(server, role, term), () => backends.cancelCheckout());
   }
 
-  /** Awaits `work`. A cancel from the client calls `abort` and fails the request. */
+  /**
+   * Awaits `work`. A cancel from the client calls `abort` and fails the request. A transaction that has left its
+   * replica keeps its savepoints.
+   */
   awaitOrFailOnCancel<T>(request: ClientRequest, work: Promise<T>, abort: () => void): Promise<T> {
     return this.awaitOrInterruptOnCancel(work, () => {
+      const { queue, responder } = this.#components;
       abort();
-      this.fail(request, queryCanceledError());
+      if (queue.head !== request) return;
+      responder.failStatement(request, queryCanceledError());
+      queue.markDispatched(request);
     });
   }
 

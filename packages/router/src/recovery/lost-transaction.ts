@@ -1,5 +1,5 @@
 // The third stage of a recovery: continues a transaction that is open on no server by replaying it, or ends it, as
-// `decideRecovery` decides. A read-only transaction that leaves its replica for the primary takes the same path.
+// `decideRecovery` decides. A transaction that leaves its replica takes the same path.
 
 import { performance } from 'node:perf_hooks';
 import {
@@ -9,6 +9,7 @@ import {
   type TransactionRecoveryDecision,
   type TransactionRecoveryFacts,
 } from '@understudy/core/recovery';
+import { withSettingNames } from '@understudy/core/routing';
 import { isEndOfTransaction, UNSPECIFIED_TRANSACTION_MODES } from '@understudy/core/sql';
 import type { BackendConnection } from '../backend/connection.ts';
 import { primaryLostRollbackError, transactionReplayFailedError } from '../errors.ts';
@@ -21,6 +22,7 @@ import {
   isPlainCommit,
   referencedStatements,
 } from '../requests/client-request.ts';
+import { customSettingNamesDefinedBy } from '../state/checkout-facts.ts';
 import { OpenTransaction } from '../state/open-transaction.ts';
 import { formatStatementFingerprint } from '../stats/statement-sampler.ts';
 import { awaitCatalog, findExternalEffect, getRecoveryDeadlineMs } from './external-effects.ts';
@@ -207,11 +209,14 @@ export class TransactionRecovery {
 
   #resume(transaction: OpenTransaction, connection: BackendConnection): void {
     const { context, state, backends } = this.#components;
+    if (transaction.lostOn !== null) context.stats.countRetry('carried-over');
     transaction.connection = connection;
-    for (const effect of transaction.recordedRequests.flatMap(recorded => recorded.request.effects))
+    const effects = transaction.recordedRequests.flatMap(recorded => recorded.request.effects);
+    for (const effect of effects)
       if (effect.kind === 'listen' || effect.kind === 'unlisten') state.pins.applyEffect(effect);
-    connection.updateLeftovers({ sequenceOwner: transaction.hasReusedSequenceValues ? null : backends });
-    context.stats.countRetry('carried-over');
+    connection.leftovers = withSettingNames(connection.leftovers, customSettingNamesDefinedBy(effects));
+    if (state.transactionMayHaveWritten)
+      connection.updateLeftovers({ sequenceOwner: transaction.hasReusedSequenceValues ? null : backends });
   }
 
   /**

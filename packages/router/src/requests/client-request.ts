@@ -417,7 +417,7 @@ export function referencedStatements({ texts }: ClientRequest): readonly Stateme
  */
 export function mayFetchFromPortalLater({ messages }: ClientRequest): boolean {
   let hasUnexecutedBind = false;
-  return messages.some(({ type, chunk, start, end, targetsPortal }) => {
+  return messages.some(({ type, chunk, start, end, statement, targetsPortal }) => {
     if (type === FrontendMessageType.flush || type === FrontendMessageType.sync) return hasUnexecutedBind;
     if (type === FrontendMessageType.close) return targetsPortal;
     if (type === FrontendMessageType.bind || type === FrontendMessageType.execute)
@@ -425,9 +425,13 @@ export function mayFetchFromPortalLater({ messages }: ClientRequest): boolean {
     if (type === FrontendMessageType.bind) return frontend.readBindNames(chunk, start, end).portal !== '';
     if (type !== FrontendMessageType.execute) return false;
     const { portal, maxRows } = frontend.readExecute(chunk, start, end);
-    return portal !== '' || maxRows > 0;
+    // pgJDBC sets a limit of one row whenever it expects none, as for SET and COMMIT.
+    return portal !== '' || (maxRows > 0 && statement?.classification.parsed.statements.every(returnsNoRows) !== true);
   });
 }
+
+const returnsNoRows = (statement: Statement): boolean =>
+  statement.kind === 'transaction' || (statement.kind === 'session' && statement.effect.kind === 'set');
 
 /** Returns true if the request can be run again after its effects were rolled back. */
 export function isReplayable(request: ClientRequest): boolean {

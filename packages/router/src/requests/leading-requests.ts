@@ -16,7 +16,11 @@ export function isPlainReadRequest(request: ClientRequest): boolean {
 
 /** Returns true if the request only handles savepoints or changes settings; see `ParsedQuery.isTransactionSetup`. */
 export function isSetupRequest(request: ClientRequest): boolean {
-  return isSelfContained(request) && request.texts.every(text => text.parsed.isTransactionSetup);
+  return (
+    isSelfContained(request) &&
+    request.texts.every(text => text.parsed.isTransactionSetup) &&
+    !mayUseTransactionTime(request)
+  );
 }
 
 /** Returns true if the request is just a COMMIT or ROLLBACK without AND CHAIN. */

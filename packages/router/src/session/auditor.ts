@@ -113,7 +113,7 @@ export class SessionAuditor {
     const { state, backends, catalog } = this.#components;
     this.isAuditingPrimary = true;
     try {
-      await this.#runAudit(async () => {
+      await this.#runAudit(primary, async () => {
         if (!state.pins.needsAudit) return await readBackSessionSettings(primary, state);
         await this.#pinIfUnknownFunctionsKeepState(primary);
         await auditSessionState(primary, state, backends.user, catalog.customSettingNames);
@@ -138,10 +138,13 @@ export class SessionAuditor {
   }
 
   /**
-   * Runs a query for the session state that a transaction left. If the server refuses the query, the session is pinned,
-   * because its settings are unknown. If the connection is lost, records what the query was meant to find out.
+   * Runs a query for the session state that a transaction left. If the primary refuses the query, the session is
+   * pinned, because its settings are unknown. If the connection is lost, records what the query was meant to find out.
+   *
+   * A replica accepts some settings under which it refuses the query, such as a default isolation level of
+   * serializable. The settings then count as lost with the connection, and are set again on the primary.
    */
-  async #runAudit(query: () => Promise<unknown>): Promise<void> {
+  async #runAudit(connection: BackendConnection, query: () => Promise<unknown>): Promise<void> {
     const { state } = this.#components;
     const unaudited = this.#unauditedRequests;
     this.#unauditedRequests = [];
@@ -151,9 +154,13 @@ export class SessionAuditor {
     try {
       await query();
     } catch (error) {
-      if (error instanceof StatementRefused) return state.pins.add('settings that cannot be known');
+      const wasRefused = error instanceof StatementRefused;
+      if (wasRefused && connection.role === 'primary') return state.pins.add('settings that cannot be known');
       state.recordUnauditedRequests(unaudited);
       if (needsReadBack) state.recordReadBackLost();
+      if (!wasRefused) return;
+      state.settingsRejectedByReplicas = state.settings.current;
+      connection.destroy(error);
     }
   }
 
@@ -171,9 +178,9 @@ export class SessionAuditor {
   }
 
   /**
-   * After a read-only transaction on a replica, reads back any session settings that the transaction may have changed.
-   * Then closes the connection if it may hold settings that the router does not track. A session lock on a replica
-   * excludes no other client, so a session that has taken one is closed.
+   * After a transaction on a replica, reads back any session settings that the transaction may have changed. Then
+   * closes the connection if it may hold settings that the router does not track. A session lock on a replica excludes
+   * no other client, so a session that has taken one is closed.
    */
   #afterReplicaTransaction(replica: BackendConnection): void {
     const { state, backends, catalog } = this.#components;
@@ -181,34 +188,17 @@ export class SessionAuditor {
     replica.statementCache.onTransactionEnd();
     const closeIfSettingsUntracked = (): void => {
       if (replica.leftovers.mayHaveUntrackedSettings)
-        replica.destroy(new Error('a read-only transaction left state on its connection'));
+        replica.destroy(new Error('a transaction left state on its connection'));
     };
     const needsAudit = this.#replicaNeedsAudit;
     this.#replicaNeedsAudit = false;
     if (!needsAudit && !settings.needsReadBack) return closeIfSettingsUntracked();
-    const audit = this.#runAudit(async () => {
-      if (!needsAudit) return await this.#readBackFromReplica(replica);
+    const audit = this.#runAudit(replica, async () => {
+      if (!needsAudit) return await readBackSessionSettings(replica, state);
       const { pins } = await auditSessionSettings(replica, state, backends.user, catalog.customSettingNames);
       if (pins.includes('advisory locks')) this.#loop.fail(sessionLockOnReplicaError());
     });
     this.#waiter.blockOn(audit.then(closeIfSettingsUntracked));
-  }
-
-  /**
-   * A replica accepts some settings under which it refuses the read-back, such as a default isolation level of
-   * serializable. The settings then count as lost with the connection, and are set again on the primary.
-   */
-  async #readBackFromReplica(replica: BackendConnection): Promise<void> {
-    const { state } = this.#components;
-    try {
-      await readBackSessionSettings(replica, state);
-    } catch (error) {
-      if (!(error instanceof StatementRefused)) throw error;
-      state.settingsRejectedByReplicas = state.settings.current;
-      const cause = new Error(`the settings of a session could not be read: ${error.message}`);
-      replica.destroy(cause);
-      throw cause;
-    }
   }
 }
 

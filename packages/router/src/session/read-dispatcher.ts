@@ -135,8 +135,10 @@ export class ReadDispatcher {
   #dispatchWithoutReplica(request: ClientRequest, { kind, reason }: RouteDecision): DispatchResult {
     const { context, state, responder } = this.#components;
     const mayUsePrimary = state.isTransactionWritable || findSessionSetupServer(request) !== null;
-    if (mayUsePrimary && context.topologyTracker.topology.primary.kind === 'open')
-      return this.#primary.dispatch(request, routeReason(reason));
+    const { topology } = context.topologyTracker;
+    // A read that is held anyway may still find a replica afterwards.
+    const hasPrimary = kind === 'hold' ? topology.primary.kind === 'open' : getStandbyClusterSource(topology) === null;
+    if (mayUsePrimary && hasPrimary) return this.#primary.dispatch(request, routeReason(reason));
     if (kind === 'hold') return this.#waiter.blockOn(this.#waiter.waitForTopology(request));
     responder.fail(request, this.#createRouteError(reason));
     return 'dispatched';

@@ -1,15 +1,18 @@
 // The reads that a READ COMMITTED transaction makes before it needs the primary.
 
+import { frontend } from '@understudy/wire';
 import type pg from 'pg';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { connect, eventually, sql, type TestMember } from '../../../../test/support/postgres-fixture.ts';
+import { CREDENTIALS, connect, eventually, sql, type TestMember } from '../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
   lastRoute,
   type ProxyFixture,
   startExtraProxy,
   startProxyFixture,
+  toRoutableServer,
 } from '../../../../test/support/proxy-fixture.ts';
+import { formatWireMessage, WireClient } from '../../../../test/support/wire-client.ts';
 import { connectDirectly, runStatements } from './support/statement-results.ts';
 
 let fixture: ProxyFixture;
@@ -47,6 +50,7 @@ beforeAll(async () => {
     fixture.primary,
     `CREATE TABLE parent (id int PRIMARY KEY); INSERT INTO parent VALUES (1);
      CREATE TABLE child (parent int REFERENCES parent, note text);
+     CREATE SEQUENCE numbers;
      CREATE ROLE tenant; GRANT ALL ON parent, child TO tenant;
      CREATE ROLE snapshots LOGIN PASSWORD 'x' IN ROLE tenant;
      ALTER ROLE snapshots SET default_transaction_isolation = 'repeatable read'`,
@@ -107,12 +111,15 @@ describe('G13: a READ COMMITTED transaction', () => {
     );
   });
 
-  test.each(['now()::text', "'now'::timestamptz::text"])('has one value of %s', async expression => {
-    const c = await begin('SELECT 1');
-    const first = await value(c, `SELECT ${expression}`);
-    expect(await value(c, `INSERT INTO child VALUES (1) RETURNING ${expression}`)).toBe(first);
-    await c.query('ROLLBACK');
-  });
+  test.each(['now()::text', "'now'::timestamptz::text", "set_config('app.time', 'now'::timestamptz::text, true)"])(
+    'has one value of %s',
+    async expression => {
+      const c = await begin('SELECT 1');
+      const first = await value(c, `SELECT ${expression}`);
+      expect(await value(c, `INSERT INTO child VALUES (1) RETURNING ${expression}`)).toBe(first);
+      await c.query('ROLLBACK');
+    },
+  );
 
   test('applies local settings on the replica, again after an idle time, and again on the primary', async () => {
     const c = await begin('SET LOCAL ROLE tenant');
@@ -127,6 +134,64 @@ describe('G13: a READ COMMITTED transaction', () => {
     expect(await value(c, `INSERT INTO child VALUES (1) RETURNING ${identity}`)).toBe('tenant7');
     await c.query('ROLLBACK');
     expect(await value(c, 'SELECT current_user')).toBe('postgres');
+  });
+
+  test.each([
+    ['BEGIN', "SET default_transaction_isolation = 'serializable'", 'SAVEPOINT s', 'ROLLBACK TO s'],
+    ['BEGIN READ ONLY', "SET default_transaction_isolation = 'serializable'"],
+    ['BEGIN', "SET dynamic_library_path = '$libdir'", 'SET ROLE tenant'],
+  ])('keeps settings that a replica cannot read back, and shares them with nobody: %s; %s', async (...statements) => {
+    const show = "SELECT current_user, current_setting('transaction_isolation')";
+    const [routed, direct] = await Promise.all([connectClient(fixture), connectDirectly(fixture)]);
+    const all = [...statements, 'COMMIT', show];
+    expect(await runStatements(routed, all)).toEqual(await runStatements(direct, all));
+    expect(await runStatements(await begin(), [show, 'COMMIT'])).toEqual([
+      'SELECT [["postgres","read committed"]] T',
+      'COMMIT [] I',
+    ]);
+  });
+
+  test('shares no state with other clients of the connection to which it moves', async () => {
+    const small = await startExtraProxy(fixture, { poolSize: 1 });
+    await waitForReplicaReads(small);
+    const [c, other] = await Promise.all([connectClient(small), connectClient(small)]);
+    await other.query("SELECT nextval('numbers')");
+    await run(c, 'BEGIN', "SET LOCAL app.moved = '1'", 'SELECT now()');
+    await expect(c.query('SELECT lastval()')).rejects.toMatchObject({ code: '55000' });
+    await c.query('ROLLBACK');
+    await c.query('DISCARD ALL');
+    expect(await value(other, "/* understudy:primary */ SELECT current_setting('app.moved', true)")).toBe(null);
+    expect(small.proxy.stats().retries).not.toHaveProperty('carried-over');
+  });
+
+  test('keeps its savepoints if a write is cancelled while it waits for a connection', async () => {
+    const small = await startExtraProxy(fixture, { poolSize: 1 });
+    await waitForReplicaReads(small);
+    const c = await WireClient.login(small.port, 'postgres', CREDENTIALS.superuser);
+    const other = await run(await connectClient(small), 'BEGIN', 'INSERT INTO child VALUES (1)');
+    c.send(...['BEGIN', 'SAVEPOINT s', 'INSERT INTO child VALUES (1)'].map(text => frontend.encodeQuery(text)));
+    await eventually(async () => small.proxy.stats().pools.some(pool => pool.waiting > 0), 'the write waits');
+    await c.cancel();
+    await other.query('ROLLBACK');
+    c.send(frontend.encodeQuery('ROLLBACK TO s'));
+    const statuses = (await c.untilReady(4)).filter(({ type }) => type === 'Z').map(formatWireMessage);
+    expect(statuses).toEqual(['Z T', 'Z T', 'Z E', 'Z T']);
+    await c.end();
+  });
+
+  test('stays off the primary although pgJDBC limits each command to one row', async () => {
+    const c = await WireClient.login(fixture.port, 'postgres', CREDENTIALS.superuser);
+    const execute = (text: string): Buffer[] => [
+      frontend.encodeParse('', text),
+      frontend.encodeBind('', ''),
+      frontend.encodeExecute('', 1),
+    ];
+    for (const texts of [['BEGIN', 'SET LOCAL work_mem = 100'], ['SAVEPOINT s'], ['COMMIT']]) {
+      c.send(...texts.flatMap(execute), frontend.SYNC, frontend.encodeQuery('SHOW understudy.last_route'));
+      const row = (await c.untilReady(2)).find(({ type }) => type === 'D');
+      expect(row?.frame.toString()).toContain(`${replica.id}: `);
+    }
+    await c.end();
   });
 
   test('can write after its earlier results have changed, however long they were', async () => {
@@ -146,6 +211,40 @@ describe('G13: a READ COMMITTED transaction', () => {
     await sql(replica, 'SELECT pg_wal_replay_resume()');
     expect(seen).toBe(1);
     await c.query('COMMIT');
+    await waitForReplicaReads();
+  });
+
+  test('waits for the end of a switchover if no replica is fresh enough, even with onStale: error', async () => {
+    const impatient = await startExtraProxy(fixture, { consistency: 'eventual', onStale: 'error' });
+    await waitForReplicaReads(impatient);
+    const c = await run(await connectClient(impatient), 'BEGIN');
+    const topology = fixture.topology.current();
+    const primary = {
+      kind: 'draining',
+      server: toRoutableServer(fixture.primary),
+      drainUntilMs: Infinity,
+    } as const;
+    fixture.topology.set({ ...topology, primary, replicas: [] });
+    let outcome: unknown = null;
+    const reading = value(c, 'SELECT 1').then(
+      one => (outcome = one),
+      (error: Error) => (outcome = error),
+    );
+    await eventually(async () => outcome !== null || impatient.proxy.stats().held > 0, 'the read is held');
+    fixture.topology.set(topology);
+    expect(await reading).toBe(1);
+    await c.query('COMMIT');
+    await waitForReplicaReads();
+  });
+
+  test('can write beside a long transaction although the router has to reconnect to its replica', async () => {
+    const long = await run(await connectDirectly(fixture), 'BEGIN', 'INSERT INTO child VALUES (1)');
+    const c = await begin();
+    expect(await isOnReplica(c)).toBe(true);
+    await sql(replica, "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'understudy_router'");
+    const results = await runStatements(c, ['INSERT INTO child VALUES (1)', 'ROLLBACK']);
+    await long.query('ROLLBACK');
+    expect(results).toEqual(['INSERT [] T', 'ROLLBACK [] I']);
     await waitForReplicaReads();
   });
 

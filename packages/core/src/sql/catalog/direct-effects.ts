@@ -150,7 +150,7 @@ function getSourceEffects(source: FunctionSourceAnalysis): DirectEffects {
   const mayTakeSessionLocks = source.mayCallAnyFunction || SESSION_LOCK_FUNCTIONS.some(name => calledNames.has(name));
   const flags =
     (mayTakeSessionLocks ? EffectFlag.sessionLocks : 0) |
-    (source.dependsOnTime ? EffectFlag.dependsOnTime : 0) |
+    (source.dependsOnTime || source.hasTimeLiteral ? EffectFlag.dependsOnTime : 0) |
     (calledNames.has('current_setting') ? EffectFlag.readsSettings : 0) |
     (source.resetSettingNames.size > 0 ? EffectFlag.resetsSettings : 0) |
     (calledNames.has('currval') || calledNames.has('lastval') ? EffectFlag.readsSequenceState : 0) |

@@ -259,8 +259,10 @@ function onlyCallsSetConfig(
   if (writeReason !== null || relations.length > 0 || effects.length === 0 || !effects.every(isTracked)) return false;
   const others = calls.filter(call => getSessionEffectOfCall(call) === null);
   const { reason, isMultiplexable } = classifyCalls({ ...references, calls: others }, context);
-  // A user-defined function may read a table.
-  return reason === null && isMultiplexable && others.every(call => context.facts.getFunctionEffects(call) === null);
+  // A user-defined function may read a table, and each connection has its own address.
+  const isSameOnAllServers = (call: FunctionCallSite): boolean =>
+    context.facts.getFunctionEffects(call) === null && !call.name.startsWith('inet_client_');
+  return reason === null && isMultiplexable && others.every(isSameOnAllServers);
 }
 
 const mayBeRewritten = ({ writtenRelations }: StatementReferences, { facts }: ClassificationContext): boolean =>

@@ -51,9 +51,9 @@ function withMode(modes: TransactionModes, name: string, value: string): Transac
   }
 }
 
-/** Returns true for the settings that hold the modes of the current transaction. */
+/** Returns true for the settings that hold the modes of the current transaction, or the defaults for later ones. */
 export const isTransactionModeSetting = (name: string): boolean =>
-  /^transaction_(?:isolation|read_only|deferrable)$/.test(name);
+  /^(?:default_)?transaction_(?:isolation|read_only|deferrable)$/.test(name);
 
 function parseIsolationLevel(value: string): IsolationLevel | null {
   const lowercase = value.toLowerCase();

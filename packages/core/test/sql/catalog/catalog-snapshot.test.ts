@@ -154,18 +154,24 @@ describe('the transitive effects of a statement', () => {
     ['select * from offer', true],
     ['select * from best_offer', true],
     ['select is_due(1)', true],
+    ['select started()', true],
     ['copy (select * from offer) to stdout', true],
     ['select who()', false],
   ])('the result of %s depends on the time: %s', (sql, dependsOnTime) => {
     const facts = snapshotOf({
       ...SHOP,
       relations: [...SHOP.relations, [21, 'shop', 'offer', ''], [22, 'shop', 'best_offer', '']],
-      functions: [...SHOP.functions, [10, 'shop', 'is_due', 'source', '1', false, 'sql', false]],
+      functions: [
+        ...SHOP.functions,
+        [10, 'shop', 'is_due', 'source', '1', false, 'sql', false],
+        [11, 'shop', 'started', 'source', '1', false, 'sql', false],
+      ],
       dependencies: [...SHOP.dependencies, ['r22', 'r21']],
       builtinCalls: [['r21', 'the time']],
       sourceFacts: new Map([
         ...SHOP.sourceFacts,
         [10, analyzeFunctionSource('select made < current_timestamp from shop.item where id = $1', 'sql')],
+        [11, analyzeFunctionSource("select 'now'::timestamptz", 'sql')],
       ]),
     });
     expect(new SqlClassifier({ parser, facts }).classifyText(sql).parsed.dependsOnTime).toBe(dependsOnTime);
