@@ -115,14 +115,14 @@ export class TransactionRecovery {
         case 'resume':
           return this.#resume(transaction, connection);
         case 'fail':
-          if (findings.replay !== undefined) this.#discardReplay(connection);
+          if (findings.replay !== undefined) await this.#discardReplay(connection);
           this.#countFailure(decision);
           return this.#waiter.fail(request, toRouterFailure(decision));
         case 'end':
           throw new Error('only a COMMIT or ROLLBACK can end a transaction');
       }
     }
-    if (findings.replay !== undefined && !components.backends.hasEnded) this.#discardReplay(connection);
+    if (findings.replay !== undefined && !components.backends.hasEnded) await this.#discardReplay(connection);
   }
 
   #decide(
@@ -169,7 +169,14 @@ export class TransactionRecovery {
       context.replayGate.replays.set(connection.cancelKey?.processId ?? 0, () => this.#giveUp(transaction, connection));
     const purpose = onlyEndsTransaction ? 'end' : 'continue';
     const outcome = await this.#waiter.awaitOrInterruptOnCancel(
-      replayTransaction(transaction, connection, sendContext, sequenceMode, purpose),
+      replayTransaction(
+        transaction,
+        connection,
+        sendContext,
+        sequenceMode,
+        purpose,
+        this.#holdsSessionState(connection) ? 'finish' : 'stop',
+      ),
       () => this.#interruptIfRolledBack(connection),
     );
     switch (outcome.kind) {
@@ -219,12 +226,20 @@ export class TransactionRecovery {
       connection.updateLeftovers({ sequenceOwner: transaction.hasReusedSequenceValues ? null : backends });
   }
 
+  #holdsSessionState({ role }: BackendConnection): boolean {
+    return role === 'primary' && this.#components.state.pins.isPinned;
+  }
+
   /**
    * Closes the connection of a failed replay once the other replays have finished. A transaction that ended earlier
-   * would look to them like another client's write.
+   * would look to them like another client's write. A connection with session state is rolled back instead.
    */
-  #discardReplay(connection: BackendConnection): void {
+  async #discardReplay(connection: BackendConnection): Promise<void> {
     const { context, backends } = this.#components;
+    if (this.#holdsSessionState(connection)) {
+      connection.statementCache.onTransactionEnd();
+      return void (await connection.query('ROLLBACK').catch((error: Error) => connection.destroy(error)));
+    }
     backends.detach(connection);
     connection.owner = null;
     const close = (): void => connection.destroy(new Error('the replay of a transaction has failed'));

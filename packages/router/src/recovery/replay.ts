@@ -40,21 +40,26 @@ export type ReplayOutcome =
   | { readonly kind: 'differs'; readonly index: number }
   | { readonly kind: 'lost'; readonly cause: Error };
 
+type OnDifference = 'stop' | 'finish';
+
 /**
  * Replays the recorded requests on an idle connection, and compares the responses with those that the client received.
- * The connection's owner is restored afterwards. Unless the outcome is `same`, the caller must discard the connection,
- * because a partly replayed transaction may be open on it.
+ * The connection's owner is restored afterwards. Unless the outcome is `same`, a partly replayed transaction may be
+ * open on the connection.
  *
  * @param sequenceMode whether inserted rows reuse the sequence values that the client has seen
- * @param purpose `end` if a transaction that wrote nothing is replayed only so that the client can end it.
- *   The transaction's plain reads are then skipped.
+ * @param purpose `end` if a transaction that wrote nothing is replayed only so that the client can end it. The
+ *   transaction's plain reads are then skipped.
+ * @param onDifference `finish` waits for the remaining responses, so that the caller can roll back and keep the
+ *   connection. After `stop`, the caller must close it.
  */
 export async function replayTransaction(
   transaction: OpenTransaction,
   connection: BackendConnection,
   sendContext: SendContext,
   sequenceMode: 'reuse' | 'regenerate',
-  purpose: 'continue' | 'end' = 'continue',
+  purpose: 'continue' | 'end',
+  onDifference: OnDifference,
 ): Promise<ReplayOutcome> {
   let { recordedRequests } = transaction;
   let rewritten: ReadonlyMap<RecordedRequest, RewrittenInsert> = new Map();
@@ -111,6 +116,7 @@ export async function replayTransaction(
       recordedRequests.slice(batchStart, batchEnd),
       connection,
       sendContext,
+      onDifference,
     );
     if (outcome.kind === 'differs') return differsAt(batchStart + outcome.index);
     if (outcome.kind === 'lost') return outcome;
@@ -147,10 +153,11 @@ function replayBatch(
   recorded: readonly RecordedRequest[],
   connection: BackendConnection,
   sendContext: SendContext,
+  onDifference: OnDifference,
 ): Promise<ReplayOutcome> {
   return new Promise(resolve => {
     const { owner } = connection;
-    connection.owner = new ReplayVerifier(recorded, outcome => {
+    connection.owner = new ReplayVerifier(recorded, onDifference, outcome => {
       connection.owner = owner;
       // Notify the previous owner that the connection is lost.
       if (outcome.kind === 'lost') owner?.onLost(connection, outcome.cause);
@@ -169,10 +176,17 @@ function replayBatch(
 class ReplayVerifier implements BackendConnectionOwner {
   readonly #recorded: readonly RecordedRequest[];
   readonly #onOutcome: (outcome: ReplayOutcome) => void;
+  readonly #onDifference: OnDifference;
+  #outcome: ReplayOutcome = { kind: 'same' };
   #index = 0;
   #digest = new ResponseDigest();
 
-  constructor(recorded: readonly RecordedRequest[], onOutcome: (outcome: ReplayOutcome) => void) {
+  constructor(
+    recorded: readonly RecordedRequest[],
+    onDifference: OnDifference,
+    onOutcome: (outcome: ReplayOutcome) => void,
+  ) {
+    this.#onDifference = onDifference;
     this.#recorded = recorded;
     this.#onOutcome = onOutcome;
   }
@@ -191,11 +205,12 @@ class ReplayVerifier implements BackendConnectionOwner {
   }
 
   #finishRequest(): void {
-    if (this.#digest.value !== this.#recorded[this.#index]?.digest)
-      return this.#onOutcome({ kind: 'differs', index: this.#index });
+    if (this.#outcome.kind === 'same' && this.#digest.value !== this.#recorded[this.#index]?.digest)
+      this.#outcome = { kind: 'differs', index: this.#index };
     this.#digest = new ResponseDigest();
     this.#index += 1;
-    if (this.#index === this.#recorded.length) this.#onOutcome({ kind: 'same' });
+    const stops = this.#outcome.kind === 'differs' && this.#onDifference === 'stop';
+    if (stops || this.#index === this.#recorded.length) this.#onOutcome(this.#outcome);
   }
 
   onAsyncMessage(): void {}

@@ -332,7 +332,7 @@ function prepareForDeallocate(
   { connection, textCache }: RequestOnConnection,
 ): string {
   const dropped = getOrCreateBackendStatement(statement, connection, textCache);
-  if (connection.status !== 'E' && !connection.statementCache.has(dropped)) {
+  if (!connection.statementCache.has(dropped)) {
     // Prepare an empty text under the statement's name. The real text could fail to parse if it refers to dropped
     // objects, and after that error the backend would skip the DEALLOCATE.
     connection.writeBuffer.add(dropped.closeMessage);

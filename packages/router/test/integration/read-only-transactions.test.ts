@@ -86,6 +86,18 @@ describe('a read-only transaction', () => {
     await reader.query('ROLLBACK');
   });
 
+  test.each([
+    ['its last', []],
+    ['an earlier', ['SELECT now()']],
+  ])('of a listener keeps the LISTEN if %s answer differs on the primary', async (_name, later) => {
+    const listener = await connectClient(fixture);
+    for (const statement of ['LISTEN moved', 'BEGIN READ ONLY', 'SELECT now()', ...later])
+      await listener.query(statement);
+    await expect(listener.query('SELECT pg_backend_pid()')).rejects.toMatchObject({ code: '40001' });
+    await listener.query('ROLLBACK');
+    expect((await listener.query('SELECT pg_listening_channels() AS c')).rows).toEqual([{ c: 'moved' }]);
+  });
+
   test('rejects writes as PostgreSQL does, and stays aborted until it ends', async () => {
     const c = await connectClient(fixture);
     await c.query('BEGIN READ ONLY');
