@@ -166,6 +166,7 @@ const CLASSIFICATION_ADVICE: Readonly<Partial<Record<RouteReasonCode, string>>> 
   'operator-leads': REVIEW_DEFINITION,
   'type-leads': REVIEW_DEFINITION,
   'cast-leads': REVIEW_DEFINITION,
+  cursor: 'Declare the cursor without WITH HOLD in a read-only transaction, or turn off server-side cursors.',
   'parser-failed': 'This ends with the next use of the statement. See `understudy events`.',
   'hint-primary': 'Remove the comment where it is not needed: strong reads are as fresh on a replica.',
 };

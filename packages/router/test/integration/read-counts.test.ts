@@ -81,6 +81,7 @@ const CASES: readonly (readonly [string, Steps, number, number])[] = [
     1,
     0,
   ],
+  ['a cursor', [`DECLARE c CURSOR WITH HOLD FOR ${READ}`, 'FETCH c', 'FETCH c', 'CLOSE c'], 1, 0],
   ['a transaction that only reads', ['BEGIN', READ, READ, 'COMMIT'], 2, 0],
   ['a read-only transaction', ['BEGIN READ ONLY', READ, READ, 'COMMIT'], 2, 0],
   ['BEGIN in a group with a read', [[...run('BEGIN'), ...run(READ), SYNC], READ, 'COMMIT'], 2, 0],

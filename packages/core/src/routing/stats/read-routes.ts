@@ -31,8 +31,11 @@ export interface ReadRouteStats {
   readonly examples?: Readonly<Partial<Record<RouteReasonCode, ReadExample>>> | undefined;
 }
 
-/** Returns true for SELECT, VALUES and TABLE, including those that lock rows or call a function that writes. */
-export function isCountedAsRead({ kind, reason: { code } }: Statement): boolean {
+/** Returns true for SELECT, VALUES, TABLE and DECLARE, also if they lock rows or call a function that writes. */
+export function isCountedAsRead(statement: Statement): boolean {
+  const { kind, reason } = statement;
+  if (kind === 'session') return statement.effect.kind === 'declare-cursor';
+  const { code } = reason;
   if (kind === 'read') return code !== 'explain-read';
   return kind === 'write' && (code === 'row-lock' || code === 'function-writes' || code === 'select-into');
 }
