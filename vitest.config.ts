@@ -3,6 +3,8 @@
 
 import { defineConfig } from 'vitest/config';
 
+const APPS = 'test/apps/apps.test.ts';
+
 /** Files that take long or download other software. Every guarantee must keep a test outside this list. */
 const SLOW = [
   'packages/core/test/sim/{many-seeds,mutations}.test.ts',
@@ -18,6 +20,7 @@ const SLOW = [
   'packages/server/test/integration/node/supervisor.test.ts',
   'packages/server/test/integration/postgres/{logical-copy,same-database}.test.ts',
   'packages/server/test/integration/proxy/explain.test.ts',
+  APPS,
   'test/browser/*.test.ts',
   'test/clients/*.test.ts',
   'test/consistency/*.test.ts',
@@ -80,9 +83,13 @@ export default defineConfig({
       }),
       project('sim', ['packages/core/test/sim/**/*.test.ts'], { timeoutMs: 600_000 }),
       project('integration', ['packages/*/test/integration/**/*.test.ts'], { timeoutMs: 120_000 }),
-      project('e2e', ['test/{e2e,aged,browser,clients,twin}/**/*.test.ts'], { exclude: SERIAL, timeoutMs: 240_000 }),
+      project('e2e', ['test/{e2e,aged,apps,browser,clients,twin}/**/*.test.ts'], {
+        exclude: [...SERIAL, APPS],
+        timeoutMs: 240_000,
+      }),
       project('e2e-serial', SERIAL, { timeoutMs: 240_000, isSerial: true }),
       project('long', ['test/long/*.test.ts'], { timeoutMs: 600_000, isSerial: true }),
+      project('apps', [APPS], { timeoutMs: 1_800_000, isSerial: true }),
     ],
   },
 });

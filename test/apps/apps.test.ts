@@ -1,0 +1,54 @@
+// The application suite: real stacks through the router, held to the targets in docs/applications.md.
+//
+//     npm run test:apps [-- [--stacks django,gitea] [--kills 20] [--seconds 6]]
+
+import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { fileURLToPath } from 'node:url';
+import { afterAll, beforeAll, describe, expect, it } from 'vitest';
+import { useRelaxedTimeouts } from '../support/relaxed-timeouts.ts';
+import { type Measurement, measure } from './measure.ts';
+import { counterError, describeStatements, formatTable, replaceTable, replicaShare, TARGETS } from './report.ts';
+import { canInstall, condaVersion, install } from './software.ts';
+import { STACKS, selectStacks } from './stacks/index.ts';
+
+const PAGE = fileURLToPath(new URL('../../docs/applications.md', import.meta.url));
+const REPORT_DIRECTORY = fileURLToPath(new URL('../../test-results/apps', import.meta.url));
+const POSTGRESQL = { conda: 'postgresql' } as const;
+
+const kills = Number(process.env['TEST_APPS_KILLS'] ?? 20);
+const seconds = Number(process.env['TEST_APPS_SECONDS'] ?? 6);
+const stacks = selectStacks(process.env['TEST_APPS_STACKS']);
+
+useRelaxedTimeouts();
+
+describe.runIf(canInstall(POSTGRESQL))('applications', () => {
+  const measurements = new Map<string, Measurement>();
+
+  beforeAll(() => {
+    mkdirSync(REPORT_DIRECTORY, { recursive: true });
+    install(POSTGRESQL);
+  });
+  afterAll(() => {
+    const command = `npm run test:apps -- --kills ${kills} --seconds ${seconds}`;
+    const table = formatTable(measurements, command, condaVersion('postgresql', 'postgresql'));
+    process.stdout.write(`\n${table}`);
+    writeFileSync(join(REPORT_DIRECTORY, 'table.md'), table);
+    if (measurements.size === STACKS.length) writeFileSync(PAGE, replaceTable(readFileSync(PAGE, 'utf8'), table));
+  });
+
+  for (const stack of stacks) {
+    it.runIf(canInstall(stack.software))(`${stack.name} reads from replicas, also while primaries die`, async () => {
+      install(stack.software);
+      const measured = await measure(stack, { kills, durationMs: seconds * 1000, reportDirectory: REPORT_DIRECTORY });
+      measurements.set(stack.describe(), measured);
+      const details = join(REPORT_DIRECTORY, `${stack.name}.statements.txt`);
+      writeFileSync(details, `${describeStatements(measured)}\n`);
+
+      const see = `see ${details}`;
+      expect.soft(replicaShare(measured), `share on replicas; ${see}`).toBeGreaterThanOrEqual(TARGETS.replicaShare);
+      expect.soft(counterError(measured), `error of the counters; ${see}`).toBeLessThanOrEqual(TARGETS.counterError);
+      expect.soft(measured.kills.failures.slice(0, 5), 'the first failed requests').toEqual([]);
+    });
+  }
+});

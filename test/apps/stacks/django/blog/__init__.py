@@ -1,0 +1,1 @@
+# The application that the admin site manages.

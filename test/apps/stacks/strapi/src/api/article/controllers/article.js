@@ -1,0 +1,3 @@
+// Strapi's default controller for articles.
+
+module.exports = require('@strapi/strapi').factories.createCoreController('api::article.article');

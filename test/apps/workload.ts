@@ -1,0 +1,72 @@
+// The workload that every stack runs: users who read articles, and edit one in every twentieth request.
+//
+// Each user has articles of their own, so the right answer to every read is known. An edit is followed at once by a
+// read of that article, which fails if it is stale.
+
+import type { Application, Article } from './stack.ts';
+
+const USERS = 4;
+const ARTICLES_PER_USER = 3;
+const READS_PER_WRITE = 19;
+
+export class Workload {
+  /** The number of requests that have been answered correctly. */
+  answered = 0;
+  readonly #application: Application;
+  readonly #articlesByUser: Article[][];
+  #rounds = 0;
+
+  private constructor(application: Application, articlesByUser: Article[][]) {
+    this.#application = application;
+    this.#articlesByUser = articlesByUser;
+  }
+
+  /** Creates the users' articles through the application. */
+  static async create(application: Application): Promise<Workload> {
+    const articlesByUser = Array.from({ length: USERS }, (): Article[] => []);
+    for (const [user, articles] of articlesByUser.entries()) {
+      for (let i = 0; i < ARTICLES_PER_USER; i++) {
+        const title = `Article${user}x${i}`;
+        const text = textOf(title, 0);
+        articles.push({ id: await application.create({ title, text }), title, text });
+      }
+    }
+    return new Workload(application, articlesByUser);
+  }
+
+  /** All users at once make one edit and their reads. Rejects if a request fails or gets a wrong answer. */
+  async runRound(): Promise<void> {
+    const round = ++this.#rounds;
+    await Promise.all(
+      this.#articlesByUser.map(async articles => {
+        const edited = round % articles.length;
+        const article = { ...articles[edited]!, text: textOf(articles[edited]!.title, round) };
+        await this.#application.update(article);
+        articles[edited] = article;
+        this.answered += 1;
+        for (let i = 0; i < READS_PER_WRITE; i++) await this.#read(articles[(edited + i) % articles.length]!, i);
+      }),
+    );
+  }
+
+  /** All users only read, until the signal is aborted. Returns the errors of the requests that failed. */
+  async readUntil(signal: AbortSignal): Promise<string[]> {
+    const failures: string[] = [];
+    await Promise.all(
+      this.#articlesByUser.map(async articles => {
+        for (let i = 0; !signal.aborted; i++)
+          await this.#read(articles[i % articles.length]!, i).catch(error => failures.push(String(error)));
+      }),
+    );
+    return failures;
+  }
+
+  async #read(article: Article, turn: number): Promise<void> {
+    const [page, expected] = turn % 2 === 0 ? (['show', article.text] as const) : (['list', article.title] as const);
+    const answer = await this.#application[page](article);
+    if (!answer.includes(expected)) throw new Error(`${page} lacks "${expected}": ${answer.slice(0, 500)}`);
+    this.answered += 1;
+  }
+}
+
+const textOf = (title: string, version: number): string => `Version ${version} of ${title} ends here`;
