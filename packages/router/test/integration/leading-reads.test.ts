@@ -74,6 +74,14 @@ describe('G13: a READ COMMITTED transaction', () => {
     },
   );
 
+  test('goes on reading on a replica after it has asked whether it may write', async () => {
+    const c = await begin();
+    expect(await value(c, 'SHOW default_transaction_read_only')).toBe('off');
+    expect(await isOnReplica(c)).toBe(true);
+    await c.query('INSERT INTO child VALUES (1)');
+    await c.query('ROLLBACK');
+  });
+
   test('reads on lanes, and fails there as on a server', async () => {
     const c = await begin();
     const divide = (by: number) => c.query('SELECT 1 / $1::int FROM parent', [by]);
@@ -99,6 +107,10 @@ describe('G13: a READ COMMITTED transaction', () => {
       ],
     ],
     ['its modes', ['SELECT 1', 'SHOW transaction_read_only', 'SET TRANSACTION ISOLATION LEVEL SERIALIZABLE', 'COMMIT']],
+    [
+      'SHOW, which takes no snapshot',
+      ['SHOW default_transaction_read_only', 'SET TRANSACTION ISOLATION LEVEL SERIALIZABLE', 'COMMIT'],
+    ],
     ['a late SET TRANSACTION', ['SELECT 1', 'SET TRANSACTION ISOLATION LEVEL SERIALIZABLE', 'COMMIT']],
     [
       'AND CHAIN',

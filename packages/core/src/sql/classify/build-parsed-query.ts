@@ -51,6 +51,9 @@ const SAVEPOINT_COMMANDS: ReadonlySet<string> = new Set(['savepoint', 'release',
 
 function isTransactionSetup({ statement, onlyCallsSetConfig = false }: ClassifiedStatement): boolean {
   if (statement.kind === 'transaction') return SAVEPOINT_COMMANDS.has(statement.control.kind);
+  // MediaWiki asks for this setting between the reads of a page view. Other settings may differ between the servers on
+  // purpose, and the transaction could then not move.
+  if (statement.reason.code === 'show') return statement.reason.detail === 'default_transaction_read_only';
   if (statement.kind !== 'session') return statement.kind === 'read' && onlyCallsSetConfig;
   return statement.effect.kind === 'set' && !isTransactionModeSetting(statement.effect.name);
 }

@@ -172,8 +172,8 @@ export interface ParsedQuery {
    */
   readonly onlySetsConstants: boolean;
   /**
-   * True if the query only handles savepoints or changes settings, and reads no table to do so. Running it again on
-   * another server then gives the same response and the same state.
+   * True if the query only handles savepoints, changes settings or shows `default_transaction_read_only`, and reads no
+   * table to do so. Running it again on another server then gives the same response and the same state.
    */
   readonly isTransactionSetup: boolean;
   /** The hints from leading comments. Where permitted, they are already applied to `destination`. */
