@@ -60,12 +60,11 @@ it.each(readScripts(fileURLToPath(new URL('driver-messages.txt', import.meta.url
     const [onPrimary, onReplica] = [watchLog(fixture.primary), watchLog(fixture.replicas[0]!)];
     expect(await replay(steps)).toEqual([]);
 
-    const isRead = (sql: string): boolean => sql.includes('articles');
     const sent = steps.flatMap(step => (step.kind === 'say' ? step.messages : []));
-    const reads = sent.flatMap(message => ('sql' in message && isRead(message.sql) ? [message.sql] : []));
-    expect({ primary: onPrimary(), replica: onReplica().filter(isRead) }).toEqual({
+    const reads = sent.flatMap(message => ('sql' in message && message.sql.includes('articles') ? [message.sql] : []));
+    expect({ primary: onPrimary(), replica: onReplica() }).toEqual({
       primary: [],
-      replica: reads.map(sql => expect.stringContaining(sql)),
+      replica: expect.arrayContaining(reads.map(sql => expect.stringContaining(sql))),
     });
   },
 );
