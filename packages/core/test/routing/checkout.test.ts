@@ -54,6 +54,7 @@ function decide({ connection, left, session, request, catalog }: Facts): Checkou
       readsSequenceState: false,
       readsSettings: false,
       keepsConnection: false,
+      createsFirstTemporaryObject: false,
       definedSettingNames: [],
       allowsEarlierStatement: true,
       ...request,
@@ -250,4 +251,25 @@ describe('leftovers', () => {
     expect([...leftovers.customSettingNames]).toEqual(['app.a', 'app.b']);
     expect(NO_LEFTOVERS.customSettingNames.size).toBe(0);
   });
+});
+
+describe("a session's first temporary object", () => {
+  const request = { createsFirstTemporaryObject: true };
+  const left = { mayHavePlans: withUse(NO_LEFTOVERS, self, 'public').mayHavePlans };
+  it.each<[string, Facts, CheckoutDecision]>([
+    ['discards the plans of a used connection', { request, left }, reset('discard-plans')],
+    [
+      'does so in a transaction',
+      { request, left, session: { status: 'T', hasBackendTransaction: true } },
+      reset('discard-plans'),
+    ],
+    ['needs nothing on an unused connection', { request }, USE],
+    ['needs nothing in a failed transaction', { request, left, session: { status: 'E' } }, USE],
+    [
+      'needs nothing if no statement may precede it',
+      { request: { ...request, allowsEarlierStatement: false }, left },
+      USE,
+    ],
+    ['is the only request that needs this', { left }, USE],
+  ])('%s', (_name, facts, expected) => expect(decide(facts)).toEqual(expected));
 });

@@ -41,7 +41,7 @@ export async function runResetStep(
       return await applySettings(connection, settings);
     case 'discard-plans':
       await connection.query(DISCARD_PLANS);
-      return connection.updateLeftovers({ hasStalePlans: false, lastSession: session });
+      return connection.updateLeftovers({ hasStalePlans: false, mayHavePlans: false, lastSession: session });
     case 'define-settings':
       return await defineSettingNames(connection, step.names);
     default:

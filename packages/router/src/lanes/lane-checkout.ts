@@ -25,6 +25,7 @@ const ANY_LANE_READ: CheckoutRequest = {
   readsSequenceState: false,
   readsSettings: true,
   keepsConnection: false,
+  createsFirstTemporaryObject: false,
   definedSettingNames: [],
   allowsEarlierStatement: false,
 };

@@ -28,7 +28,7 @@ import {
 } from '../backend/query-text-cache.ts';
 import { createPendingDescribeResponse, type StatementDescription } from '../backend/statement-description.ts';
 import type { ClientMessage, ClientRequest } from './client-request.ts';
-import { PARAMETER_CHECK_NAME, sendParameterCheck } from './parameter-check.ts';
+import { EMPTY_STATEMENT_NAME, sendParameterCheck } from './empty-statement.ts';
 
 /** A request and the connection on which it is being sent. */
 export interface RequestOnConnection {
@@ -413,7 +413,7 @@ export async function prepareAndFindInvalidStatement(
     if (first?.type === FrontendMessageType.bind && first.statement !== null && statements.includes(first.statement)) {
       const name = first.statement.clientName;
       sendParameterCheck(first, connection, fields => {
-        rejection = { ...fields, message: fields.message.replace(`"${PARAMETER_CHECK_NAME}"`, () => `"${name}"`) };
+        rejection = { ...fields, message: fields.message.replace(`"${EMPTY_STATEMENT_NAME}"`, () => `"${name}"`) };
       });
     }
     for (const statement of statements) {

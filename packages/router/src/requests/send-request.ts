@@ -25,8 +25,8 @@ import {
   containsDeallocateAll,
   getSideEffectsOfCalledCode,
 } from './client-request.ts';
+import { sendDescribeWithoutColumns, sendParameterCheck } from './empty-statement.ts';
 import { sendInternalExtendedCommand, sendQueryWithInternalCommands } from './internal-commands.ts';
-import { sendParameterCheck } from './parameter-check.ts';
 import {
   ensurePrepared,
   getOrCreateBackendStatement,
@@ -384,6 +384,11 @@ function sendDescribe(message: ClientMessage, target: RequestOnConnection): void
   if (isMissingStatement(statement)) return sendDescribeOrCloseOfMissingStatement(message, connection);
   if (statement === target.request.progress.invalidStatement?.statement)
     return sendFailingParse(target.request.progress.invalidStatement.error, connection);
+  // The recorded description of a utility command, such as FETCH, does not show whether the command returns rows.
+  const description = statement.backendStatement?.description;
+  const isWrite = statement.classification.parsed.statements[0]?.kind === 'write';
+  if (isWrite && description?.resultColumnsHash === '' && !isPrepared(statement, connection))
+    return sendDescribeWithoutColumns(description, connection);
   connection.writeBuffer.add(frontend.encodeDescribe({ kind: 'statement', name: ensurePrepared(statement, target) }));
   connection.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND.describe);
 }

@@ -26,6 +26,7 @@ const ANY_REQUEST: CheckoutRequest = {
   readsSequenceState: true,
   readsSettings: true,
   keepsConnection: true,
+  createsFirstTemporaryObject: true,
   definedSettingNames: [],
   allowsEarlierStatement: true,
 };
@@ -49,7 +50,7 @@ export class SessionCheckout {
   canPipeline(request: ClientRequest, connection: BackendConnection, status: TransactionStatus): boolean {
     const { state, backends, catalog } = this.#components;
     const session = { ...describeSessionForCheckout(state, backends), status, hasBackendTransaction: status !== 'I' };
-    const facts = describeRequestForCheckout(request, true);
+    const facts = describeRequestForCheckout(request, state, true);
     return decideCheckout(connection, session, facts, catalog.lookup.snapshot).kind === 'use';
   }
 
@@ -61,7 +62,7 @@ export class SessionCheckout {
   prepare(request: ClientRequest, connection: BackendConnection): Promise<void> | null {
     const { state, backends } = this.#components;
     const setTransactionSql = getSetTransactionBeforeFirstQuery(request, state);
-    const decision = this.#decide(connection, describeRequestForCheckout(request, setTransactionSql !== null));
+    const decision = this.#decide(connection, describeRequestForCheckout(request, state, setTransactionSql !== null));
     if (decision.kind === 'use') return null;
     if (decision.kind === 'replace') {
       backends.releaseAndRequireNewConnection(connection);

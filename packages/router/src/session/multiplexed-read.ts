@@ -72,7 +72,7 @@ export class MultiplexedReader implements MultiplexedReadListener {
     const decision = decideCheckout(
       describeLaneForCheckout(settings),
       describeSessionForCheckout(state, backends),
-      describeRequestForCheckout(request, true),
+      describeRequestForCheckout(request, state, true),
       catalog.lookup.snapshot,
     );
     return decision.kind === 'use';

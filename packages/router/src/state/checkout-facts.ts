@@ -31,7 +31,11 @@ export function describeSessionForCheckout(state: SessionState, identity: Sessio
   };
 }
 
-export function describeRequestForCheckout(request: ClientRequest, allowsEarlierStatement: boolean): CheckoutRequest {
+export function describeRequestForCheckout(
+  request: ClientRequest,
+  { pins }: SessionState,
+  allowsEarlierStatement: boolean,
+): CheckoutRequest {
   const { texts, statements, effects } = request;
   const sideEffects = getSideEffectsOfCalledCode(request);
   return {
@@ -40,6 +44,8 @@ export function describeRequestForCheckout(request: ClientRequest, allowsEarlier
     readsSequenceState: effects.some(readsSequenceState),
     readsSettings: texts.some(readsSettings),
     keepsConnection: effects.some(pinsSessionToBackend) || statements.some(isTransactionControl),
+    createsFirstTemporaryObject:
+      effects.some(({ kind }) => kind === 'temporary-object') && !pins.has('temporary objects'),
     definedSettingNames: customSettingNamesDefinedBy(effects),
     allowsEarlierStatement,
   };

@@ -101,6 +101,8 @@ function mayContinueAfterReset(
 }
 
 function mayDependOnSettings(statement: Statement): boolean {
+  // SET LOCAL returns to the earlier value when the transaction ends.
+  if (statement.kind === 'session' && statement.effect.kind === 'set') return statement.effect.scope === 'transaction';
   return (
     statement.kind !== 'session' ||
     ['prepare', 'execute', 'declare-cursor', 'fetch-cursor', 'temporary-object'].includes(statement.effect.kind)

@@ -49,6 +49,8 @@ export interface CheckoutRequest {
   readonly readsSettings: boolean;
   /** True if the session may be unable to change its connection after the request, as after BEGIN. */
   readonly keepsConnection: boolean;
+  /** True if the request creates a temporary object, and the session has none yet. */
+  readonly createsFirstTemporaryObject: boolean;
   /** The custom settings that the request sets. */
   readonly definedSettingNames: readonly string[];
   /** False if a statement before the request would make it fail, as it would before SET TRANSACTION SNAPSHOT. */
@@ -103,7 +105,8 @@ export function decideCheckout(
   if (leftover !== null) return { kind: 'replace', leftover };
   const step =
     findSequenceStep(connection, session, request, code) ??
-    (session.hasBackendTransaction ? null : findSettingsStep(connection, session, request, code));
+    (session.hasBackendTransaction ? null : findSettingsStep(connection, session, request, code)) ??
+    findPlansStep(connection, session, request);
   return step === null ? { kind: 'use' } : { kind: 'reset', step };
 }
 
@@ -160,6 +163,20 @@ function findSettingsStep(
   if (!mayReadSettings(session, request, catalog)) return null;
   const names = [...session.customSettingNames].filter(name => !leftovers.customSettingNames.has(name));
   return names.length === 0 ? null : { kind: 'define-settings', names };
+}
+
+/**
+ * A temporary table hides a permanent one from a function's cached plan only if the search path changes, which it does
+ * when a backend creates its temporary schema (RevalidateCachedQuery in plancache.c). An earlier client may have
+ * created that schema already.
+ */
+function findPlansStep(
+  { leftovers }: CheckoutConnection,
+  { status }: CheckoutSession,
+  request: CheckoutRequest,
+): ResetStep | null {
+  const canDiscard = status !== 'E' && request.allowsEarlierStatement;
+  return canDiscard && request.createsFirstTemporaryObject && leftovers.mayHavePlans ? { kind: 'discard-plans' } : null;
 }
 
 /** True unless the request, and everything that must follow it on the same connection, provably reads no setting. */

@@ -31,6 +31,8 @@ export interface ConnectionLeftovers {
   readonly mayHaveUntrackedSettings: boolean;
   /** True if functions may hold cached plans that were made under other settings or another role. */
   readonly hasStalePlans: boolean;
+  /** False only if no request has run since the connection was opened or a checkout discarded its plans. */
+  readonly mayHavePlans: boolean;
 }
 
 export const NO_LEFTOVERS: ConnectionLeftovers = {
@@ -41,6 +43,7 @@ export const NO_LEFTOVERS: ConnectionLeftovers = {
   customSettingNames: new Set(),
   mayHaveUntrackedSettings: false,
   hasStalePlans: false,
+  mayHavePlans: false,
 };
 
 /** Returns the leftovers after `session` has sent a request under the search path with this key. */
@@ -52,6 +55,7 @@ export function withUse(
   return {
     ...leftovers,
     lastSession: session,
+    mayHavePlans: true,
     onlySession: (leftovers.onlySession ?? session) === session ? session : SEVERAL,
     searchPathKey: (leftovers.searchPathKey ?? searchPathKey) === searchPathKey ? searchPathKey : SEVERAL,
   };

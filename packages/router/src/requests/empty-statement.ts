@@ -1,0 +1,74 @@
+// Uses an empty statement with a client statement's parameter types, where a server would not look at that statement's
+// text. The router may have to prepare the text on this backend first, which fails in a failed transaction or after a
+// schema change, so the client would otherwise get a different error than from a server.
+//
+// Source: exec_bind_message and exec_describe_statement_message in src/backend/tcop/postgres.c
+
+import { type ErrorFields, frontend } from '@understudy/wire';
+import type { BackendConnection } from '../backend/connection.ts';
+import { SHARED_PENDING_RESPONSE_BY_KIND } from '../backend/pending-responses.ts';
+import { STATEMENT_NAME_PREFIX } from '../backend/query-text-cache.ts';
+import { listUserDefinedTypes, type StatementDescription } from '../backend/statement-description.ts';
+import type { ClientMessage } from './client-request.ts';
+
+/** The backend's name for the empty statement. It has the form of the names that are replaced in error messages. */
+export const EMPTY_STATEMENT_NAME: string = `${STATEMENT_NAME_PREFIX}0`;
+const CLOSE: Buffer = frontend.encodeClose({ kind: 'statement', name: EMPTY_STATEMENT_NAME });
+
+type ErrorHandler = (fields: ErrorFields) => void;
+
+/**
+ * Checks the number and the values of a Bind's parameters, hidden from the client unless that fails. Does nothing for a
+ * statement without result columns, or with a user-defined parameter type, whose input code must not run twice.
+ */
+export function sendParameterCheck(
+  { statement, chunk, start, end }: ClientMessage,
+  connection: BackendConnection,
+  onError?: ErrorHandler,
+): void {
+  const description = statement?.backendStatement?.description;
+  if (!description?.resultColumnsHash || listUserDefinedTypes(description.parameterTypes).length > 0) return;
+  const { writeBuffer } = connection;
+  const { portal } = frontend.readBindNames(chunk, start, end);
+  prepareEmptyStatement(description, connection, onError);
+  writeBuffer.add(frontend.encodeRenamedBindPrefix(chunk, start, end, EMPTY_STATEMENT_NAME));
+  writeBuffer.addRange(chunk, frontend.findBindParametersOffset(chunk, start, end), end);
+  writeBuffer.add(frontend.encodeClose({ kind: 'portal', name: portal }));
+  writeBuffer.add(CLOSE);
+  expectHidden(['bind', 'close', 'close'], connection, onError);
+}
+
+/** Answers the client's Describe of a statement that has no result columns. */
+export function sendDescribeWithoutColumns(description: StatementDescription, connection: BackendConnection): void {
+  prepareEmptyStatement(description, connection);
+  connection.writeBuffer.add(frontend.encodeDescribe({ kind: 'statement', name: EMPTY_STATEMENT_NAME }));
+  connection.expectResponse(SHARED_PENDING_RESPONSE_BY_KIND.describe);
+  connection.writeBuffer.add(CLOSE);
+  expectHidden(['close'], connection);
+}
+
+/** An earlier error may have made the backend skip the last Close, so the name is closed first. */
+function prepareEmptyStatement(
+  { parameterTypes }: StatementDescription,
+  connection: BackendConnection,
+  onError?: ErrorHandler,
+): void {
+  connection.writeBuffer.add(CLOSE);
+  connection.writeBuffer.add(
+    frontend.encodeParseWithName(EMPTY_STATEMENT_NAME, Buffer.concat([Buffer.alloc(1), parameterTypes])),
+  );
+  expectHidden(['close', 'parse'], connection, onError);
+}
+
+function expectHidden(
+  kinds: readonly ('close' | 'parse' | 'bind')[],
+  connection: BackendConnection,
+  onError?: ErrorHandler,
+): void {
+  for (const kind of kinds)
+    connection.expectResponse({
+      ...SHARED_PENDING_RESPONSE_BY_KIND[kind],
+      isInternal: true,
+      ...(onError && { onError }),
+    });
+}
