@@ -35,8 +35,8 @@ export interface ClientPreparedStatement {
    */
   readonly conflictsWith: ClientPreparedStatement | null;
   /**
-   * If the text is a DEALLOCATE, this is the statement to be deallocated. The text sent to backends uses that
-   * statement's backend name.
+   * If the text is a DEALLOCATE, this is the statement that had the name at the time of the Parse. The text sent to
+   * backends names the empty statement instead.
    */
   readonly deallocates: ClientPreparedStatement | null;
   /** The outcome of the client's Parse. `refused` means that the Parse failed or was skipped. */
@@ -199,10 +199,6 @@ export class BackendStatementCache {
     };
   }
 
-  forget(statement: BackendPreparedStatement): void {
-    this.#entries.delete(statement.id);
-  }
-
   forgetAll(): void {
     this.#xidQuery = null;
     this.#entries.clear();
@@ -239,6 +235,9 @@ export class BackendStatementCache {
 }
 
 const NO_STATEMENTS: readonly BackendPreparedStatement[] = [];
+
+/** The name of a statement without text, which stands in for a client's statement; see requests/empty-statement.ts. */
+export const EMPTY_STATEMENT_NAME: string = `${STATEMENT_NAME_PREFIX}0`;
 
 /** A Close message for a statement that does not exist. The backend responds with CloseComplete as usual. */
 export const NOOP_CLOSE_MESSAGE: Buffer = frontend.encodeClose({
@@ -279,7 +278,9 @@ export function restoreClientStatementNamesInError(
   if (!STATEMENT_NAME_ERROR_CODES.has(fields.code) || !fields.message.includes(STATEMENT_NAME_PREFIX)) return null;
   let message = fields.message.replaceAll(`?${STATEMENT_NAME_PREFIX}`, STATEMENT_NAME_PREFIX);
   for (const { statement } of messages.filter(mayHaveCausedError(fields.code))) {
-    for (const candidate of [statement, statement?.conflictsWith ?? null, statement?.deallocates ?? null]) {
+    if (statement?.deallocates)
+      message = message.replace(`"${EMPTY_STATEMENT_NAME}"`, () => `"${statement.deallocates?.clientName}"`);
+    for (const candidate of [statement, statement?.conflictsWith ?? null]) {
       if (candidate?.backendStatement != null)
         message = message.replaceAll(
           `"${candidate.backendStatement.backendStatementName}"`,

@@ -7,12 +7,10 @@
 import { type ErrorFields, frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { SHARED_PENDING_RESPONSE_BY_KIND } from '../backend/pending-responses.ts';
-import { STATEMENT_NAME_PREFIX } from '../backend/query-text-cache.ts';
+import { EMPTY_STATEMENT_NAME } from '../backend/prepared-statements.ts';
 import { listUserDefinedTypes, type StatementDescription } from '../backend/statement-description.ts';
 import type { ClientMessage } from './client-request.ts';
 
-/** The backend's name for the empty statement. It has the form of the names that are replaced in error messages. */
-export const EMPTY_STATEMENT_NAME: string = `${STATEMENT_NAME_PREFIX}0`;
 const CLOSE: Buffer = frontend.encodeClose({ kind: 'statement', name: EMPTY_STATEMENT_NAME });
 
 type ErrorHandler = (fields: ErrorFields) => void;
@@ -47,9 +45,19 @@ export function sendDescribeWithoutColumns(description: StatementDescription, co
   expectHidden(['close'], connection);
 }
 
+/** Takes the place of a client's DEALLOCATE. The real statement stays on the backend, where other clients share it. */
+export const DEALLOCATE_SQL: string = `DEALLOCATE "${EMPTY_STATEMENT_NAME}"`;
+
+/** Makes the next `DEALLOCATE_SQL` succeed or fail, depending on whether the client's statement exists. */
+export function prepareForDeallocate(exists: boolean, connection: BackendConnection): void {
+  if (exists) return prepareEmptyStatement({ parameterTypes: Buffer.alloc(2) }, connection);
+  connection.writeBuffer.add(CLOSE);
+  expectHidden(['close'], connection);
+}
+
 /** An earlier error may have made the backend skip the last Close, so the name is closed first. */
 function prepareEmptyStatement(
-  { parameterTypes }: StatementDescription,
+  { parameterTypes }: Pick<StatementDescription, 'parameterTypes'>,
   connection: BackendConnection,
   onError?: ErrorHandler,
 ): void {

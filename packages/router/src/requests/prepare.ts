@@ -19,7 +19,11 @@ import {
   SHARED_PENDING_RESPONSE_BY_KIND,
   SYNTHETIC_PARSE_COMPLETE,
 } from '../backend/pending-responses.ts';
-import type { ClientPreparedStatement, PrepareOutcome } from '../backend/prepared-statements.ts';
+import {
+  type ClientPreparedStatement,
+  EMPTY_STATEMENT_NAME,
+  type PrepareOutcome,
+} from '../backend/prepared-statements.ts';
 import {
   type BackendPreparedStatement,
   isWorthPreparing,
@@ -28,7 +32,7 @@ import {
 } from '../backend/query-text-cache.ts';
 import { createPendingDescribeResponse, type StatementDescription } from '../backend/statement-description.ts';
 import type { ClientMessage, ClientRequest } from './client-request.ts';
-import { EMPTY_STATEMENT_NAME, sendParameterCheck } from './empty-statement.ts';
+import { DEALLOCATE_SQL, sendParameterCheck } from './empty-statement.ts';
 
 /** A request and the connection on which it is being sent. */
 export interface RequestOnConnection {
@@ -265,22 +269,6 @@ function ensurePreparedWithName(
 }
 
 /**
- * Returns the backend statement for a client's statement. If the client's statement has none yet, creates one that is
- * not shared with other clients.
- */
-export function getOrCreateBackendStatement(
-  statement: ClientPreparedStatement,
-  connection: BackendConnection,
-  textCache: QueryTextCache,
-): BackendPreparedStatement {
-  statement.backendStatement ??= textCache.createUnsharedStatement(
-    statement.text,
-    connection.appliedSettings.parserSettingsKey,
-  );
-  return statement.backendStatement;
-}
-
-/**
  * Returns the backend statement to use on this connection. Creates one that is not shared with other clients if the
  * client's statement has none yet, or if the connection's parser settings are unknown or differ from those of the
  * original Parse. With other parser settings, PostgreSQL may read constants in the text (such as dates) differently.
@@ -340,16 +328,12 @@ function prepareOnBackend(
   );
 }
 
-/** Sends the client's Parse of a DEALLOCATE, rewritten to use the backend's name for the statement. */
+/** Sends the client's Parse of a DEALLOCATE, with the text `DEALLOCATE_SQL`. */
 export function sendParseForDeallocate(
   statement: ClientPreparedStatement,
-  deallocated: ClientPreparedStatement,
-  target: RequestOnConnection,
+  { connection, textCache }: RequestOnConnection,
 ): void {
-  const { connection, textCache } = target;
-  const text = Buffer.from(
-    `DEALLOCATE "${getOrCreateBackendStatement(deallocated, connection, textCache).backendStatementName}"\0`,
-  );
+  const text = Buffer.from(`${DEALLOCATE_SQL}\0`);
   const renamed = {
     ...statement.text,
     textAndParameterTypes: Buffer.concat([text, EMPTY_DESCRIPTION.parameterTypes]),

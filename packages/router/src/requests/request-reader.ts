@@ -420,7 +420,8 @@ export class RequestReader implements FrameHandler {
       return this.#addMessage(request, clientMessage);
     }
     this.#addPreparedText(request, statement, true);
-    const nameChange = this.#applyDeallocations(statement.classification, statement.deallocates, request);
+    const deallocated = this.#findStatementToDeallocate(statement.deallocates?.clientName ?? null);
+    const nameChange = this.#applyDeallocations(statement.classification, deallocated, request);
     this.#addMessage(request, nameChange === null ? clientMessage : { ...clientMessage, nameChange });
   }
 

@@ -25,11 +25,15 @@ import {
   containsDeallocateAll,
   getSideEffectsOfCalledCode,
 } from './client-request.ts';
-import { sendDescribeWithoutColumns, sendParameterCheck } from './empty-statement.ts';
+import {
+  DEALLOCATE_SQL,
+  prepareForDeallocate,
+  sendDescribeWithoutColumns,
+  sendParameterCheck,
+} from './empty-statement.ts';
 import { sendInternalExtendedCommand, sendQueryWithInternalCommands } from './internal-commands.ts';
 import {
   ensurePrepared,
-  getOrCreateBackendStatement,
   INTERNAL_CLOSE_RESPONSE,
   INTERNAL_PARSE_RESPONSE,
   isPrepared,
@@ -210,7 +214,8 @@ function forwardUnchanged(
 function sendExecute(message: ClientMessage, target: RequestOnConnection): void {
   const { statement } = message;
   const { request, connection } = target;
-  if (statement !== null && statement.deallocates !== null) prepareForDeallocate(statement.deallocates, target);
+  if (statement !== null && statement.deallocates !== null)
+    prepareForDeallocate(message.nameChange !== null, connection);
   // A row limit may suspend the portal. The portal's changes to rows then become visible only when the backend handles
   // the next Parse (exec_parse_message in postgres.c). The router must therefore send the next Parse, even if the
   // backend has already prepared that statement.
@@ -244,7 +249,7 @@ function sendParseMessage(message: ClientMessage, target: RequestOnConnection): 
   const { conflictsWith, deallocates } = statement;
   if (conflictsWith === null || conflictsWith.state === 'refused') {
     if (deallocates === null) sendParse(message, statement, target);
-    else sendParseForDeallocate(statement, deallocates, target);
+    else sendParseForDeallocate(statement, target);
     return;
   }
   // The client is preparing a statement under a name that is already in use. To get the duplicate-name error at the
@@ -297,7 +302,7 @@ const RUN_UNNAMED_STATEMENT: Buffer = Buffer.concat([
 
 /**
  * Sends a simple Query. `message.statement` is set only if the Query is a DEALLOCATE of a prepared statement. Such a
- * Query is rewritten to use the backend's name for the statement.
+ * Query is rewritten.
  */
 function sendQuery(message: ClientMessage, target: RequestOnConnection): void {
   const { request, connection } = target;
@@ -317,31 +322,9 @@ function sendQuery(message: ClientMessage, target: RequestOnConnection): void {
       return sendQueryWithInternalCommands(message, commands, expected, connection);
   }
   if (deallocatedStatement === null) return forwardUnchanged(message, connection, expected);
-  connection.writeBuffer.add(
-    frontend.encodeQuery(`DEALLOCATE "${prepareForDeallocate(deallocatedStatement, target)}"`),
-  );
+  prepareForDeallocate(true, connection);
+  connection.writeBuffer.add(frontend.encodeQuery(DEALLOCATE_SQL));
   connection.expectResponse(expected);
-}
-
-/**
- * Ensures that the statement that a DEALLOCATE is about to drop exists on the backend. Returns the backend's name for
- * the statement.
- */
-function prepareForDeallocate(
-  statement: ClientPreparedStatement,
-  { connection, textCache }: RequestOnConnection,
-): string {
-  const dropped = getOrCreateBackendStatement(statement, connection, textCache);
-  if (!connection.statementCache.has(dropped)) {
-    // Prepare an empty text under the statement's name. The real text could fail to parse if it refers to dropped
-    // objects, and after that error the backend would skip the DEALLOCATE.
-    connection.writeBuffer.add(dropped.closeMessage);
-    connection.expectResponse(INTERNAL_CLOSE_RESPONSE);
-    connection.writeBuffer.add(frontend.encodeParse(dropped.backendStatementName, ''));
-    connection.expectResponse(INTERNAL_PARSE_RESPONSE);
-  }
-  connection.statementCache.forget(dropped);
-  return dropped.backendStatementName;
 }
 
 /**
