@@ -62,7 +62,7 @@ describe('one command starts a cluster', () => {
     await reader.end();
   });
 
-  it('sends autocommit reads to replicas, and reads in a transaction to the primary', async () => {
+  it('sends autocommit reads to replicas, and reads after a transaction's first write to the primary', async () => {
     const pool = cluster.pool(8);
     const ports = new Set<number>();
     // Repeat, because a replica whose first response was slow is skipped for a few milliseconds, and the primary may
@@ -82,6 +82,7 @@ describe('one command starts a cluster', () => {
     const client = cluster.client();
     await client.connect();
     await client.query('begin');
+    await client.query('select pg_current_xact_id()');
     expect((await client.query('select pg_is_in_recovery() as recovering')).rows).toEqual([{ recovering: false }]);
     await client.query('commit');
     await client.end();

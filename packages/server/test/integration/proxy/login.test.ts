@@ -283,7 +283,7 @@ describe('logging in through the proxy', () => {
       try {
         await c.connect();
         const alone = (await c.query(queryText)).rows;
-        await c.query('BEGIN');
+        await c.query('/* understudy:primary */ BEGIN');
         const within = (await c.query(queryText)).rows;
         await c.query('COMMIT');
         return [alone, within];
