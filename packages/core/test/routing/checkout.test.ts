@@ -240,7 +240,13 @@ table('currval()', { left: { sequenceOwner: other }, request: { readsSequenceSta
 describe('leftovers', () => {
   it('remember a single session and search path, until a second one comes', () => {
     const once = withUse(withUse(NO_LEFTOVERS, self, 'a'), self, 'a');
-    expect(once).toEqual({ ...NO_LEFTOVERS, lastSession: self, onlySession: self, searchPathKey: 'a' });
+    expect(once).toEqual({
+      ...NO_LEFTOVERS,
+      lastSession: self,
+      onlySession: self,
+      searchPathKey: 'a',
+      mayHavePlans: true,
+    });
     expect(withUse(once, other, 'a').lastSession).toBe(other);
     expect(withUse(withUse(once, other, 'a'), self, 'a')).toMatchObject({ onlySession: SEVERAL, searchPathKey: 'a' });
     expect(withUse(withUse(once, self, 'b'), self, 'a')).toMatchObject({ onlySession: self, searchPathKey: SEVERAL });
