@@ -62,7 +62,7 @@ describe('one command starts a cluster', () => {
     await reader.end();
   });
 
-  it('sends autocommit reads to replicas, and reads after a transaction's first write to the primary', async () => {
+  it('sends autocommit reads to replicas, and reads after a write in a transaction to the primary', async () => {
     const pool = cluster.pool(8);
     const ports = new Set<number>();
     // Repeat, because a replica whose first response was slow is skipped for a few milliseconds, and the primary may
