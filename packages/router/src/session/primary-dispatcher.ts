@@ -10,6 +10,7 @@ import { isPermanentLoginError, RECONNECT_DELAY_MS } from '../frontend/session-s
 import { DatabaseReplacedError } from '../pool/login-defaults.ts';
 import { CheckoutSuperseded } from '../pool/open-connection.ts';
 import { type ClientRequest, mayCommit, mayCommitInternally } from '../requests/client-request.ts';
+import { isPlainEndRequest, isPlainReadRequest } from '../requests/leading-requests.ts';
 import type { OpenTransaction } from '../state/open-transaction.ts';
 import type { SessionCheckout } from './checkout.ts';
 import type { DispatchResult, RequestSender } from './request-sender.ts';
@@ -47,6 +48,10 @@ export class PrimaryDispatcher {
     if (transaction !== null) transaction.primaryReason ??= reason;
     if (transaction !== null && transaction.unconfirmedReplicas.size > 0 && primary.kind === 'open')
       return this.#waiter.blockOnCancellable(request, this.#confirmReplicaReads(request, transaction));
+    if (transaction?.reasonToRefuseWrites && !isPlainReadRequest(request) && !isPlainEndRequest(request))
+      return last === undefined
+        ? this.#waiter.blockOn(this.#refuse(request, transaction.reasonToRefuseWrites))
+        : 'blocked';
     let connection = backends.primary;
     if (connection === null && last === undefined && primary.kind === 'open')
       connection = backends.tryAcquirePrimary(primary.server, term, state.settings.current, this.#checkout.isSuitable);
@@ -66,15 +71,23 @@ export class PrimaryDispatcher {
     return 'dispatched';
   }
 
-  /** Waits until the primary shows everything that the transaction has read on replicas, or fails the request. */
-  async #confirmReplicaReads(request: ClientRequest, { unconfirmedReplicas }: OpenTransaction): Promise<void> {
+  /** Waits until the primary shows everything that the transaction has read on replicas, or records that it may not. */
+  async #confirmReplicaReads(request: ClientRequest, transaction: OpenTransaction): Promise<void> {
     const { commitVisibility, options } = this.#components.context;
-    for (const replica of unconfirmedReplicas) {
+    for (const replica of transaction.unconfirmedReplicas) {
       const outcome = await commitVisibility.confirm(replica, request.arrivedAtMs + options.holdTimeoutMs);
-      if (outcome.kind === 'failed') return this.#waiter.fail(request, transactionReplayFailedError(outcome.reason));
       if (outcome.kind === 'no-primary') return;
-      unconfirmedReplicas.delete(replica);
+      if (outcome.kind === 'failed') transaction.reasonToRefuseWrites ??= outcome.reason;
+      transaction.unconfirmedReplicas.delete(replica);
     }
+  }
+
+  async #refuse(request: ClientRequest, reason: string): Promise<void> {
+    const { responder, queue } = this.#components;
+    await responder.abortBackendTransaction(request);
+    if (queue.head !== request) return;
+    responder.failStatement(request, transactionReplayFailedError(reason));
+    queue.markDispatched(request);
   }
 
   #prepareAndSend(request: ClientRequest, connection: BackendConnection, reason: RouteReason): DispatchResult {

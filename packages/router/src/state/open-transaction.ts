@@ -77,6 +77,8 @@ export class OpenTransaction {
   primaryReason: RouteReason | null = null;
   /** The replicas that have shown this transaction rows which the primary may not show yet; see `CommitVisibility`. */
   readonly unconfirmedReplicas: Set<ReplicaRun> = new Set();
+  /** Why the transaction must not write: it may have read a commit that the primary lacks. Null if it may. */
+  reasonToRefuseWrites: string | null = null;
   /** Transaction ID on the current backend (xid8, in decimal). Null if the backend has not reported one. */
   id: string | null = null;
   /** True if the router has sent the current backend a query for the transaction ID. */

@@ -11,6 +11,7 @@ import {
   n2,
   n3,
   rowsOnNewPrimary,
+  shortenReplicaWait,
   useFailoverFixture,
   waitForCatalog,
 } from './support/failover-fixture.ts';
@@ -45,7 +46,7 @@ test.each([
   expect((await rowsOnNewPrimary()).slice(0, 2)).toEqual([1, 2]);
 });
 
-test('G10: a transaction cannot write after it has read a row that the failover discarded', async () => {
+test('G10: a transaction can read but not write after it has read a row that the failover discarded', async () => {
   useOnlyReplica(n3);
   await n2.server.stopReceivingWal(5_000);
   await sql(fixture.primary, 'INSERT INTO t VALUES (1)');
@@ -58,6 +59,8 @@ test('G10: a transaction cannot write after it has read a row that the failover 
   const history = promoted.kind === 'primary' ? promoted.history : [];
   const primary = { kind: 'open', server: toRoutableServer(n2, 2) } as const;
   fixture.topology.set({ term: 2, primary, replicas: [toRoutableServer(n3)], history });
+  await shortenReplicaWait();
+  expect((await c.query('table t')).rows).toEqual([]);
   await expect(c.query('insert into t values (2)')).rejects.toMatchObject({
     code: '40001',
     message: expect.stringContaining('lost in a failover'),
