@@ -44,6 +44,12 @@ export async function withServer<T>(options: SiteOptions, work: () => Promise<T>
       // All processes of the group have exited.
     }
   };
+  // The group is detached, so Ctrl-C does not reach it.
+  const onSignal = (signal: NodeJS.Signals): void => {
+    killGroup();
+    process.kill(process.pid, signal);
+  };
+  process.once('SIGINT', onSignal).once('SIGTERM', onSignal);
   try {
     await until('the start of the application', async () => {
       if (server.exitCode === null) return (await isListening(options.httpPort)) || null;
@@ -51,6 +57,7 @@ export async function withServer<T>(options: SiteOptions, work: () => Promise<T>
     });
     return await work();
   } finally {
+    process.off('SIGINT', onSignal).off('SIGTERM', onSignal);
     killGroup();
     await until('the end of the application', async () => !(await isListening(options.httpPort)) || null);
   }

@@ -356,6 +356,12 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     },
   },
   {
+    what: 'A `NO SCROLL` cursor `WITH HOLD` that is used for more than fetching forward',
+    how: 'It may be closed with a warning, and then fails with 34000. A function cannot fetch from it. See [cursors that the router holds](pooling.md#cursors-that-the-router-holds).',
+    why: 'Its rows come from a replica, and no server has the cursor.',
+    allows: null,
+  },
+  {
     what: 'Describe of a prepared `FETCH`',
     how: 'It may answer that there are no columns where a server gives an error.',
     why: 'The statement may have to be prepared again on another connection.',

@@ -135,6 +135,26 @@ export function encodeRowDescription(columns: readonly string[]): Buffer {
   return writer.frame(BackendMessageType.rowDescription);
 }
 
+/** One column of a RowDescription. `table` and `attribute` are 0 unless the column comes straight from a table. */
+export interface ResultColumn {
+  readonly table: number;
+  readonly attribute: number;
+  readonly typeOid: number;
+}
+
+export function readRowDescription(frame: Buffer, start = 0, end: number = frame.length): ResultColumn[] {
+  const reader = new MessageReader(frame, start + FRAME_HEADER_BYTES, end);
+  return Array.from({ length: reader.int16() }, () => {
+    reader.cstring();
+    const column = { table: reader.int32(), attribute: reader.int16(), typeOid: reader.int32() };
+    // Skip the type's length and modifier, and the format.
+    reader.int16();
+    reader.int32();
+    reader.int16();
+    return column;
+  });
+}
+
 export function encodeParameterDescription(types: readonly number[]): Buffer {
   const writer = new MessageWriter().int16(types.length);
   for (const oid of types) writer.int32(oid);

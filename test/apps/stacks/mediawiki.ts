@@ -1,4 +1,5 @@
-// MediaWiki as its installer configures it, read and edited by anonymous users.
+// MediaWiki as its installer configures it, read and edited by anonymous users. Debian's package recommends APCu.
+// Without that cache, most page views take a lock and write to the database, so they are not requests that only read.
 
 import { appendFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -18,8 +19,8 @@ $wgCacheDirectory = __DIR__ . '/cache';
 
 export const mediawiki: Stack = {
   name: 'mediawiki',
-  software: { debian: [...PHP_PACKAGES, 'mediawiki'] },
-  describe: () => `MediaWiki ${debianVersion('mediawiki')}`,
+  software: { debian: [...PHP_PACKAGES, 'mediawiki', 'php-apcu'] },
+  describe: () => `MediaWiki ${debianVersion('mediawiki')}, APCu`,
 
   async migrate({ directory, database, httpPort, run }) {
     const settings = join(directory, 'LocalSettings.php');

@@ -166,7 +166,8 @@ const CLASSIFICATION_ADVICE: Readonly<Partial<Record<RouteReasonCode, string>>> 
   'operator-leads': REVIEW_DEFINITION,
   'type-leads': REVIEW_DEFINITION,
   'cast-leads': REVIEW_DEFINITION,
-  cursor: 'Declare the cursor without WITH HOLD in a read-only transaction, or turn off server-side cursors.',
+  cursor:
+    'Declare the cursor in a read-only transaction without WITH HOLD, or outside a transaction with NO SCROLL and a small result.',
   'parser-failed': 'This ends with the next use of the statement. See `understudy events`.',
   'hint-primary': 'Remove the comment where it is not needed: strong reads are as fresh on a replica.',
 };

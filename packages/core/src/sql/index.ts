@@ -24,6 +24,7 @@ export * from './rewrite/insert-values.ts';
 export { rewriteToAcceptOffset } from './rewrite/offsettable-query.ts';
 export { removeStringConstants } from './rewrite/remove-strings.ts';
 export { findStatementEnds } from './rewrite/statement-ends.ts';
+export * from './statement/cursor-use.ts';
 export { needsDiskSpace } from './statement/disk-space.ts';
 export * from './statement/hints.ts';
 export * from './statement/parsed-query.ts';

@@ -484,6 +484,7 @@ export class BackendConnection implements FrameHandler {
         }
         if (shouldForwardNotice(chunk.subarray(start, end), this.pendingResponses.head, this.#lastResponse))
           this.owner?.onAsyncMessage(this, type, chunk, start, end);
+        else this.pendingResponses.head?.onMessage?.(type, chunk, start, end);
         return;
       case BackendMessageType.notificationResponse:
         this.owner?.onAsyncMessage(this, type, chunk, start, end);
@@ -520,7 +521,8 @@ export class BackendConnection implements FrameHandler {
     if (head.isInternal && head.rows !== null) return this.#assembleInternalRow(type, chunk.subarray(start, end), last);
     this.#isMidRow = !last && !head.isInternal;
     if (last) this.pendingResponses.consume(type);
-    if (!head.isInternal) this.owner?.onResponse(this, 'partial', type, chunk, start, end);
+    if (head.isInternal) head.onMessage?.(type, chunk, start, end);
+    else this.owner?.onResponse(this, 'partial', type, chunk, start, end);
   }
 
   #assembleInternalRow(type: number, part: Buffer, last: boolean): void {

@@ -46,7 +46,7 @@ export interface PendingResponse {
   readonly onSkipped?: () => void;
   /** Collects the rows of an internal query. */
   readonly rows: (string | null)[][] | null;
-  /** Called with each backend message that is part of the response to an internal message. */
+  /** Called with each message of the response to an internal message, and each notice. A large row comes in parts. */
   readonly onMessage?: (type: number, chunk: Buffer, start: number, end: number) => void;
   /**
    * Set if the router modified the client's message. Returns the message that the client receives in place of `frame`,

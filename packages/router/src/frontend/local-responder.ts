@@ -17,6 +17,7 @@ import {
 } from '../requests/client-request.ts';
 import {
   commandTagResult,
+  type EncodedStatementResult,
   encodeLocalResponse,
   isImmediateResult,
   type LocalStatementResult,
@@ -98,7 +99,7 @@ export class LocalResponder {
   /** `resetNames` are the settings that the request has returned to their values at login. */
   sendResults(
     request: ClientRequest,
-    results: readonly LocalStatementResult[],
+    results: readonly (LocalStatementResult | EncodedStatementResult)[],
     resetNames: readonly string[] = [],
   ): void {
     const { status } = this.#state;

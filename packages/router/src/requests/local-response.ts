@@ -11,6 +11,13 @@ export interface LocalStatementResult {
   readonly tag: string;
 }
 
+/** A result whose messages a server has encoded. */
+export interface EncodedStatementResult {
+  readonly rowDescription: Buffer | null;
+  readonly dataRows: readonly Buffer[];
+  readonly tag: string;
+}
+
 export const isImmediateResult = (result: LocalStatementResult | Promise<unknown>): result is LocalStatementResult =>
   !(result instanceof Promise);
 
@@ -22,13 +29,14 @@ export const commandTagResult = (tag: string): LocalStatementResult => ({ column
  */
 export function encodeLocalResponse(
   request: ClientRequest,
-  results: readonly LocalStatementResult[],
+  statementResults: readonly (LocalStatementResult | EncodedStatementResult)[],
   status: TransactionStatus,
 ): Buffer[] {
+  const results = statementResults.map(encodeResult);
   const out: Buffer[] = [];
   if (request.kind !== 'extended') {
     for (const result of results) {
-      if (result.columns.length > 0) out.push(backend.encodeRowDescription(result.columns));
+      if (result.rowDescription !== null) out.push(result.rowDescription);
       pushRowsAndCommandComplete(out, result);
     }
     out.push(backend.READY_FOR_QUERY[status]);
@@ -36,7 +44,7 @@ export function encodeLocalResponse(
   }
   let resultIndex = 0;
   for (const message of request.messages) {
-    const result = results[Math.min(resultIndex, results.length - 1)] ?? commandTagResult('');
+    const result = results[Math.min(resultIndex, results.length - 1)] ?? encodeResult(commandTagResult(''));
     switch (message.type) {
       case FrontendMessageType.parse:
         out.push(backend.PARSE_COMPLETE);
@@ -49,7 +57,7 @@ export function encodeLocalResponse(
         break;
       case FrontendMessageType.describe:
         if (!message.targetsPortal) out.push(backend.encodeParameterDescription([]));
-        out.push(result.columns.length > 0 ? backend.encodeRowDescription(result.columns) : backend.NO_DATA);
+        out.push(result.rowDescription ?? backend.NO_DATA);
         break;
       case FrontendMessageType.execute:
         pushRowsAndCommandComplete(out, result);
@@ -63,7 +71,14 @@ export function encodeLocalResponse(
   return out;
 }
 
-function pushRowsAndCommandComplete(out: Buffer[], result: LocalStatementResult): void {
-  for (const row of result.rows) out.push(backend.encodeDataRow(row));
+function encodeResult(result: LocalStatementResult | EncodedStatementResult): EncodedStatementResult {
+  if ('dataRows' in result) return result;
+  const { columns, rows, tag } = result;
+  const rowDescription = columns.length > 0 ? backend.encodeRowDescription(columns) : null;
+  return { rowDescription, dataRows: rows.map(row => backend.encodeDataRow(row)), tag };
+}
+
+function pushRowsAndCommandComplete(out: Buffer[], result: EncodedStatementResult): void {
+  for (const row of result.dataRows) out.push(row);
   out.push(result.tag === '' ? backend.EMPTY_QUERY_RESPONSE : backend.encodeCommandComplete(result.tag));
 }

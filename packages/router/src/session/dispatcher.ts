@@ -22,6 +22,7 @@ import {
 } from '../requests/client-request.ts';
 import { isSkipped, READY } from '../requests/request-state.ts';
 import { SessionCheckout } from './checkout.ts';
+import { runCursorCommand } from './cursor-buffering.ts';
 import { BackendKeepalive } from './keepalive.ts';
 import { runLocalCommand } from './local-commands.ts';
 import type { MultiplexedReader } from './multiplexed-read.ts';
@@ -139,6 +140,9 @@ export class RequestDispatcher {
         return this.#respondLocally(request);
       case 'local':
         runLocalCommand(this.#components, request, route.command);
+        return 'dispatched';
+      case 'cursor':
+        runCursorCommand(this.#components, request, route.command);
         return 'dispatched';
       case 'disk-full':
         this.#components.responder.fail(request, diskFullError(route.member));

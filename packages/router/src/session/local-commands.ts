@@ -32,6 +32,7 @@ function applyCommand(
   if (command === 'DISCARD ALL') {
     backends.disownLeftovers('sequenceOwner');
     state.sequenceHold.end();
+    state.cursors.clear();
   }
   return state.settings.resetAll(command === 'DISCARD ALL' ? 'with-role' : 'except-role');
 }

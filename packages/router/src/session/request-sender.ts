@@ -31,6 +31,7 @@ import { createInFlightRequest, type InFlightRequest } from '../state/in-flight-
 import type { OpenTransaction } from '../state/open-transaction.ts';
 import { createStartupSettingsRestorer } from '../state/resets.ts';
 import { createPendingCommit, requestTransactionIdIfNeeded } from './commit-tracking.ts';
+import { CursorBuffering } from './cursor-buffering.ts';
 import { makeWayForDatabaseCommands } from './database-commands.ts';
 import { getDestinationReason } from './route.ts';
 import { getSetTransactionBeforeFirstQuery, takeSkippedSnapshot } from './transaction-modes.ts';
@@ -47,12 +48,14 @@ export class RequestSender {
   readonly #waiter: RequestWaiter;
   readonly #loop: SessionLoop;
   readonly #recovery: SessionRecovery;
+  readonly #cursors: CursorBuffering;
 
   constructor(components: SessionComponents, waiter: RequestWaiter, loop: SessionLoop, recovery: SessionRecovery) {
     this.#components = components;
     this.#waiter = waiter;
     this.#loop = loop;
     this.#recovery = recovery;
+    this.#cursors = new CursorBuffering(components, waiter);
   }
 
   /** The transaction status after all in-flight requests, if they succeed. */
@@ -80,6 +83,7 @@ export class RequestSender {
     const { context, sendContext, recordRoute, state, backends, inFlight, classifier, catalog } = this.#components;
     let commit: PendingCommit | null = null;
     if (request.progress.sentMessageCount === 0) {
+      if (this.#cursors.intercept(request, connection, reason) !== null) return 'blocked';
       const { transaction } = state;
       const isStandalone = connection.role === 'replica' && state.canRunStandalone(request);
       const isTransactionWithoutBackend = !isStandalone && transaction?.connection === null;

@@ -28,6 +28,7 @@ import {
   mayUseTransactionTime,
 } from '../requests/leading-requests.ts';
 import { isSkipped } from '../requests/request-state.ts';
+import { type CursorCommand, findBufferableCursor, findCursorCommand } from '../state/cursor-commands.ts';
 import { findLocalCommand, type LocalCommand } from '../state/local-commands.ts';
 import type { OpenTransaction } from '../state/open-transaction.ts';
 import type { SessionState } from '../state/session-state.ts';
@@ -46,6 +47,8 @@ export type Route =
   | { readonly kind: 'router' }
   /** The router runs a command that concerns only the state that it keeps for the session. */
   | { readonly kind: 'local'; readonly command: LocalCommand }
+  /** The router answers from a cursor whose rows it holds. */
+  | { readonly kind: 'cursor'; readonly command: CursorCommand }
   /** Send to the replica on which the transaction is open. */
   | { readonly kind: 'transaction-replica' }
   /** Move the transaction from its replica to the primary. */
@@ -112,6 +115,11 @@ export function decideRoute(request: ClientRequest, state: SessionState, context
     return { kind: hasInFlight ? 'await' : 'router' };
   const command = findLocalCommand(request, state, context.hasDedicatedBackend);
   if (command !== null) return hasInFlight ? { kind: 'await' } : { kind: 'local', command };
+  if (state.cursors.findUsedBy(request).length > 0) {
+    if (hasInFlight) return { kind: 'await' };
+    const cursorCommand = findCursorCommand(request, state);
+    if (cursorCommand !== null) return { kind: 'cursor', command: cursorCommand };
+  }
   const route =
     status === 'I' ? routeOutsideTransaction(request, state, context) : routeInTransaction(request, state, context);
   const { fullPrimary } = context;
@@ -135,7 +143,8 @@ function routeOutsideTransaction(request: ClientRequest, state: SessionState, co
     (state.defaultsToTransactionSnapshot || request.texts.some(text => text.parsed.sideEffects !== 'nothing'))
   )
     return { kind: 'primary', reason: routeReason('incomplete-request') };
-  if (request.destination === 'replica') return routeRead(request, state, context);
+  if (request.destination === 'replica' || findBufferableCursor(request, state) !== null)
+    return routeRead(request, state, context);
   const { clusterMode } = context;
   // A standby cluster has no writable primary, so run SET and SHOW on any replica. The router reads the new values back
   // and applies them to other servers.
@@ -159,6 +168,7 @@ function routeSessionSetup(request: ClientRequest, state: SessionState, context:
 function findReasonToUsePrimary(request: ClientRequest, state: SessionState): RouteReason | null {
   if (request.progress.primaryReason !== null) return request.progress.primaryReason;
   if (state.routerSettings.route === 'primary') return routeReason('asked-for-primary');
+  if (state.cursors.findUsedBy(request).length > 0) return routeReason('cursor');
   const settings = state.settings.current;
   if (state.settingsRejectedByReplicas === settings) return routeReason('settings-refused');
   if (state.pins.requiresReadsOnPrimary && !request.progress.avoidsTemporaryObjects)

@@ -521,8 +521,8 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
    * router settings. PostgreSQL settings are not considered.
    */
   get hasSessionState(): boolean {
-    const { status, pins, routerSettingScopes } = this.#components.state;
-    return status !== 'I' || pins.isPinned || !routerSettingScopes.hasInitialSettings;
+    const { status, pins, cursors, routerSettingScopes } = this.#components.state;
+    return status !== 'I' || pins.isPinned || cursors.size > 0 || !routerSettingScopes.hasInitialSettings;
   }
 
   get activity(): ClientActivity {

@@ -33,7 +33,7 @@ export function describeSessionForCheckout(state: SessionState, identity: Sessio
 
 export function describeRequestForCheckout(
   request: ClientRequest,
-  { pins }: SessionState,
+  { pins, cursors }: SessionState,
   allowsEarlierStatement: boolean,
 ): CheckoutRequest {
   const { texts, statements, effects } = request;
@@ -43,7 +43,10 @@ export function describeRequestForCheckout(
     runsUnknownSql: sideEffects === 'state' || sideEffects === 'unknown',
     readsSequenceState: effects.some(readsSequenceState),
     readsSettings: texts.some(readsSettings),
-    keepsConnection: effects.some(pinsSessionToBackend) || statements.some(isTransactionControl),
+    keepsConnection:
+      effects.some(pinsSessionToBackend) ||
+      statements.some(isTransactionControl) ||
+      cursors.findUsedBy(request).length > 0,
     createsFirstTemporaryObject:
       effects.some(({ kind }) => kind === 'temporary-object') && !pins.has('temporary objects'),
     definedSettingNames: customSettingNamesDefinedBy(effects),

@@ -58,10 +58,14 @@ function toLocalCommand(statement: Statement | undefined): LocalCommand | null {
 }
 
 /**
- * DEALLOCATE takes a snapshot (PlannedStmtRequiresSnapshot in pquery.c). Above READ COMMITTED, the first snapshot
- * determines what the whole transaction sees, and only a server can take it.
+ * DEALLOCATE and CLOSE take a snapshot (PlannedStmtRequiresSnapshot in pquery.c). Above READ COMMITTED, the first
+ * snapshot determines what the whole transaction sees, and only a server can take it.
  */
-const wouldFixSnapshot = ({ transaction, transactionHasWritten, isTransactionReadCommitted }: SessionState): boolean =>
+export const wouldFixSnapshot = ({
+  transaction,
+  transactionHasWritten,
+  isTransactionReadCommitted,
+}: SessionState): boolean =>
   transaction !== null && !transaction.hasRunQuery && !transactionHasWritten && !isTransactionReadCommitted;
 
 /** The extended protocol qualifies only if it parses and executes the DEALLOCATE at once, as the unnamed statement. */
@@ -71,18 +75,21 @@ function dropsProtocolStatement({ kind, messages, statements }: ClientRequest): 
   return statements.length === 1 && parsed?.clientName === '' && parsed.deallocates?.state === 'accepted';
 }
 
-/** The order of the messages, by their type bytes. `d` stands for the Describe of a portal. */
+/** Returns the type bytes of the request's messages. `d` stands for the Describe of a portal. */
+export const listMessageTypes = ({ messages }: ClientRequest): string =>
+  messages.map(({ type, targetsPortal }) => String.fromCharCode(type + (targetsPortal ? 32 : 0))).join('');
+
 const SINGLE_EXECUTION = /^(?:Q|C*P?D?(?:Bd?E)?C*H?[SH])$/;
 
 /** Returns true if the request runs at most one statement, once, and none of its messages can fail. */
-function isSingleExecution({ complete, runsUnknownSql, kind, messages, texts }: ClientRequest): boolean {
+export function isSingleExecution(request: ClientRequest): boolean {
+  const { complete, runsUnknownSql, kind, messages, texts } = request;
   if (!complete || runsUnknownSql) return false;
   // The router's own request that starts a replay is a Query without a text.
   if (kind === 'query') return texts.length === 1 && messages.length <= 1;
-  const order = messages.map(({ type, targetsPortal }) => String.fromCharCode(type + (targetsPortal ? 32 : 0)));
   const { statement = null } = messages.find(({ type }) => type !== FrontendMessageType.close) ?? {};
   return (
-    SINGLE_EXECUTION.test(order.join('')) &&
+    SINGLE_EXECUTION.test(listMessageTypes(request)) &&
     messages.every(
       message => ALWAYS_SUCCEED.has(message.type) || (message.statement === statement && succeeds(message)),
     )

@@ -4,14 +4,7 @@
 // every replayed statement, the router then compares checksums to verify that the response is the same.
 
 import { rewriteInsertWithGeneratedValues } from '@understudy/core/sql';
-import {
-  BackendMessageType,
-  backend,
-  FRAME_HEADER_BYTES,
-  FrontendMessageType,
-  frontend,
-  MessageReader,
-} from '@understudy/wire';
+import { BackendMessageType, backend, FRAME_HEADER_BYTES, FrontendMessageType, frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
 import { SHARED_PENDING_RESPONSE_BY_KIND } from '../backend/pending-responses.ts';
@@ -157,18 +150,13 @@ function getParseBody({
   return { textAndParameterTypes: Buffer.concat([text, NO_PARAMETER_TYPES]), textBytes: text.length };
 }
 
-interface ResultColumnSource {
-  readonly table: number;
-  readonly attribute: number;
-}
-
 /** Returns the source table and attribute number of each result column. */
 function describeColumns(
   { textAndParameterTypes }: Pick<CachedQueryText, 'textAndParameterTypes'>,
   connection: BackendConnection,
-): Promise<readonly ResultColumnSource[]> {
+): Promise<readonly backend.ResultColumn[]> {
   return new Promise((resolve, reject) => {
-    let columns: readonly ResultColumnSource[] = [];
+    let columns: readonly backend.ResultColumn[] = [];
     const onError = (): void => undefined;
     connection.statementCache.dropUnnamed();
     connection.writeBuffer.add(frontend.encodeParseWithName('', textAndParameterTypes));
@@ -179,7 +167,7 @@ function describeColumns(
       isInternal: true,
       onError,
       onMessage: (type, chunk, start, end) => {
-        if (type === BackendMessageType.rowDescription) columns = readColumnSources(chunk, start, end);
+        if (type === BackendMessageType.rowDescription) columns = backend.readRowDescription(chunk, start, end);
       },
     });
     const onDone = (ok: boolean): void => (ok ? resolve(columns) : reject(new Error('the connection was lost')));
@@ -187,20 +175,6 @@ function describeColumns(
     connection.statementCache.endSyncGroup();
     connection.writeBuffer.add(frontend.SYNC);
     connection.writeBuffer.flush();
-  });
-}
-
-function readColumnSources(chunk: Buffer, start: number, end: number): readonly ResultColumnSource[] {
-  const reader = new MessageReader(chunk, start + FRAME_HEADER_BYTES, end);
-  return Array.from({ length: reader.int16() }, () => {
-    reader.cstring();
-    const [table, attribute] = [reader.int32(), reader.int16()];
-    // Skip type, length, modifier and format.
-    reader.int32();
-    reader.int16();
-    reader.int32();
-    reader.int16();
-    return { table, attribute };
   });
 }
 

@@ -48,6 +48,7 @@ import {
 } from '../requests/client-request.ts';
 import { isPlainEndRequest, isPlainReadRequest } from '../requests/leading-requests.ts';
 import { getAppliedSessionEffects, isRollbackOrRollbackTo } from './applied-effects.ts';
+import { BufferedCursors } from './buffered-cursors.ts';
 import type { InFlightRequest } from './in-flight-request.ts';
 import { OpenTransaction } from './open-transaction.ts';
 import { BackendPins } from './pins.ts';
@@ -87,6 +88,7 @@ const MAX_SETTING_REQUEST_BYTES = 16 * 1024;
 export class SessionState {
   readonly settings: SessionSettings;
   readonly pins: BackendPins = new BackendPins();
+  readonly cursors: BufferedCursors = new BufferedCursors();
   readonly sequenceHold: SequenceHold = new SequenceHold();
   /**
    * Names of the custom settings that the client has used. On a direct connection to PostgreSQL, these settings would
@@ -369,6 +371,7 @@ export class SessionState {
     this.routerSettingScopes.applyStatements(request.statements, failed, status !== 'I');
     const effects = getAppliedSessionEffects(inFlight);
     if (effects.length > 0) this.#applySettingEffects(request, effects);
+    this.cursors.applyEffects(effects, status);
     if (mayHaveRolledBack) {
       this.settings.markPossiblyRolledBack();
       this.#settingRequests = null;

@@ -1,8 +1,8 @@
 // Recognizes the statements with which drivers set up a session and pools clean it: SET, RESET, set_config() of
-// constants, and commands that release cursors, channels and locks. In a session that holds none of those, these
-// statements have the same outcome on a replica as on the primary.
+// constants, SHOW of a few settings, and commands that release cursors, channels and locks. In a session that holds
+// none of those, these statements have the same outcome on a replica as on the primary.
 
-import type { ParsedQuery, SessionEffect } from './parsed-query.ts';
+import type { ParsedQuery, SessionEffect, Statement } from './parsed-query.ts';
 
 /**
  * Settings that every role may change, and whose values PostgreSQL checks without the catalog (guc_parameters.dat).
@@ -30,6 +30,21 @@ const CATALOG_INDEPENDENT_SETTINGS: ReadonlySet<string> = new Set([
 ]);
 
 /**
+ * Settings that drivers read at connect. Every read on a replica already relies on that replica's values of them. Other
+ * settings may differ between the servers on purpose.
+ */
+const SETTINGS_SHOWN_BY_REPLICAS: ReadonlySet<string> = new Set([
+  'client_encoding',
+  'datestyle',
+  'intervalstyle',
+  'max_identifier_length',
+  'search_path',
+  'server_encoding',
+  'standard_conforming_strings',
+  'timezone',
+]);
+
+/**
  * The replicas that can run a session's setup. `fresh-replica` means that the outcome may depend on roles, privileges
  * or other objects, so the replica must have replayed every commit.
  */
@@ -37,24 +52,21 @@ export type SetupServer = 'any-replica' | 'fresh-replica';
 
 /** Returns the replicas that can run these queries, or null unless all of them only set up or clean a session. */
 export function findSetupServer(queries: readonly ParsedQuery[]): SetupServer | null {
-  if (queries.length === 0 || !queries.every(hasOnlySessionEffects)) return null;
+  if (queries.length === 0 || !queries.every(isOnlySetup)) return null;
   const servers = new Set(queries.flatMap(({ effects }) => effects.map(findServerForEffect)));
   if (servers.has(null)) return null;
   return servers.has('fresh-replica') ? 'fresh-replica' : 'any-replica';
 }
 
-const hasOnlySessionEffects = ({
-  onlySetsConstants,
-  sideEffects,
-  effects,
-  effectsByStatement,
-  hints,
-}: ParsedQuery): boolean =>
-  effects.length > 0 &&
+const isOnlySetup = ({ onlySetsConstants, sideEffects, statements, effectsByStatement, hints }: ParsedQuery): boolean =>
+  statements.length > 0 &&
   onlySetsConstants &&
   sideEffects === 'nothing' &&
   hints.route !== 'primary' &&
-  effectsByStatement.every(({ length }) => length > 0);
+  statements.every((statement, i) => effectsByStatement[i]!.length > 0 || isShownByReplicas(statement));
+
+const isShownByReplicas = ({ reason }: Statement): boolean =>
+  reason.code === 'show' && SETTINGS_SHOWN_BY_REPLICAS.has(reason.detail);
 
 function findServerForEffect(effect: SessionEffect): SetupServer | null {
   switch (effect.kind) {
