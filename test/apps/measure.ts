@@ -119,9 +119,9 @@ async function countReads(
 ): Promise<Pick<Measurement, 'primary' | 'replicas' | 'reasons'>> {
   const { members, term } = await cluster.waitUntilHealthy();
   const configure = async (name: string, value: string): Promise<void> => {
+    await query(cluster, {}, `ALTER SYSTEM SET ${name} = '${value}'`);
     for (const { port } of members) {
       const server = { port: String(port) };
-      await query(cluster, server, `ALTER SYSTEM SET ${name} = '${value}'`, 'SELECT pg_reload_conf()');
       await until(`the reload of ${name}`, async () => {
         const [row] = await query(cluster, server, `SHOW ${name}`);
         return row?.[name] === value || null;

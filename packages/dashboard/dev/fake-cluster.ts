@@ -48,6 +48,10 @@ export interface FakeMember {
  * are hard to produce. All its figures are made up.
  */
 export class FakeCluster implements ClusterFacade {
+  readonly settings: ClusterFacade['settings'] = {
+    read: async () => ({ cluster: {}, members: [] }),
+    change: () => Promise.reject(new Error('the fake cluster has no settings')),
+  };
   readonly token = 'dev';
   readonly members = new Map<MemberId, FakeMember>();
   term = 3;

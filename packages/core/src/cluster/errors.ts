@@ -100,6 +100,11 @@ export const ERROR_CATALOG = {
     action: 'Correct it. Nothing was started.',
     exit: 'usage',
   },
+  'bad-setting': {
+    message: 'The setting was refused: {why}.',
+    action: 'Nothing was changed. `understudy config get NAME` shows the current value.',
+    exit: 'usage',
+  },
   'bad-certificate': {
     message: 'The certificate {path} cannot be used: {why}.',
     action:

@@ -1,6 +1,7 @@
 // The types that all packages share: WAL positions, members, the cluster state, settings, errors and events.
 
 export * from './bytes.ts';
+export * from './cluster-settings.ts';
 export * from './did-you-mean.ts';
 export * from './duration.ts';
 export * from './errors.ts';

@@ -6,6 +6,7 @@
 // by "promising" the new term: the member records on disk that it will accept no more WAL from the primaries of lower
 // terms.
 
+import type { ClusterSettings } from './cluster-settings.ts';
 import type { Lsn } from './lsn.ts';
 import type { MemberId, MemberSpec } from './member.ts';
 import type { SlotHandover } from './replication-slot.ts';
@@ -144,6 +145,8 @@ export interface ClusterState {
   /** Present once an operator has run `understudy release`, which takes the cluster out of Understudy's management. */
   readonly released?: ReleaseCommandProgress | undefined;
   readonly durability: DurabilitySettings;
+  /** Absent until the first `understudy config set` or ALTER SYSTEM. */
+  readonly postgres?: ClusterSettings | undefined;
   /** Absent if the cluster has never had an archive. */
   readonly archive?: ArchiveSpec | undefined;
   /**
@@ -240,6 +243,13 @@ export interface MemberReport {
   readonly installedVersion?: number | null;
   /** Settings whose new values take effect only after a restart. */
   readonly pendingRestart?: readonly string[];
+  /** The `version` of the cluster's settings that the running server has loaded. */
+  readonly settingsVersion?: number;
+  /**
+   * The server's settings that affect the results of queries and are not at their built-in default. Each value is a
+   * digest, because an application's own settings may be secret. Absent until the agent has read them.
+   */
+  readonly resultSettings?: Readonly<Record<string, string>>;
   /** The server's values of the settings that must be at least as high on a replica as on its primary. */
   readonly limits?: HotStandbySettingValues | null;
   /** Set on a primary that accepts writes: an LSN that lies after all WAL records that the primary wrote at startup. */

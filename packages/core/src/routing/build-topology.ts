@@ -10,6 +10,7 @@
 import {
   type ClusterState,
   formatSourceHosts,
+  listSettingsThatChangeAnswers,
   type MemberId,
   type MemberReport,
   type PendingOperatorRequest,
@@ -83,7 +84,7 @@ function buildStandbyClusterTopology(
   return {
     term: state.rule?.term ?? 0,
     primary: { kind: 'absent', reason, elsewhere },
-    replicas: Object.keys(state.members).flatMap(id => toStandbyClusterReplica(state, id, reports.get(id)) ?? []),
+    replicas: Object.keys(state.members).flatMap(id => toStandbyClusterReplica(state, id, reports) ?? []),
     history: [],
   };
 }
@@ -96,10 +97,12 @@ function buildStandbyClusterTopology(
 function toStandbyClusterReplica(
   state: ClusterState,
   id: MemberId,
-  report: MemberReport | undefined,
+  reports: ReadonlyMap<MemberId, MemberReport>,
 ): RoutableServer | null {
+  const report = reports.get(id);
   const server = report?.server;
   if (server?.kind !== 'replica' || server.replayPaused || report?.isDamaged) return null;
+  if (state.rule && listSettingsThatChangeAnswers(report, reports.get(state.rule.primary)).length > 0) return null;
   if (state.members[id]?.lifecycle !== 'member' || report?.systemId !== state.systemId) return null;
   return toRoutableServer(state, id, server.timeline);
 }
@@ -184,6 +187,7 @@ function toReadableReplica(
     return null;
   if (getCollationStatus(report) === 'changed' && getCollationStatus(reports.get(rule.primary)) === 'unchanged')
     return null;
+  if (listSettingsThatChangeAnswers(report, reports.get(rule.primary)).length > 0) return null;
   // The replica is about to be shut down. Reads in flight may finish, but new ones go elsewhere.
   if (state.intent?.kind === 'restart' && state.intent.member === id) return null;
   if (state.members[id]?.lifecycle !== 'member' || report?.systemId !== state.systemId) return null;

@@ -165,6 +165,9 @@ const schema = z.looseObject({
     acksFrom: z.enum(['any-zone', 'other-zones']).default('any-zone'),
     maxLossBytes: z.number().nonnegative(),
   }),
+  postgres: z
+    .looseObject({ version: z.number().int().positive(), values: z.record(z.string(), z.string().nullable()) })
+    .optional(),
   archive: z
     .looseObject({ id: z.string().min(1), to: z.string().min(1).nullable(), begun: z.literal(true).optional() })
     .optional(),

@@ -167,6 +167,16 @@ test('replicas with the same collation change as the primary still serve reads',
   ).toEqual(['n2', 'n3']);
 });
 
+test('G10: a replica whose settings change results gets no reads', () => {
+  const [utc, tokyo] = [{ resultSettings: { timezone: 'a' } }, { resultSettings: { timezone: 'b' } }];
+  const reports = {
+    n1: { ...OPEN, ...utc },
+    n2: report('n2', streaming('n2'), tokyo),
+    n3: report('n3', streaming('n3'), utc),
+  };
+  expect(ids(topology({ reports }))).toEqual(['n3']);
+});
+
 describe('a replica', () => {
   const n2 = (found: ServerReport, change: Partial<MemberReport> = {}): ClusterOverrides => ({
     reports: { n2: report('n2', found, change) },

@@ -30,11 +30,12 @@ import { ActionExecutor } from './actions/executor.ts';
 import { requireSystemId } from './actions/repair.ts';
 import { LogAndSlotHousekeeping } from './maintenance/housekeeping.ts';
 import { isOnlyMemberOnHost, ServerMaintenance } from './maintenance/maintenance.ts';
+import { ClusterSettingsSync } from './maintenance/settings-sync.ts';
 import type { AgentOptions } from './messages.ts';
 import { IdleModeDetector } from './monitoring/idle-mode.ts';
 import { PeerReachabilityProbe } from './monitoring/peer-probe.ts';
-import { PendingRestartMonitor } from './monitoring/pending-restart.ts';
 import { ServerMonitor } from './monitoring/server-monitor.ts';
+import { SettingsMonitor } from './monitoring/settings-monitor.ts';
 import { SourceClusterMonitor } from './monitoring/source-monitor.ts';
 import type { InstalledBinaries } from './state/installed-binaries.ts';
 import { LocalAgentStateTracker } from './state/local-facts.ts';
@@ -95,7 +96,8 @@ export class Agent {
   readonly #executor: ActionExecutor;
   readonly #housekeeping: LogAndSlotHousekeeping;
   readonly #maintenance: ServerMaintenance;
-  readonly #pendingRestart: PendingRestartMonitor;
+  readonly #settingsMonitor: SettingsMonitor;
+  readonly #settingsSync: ClusterSettingsSync;
   readonly #peerProbe: PeerReachabilityProbe;
   readonly #sourceMonitor: SourceClusterMonitor;
   readonly #storeClient: AgentStoreClient;
@@ -126,7 +128,14 @@ export class Agent {
     this.#monitor = new ServerMonitor(deps.server, options.failover, monotonicMs, () => this.#idleMode.isIdle);
     this.#housekeeping = new LogAndSlotHousekeeping(deps.server, maintenanceClock);
     this.#maintenance = new ServerMaintenance({ server: deps.server, now: monotonicMs, maintenanceClock, emit, log });
-    this.#pendingRestart = new PendingRestartMonitor(deps.server, deps.binaries, monotonicMs, maintenanceClock);
+    this.#settingsMonitor = new SettingsMonitor(deps.server, deps.binaries, monotonicMs, maintenanceClock);
+    this.#settingsSync = new ClusterSettingsSync({
+      member: options.member,
+      server: deps.server,
+      reload: version => this.#settingsMonitor.reloadServer(version),
+      onFileChange: () => this.wake(),
+      onError: error => emit('decision', `The cluster's settings could not be applied: ${error.message}`),
+    });
     this.#peerProbe = new PeerReachabilityProbe(options.failover, () => this.#wakeup.notify());
     this.#sourceMonitor = new SourceClusterMonitor(
       options.member,
@@ -214,7 +223,7 @@ export class Agent {
     await this.#deps.server
       .applyOperatorSettings(postgres)
       .catch((error: Error) => this.#emit('decision', `PostgreSQL's settings could not be applied: ${error.message}`));
-    this.#pendingRestart.reset();
+    this.#settingsMonitor.reloadServer();
     this.wake();
   }
 
@@ -253,7 +262,7 @@ export class Agent {
       void this.#recordFailedStart();
     this.#monitor.reset();
     this.#localState.resetPostmasterState();
-    this.#pendingRestart.reset();
+    this.#settingsMonitor.reset();
     this.wake();
   }
 
@@ -349,8 +358,11 @@ export class Agent {
     );
     this.#updateIdleMode(now);
     this.#storeClient.publishReport(report, now, this.#extraIdleWaitMs());
+    const settingsProposal = this.#storeClient.state && this.#settingsSync.sync(this.#storeClient.state, report);
     if (report.server.kind === 'primary' || report.server.kind === 'replica')
-      this.#pendingRestart.checkIfDue().catch((error: Error) => log(`what a restart would change: ${error.message}`));
+      this.#settingsMonitor
+        .checkIfDue(() => this.#wakeup.notify())
+        .catch((error: Error) => log(`reading the settings: ${error.message}`));
     if (this.#storeClient.state) this.#sourceMonitor.runIfDue(this.#storeClient.state, report.server);
     this.#localState.recordSourceCluster(this.#sourceMonitor.observation);
     const view = this.#buildView();
@@ -370,6 +382,10 @@ export class Agent {
     // Alarms are not evaluated while the agent is busy, so the previous alarms stay in effect.
     if (!view.local.busy) this.#transitionEvents.updateAlarms(decisions);
     for (const decision of decisions) this.#executeDecision(decision);
+    // A change in flight keeps the agent busy, so the settings wait for other work and for a store that responds.
+    const isFree = !view.local.busy && decisions.every(({ action }) => action.kind === 'alarm');
+    if (settingsProposal && isFree && this.#storeClient.msSinceLastConfirmation(now) < view.config.leaseMs / 2)
+      void this.#storeClient.submitChange(settingsProposal.nextState, settingsProposal.reason, {});
   }
 
   /**
@@ -392,7 +408,10 @@ export class Agent {
       members: Object.fromEntries(members),
       local: this.#localState.snapshot(
         this.#deps.termPromiseFile.term,
-        this.#executor.busy || isSubmittingChange || this.#isObservationOutdatedByLoginError,
+        this.#executor.busy ||
+          isSubmittingChange ||
+          this.#settingsSync.delaysStart ||
+          this.#isObservationOutdatedByLoginError,
       ),
       storeSyncedAtMs: storeConfirmedAtMs,
       wallMs: Date.now(),
@@ -451,7 +470,7 @@ export class Agent {
       postmasterPid: this.#deps.server.pid,
       serverVersion: this.#monitor.observation?.serverVersion ?? null,
       startedAtMs: this.#monitor.observation?.startedAtMs ?? null,
-      ...this.#pendingRestart.reportFields,
+      ...this.#settingsMonitor.reportFields,
       openTerm: server.kind === 'primary' ? this.#localState.confirmedTerm : null,
       openLsn: server.kind === 'primary' ? this.#localState.confirmedBarrierLsn : null,
       xidBoundary: server.kind === 'primary' ? this.#localState.xidBoundary : null,

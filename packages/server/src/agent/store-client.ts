@@ -249,6 +249,8 @@ function joinDecisionRelevantFields(report: MemberReport): string {
     startedAtMs,
     report.restart?.before,
     pendingRestart?.join(),
+    report.settingsVersion,
+    JSON.stringify(report.resultSettings),
     installedVersion,
     sight?.reached.join(),
     sight?.refused?.join(),

@@ -15,6 +15,7 @@ import { addOperationRoutes, buildRestartRequest, resolveMemberId, validateReque
 import { removeUrlPassword } from './redact.ts';
 import { eventsQuerySchema, type PlanQueryParameters, planQuerySchema } from './schemas.ts';
 import { isBearerToken, rejectCrossSiteRequests, rejectDnsRebinding, requireToken } from './security.ts';
+import { addSettingsRoutes } from './settings.ts';
 import { createStatementSampleStream } from './statements.ts';
 import { addTopologyRoute } from './topology.ts';
 import { addTourRoutes } from './tour.ts';
@@ -55,6 +56,7 @@ export function createApi(facade: ClusterFacade, options: ApiOptions): Hono {
   addReadRoutes(app, facade, options);
   addTopologyRoute(app, facade);
   addOperationRoutes(app, facade);
+  addSettingsRoutes(app, facade);
   addTourRoutes(app, facade);
   addDashboardRoutes(app, facade, options.dashboardDirectory);
   return app;

@@ -1,12 +1,12 @@
 // The interface between the HTTP API and the running cluster. The API depends only on `ClusterFacade`, so tests and the
 // dashboard's development server can supply a fake.
 
-import type { ClusterEvent, ClusterState, MemberId } from '@understudy/core/cluster';
+import type { ClusterEvent, ClusterState, MemberId, SettingChanges } from '@understudy/core/cluster';
 import type { OperationPlan, OperationRequest } from '@understudy/core/failover';
 import type { StatementSample, Topology } from '@understudy/core/routing';
 import type { ServerStatistics } from '../postgres/instance/statistics.ts';
 import type { EtcdNodeStatus } from '../store/etcd/nodes.ts';
-import type { StatusDocument, StatusSample, TourChapter, TourStatus } from './types.ts';
+import type { SettingsResponse, StatusDocument, StatusSample, TourChapter, TourStatus } from './types.ts';
 
 export type { OperationRequest };
 
@@ -60,6 +60,7 @@ export interface ClusterFacade {
   /** The dry run of `perform`: changes nothing, and throws the error with which `perform` would be refused now. */
   plan(request: OperationRequest): Promise<OperationPlanWithWarnings>;
   readonly tour: TourController;
+  readonly settings: SettingsController;
   /** The bearer token that operations require. */
   readonly token: string;
   /**
@@ -88,4 +89,11 @@ export interface TourController {
   play(chapter: string): Promise<TourChapter>;
   /** Stops the workload and removes everything that the tour created. */
   stop(): Promise<TourStatus>;
+}
+
+/** Reads and changes the PostgreSQL settings of the cluster. */
+export interface SettingsController {
+  read(): Promise<SettingsResponse>;
+  /** Waits up to `timeoutMs` until every running server has reloaded. Throws `bad-setting` and `timed-out`. */
+  change(changes: SettingChanges, isDryRun: boolean, timeoutMs: number): Promise<OperationResult>;
 }

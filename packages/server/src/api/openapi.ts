@@ -4,6 +4,7 @@ import * as z from 'zod';
 import { HEALTH_CHECKS } from './health.ts';
 import { API_OPERATIONS } from './operations.ts';
 import * as schemas from './schemas.ts';
+import { settingsChangeSchema } from './settings.ts';
 
 type Json = Readonly<Record<string, unknown>>;
 
@@ -18,6 +19,7 @@ export const RESPONSE_SCHEMAS: Readonly<Record<string, z.ZodType>> = {
   Plan: schemas.operationPlanResponseSchema,
   Health: schemas.healthResponseSchema,
   Url: schemas.connectionUrlResponseSchema,
+  Settings: schemas.settingsResponseSchema,
   Tour: schemas.tourResponseSchema,
   TourChapter: schemas.tourChapterSchema,
   OperationResult: schemas.operationResultSchema,
@@ -175,7 +177,10 @@ function readOnlyPaths(): Json {
       [queryParameter('role', 'Who to connect to.', { enum: ['router', 'primary', 'replica'], default: 'router' })],
       { security: token },
     ),
-    '/openapi.json': get('This document.', jsonResponse('OpenApi', 'OpenAPI 3.1.')),
+    '/openapi.json': get('This document.', {
+      description: 'OpenAPI 3.1.',
+      content: { 'application/json': { schema: { type: 'object' } } },
+    }),
   };
 }
 
@@ -202,6 +207,19 @@ function operationPaths(): Json {
   });
   return {
     ...Object.fromEntries(paths),
+    '/settings': {
+      get: {
+        summary: "The cluster's PostgreSQL settings, and the values on each member.",
+        security,
+        responses: { 200: jsonResponse('Settings', 'The settings.'), default: ERROR_RESPONSE },
+      },
+      post: {
+        summary: 'Change PostgreSQL settings on all members.',
+        security,
+        requestBody: { required: true, content: { 'application/json': { schema: jsonSchema(settingsChangeSchema) } } },
+        responses: { 200: jsonResponse('OperationResult', 'Done.'), default: ERROR_RESPONSE },
+      },
+    },
     '/tour': {
       get: tourOperation('The guided tour as far as it has come.', 'The tour.', {}),
       post: tourOperation('Begin the tour: a small blog works.', 'It is on.'),

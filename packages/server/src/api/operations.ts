@@ -2,7 +2,7 @@
 
 import { isMemberId, type MemberId, UnderstudyError } from '@understudy/core/cluster';
 import type { RestartRequest } from '@understudy/core/failover';
-import type { Context, Hono } from 'hono';
+import type { Context, Hono, MiddlewareHandler } from 'hono';
 import { bodyLimit } from 'hono/body-limit';
 import * as z from 'zod';
 import type { ClusterFacade, OperationRequest } from './facade.ts';
@@ -16,7 +16,7 @@ const BODY_LIMIT_BYTES = 16 * 1024;
  * How long to wait for an operation if the request sets no timeout. The long timeout is for operations that copy all
  * data or act on every server in turn.
  */
-const DEFAULT_TIMEOUT_MS = { normal: 30_000, long: 600_000 } as const;
+export const DEFAULT_TIMEOUT_MS = { normal: 30_000, long: 600_000 } as const;
 
 const LONG_OPERATIONS: ReadonlySet<OperationRequest['kind']> = new Set([
   'add-replica',
@@ -48,7 +48,8 @@ export interface ApiOperation {
  * continues.
  */
 const MAX_TIMEOUT_MS = 3_600_000;
-const timeoutMs = z.number().int().min(1).max(MAX_TIMEOUT_MS).optional();
+export const timeoutMsSchema: z.ZodOptional<z.ZodNumber> = z.number().int().min(1).max(MAX_TIMEOUT_MS).optional();
+const timeoutMs = timeoutMsSchema;
 const timeoutOnlyBody = z.strictObject({ timeoutMs });
 const optionalBoolean = z.boolean().optional();
 
@@ -157,13 +158,20 @@ export const API_OPERATIONS: readonly ApiOperation[] = [
   defineSimpleOperation('shutdown', 'Stop the cluster cleanly.'),
 ];
 
-/** Registers the routes that change the cluster. All of them require the token and reject cross-site requests. */
-export function addOperationRoutes(app: Hono, facade: ClusterFacade): void {
-  const guards = [
+/** Returns the middleware that rejects cross-site requests, requires the token, and limits the body. */
+export function createOperationGuards(
+  facade: ClusterFacade,
+): readonly [MiddlewareHandler, MiddlewareHandler, MiddlewareHandler] {
+  return [
     rejectCrossSiteRequests(),
     requireToken(facade),
     bodyLimit({ maxSize: BODY_LIMIT_BYTES, onError: throwBodyTooLarge }),
-  ] as const;
+  ];
+}
+
+/** Registers the routes that change the cluster. */
+export function addOperationRoutes(app: Hono, facade: ClusterFacade): void {
+  const guards = createOperationGuards(facade);
   for (const { method, path, parse } of API_OPERATIONS) {
     app[method](path, ...guards, async c => {
       const { request, timeoutMs: waitMs } = parse(await readJsonBody(c), facade, c.req.param('id') ?? '');
@@ -186,7 +194,7 @@ function throwBodyTooLarge(): never {
 }
 
 /** Parses the request's body as JSON. An empty body counts as an empty object. Throws `bad-request`. */
-async function readJsonBody(c: Context): Promise<unknown> {
+export async function readJsonBody(c: Context): Promise<unknown> {
   const text = await c.req.text();
   try {
     return text.trim() === '' ? {} : JSON.parse(text);

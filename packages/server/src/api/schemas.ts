@@ -254,6 +254,27 @@ export const topologyResponseSchema: z.ZodType<types.TopologyResponse> = z.stric
 });
 export const connectionUrlResponseSchema: z.ZodType<types.ConnectionUrlResponse> = z.strictObject({ url: z.string() });
 
+export const settingsResponseSchema: z.ZodType<types.SettingsResponse> = z.strictObject({
+  cluster: z.record(z.string(), z.string()),
+  members: z.array(
+    z.strictObject({
+      id: z.string(),
+      settings: z
+        .array(
+          z.strictObject({
+            name: z.string(),
+            value: z.string(),
+            source: z.string(),
+            isPendingRestart: z.boolean(),
+            affectsResults: z.boolean(),
+            isReadOnly: z.boolean(),
+          }),
+        )
+        .nullable(),
+    }),
+  ),
+});
+
 const errorBody = z.strictObject({
   code: z.enum(Object.keys(ERROR_CATALOG) as ErrorCode[]),
   message: z.string(),

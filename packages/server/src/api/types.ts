@@ -340,3 +340,24 @@ export interface TourMeasurement {
   readonly label: string;
   readonly value: string;
 }
+
+/** The response of GET /settings. */
+export interface SettingsResponse {
+  /** The settings that were made for all members, with `understudy config set` or ALTER SYSTEM. */
+  readonly cluster: Readonly<Record<string, string>>;
+  /** `settings` is null if the member's server did not respond. */
+  readonly members: readonly { readonly id: MemberId; readonly settings: readonly MemberSetting[] | null }[];
+}
+
+/** The value that a server gives to a session whose role and database have none of their own. */
+export interface MemberSetting {
+  readonly name: string;
+  readonly value: string;
+  /** The name of the file that sets it, or else pg_settings.source, such as `default`. */
+  readonly source: string;
+  readonly isPendingRestart: boolean;
+  /** True if a replica gets no reads while its value differs from the primary's. */
+  readonly affectsResults: boolean;
+  /** True for values that only describe the server, such as server_version. */
+  readonly isReadOnly: boolean;
+}

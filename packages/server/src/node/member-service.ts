@@ -26,7 +26,8 @@ import { isWildcardAddress } from '../cluster-dir/tls.ts';
 import type { Logger } from '../log/log.ts';
 import { OperationRunner } from '../operations/operation-runner.ts';
 import { deriveAgentLogin } from '../postgres/client/credentials.ts';
-import { type PostgresProvider } from '../postgres/index.ts';
+import { validateSettings } from '../postgres/config/validate.ts';
+import type { OsAccount, PostgresProvider } from '../postgres/index.ts';
 import { buildAgentOptions } from '../provision/agent-options.ts';
 import { buildArchiverOptions, selectServersToArchiveFrom } from '../provision/archive-config.ts';
 import { etcdOptionsWithCurrentCertificates } from '../provision/etcd-certificate.ts';
@@ -88,6 +89,7 @@ export interface MemberServiceDeps {
   readonly paths: ClusterPaths;
   readonly secrets: MachineSecrets;
   readonly provider: PostgresProvider;
+  readonly account: OsAccount | null;
   /** The address that PostgreSQL listens on. */
   readonly listenHost: string;
   readonly store: EtcdStore;
@@ -140,6 +142,7 @@ export class MemberService {
       events: this.#events,
       secrets: () => secrets.current,
       settings: config.settings,
+      validatePostgresSettings: settings => validateSettings(deps.provider, deps.account, settings),
       major: deps.provider.version.major,
       directory: clusterPaths(config.settings.data).root,
       machineTls: config.machineTls,

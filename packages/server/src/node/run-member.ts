@@ -71,6 +71,7 @@ export async function runMemberService(
         paths,
         secrets: new MachineSecrets(config.secretsPath, store),
         provider,
+        account,
         listenHost,
         store,
         readConfig,

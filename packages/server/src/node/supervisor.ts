@@ -21,6 +21,7 @@ import type { ProgressListener } from '../cluster-dir/progress.ts';
 import { removeRuntimeFile, writeRuntimeFile } from '../cluster-dir/runtime-file.ts';
 import { listRouterCertificatePaths, loadRouterTls } from '../cluster-dir/tls.ts';
 import { OperationRunner } from '../operations/operation-runner.ts';
+import { validateSettings } from '../postgres/config/validate.ts';
 import { buildArchiverOptions, selectServersToArchiveFrom } from '../provision/archive-config.ts';
 import { describeRecoveredData } from '../provision/origin.ts';
 import { type PreparedCluster, requireValidPostgresSettings } from '../provision/prepare-cluster.ts';
@@ -127,6 +128,7 @@ export class Supervisor {
       events: this.#events,
       secrets: () => cluster.secrets,
       settings: options.settings,
+      validatePostgresSettings: settings => validateSettings(cluster.provider, cluster.account, settings),
       major: cluster.provider.version.major,
       directory: cluster.paths.root,
       machineTls: null,

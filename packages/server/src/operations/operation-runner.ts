@@ -6,7 +6,7 @@ import { setTimeout } from 'node:timers/promises';
 import { type ClusterEvent, type ClusterState, type Settings, standbyClusterSlotName } from '@understudy/core/cluster';
 import { describeLostLogicalSlots, type OperationPlan } from '@understudy/core/failover';
 import type { StatementSample, Topology } from '@understudy/core/routing';
-import { MAX_VERSION_REPORT_DELAY_MS } from '../agent/monitoring/pending-restart.ts';
+import { MAX_VERSION_REPORT_DELAY_MS } from '../agent/monitoring/settings-monitor.ts';
 import type {
   ClusterFacade,
   ClusterResourceUsage,
@@ -25,6 +25,7 @@ import { listSwitchoverWarnings } from '../postgres/instance/unlogged.ts';
 import { checkSourceCluster, parseStandbyOfOption, readStandbySourcePassword } from '../provision/standby-source.ts';
 import { type InfrastructureProbes, ResourceUsageCache } from '../status/resource-usage-cache.ts';
 import { Tour } from '../tour/tour.ts';
+import { ClusterSettingsController, type SettingsValidator } from './cluster-settings.ts';
 import { ConnectionUrls } from './connection-urls.ts';
 import { OperationContext, type OperationContextDeps } from './context.ts';
 import { moveMember } from './member-move.ts';
@@ -37,6 +38,7 @@ import { demoteToStandbyCluster, promoteStandbyCluster, waitForPromotionVerdict 
 export interface OperationRunnerDeps extends OperationContextDeps {
   readonly secrets: () => ClusterSecrets;
   readonly settings: Settings;
+  readonly validatePostgresSettings: SettingsValidator;
   /** The major version of the PostgreSQL binaries. */
   readonly major: number;
   /** The cluster directory on this machine. */
@@ -62,6 +64,7 @@ export interface OperationRunnerDeps extends OperationContextDeps {
  */
 export class OperationRunner implements ClusterFacade {
   readonly tour: Tour;
+  readonly settings: ClusterSettingsController;
   readonly #adoptedServer: AdoptedServer | null;
   readonly #paths: ClusterPaths;
   readonly #deps: OperationRunnerDeps;
@@ -83,6 +86,7 @@ export class OperationRunner implements ClusterFacade {
       isRestartRunning: this.#rollingRestart.isRunning,
     }));
     this.#urls = new ConnectionUrls(deps);
+    this.settings = new ClusterSettingsController(this.#context, this.#urls, deps.validatePostgresSettings);
     this.#primaryChanger = new PrimaryChanger(this.#context, deps.events, () => this.#urls.primaryEndpoint());
     this.#rollingRestart = new RollingRestart(this.#context, this.#primaryChanger);
     this.#resourceUsageCache = new ResourceUsageCache({

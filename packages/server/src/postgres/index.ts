@@ -7,7 +7,6 @@ export { ConnectionCache } from './client/connection-cache.ts';
 export type { Credentials } from './client/credentials.ts';
 export { installTlsFiles, type TlsFilePaths } from './client/tls-files.ts';
 export { type AdoptionRecord, readAdoptionRecord } from './config/adoption-record.ts';
-export type { PendingRestartSettings } from './config/pending-restart.ts';
 export { readDefaultHotStandbyLimits } from './config/recovery-settings.ts';
 export {
   computeWalLimits,

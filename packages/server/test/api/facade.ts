@@ -142,6 +142,11 @@ export class FakeClusterFacade implements ClusterFacade {
     return this.currentLoad;
   }
 
+  readonly settings: ClusterFacade['settings'] = {
+    read: async () => ({ cluster: {}, members: [] }),
+    change: async () => ({ message: 'Changed.', member: null, term: 1 }),
+  };
+
   readonly tour: TourController = {
     status: () => TOUR,
     start: async () => ({ ...TOUR, state: 'on' }),

@@ -48,6 +48,7 @@ export type ServerProblemAlarmCode =
   | 'primary-damaged'
   | 'tablespace-shared'
   | 'collation-changed'
+  | 'settings-differ'
   | 'vacuum-held-back'
   | 'slot-invalidated'
   | 'slot-handover-impossible'
@@ -206,6 +207,11 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
       'Text is sorted differently on this machine, so indexes on text may miss rows. A replica gets no reads until this is solved, unless the primary has the same problem.',
     remedy:
       'Install the same release of the operating system on all machines. If this is the primary, rebuild the indexes (REINDEX DATABASE name), then run ALTER DATABASE name REFRESH COLLATION VERSION.',
+  },
+  'settings-differ': {
+    sentence: 'This replica would answer some queries differently from the primary, so it gets no reads.',
+    remedy:
+      '`understudy config diff` shows the values. `understudy config set NAME VALUE` gives all members the same one; a few settings then need `understudy restart`.',
   },
   'vacuum-held-back': {
     sentence: 'Dead rows cannot be removed, so tables and indexes grow and queries get slower.',

@@ -8,13 +8,14 @@
 // In the cluster state, `rule.primary` is the elected primary, and `released` is set once Understudy has stopped
 // managing the cluster.
 
-import type {
-  ClusterState,
-  EventKind,
-  MemberId,
-  MemberReport,
-  ServerProblem,
-  UnsavedEvent,
+import {
+  type ClusterState,
+  type EventKind,
+  listSettingsThatChangeAnswers,
+  type MemberId,
+  type MemberReport,
+  type ServerProblem,
+  type UnsavedEvent,
 } from '@understudy/core/cluster';
 import type { AgentView, ServerProblemAlarmCode } from '@understudy/core/failover';
 import type { PostgresServer } from '../../postgres/index.ts';
@@ -156,7 +157,14 @@ export class ServerMaintenance {
     if (!view.local.busy && view.state.paused === null && view.state.released === undefined)
       this.#repairManagedObjects(mayWrite);
     this.#checkData(view, report);
+    this.#compareSettings(view, report);
     this.#maintainReplication(view, report, acceptsWrites);
+  }
+
+  #compareSettings({ state, members }: AgentView, report: MemberReport): void {
+    const primary = state.rule === null ? undefined : members[state.rule.primary]?.report;
+    const names = report.server.kind === 'replica' ? listSettingsThatChangeAnswers(report, primary) : [];
+    this.#problems.update('settings-differ', names.length === 0 ? null : `The primary has another ${names.join(', ')}`);
   }
 
   #maintainReplication(view: AgentView, { server }: MemberReport, acceptsWrites: boolean): void {

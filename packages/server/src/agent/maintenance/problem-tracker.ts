@@ -11,6 +11,7 @@ const GRACE_PERIOD_MS = 5000;
 const TRANSIENT_CODES: ReadonlySet<ServerProblemAlarmCode> = new Set([
   'login-refused',
   'own-objects-lost',
+  'settings-differ',
   'subscription-unprotected',
 ]);
 

@@ -8,6 +8,7 @@ import type {
   EventsResponse,
   OperationPlanResponse,
   ResourceUsageResponse,
+  SettingsResponse,
   StatusDocument,
   TourChapter,
   TourStatus,
@@ -80,6 +81,10 @@ export class ApiClient {
     const params = new URLSearchParams();
     for (const [name, value] of Object.entries(query)) if (value !== undefined) params.set(name, value);
     return (await this.#getJson(`/plan?${params}`, timeoutMs)) as OperationPlanResponse;
+  }
+
+  async settings(): Promise<SettingsResponse> {
+    return (await this.#getJson('/settings')) as SettingsResponse;
   }
 
   async tour(): Promise<TourStatus> {

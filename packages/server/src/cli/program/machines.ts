@@ -2,7 +2,7 @@
 // that set up the machines.
 
 import { CONSISTENCY_LEVELS, TLS_MODES } from '@understudy/core/cluster';
-import { type Command, Option } from 'commander';
+import { type Command } from 'commander';
 import type { MachineCommandOptions } from '../commands/machine/steps.ts';
 import type { CommonCliOptions } from '../context/command-context.ts';
 import {
@@ -118,15 +118,6 @@ export function addMultiMachineCommands(program: Command, define: DefineCommand)
     .option('--at <time>', 'with --from: the moment to restore, such as 10m-ago (default: latest)');
   hideClusterSelectionOptions(init);
   addMachineSubcommands(program, define);
-  const config = program.command('config').description('Print configuration files.');
-  define(
-    config,
-    'example',
-    'Print a commented configuration file.',
-    () => import('../commands/config-example.ts'),
-  ).addOption(
-    new Option('--kind <kind>', 'the command that uses the file').choices(['up', 'member', 'proxy']).default('up'),
-  );
 }
 
 /** Adds the `machine` subcommands, which root runs on each machine of the cluster. */

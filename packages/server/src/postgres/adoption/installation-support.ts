@@ -4,7 +4,7 @@
 import { existsSync } from 'node:fs';
 import { mkdtemp, rm } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
-import { delimiter, join } from 'node:path';
+import { join } from 'node:path';
 import {
   EXTENSION_PATH_SETTINGS,
   type InstallationSupport,
@@ -15,6 +15,7 @@ import {
 } from '@understudy/core/adoption';
 import type { PostgresSettings } from '@understudy/core/cluster';
 import pg from 'pg';
+import { listLibraryFiles } from '../config/libraries.ts';
 import type { ServerSpec } from '../config/spec.ts';
 import { validateSettings } from '../config/validate.ts';
 import { runSingleUser } from '../instance/single-user.ts';
@@ -109,7 +110,9 @@ export async function probeInstallation(
     missingExtensions: unique(databases.flatMap(database => database.extensions)).filter(
       name => !extensions.split('/').includes(name),
     ),
-    missingLibraries: unique(libraries).filter(name => !libraryExists(name, libraryDirectory, libraryPath)),
+    missingLibraries: unique(libraries).filter(
+      name => !listLibraryFiles(name, libraryDirectory, libraryPath).some(existsSync),
+    ),
     missingLibcLocales: locales.filter((_, i) => localeAnswers[i]!.error !== undefined),
     collations: collations.flatMap((collation, i) => {
       const answer = collationAnswers[i]!;
@@ -121,18 +124,6 @@ export async function probeInstallation(
     }),
     rejectedSettings: await findRejectedSettings(installation, settings),
   };
-}
-
-/**
- * Looks for a library as PostgreSQL does (expand_dynamic_library_name in dfmgr.c). Loading it would not do, because
- * many libraries fail unless they are preloaded.
- */
-function libraryExists(name: string, libraryDirectory: string, libraryPath: string): boolean {
-  const baseName = name.replace(/^\$libdir\/(?!.*\/)/, '');
-  const searched = baseName.includes('/') ? [] : libraryPath.split(delimiter).map(folder => join(folder, baseName));
-  return [...searched, ...(name.includes('/') ? [name] : [])]
-    .map(path => path.replace(/^\$libdir/, () => libraryDirectory))
-    .some(path => ['', '.so', '.dylib', '.dll'].some(suffix => existsSync(`${path}${suffix}`)));
 }
 
 async function findRejectedSettings(

@@ -188,12 +188,10 @@ export async function writeDefaultsFile(
   account: OsAccount | null,
   dataDirectory: string,
   settings: ServerSettings,
-): Promise<'written' | 'same'> {
+): Promise<void> {
   const path = join(dataDirectory, 'understudy-defaults.conf');
   const text = renderDefaultsConf(settings);
-  if (readIfExists(path) === text) return 'same';
-  await writeFileAtomically(account, path, text);
-  return 'written';
+  if (readIfExists(path) !== text) await writeFileAtomically(account, path, text);
 }
 
 /**
@@ -252,7 +250,7 @@ export async function removeAutoConfOverrides(
   return names;
 }
 
-function readIfExists(path: string): string {
+export function readIfExists(path: string): string {
   try {
     return readFileSync(path, 'utf8');
   } catch (error) {

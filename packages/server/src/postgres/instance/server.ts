@@ -15,10 +15,10 @@ import { type Credentials, superuserLoginWithFallbacks } from '../client/credent
 import { pingServer } from '../client/ping.ts';
 import { socketDirectory } from '../client/unix-socket.ts';
 import { reconcileHbaRules } from '../config/managed-hba.ts';
-import { type PendingRestartSettings, readPendingRestartSettings } from '../config/pending-restart.ts';
 import { findSettingsLowerThanOnPrimary } from '../config/recovery-settings.ts';
 import { REPLICATION_ROLE, type ReplicationSettings, type Upstream } from '../config/settings.ts';
 import { loadReplicationSettings, removeAutoConfOverrides, writeDefaultsFile } from '../config/settings-files.ts';
+import { readSettingsReport, type SettingsReport } from '../config/settings-report.ts';
 import { type ServerSpec } from '../config/spec.ts';
 import type { SynchronousStandbyNames } from '../config/synchronous-names.ts';
 import { readControlFile } from '../formats/control-file.ts';
@@ -137,13 +137,12 @@ export class PostgresServer {
     this.#objectReconciler = new ManagedObjectReconciler(credentials);
   }
 
-  /** Applies the operator's PostgreSQL settings: by a reload where possible, and otherwise at the next start. */
+  /** Writes the operator's PostgreSQL settings. They take effect at the next reload or start. */
   async applyOperatorSettings(operatorSettings: PostgresSettings): Promise<void> {
     const { account, paths, provider, settings } = this.#spec;
     this.#spec = { ...this.#spec, settings: { ...settings, operatorSettings } };
     if (!(await hasDataDirectory(paths, provider))) return;
-    const writeResult = await writeDefaultsFile(account, paths.dataDirectory, this.#spec.settings);
-    if (writeResult === 'written' && this.#postmaster) this.reload();
+    await writeDefaultsFile(account, paths.dataDirectory, this.#spec.settings);
   }
 
   /** The PID of the postmaster that this object started or attached to, or null if none is running. */
@@ -538,12 +537,9 @@ export class PostgresServer {
     );
   }
 
-  /**
-   * Returns the settings that await a restart. Also returns the running and the configured value of each limit that
-   * must be at least as high on a standby as on its primary, such as max_connections.
-   */
-  async readPendingRestartSettings(timeoutMs: number): Promise<PendingRestartSettings> {
-    return await this.#withConnection(timeoutMs, readPendingRestartSettings);
+  /** Returns what the member's report says about the settings, and the wall-clock time of their last reload. */
+  async readSettingsReport(timeoutMs: number): Promise<SettingsReport> {
+    return await this.#withConnection(timeoutMs, readSettingsReport);
   }
 
   /**

@@ -211,7 +211,7 @@ describe.each(availableProviders())('replication with the %s provider', kind => 
     await n2.server.stop(10_000);
     await startReplica(n1, n2, 1);
     expect(await n2.server.observe(20_000)).toMatchObject({ kind: 'replica', replayPaused: false });
-    expect(await n2.server.readPendingRestartSettings(20_000)).toMatchObject({ pendingRestart: [] });
+    expect(await n2.server.readSettingsReport(20_000)).toMatchObject({ pendingRestart: [] });
     await sql(n1, 'CREATE TABLE after_it (i int)');
     await eventually(
       async () => (await sql(n2, "SELECT 1 FROM pg_class WHERE relname = 'after_it'")).length > 0,

@@ -1,10 +1,14 @@
-// Finds the settings of a running server that are waiting for a restart.
+// Reads what a member reports about its running server's settings.
 
 import { HOT_STANDBY_SETTINGS, type HotStandbySettingValues } from '@understudy/core/cluster';
 import type { Connection } from '../client/connection.ts';
+import { readConfigLoadTimeMs, readResultSettingDigests } from './current-settings.ts';
 
-/** The settings that a restart of a running server would change. */
-export interface PendingRestartSettings {
+export interface SettingsReport {
+  /** When the server last read its configuration files, by its wall clock. */
+  readonly loadedAtMs: number;
+  /** See `MemberReport.resultSettings`. */
+  readonly resultSettings: Readonly<Record<string, string>>;
   /** The names of the settings that await a restart. */
   readonly pendingRestart: readonly string[];
   /**
@@ -36,16 +40,16 @@ const PENDING_RESTART_SQL = `SELECT s.name, s.setting, s.pending_restart AND NOT
     FROM pg_catalog.pg_file_settings ORDER BY pg_catalog.lower(name), seqno DESC) f ON f.name = pg_catalog.lower(s.name)
   WHERE (s.pending_restart AND NOT ${SET_BY_AGENT_SQL}) OR s.name IN (${HOT_STANDBY_NAMES_SQL}) ORDER BY s.name`;
 
-/**
- * Returns the settings that await a restart, and the running and configured values of the hot standby limits. Throws
- * connection errors.
- */
-export async function readPendingRestartSettings(connection: Connection): Promise<PendingRestartSettings> {
+/** Throws connection errors. */
+export async function readSettingsReport(connection: Connection): Promise<SettingsReport> {
+  const loadedAtMs = await readConfigLoadTimeMs(connection);
   const [rows = []] = await connection.query(PENDING_RESTART_SQL);
   const limits = rows.filter(row => (HOT_STANDBY_SETTINGS as readonly string[]).includes(row['name'] ?? ''));
   const valuesByName = (column: 'setting' | 'configured'): Record<string, number> =>
     Object.fromEntries(limits.map(row => [row['name'], Number(row[column])] as const));
   return {
+    loadedAtMs,
+    resultSettings: await readResultSettingDigests(connection),
     pendingRestart: rows.filter(row => row['pending'] === 't').map(row => row['name'] ?? ''),
     limits: { running: valuesByName('setting'), configured: valuesByName('configured') },
   };

@@ -1,0 +1,85 @@
+// The PostgreSQL settings that belong to the cluster. `understudy config set` and ALTER SYSTEM on the primary change
+// them in the cluster state, and every agent copies them into its server's postgresql.auto.conf.
+
+import { UnderstudyError } from './errors.ts';
+import { type PostgresSettings, validatePostgresSetting } from './postgres-settings.ts';
+import type { ClusterState, MemberReport } from './state.ts';
+
+/** Values by lower-case name. Null means that the setting was reset, so that no member's ALTER SYSTEM sets it. */
+export type SettingChanges = Readonly<Record<string, string | null>>;
+
+export interface ClusterSettings {
+  /** Increases with each change. A member reports the version that its server has loaded. */
+  readonly version: number;
+  readonly values: SettingChanges;
+}
+
+/** PostgreSQL has about 400 settings. */
+export const MAX_CLUSTER_SETTINGS = 500;
+
+/** PostgreSQL accepts these on the command line, but not in a file (GUC_DISALLOW_IN_FILE in guc_tables.c). */
+const SESSION_ONLY_NAME = /^(role|seed|session_authorization|transaction_(deferrable|isolation|read_only))$/;
+
+/** A replica needs Understudy's own values of these, which postgresql.auto.conf would override. */
+const PRIMARY_ONLY_NAME =
+  /^(wal_receiver_timeout|wal_retrieve_retry_interval|recovery_end_command|archive_cleanup_command)$/;
+
+/** Returns why the cluster cannot hold this setting, as a phrase that follows its name, or null if it can. */
+export function validateClusterSetting(name: string, value: string | null): string | null {
+  if (name === 'cluster_name') return 'identifies one server';
+  if (PRIMARY_ONLY_NAME.test(name)) return 'would disturb the replicas, and can only be set under `postgres:`';
+  return SESSION_ONLY_NAME.test(name) ? 'can only be set in a session' : validatePostgresSetting(name, value ?? '');
+}
+
+/**
+ * Returns the state with the changes, or the same object if it has them already. Throws `bad-setting` beyond
+ * `MAX_CLUSTER_SETTINGS`.
+ */
+export function withSettingChanges(state: ClusterState, changes: SettingChanges): ClusterState {
+  const { version = 0, values = {} } = state.postgres ?? {};
+  if (listChangedSettings(values, { ...values, ...changes }).length === 0) return state;
+  const entries = Object.entries({ ...values, ...changes });
+  // The members have long since applied the oldest resets.
+  const oldResets = entries.filter(([name, value]) => value === null && !Object.hasOwn(changes, name));
+  const dropped = new Set(oldResets.slice(0, Math.max(0, entries.length - MAX_CLUSTER_SETTINGS)));
+  if (entries.length - dropped.size > MAX_CLUSTER_SETTINGS)
+    throw new UnderstudyError('bad-setting', { why: `a cluster holds at most ${MAX_CLUSTER_SETTINGS} settings` });
+  const kept = Object.fromEntries(entries.filter(entry => !dropped.has(entry)));
+  return { ...state, postgres: { ...state.postgres, version: version + 1, values: kept } };
+}
+
+/** Returns the sorted names that have different values, or that only one of the arguments has. */
+export function listChangedSettings(before: SettingChanges, after: SettingChanges): readonly string[] {
+  const [a, b] = [new Map(Object.entries(before)), new Map(Object.entries(after))];
+  return [...new Set([...a.keys(), ...b.keys()])].filter(name => a.get(name) !== b.get(name)).sort();
+}
+
+/** Returns what ALTER SYSTEM did between two versions of postgresql.auto.conf, as far as the cluster can hold it. */
+export function findAlterSystemChanges(before: PostgresSettings, after: PostgresSettings): SettingChanges {
+  const values = new Map(Object.entries(after));
+  const changes = listChangedSettings(before, after).map(name => [name, values.get(name) ?? null] as const);
+  return Object.fromEntries(changes.filter(([name, value]) => validateClusterSetting(name, value) === null));
+}
+
+/**
+ * Returns the settings that make a member answer queries differently from the primary, as far as both have reported.
+ */
+export function listSettingsThatChangeAnswers(
+  member: MemberReport | undefined,
+  primary: MemberReport | undefined,
+): readonly string[] {
+  return member?.resultSettings && primary?.resultSettings
+    ? listChangedSettings(member.resultSettings, primary.resultSettings)
+    : [];
+}
+
+/** Removes the differences between common spellings of one value, such as `'iso, mdy'` and `ISO,MDY`. */
+export function normalizeSettingValue(name: string, value: string): string {
+  // Case matters in a quoted schema name, and in an application's own setting.
+  const text = name === 'search_path' || name.includes('.') ? value : value.toLowerCase();
+  if (name === 'timezone') return text.replace(/^etc\//, '').replace(/^gmt$/, 'utc');
+  return text
+    .replace(/\s*,\s*/g, ',')
+    .replace(/^true$/, 'on')
+    .replace(/^false$/, 'off');
+}

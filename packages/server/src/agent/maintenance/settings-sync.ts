@@ -1,0 +1,161 @@
+// Keeps the local postgresql.auto.conf and the cluster's settings in agreement. On the primary, a change of the file is
+// an ALTER SYSTEM, and goes into the cluster state. On every member, the cluster's settings then go into the file. The
+// file's other lines are left alone, so they apply to this member only.
+
+import { existsSync, type FSWatcher, readFileSync, rmSync, watch } from 'node:fs';
+import { join } from 'node:path';
+import {
+  type ClusterState,
+  findAlterSystemChanges,
+  listChangedSettings,
+  type MemberId,
+  type MemberReport,
+  withSettingChanges,
+} from '@understudy/core/cluster';
+import { parseAutoConf, withAutoConfChanges } from '../../postgres/config/auto-conf.ts';
+import { readIfExists } from '../../postgres/config/settings-files.ts';
+import type { PostgresServer } from '../../postgres/index.ts';
+import { writeFileAtomically } from '../../postgres/os/files.ts';
+
+const AUTO_CONF = 'postgresql.auto.conf';
+/** After a failed write, for example on a full disk, the server can start with the old file for this long. */
+const RETRY_MS = 5000;
+
+interface SettingsSyncDeps {
+  readonly member: MemberId;
+  readonly server: PostgresServer;
+  /** Reloads the server, whose files now have this version of the cluster's settings. */
+  readonly reload: (settingsVersion: number) => void;
+  readonly onFileChange: () => void;
+  readonly onError: (error: Error) => void;
+}
+
+/** A new cluster state with the settings that ALTER SYSTEM has changed. */
+export interface SettingsProposal {
+  readonly nextState: ClusterState;
+  readonly reason: string;
+}
+
+export class ClusterSettingsSync {
+  readonly #deps: SettingsSyncDeps;
+  /**
+   * The file's text when it last agreed with the cluster state, or null unless this member was the primary then. A copy
+   * on disk lets the next agent notice an ALTER SYSTEM that ran while there was no agent.
+   */
+  #baseline: string | null | undefined;
+  #appliedVersion = 0;
+  #isWriting = false;
+  #retryAtMs = 0;
+  #lastErrorMessage: string | null = null;
+  #watch: { readonly pid: number; readonly watcher: FSWatcher | null } | null = null;
+
+  constructor(deps: SettingsSyncDeps) {
+    this.#deps = deps;
+  }
+
+  /** True while the file of a stopped server is written. The server must not start meanwhile. */
+  get delaysStart(): boolean {
+    return this.#isWriting && this.#deps.server.pid === null;
+  }
+
+  get #autoConfPath(): string {
+    return join(this.#deps.server.spec.paths.dataDirectory, AUTO_CONF);
+  }
+
+  get #baselinePath(): string {
+    return join(this.#deps.server.spec.paths.memberDirectory, 'synced.auto.conf');
+  }
+
+  /**
+   * Call this in every iteration of the agent's loop. Returns the change that the cluster state needs, again and again
+   * until it is made. Until then the file is not changed.
+   */
+  sync(state: ClusterState, { server, operation }: MemberReport): SettingsProposal | null {
+    // A reload signal would end a postmaster that has not installed its signal handlers yet.
+    if (this.#isWriting || operation?.kind === 'starting' || state.released !== undefined) return null;
+    try {
+      this.#watchFile();
+      const isReplaced = server.kind === 'absent' || ['initdb', 'cloning', 'rewinding'].includes(operation?.kind ?? '');
+      const isPrimary = state.rule?.primary === this.#deps.member;
+      if (this.#baseline === undefined && isPrimary && existsSync(this.#baselinePath))
+        this.#baseline = readFileSync(this.#baselinePath, 'utf8');
+      if (!isReplaced) return this.#syncFile(state, isPrimary);
+      this.#forgetBaseline();
+    } catch (error) {
+      this.#reportError(error as Error);
+    }
+    return null;
+  }
+
+  #syncFile(state: ClusterState, isPrimary: boolean): SettingsProposal | null {
+    const text = readIfExists(this.#autoConfPath);
+    if (typeof this.#baseline === 'string' && text !== this.#baseline) {
+      const nextState = withSettingChanges(
+        state,
+        findAlterSystemChanges(parseAutoConf(this.#baseline), parseAutoConf(text)),
+      );
+      const names = listChangedSettings(state.postgres?.values ?? {}, nextState.postgres?.values ?? {});
+      if (nextState !== state)
+        return { nextState, reason: `ALTER SYSTEM changed ${names.join(', ')} for all members.` };
+    }
+    const { version = 0, values = {} } = state.postgres ?? {};
+    const wanted = withAutoConfChanges(text, values);
+    if (!isPrimary) this.#forgetBaseline();
+    if (wanted === text && version === this.#appliedVersion && (!isPrimary || text === this.#baseline)) return null;
+    if (performance.now() < this.#retryAtMs) return null;
+    this.#isWriting = true;
+    void this.#write(text, wanted, version, isPrimary).then(
+      () => {
+        this.#isWriting = false;
+        this.#deps.onFileChange();
+      },
+      (error: Error) => {
+        this.#reportError(error);
+        this.#isWriting = false;
+        this.#retryAtMs = performance.now() + RETRY_MS;
+      },
+    );
+    return null;
+  }
+
+  async #write(text: string, wanted: string, version: number, isPrimary: boolean): Promise<void> {
+    const { account } = this.#deps.server.spec;
+    if (wanted !== text) await writeFileAtomically(account, this.#autoConfPath, wanted);
+    if (wanted !== text || version !== this.#appliedVersion) this.#deps.reload(version);
+    this.#appliedVersion = version;
+    if (isPrimary) {
+      this.#baseline = wanted;
+      await writeFileAtomically(account, this.#baselinePath, wanted);
+    }
+    this.#lastErrorMessage = null;
+  }
+
+  #forgetBaseline(): void {
+    if (this.#baseline !== null) rmSync(this.#baselinePath, { force: true });
+    this.#baseline = null;
+  }
+
+  #reportError(error: Error): void {
+    if (error.message !== this.#lastErrorMessage) this.#deps.onError(error);
+    this.#lastErrorMessage = error.message;
+  }
+
+  /** The watch only shortens the time until the other members follow. A clone replaces the watched directory. */
+  #watchFile(): void {
+    const { pid, spec } = this.#deps.server;
+    if (pid === (this.#watch?.pid ?? null)) return;
+    this.#watch?.watcher?.close();
+    this.#watch =
+      pid === null ? null : { pid, watcher: watchAutoConf(spec.paths.dataDirectory, this.#deps.onFileChange) };
+  }
+}
+
+/** Returns null if the system's limit on watches is reached. */
+function watchAutoConf(directory: string, onChange: () => void): FSWatcher | null {
+  try {
+    const watcher = watch(directory, { persistent: false }, (_event, name) => name === AUTO_CONF && onChange());
+    return watcher.on('error', () => watcher.close());
+  } catch {
+    return null;
+  }
+}

@@ -1,0 +1,38 @@
+// Defines `understudy config` and its subcommands.
+
+import { type Command, Option } from 'commander';
+import { type DefineCommand, DRY_RUN_OPTION } from './define.ts';
+
+const NAME_ARGUMENT = ['<name>', 'a PostgreSQL setting, such as work_mem'] as const;
+
+export function addConfigCommands(program: Command, define: DefineCommand): void {
+  const config = program.command('config').description("Show and change the cluster's PostgreSQL settings.");
+  const change = () => import('../commands/config/change.ts');
+  define(config, 'set', 'Set a PostgreSQL setting on all members, now and in the future.', change)
+    .argument(...NAME_ARGUMENT)
+    .argument('<value>', 'as in postgresql.conf, without the quotes')
+    .option(...DRY_RUN_OPTION);
+  define(config, 'unset', 'Undo `config set` or ALTER SYSTEM SET on all members.', change)
+    .argument(...NAME_ARGUMENT)
+    .option(...DRY_RUN_OPTION);
+  define(
+    config,
+    'get',
+    'Show a setting on each member, or all settings that were made for the cluster.',
+    () => import('../commands/config/get.ts'),
+  ).argument('[name]', NAME_ARGUMENT[1]);
+  define(
+    config,
+    'diff',
+    'Show the settings that differ between the members or await a restart.',
+    () => import('../commands/config/diff.ts'),
+  );
+  define(
+    config,
+    'example',
+    'Print a commented configuration file.',
+    () => import('../commands/config/example.ts'),
+  ).addOption(
+    new Option('--kind <kind>', 'the command that uses the file').choices(['up', 'member', 'proxy']).default('up'),
+  );
+}

@@ -1,0 +1,160 @@
+// Reads and changes the cluster's PostgreSQL settings, for `understudy config`.
+
+import { listPreloadedLibraries } from '@understudy/core/adoption';
+import {
+  type MemberId,
+  type MemberReport,
+  type PostgresSettings,
+  type SettingChanges,
+  UnderstudyError,
+  validateClusterSetting,
+  withSettingChanges,
+} from '@understudy/core/cluster';
+import pg from 'pg';
+import type { OperationResult, SettingsController } from '../api/facade.ts';
+import type { MemberStatus, SettingsResponse } from '../api/types.ts';
+import { type Connection, withConnection } from '../postgres/client/connection.ts';
+import { affectsResults, readCurrentSettings } from '../postgres/config/current-settings.ts';
+import { findMissingLibraries } from '../postgres/config/libraries.ts';
+import type { ConnectionUrls } from './connection-urls.ts';
+import type { OperationContext } from './context.ts';
+
+const QUERY_TIMEOUT_MS = 3000;
+/** invalid_parameter_value, invalid_name and undefined_object. */
+const INVALID_VALUE_CODES: ReadonlySet<unknown> = new Set(['22023', '42602', '42704']);
+
+/** Returns PostgreSQL's error message if it rejects one of the settings, or else null. */
+export type SettingsValidator = (settings: PostgresSettings) => Promise<string | null>;
+
+export class ClusterSettingsController implements SettingsController {
+  readonly #context: OperationContext;
+  readonly #urls: ConnectionUrls;
+  readonly #validate: SettingsValidator;
+
+  constructor(context: OperationContext, urls: ConnectionUrls, validate: SettingsValidator) {
+    this.#context = context;
+    this.#urls = urls;
+    this.#validate = validate;
+  }
+
+  async read(): Promise<SettingsResponse> {
+    const members = this.#context.status.members.map(async member => {
+      const settings = await this.#query(member, connection => readCurrentSettings(connection));
+      return {
+        id: member.id,
+        settings:
+          settings?.map(({ name, value, source, isPendingRestart, context }) => ({
+            name,
+            value,
+            source,
+            isPendingRestart,
+            affectsResults: affectsResults({ name, context }),
+            isReadOnly: context === 'internal',
+          })) ?? null,
+      };
+    });
+    return { cluster: withoutResets(this.#context.state.postgres?.values ?? {}), members: await Promise.all(members) };
+  }
+
+  async change(changes: SettingChanges, isDryRun: boolean, timeoutMs: number): Promise<OperationResult> {
+    const context = this.#context;
+    const names = Object.keys(changes).join(', ');
+    await this.#requireValid(changes);
+    if (isDryRun) return context.buildResult(`PostgreSQL accepts the change of ${names}. Nothing was changed.`);
+    await context.updateState(
+      state => withSettingChanges(state, changes),
+      `An operator changed ${names} for all members.`,
+    );
+    const version = context.state.postgres?.version ?? 0;
+    const runningMembers = (): readonly MemberReport[] =>
+      [...context.reports.values()].filter(({ server }) => server.kind === 'primary' || server.kind === 'replica');
+    await context.waitUntil(
+      () => runningMembers().every(({ settingsVersion = -1 }) => settingsVersion >= version),
+      `The change of ${names} is stored, but its reload on all members`,
+      timeoutMs,
+    );
+    return context.buildResult(describeOutcome(changes, Object.keys(context.state.members), runningMembers()));
+  }
+
+  /**
+   * Throws `bad-setting`. The checks on running servers are skipped where there are none, so a bad value can be undone.
+   */
+  async #requireValid(changes: SettingChanges): Promise<void> {
+    const refuse = (why: string | null): void => {
+      if (why !== null) throw new UnderstudyError('bad-setting', { why });
+    };
+    for (const [name, value] of Object.entries(changes)) {
+      const problem = validateClusterSetting(name, value);
+      refuse(problem && `${name} ${problem}`);
+    }
+    const values = withoutResets(changes);
+    refuse(await this.#validate(values));
+    const libraries = listPreloadedLibraries(Object.entries(values).map(([name, value]) => ({ name, value })));
+    const stored = this.#context.state.postgres?.values ?? {};
+    const newResets = Object.keys(changes).filter(name => changes[name] === null && !Object.hasOwn(stored, name));
+    for (const member of this.#context.status.members) {
+      const problem = await this.#query(member, async connection => {
+        const [missing] = await findMissingLibraries(connection, libraries);
+        if (missing !== undefined) return `the library ${missing} is not installed on ${member.id}`;
+        return (await findUnknownName(connection, newResets)) ?? (await findInvalidValue(connection, values));
+      });
+      refuse(problem);
+    }
+    withSettingChanges(this.#context.state, changes);
+  }
+
+  /** Returns null if the member's server does not run or does not respond. */
+  async #query<T>(member: MemberStatus, use: (connection: Connection) => Promise<T>): Promise<T | null> {
+    if (member.state !== 'running') return null;
+    return await withConnection(this.#urls.memberEndpoint(member), { timeoutMs: QUERY_TIMEOUT_MS }, use).catch(
+      () => null,
+    );
+  }
+}
+
+function withoutResets(changes: SettingChanges): PostgresSettings {
+  return Object.fromEntries(Object.entries(changes).filter((entry): entry is [string, string] => entry[1] !== null));
+}
+
+async function findUnknownName(connection: Connection, names: readonly string[]): Promise<string | null> {
+  for (const name of names.filter(each => !each.includes('.'))) {
+    const [rows] = await connection.query(`SELECT current_setting(${pg.escapeLiteral(name)}, true) AS value`);
+    if (rows?.[0]?.['value'] === null) return `unrecognized configuration parameter "${name}"`;
+  }
+  return null;
+}
+
+/**
+ * Tries the values of extensions' settings in a session, because only a server that has loaded an extension can check
+ * them. An error that only says when a setting may be changed does not count.
+ */
+async function findInvalidValue(connection: Connection, values: PostgresSettings): Promise<string | null> {
+  for (const [name, value] of Object.entries(values).filter(([each]) => each.includes('.'))) {
+    const error = await connection.client
+      .query(`SELECT set_config(${pg.escapeLiteral(name)}, ${pg.escapeLiteral(value)}, true)`)
+      .then(
+        () => null,
+        (failure: pg.DatabaseError) => failure,
+      );
+    if (error !== null && INVALID_VALUE_CODES.has(error.code)) return error.message;
+  }
+  return null;
+}
+
+function describeOutcome(
+  changes: SettingChanges,
+  members: readonly MemberId[],
+  running: readonly MemberReport[],
+): string {
+  const names = Object.keys(changes);
+  const ids = running.map(({ id }) => id).sort();
+  const absent = members.filter(id => !ids.includes(id));
+  const pending = names.filter(name =>
+    running.some(({ pendingRestart = [] }) => pendingRestart.some(each => each.toLowerCase() === name)),
+  );
+  return [
+    ids.length > 0 ? `Changed ${names.join(', ')} on ${ids.join(', ')}.` : `Stored the change of ${names.join(', ')}.`,
+    ...(absent.length > 0 ? [`${absent.join(', ')} will get the change at the next start.`] : []),
+    ...(pending.length > 0 ? [`To make ${pending.join(', ')} take effect, run \`understudy restart\`.`] : []),
+  ].join(' ');
+}

@@ -1,0 +1,73 @@
+// Reads the settings that a running server gives to a session whose role and database have none of their own.
+
+import { createHash } from 'node:crypto';
+import { RESULT_SETTINGS } from '@understudy/core/adoption';
+import { normalizeSettingValue } from '@understudy/core/cluster';
+import type { Connection } from '../client/connection.ts';
+
+export interface CurrentSetting {
+  /** In lower case. */
+  readonly name: string;
+  /** As SHOW gives it, with its unit. */
+  readonly value: string;
+  /** The name of the file that sets it, or else pg_settings.source, such as `default`. */
+  readonly source: string;
+  readonly isPendingRestart: boolean;
+  /** pg_settings.context, or null for a custom setting that no loaded library defines. */
+  readonly context: string | null;
+  readonly isBuiltInDefault: boolean;
+}
+
+/**
+ * pg_settings lacks custom settings, and shows the session's own value where it has one. The files give the value in
+ * those cases. The condition is added to the end.
+ */
+const SETTINGS_SQL = `SELECT * FROM (SELECT coalesce(lower(s.name), f.name) AS name, s.context, s.pending_restart, s.boot_val,
+    CASE WHEN s.is_visible THEN current_setting(s.name) ELSE coalesce(f.setting, s.boot_val, '') END AS value,
+    CASE WHEN s.is_visible AND s.source <> 'configuration file' THEN s.source
+      ELSE coalesce(regexp_replace(coalesce(s.sourcefile, f.sourcefile), '.*/', ''), 'default') END AS source
+  FROM (SELECT *, source IN ('default', 'override', 'configuration file', 'command line', 'environment variable') AS is_visible
+    FROM pg_settings) s
+  FULL JOIN (SELECT DISTINCT ON (lower(name)) lower(name) AS name, setting, sourcefile FROM pg_file_settings
+    WHERE name IS NOT NULL ORDER BY lower(name), seqno DESC) f ON f.name = lower(s.name)) settings WHERE`;
+
+/** Returns the settings by name, sorted. `condition` is SQL about the column `name`. Throws connection errors. */
+export async function readCurrentSettings(
+  connection: Connection,
+  condition = 'true',
+): Promise<readonly CurrentSetting[]> {
+  const [rows = []] = await connection.query(`${SETTINGS_SQL} ${condition} ORDER BY name`);
+  return rows.map(({ name, value, source, context, pending_restart, boot_val }) => ({
+    name: name!,
+    value: value!,
+    source: source!,
+    isPendingRestart: pending_restart === 't',
+    context: context ?? null,
+    isBuiltInDefault: normalizeSettingValue(name!, value!) === normalizeSettingValue(name!, boot_val ?? ''),
+  }));
+}
+
+/**
+ * Returns true if the setting can change the result of a query. Of the settings of extensions and applications, those
+ * count that any user may set. The others configure workers, logging and the like.
+ */
+export const affectsResults = ({ name, context }: Pick<CurrentSetting, 'name' | 'context'>): boolean =>
+  RESULT_SETTINGS.includes(name) || (name.includes('.') && (context === null || context === 'user'));
+
+const MAY_AFFECT_RESULTS_SQL = `name IN (${RESULT_SETTINGS.map(name => `'${name}'`).join()}) OR name LIKE '%.%'`;
+
+/** Returns `MemberReport.resultSettings`. Throws connection errors. */
+export async function readResultSettingDigests(connection: Connection): Promise<Readonly<Record<string, string>>> {
+  const settings = await readCurrentSettings(connection, MAY_AFFECT_RESULTS_SQL);
+  const digest = ({ name, value }: CurrentSetting): string =>
+    createHash('sha256').update(normalizeSettingValue(name, value)).digest('hex').slice(0, 8);
+  return Object.fromEntries(
+    settings.filter(each => affectsResults(each) && !each.isBuiltInDefault).map(each => [each.name, digest(each)]),
+  );
+}
+
+/** Returns when the session last read the configuration files, by the server's wall clock in milliseconds. */
+export async function readConfigLoadTimeMs(connection: Connection): Promise<number> {
+  const [rows] = await connection.query('SELECT ceil(extract(epoch FROM pg_conf_load_time()) * 1000) AS ms');
+  return Number(rows?.[0]?.['ms']);
+}
