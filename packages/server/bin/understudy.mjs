@@ -32,7 +32,7 @@ await (await import(chooseEntryPoint().href)).main();
  * Prefers the bundle (see build.mjs), which starts faster, unless its inputs have been recompiled since it was built.
  */
 function chooseEntryPoint() {
-  const bundle = new URL('../dist/bundle/cli-main.js', import.meta.url);
+  const bundle = new URL('../dist/bundle/cli-main.mjs', import.meta.url);
   const bundledAtMs = statSync(bundle, { throwIfNoEntry: false })?.mtimeMs ?? 0;
   const isStale = ['../../core', '../../wire', '..'].some(folder => {
     const compiled = statSync(new URL(`${folder}/dist/.tsbuildinfo`, import.meta.url), { throwIfNoEntry: false });

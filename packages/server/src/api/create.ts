@@ -10,10 +10,9 @@ import { createEventStream, DEFAULT_EVENTS_PER_RESPONSE, MAX_EVENTS_PER_RESPONSE
 import type { ClusterFacade, OperationRequest } from './facade.ts';
 import { checkHealth, HEALTH_CHECKS, type HealthCheckPath } from './health.ts';
 import { FailoverMetrics } from './metrics/failover-metrics.ts';
-import { buildOpenApiDocument } from './openapi.ts';
 import { addOperationRoutes, buildRestartRequest, resolveMemberId, validateRequest } from './operations.ts';
 import { removeUrlPassword } from './redact.ts';
-import { eventsQuerySchema, type PlanQueryParameters, planQuerySchema } from './schemas.ts';
+import { eventsQuerySchema, type PlanQueryParameters, planQuerySchema } from './request-schemas.ts';
 import { isBearerToken, rejectCrossSiteRequests, rejectDnsRebinding, requireToken } from './security.ts';
 import { addSettingsRoutes } from './settings.ts';
 import { createStatementSampleStream } from './statements.ts';
@@ -157,7 +156,7 @@ function addReadRoutes(app: Hono, facade: ClusterFacade, options: ApiOptions): v
     }
     return c.json({ url: await facade.verifiedUrl(role) });
   });
-  app.get('/openapi.json', c => c.json(buildOpenApiDocument(options.version)));
+  app.get('/openapi.json', async c => c.json((await import('./openapi.ts')).buildOpenApiDocument(options.version)));
 }
 
 function withoutRouterPassword(status: StatusDocument): StatusDocument {

@@ -3,6 +3,7 @@
 import * as z from 'zod';
 import { HEALTH_CHECKS } from './health.ts';
 import { API_OPERATIONS } from './operations.ts';
+import { PLANNABLE_OPERATIONS } from './request-schemas.ts';
 import * as schemas from './schemas.ts';
 import { settingsChangeSchema } from './settings.ts';
 
@@ -150,7 +151,7 @@ function readOnlyPaths(): Json {
       jsonResponse('Plan', 'The plan.'),
       [
         {
-          ...queryParameter('kind', 'The operation.', { enum: schemas.PLANNABLE_OPERATIONS }),
+          ...queryParameter('kind', 'The operation.', { enum: PLANNABLE_OPERATIONS }),
           required: true,
         },
         queryParameter('member', 'The member that is meant.'),

@@ -6,7 +6,7 @@ import type { Context, Hono, MiddlewareHandler } from 'hono';
 import { bodyLimit } from 'hono/body-limit';
 import * as z from 'zod';
 import type { ClusterFacade, OperationRequest } from './facade.ts';
-import { applyDelayMsSchema, memberIdSchema } from './schemas.ts';
+import { applyDelayMsSchema, memberIdSchema } from './request-schemas.ts';
 import { rejectCrossSiteRequests, requireToken } from './security.ts';
 
 /** Request bodies hold only a name and a few numbers. */

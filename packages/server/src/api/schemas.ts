@@ -1,4 +1,4 @@
-// Zod schemas for the requests and responses of the HTTP API. The OpenAPI document is generated from these schemas. The
+// Schemas for the responses of the HTTP API. Only the OpenAPI document needs them, so they are loaded on demand. The
 // fields are documented on the corresponding TypeScript types in `types.ts`.
 
 import {
@@ -7,20 +7,15 @@ import {
   type ErrorCode,
   EVENT_KINDS,
   type EventKind,
-  MAX_APPLY_DELAY_MS,
 } from '@understudy/core/cluster';
 import * as z from 'zod';
-import type { OperationRequest } from './facade.ts';
+import { applyDelayMsSchema, memberIdSchema } from './request-schemas.ts';
 import type * as types from './types.ts';
 
-/** A member ID: a lowercase letter followed by up to 15 lowercase letters or digits. */
-
-export const memberIdSchema: z.ZodString = z.string().regex(/^[a-z][a-z0-9]{0,15}$/, 'is not the name of a member');
 const lsn = z.string().regex(/^[0-9A-F]{1,8}\/[0-9A-F]{1,8}$/);
 const count = z.number().int().min(0);
 const port = z.number().int().min(1).max(65_535);
 const milliseconds = z.number().min(0);
-export const applyDelayMsSchema: z.ZodNumber = z.number().int().min(0).max(MAX_APPLY_DELAY_MS);
 const details = z.record(z.string(), z.union([z.string(), z.number()]));
 
 const stageLag = z.strictObject({ bytes: count, ms: milliseconds }).nullable();
@@ -376,54 +371,4 @@ export const tourResponseSchema: z.ZodType<types.TourStatus> = z.strictObject({
     })
     .nullable(),
   chapters: z.array(chapter),
-});
-
-export const PLANNABLE_OPERATIONS: readonly [OperationRequest['kind'], ...OperationRequest['kind'][]] = [
-  'switchover',
-  'failover',
-  'add-replica',
-  'remove-replica',
-  'pause',
-  'resume',
-  'restart',
-  'upgrade',
-  'move',
-  'release',
-  'promote',
-  'demote',
-  'shutdown',
-];
-
-/** The query parameters of GET /plan, the dry run of an operation. */
-export interface PlanQueryParameters {
-  readonly kind: OperationRequest['kind'];
-  /** The new primary for `switchover` and `failover`. Otherwise the member to remove, restart or move. */
-  readonly member?: string | undefined;
-  readonly acceptDataLoss?: 'true' | 'false' | undefined;
-  readonly all?: 'true' | 'false' | undefined;
-  /** For `move`: the member that replaces `member`. */
-  readonly to?: string | undefined;
-  readonly applyDelayMs?: number | undefined;
-  /** For `add-replica`: the member that the new replica streams from. */
-  readonly follows?: string | undefined;
-  /** For `promote`: promote even if the source cluster still accepts writes, which causes split brain. */
-  readonly split?: 'true' | 'false' | undefined;
-  readonly standbyOf?: string | undefined;
-}
-
-export const planQuerySchema: z.ZodType<PlanQueryParameters> = z.strictObject({
-  kind: z.enum(PLANNABLE_OPERATIONS),
-  member: memberIdSchema.optional(),
-  acceptDataLoss: z.enum(['true', 'false']).optional(),
-  all: z.enum(['true', 'false']).optional(),
-  to: memberIdSchema.optional(),
-  applyDelayMs: z.coerce.number().pipe(applyDelayMsSchema).optional(),
-  follows: memberIdSchema.optional(),
-  split: z.enum(['true', 'false']).optional(),
-  standbyOf: z.string().max(4096).optional(),
-});
-
-export const eventsQuerySchema: z.ZodType<{ after?: number | undefined; limit?: number | undefined }> = z.strictObject({
-  after: z.coerce.number().int().min(0).optional(),
-  limit: z.coerce.number().int().min(1).optional(),
 });

@@ -1,7 +1,8 @@
 // The proxy's options and their defaults.
 
 import type { ConsistencyLevelName } from '@understudy/core/sql';
-import { DEFAULT_ROUTER_OPTIONS, type RouterOptions } from '@understudy/router';
+// The supervisor imports this file, and the router's main entry point would make it load the whole router.
+import { DEFAULT_ROUTER_OPTIONS, type RouterOptions } from '@understudy/router/options';
 import type { ClientTlsOptions } from './auth/client-tls.ts';
 
 /**

@@ -41,7 +41,8 @@ export function isCountedAsRead(statement: Statement): boolean {
 }
 
 /** The last step of a dependency path, such as `public.f() → INSERT`, if that step writes or locks rows. */
-const PATH_TO_WRITE = /→ (?:INSERT|UPDATE|DELETE|MERGE|TRUNCATE|NOTIFY|FOR SHARE|(?:nextval|setval|pg_notify)\(\))$/;
+const PATH_TO_WRITE =
+  /\u2192 (?:INSERT|UPDATE|DELETE|MERGE|TRUNCATE|NOTIFY|FOR SHARE|(?:nextval|setval|pg_notify)\(\))$/;
 
 /**
  * Returns true if the statement is known to write or to lock rows. A statement that only may write does not count,

@@ -7,6 +7,7 @@ import { join } from 'node:path';
 import { EXIT_CODES, type ExitCode, formatDuration, UnderstudyError } from '@understudy/core/cluster';
 import { ensureTraversableDirectory, inspectClusterDirectory } from '../../cluster-dir/directory.ts';
 import { type ClusterPaths, clusterPaths } from '../../cluster-dir/paths.ts';
+import { SMALL_HEAP_OPTIONS } from '../../node/processes/memory-settings.ts';
 import { fetchConnectionInstructions, printConnectionInstructions } from '../client/connection-info.ts';
 import { createLocalClient, inspectLocalCluster } from '../client/target.ts';
 import type { CommandContext } from '../context/command-context.ts';
@@ -85,11 +86,12 @@ exit "$code"`;
 function spawnSupervisor(commandLine: readonly string[], logFile: string): ChildProcess {
   const args = commandLine.filter(argument => argument !== '--detach' && argument !== '--json');
   const program = [process.argv[1]!, ...args, '--background'];
+  const execArgv = [...SMALL_HEAP_OPTIONS, ...process.execArgv];
   const log = openSync(logFile, 'a', 0o600);
   try {
     if (process.platform === 'win32')
-      return fork(program[0]!, program.slice(1), { detached: true, stdio: ['ignore', log, log, 'ipc'] });
-    const command = ['-c', RESTART_SCRIPT, 'understudy', process.execPath, ...process.execArgv, ...program];
+      return fork(program[0]!, program.slice(1), { execArgv, detached: true, stdio: ['ignore', log, log, 'ipc'] });
+    const command = ['-c', RESTART_SCRIPT, 'understudy', process.execPath, ...execArgv, ...program];
     return spawn('/bin/sh', command, { detached: true, stdio: ['ignore', log, log, 'ipc'] });
   } finally {
     closeSync(log);

@@ -1,0 +1,44 @@
+// The type and schema of adopted.json. It is a module of its own, so that only the agent of an adopted server loads zod.
+
+import type { PostgresSettings } from '@understudy/core/cluster';
+import * as z from 'zod';
+
+/**
+ * The file locations and original configuration of an adopted server. The record is written to the member directory
+ * before Understudy first changes the server, and is kept until `understudy release`.
+ */
+export interface AdoptionRecord {
+  readonly schema: 1;
+  readonly dataDirectory: string;
+  /** The paths of postgresql.conf and pg_hba.conf, which may be outside the data directory. */
+  readonly configFile: string;
+  readonly hbaFile: string;
+  readonly listenAddresses: string;
+  readonly socketDirectories: readonly string[];
+  readonly maxWalSenders: number;
+  readonly maxReplicationSlots: number;
+  /** The settings from the command line and environment with which the server was started. */
+  readonly commandLineSettings?: PostgresSettings | undefined;
+  /** Debian's start.conf, which is set to `disabled` while the server is adopted. Null if there is none. */
+  readonly startFile: string | null;
+  /** The slot that the replica streamed from before its adoption. */
+  readonly formerSlot: string | null;
+  /** The contents of the configuration files before the adoption. */
+  readonly originals: { readonly config: string; readonly hba: string; readonly auto: string };
+}
+
+const text = z.string();
+export const adoptionRecordSchema: z.ZodType<AdoptionRecord> = z.strictObject({
+  schema: z.literal(1),
+  dataDirectory: text.min(1),
+  configFile: text.min(1),
+  hbaFile: text.min(1),
+  listenAddresses: text,
+  socketDirectories: z.array(text),
+  maxWalSenders: z.number().int(),
+  maxReplicationSlots: z.number().int(),
+  commandLineSettings: z.record(text, text).optional(),
+  startFile: text.nullable(),
+  formerSlot: text.nullable(),
+  originals: z.strictObject({ config: text, hba: text, auto: text }),
+});
