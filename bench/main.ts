@@ -1,10 +1,10 @@
-// The main benchmark: compares Understudy's proxy with direct connections and other poolers on one cluster, in
-// interleaved rounds.
+// Compares Understudy's proxy with direct connections and other poolers on single statements, large results and
+// logins, on one cluster and in interleaved rounds.
 //
-//     npm run bench -- [--only points-extended,writes] [--peers understudy,pgbouncer] [--rounds 5] [--seconds 4]
-//       [--data DIR] [--out DIR]
+//     npm run bench -- poolers [--only points-extended,writes] [--peers understudy,pgbouncer] [--rounds 5]
+//       [--seconds 4] [--data DIR] [--out DIR]
 //
-// `--data` keeps the cluster for the next run. `--out` receives results.json, results.md and the chart, merged with
+// `--data` keeps the cluster for the next run. `--out` receives results.json and results.md, merged with
 // earlier results there. `--against CHECKOUT` and `--runtime PROGRAM` define the peer `other`.
 
 import { chmodSync, mkdtempSync, rmSync } from 'node:fs';

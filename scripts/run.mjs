@@ -7,7 +7,7 @@ import { fileURLToPath } from 'node:url';
 /** For each npm script: the names that it accepts, with the program and a description. */
 const PROGRAMS = {
   bench: {
-    poolers: ['bench/main.ts', 'throughput and latency beside direct connections and other poolers (the default)'],
+    workloads: ['bench/workloads/main.ts', "a blog's workloads; rewrites docs/performance.md (the default)"],
     archive: ['bench/archive/main.ts', 'backup and restore beside pgBackRest'],
     blog: ['examples/blog/src/measure.ts', 'the example blog with more and more replicas'],
     catalog: ['bench/catalog.ts', 'loading and refreshing the catalog of a database with 100,000 relations'],
@@ -17,10 +17,10 @@ const PROGRAMS = {
     failover: ['bench/failover/main.ts', 'failover on one machine beside Patroni'],
     fleet: ['bench/fleet/main.ts', 'load balancing over a simulated fleet of replicas'],
     freshness: ['bench/freshness.ts', 'the cost of each consistency level'],
-    idle: ['bench/idle/main.ts', 'CPU time of an idle cluster'],
+    idle: ['bench/idle/main.ts', 'CPU time and memory of an idle cluster'],
     machines: ['bench/machines/main.ts', 'failover across machines beside Patroni'],
+    poolers: ['bench/main.ts', 'single statements, large results and logins beside other poolers'],
     routing: ['bench/micro/routing.ts', 'the cost of routing one statement'],
-    scaling: ['bench/scaling/main.ts', 'reads and writes with 1, 2 and 4 replicas'],
   },
   check: {
     aged: ['test/aged/main.ts', 'one cluster through many operations, compared with a model after each'],
@@ -39,7 +39,7 @@ const PROGRAMS = {
     screenshot: ['scripts/screenshot.ts', "takes the README's screenshot"],
   },
 };
-const DEFAULTS = { bench: 'poolers' };
+const DEFAULTS = { bench: 'workloads' };
 
 const [script, ...args] = process.argv.slice(2);
 const programs = PROGRAMS[script];

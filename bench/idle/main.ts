@@ -1,4 +1,4 @@
-// Measures the CPU use of an idle cluster's processes, in percent of one core.
+// Measures the CPU use of an idle cluster's processes, in percent of one core, and the memory of its Node.js processes.
 //
 //     npm run bench -- idle [--seconds 30] [--settle 15] [--rounds 3] [--against CHECKOUT] [--out DIR]
 //
@@ -15,7 +15,7 @@ import { UNDERSTUDY_BIN } from '../../test/support/cluster.ts';
 import { freePort } from '../../test/support/free-port.ts';
 import { run } from '../../test/support/program.ts';
 import { until } from '../../test/support/wait.ts';
-import { cpuMicroseconds, readProcessTable } from '../lib/process-times.ts';
+import { cpuMicroseconds, memoryBytes, readProcessTable } from '../lib/process-times.ts';
 import { markdownTable, publishResults } from '../lib/publish.ts';
 import { median } from '../lib/stats.ts';
 
@@ -31,7 +31,10 @@ const { values } = parseArgs({
 
 type CpuShares = Readonly<Record<'agents' | 'servers' | 'router' | 'supervisor' | 'all', number>>;
 
-async function measure(bin: string): Promise<CpuShares> {
+/** `megabytes` is the PSS of the Node.js processes. */
+type Usage = CpuShares & { readonly megabytes: number };
+
+async function measure(bin: string): Promise<Usage> {
   const directory = mkdtempSync(join(tmpdir(), 'understudy-idle-'));
   // PostgreSQL's system account must be able to traverse the directory.
   chmodSync(directory, 0o755);
@@ -52,7 +55,9 @@ async function measure(bin: string): Promise<CpuShares> {
       return document?.verdict === 'healthy' ? document : null;
     });
     await sleep(Number(values.settle) * 1000);
-    return await sampleCpu(status, supervisorPid(data));
+    const shares = await sampleCpu(status, supervisorPid(data));
+    const servers = status.members.flatMap(({ postmasterPid }) => postmasterPid ?? []);
+    return { ...shares, megabytes: (memoryBytes([supervisorPid(data)]) - memoryBytes(servers)) / 2 ** 20 };
   } finally {
     await command('down');
     rmSync(directory, { recursive: true, force: true });
@@ -97,7 +102,7 @@ function ownCpuMicroseconds(table: ReturnType<typeof readProcessTable>, pid: num
 
 const builds: Record<string, string> = { 'this build': UNDERSTUDY_BIN };
 if (values.against !== undefined) builds[values.against] = join(values.against, 'packages/server/bin/understudy.mjs');
-const seen: Record<string, CpuShares[]> = {};
+const seen: Record<string, Usage[]> = {};
 for (let round = 0; round < Number(values.rounds); round++) {
   for (const [name, bin] of Object.entries(builds)) {
     const shares = await measure(bin);
@@ -105,11 +110,14 @@ for (let round = 0; round < Number(values.rounds); round++) {
     process.stderr.write(`${name}: ${shares.all.toFixed(1)} %\n`);
   }
 }
-const PARTS = ['agents', 'servers', 'router', 'supervisor', 'all'] as const;
+const PARTS = ['agents', 'servers', 'router', 'supervisor', 'all', 'megabytes'] as const;
 const rows = Object.entries(seen).map(([name, rounds]) => [
   name,
   ...PARTS.map(part => median(rounds.map(each => each[part])).toFixed(1)),
 ]);
-const table = markdownTable([['% of a core', ...PARTS], ...rows]);
+const table = markdownTable([
+  ['', ...PARTS.map(part => (part === 'megabytes' ? 'Node.js, MB' : `${part}, % of a core`))],
+  ...rows,
+]);
 process.stdout.write(table);
 publishResults(values.out, 'idle', { seen }, table);

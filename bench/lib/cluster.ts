@@ -120,7 +120,7 @@ export class BenchCluster {
         START_TIMEOUT_MS,
       );
     }
-    await this.#waitForReplicas();
+    await this.waitForReplicas();
   }
 
   /** Warms up the JIT compiler, as it would be in a router under production load. */
@@ -192,11 +192,12 @@ export class BenchCluster {
       // Otherwise a checkpoint would run during the first minutes of the measurement.
       await this.query(this.primary, 'CHECKPOINT');
     }
-    await this.#waitForReplicas();
+    await this.waitForReplicas();
   }
 
-  async #waitForReplicas(): Promise<void> {
-    const [at] = await this.query(this.primary, 'SELECT pg_current_wal_insert_lsn() AS lsn');
+  /** Waits until every replica has replayed all WAL that the primary has flushed. */
+  async waitForReplicas(): Promise<void> {
+    const [at] = await this.query(this.primary, 'SELECT pg_current_wal_flush_lsn() AS lsn');
     for (const replica of this.replicas) {
       const caughtUp = `SELECT pg_last_wal_replay_lsn() >= '${String(at?.['lsn'])}' AS yes`;
       await until('replicas that have all rows', async () =>
@@ -207,10 +208,17 @@ export class BenchCluster {
 
   /** Runs a query on a new connection. */
   async query(server: Endpoint, sql: string): Promise<readonly Record<string, unknown>[]> {
+    return (await this.withClient(server, client => client.query(sql))).rows as Record<string, unknown>[];
+  }
+
+  /** Keeps a new connection open while `use` runs. */
+  async withClient<T>(server: Endpoint, use: (client: pg.Client) => Promise<T>): Promise<T> {
     const client = new pg.Client(server);
+    // A lost connection fails the next query.
+    client.on('error', () => undefined);
     await client.connect();
     try {
-      return (await client.query(sql)).rows as Record<string, unknown>[];
+      return await use(client);
     } finally {
       await client.end();
     }

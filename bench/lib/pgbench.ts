@@ -16,6 +16,10 @@ export interface PgbenchRun {
   readonly seconds: number;
   /** Arguments that select the workload: `-S`, `-b tpcb-like`, `-f file`, `-C`. */
   readonly work: readonly string[];
+  /** Defaults to {@link threadsFor}. */
+  readonly threads?: number;
+  /** Fraction of transactions whose latency is logged. */
+  readonly latencySampleRate?: number;
 }
 
 /** One progress report, which covers one second. */
@@ -31,8 +35,11 @@ export interface PgbenchOutcome {
   readonly failed: number;
 }
 
-/** Fraction of transactions whose latency is logged. */
-const LATENCY_SAMPLE_RATE = 0.2;
+const DEFAULT_LATENCY_SAMPLE_RATE = 0.2;
+/** The time that pgbench's own limit allows for the logins of all clients. */
+const MAX_LOGIN_SECONDS = 30;
+/** The load ends this long after its last progress report is due. */
+const PROGRESS_MARGIN_MS = 50;
 /** A run that exceeds its planned duration by this much is killed. */
 const OVERRUN_TIMEOUT_MS = 60_000;
 
@@ -55,17 +62,13 @@ export async function runPgbench(
   }
 }
 
-/** Returns the extra seconds to allow for logins. pgbench's clock runs while its clients connect one after another. */
-export function loginSeconds(clients: number): number {
-  return Math.ceil(clients / 100);
-}
-
 /** Returns the number of pgbench threads. One client needs only one, and more threads than cores do not help. */
 export function threadsFor(clients: number): number {
   return Math.min(clients, 2);
 }
 
-function buildArguments({ to, mode, clients, seconds, work }: PgbenchRun, logs: string): string[] {
+function buildArguments(run: PgbenchRun, logs: string): string[] {
+  const { to, mode, clients, seconds, work } = run;
   const where = ['-h', to.host, '-p', String(to.port), '-U', to.user];
   const load = [
     '-n',
@@ -74,9 +77,9 @@ function buildArguments({ to, mode, clients, seconds, work }: PgbenchRun, logs: 
     '-c',
     String(clients),
     '-j',
-    String(threadsFor(clients)),
+    String(run.threads ?? threadsFor(clients)),
     '-T',
-    String(seconds + loginSeconds(clients)),
+    String(seconds + MAX_LOGIN_SECONDS),
     '-P',
     '1',
   ];
@@ -86,7 +89,7 @@ function buildArguments({ to, mode, clients, seconds, work }: PgbenchRun, logs: 
     '-l',
     '--log-prefix',
     join(logs, 'log'),
-    `--sampling-rate=${LATENCY_SAMPLE_RATE}`,
+    `--sampling-rate=${run.latencySampleRate ?? DEFAULT_LATENCY_SAMPLE_RATE}`,
     ...work,
     to.database,
   ];
@@ -102,6 +105,7 @@ function spawnPgbench(
       env: { ...process.env, PGPASSWORD: run.to.password, PGCONNECT_TIMEOUT: '30' },
     });
     const timer = setTimeout(() => child.kill('SIGKILL'), run.seconds * 1000 + OVERRUN_TIMEOUT_MS);
+    let endTimer: NodeJS.Timeout | undefined;
     let stdout = '';
     let stderr = '';
     child.stdout.on('data', data => (stdout += data));
@@ -110,12 +114,19 @@ function spawnPgbench(
       stderr += text;
       for (const line of text.split('\n')) {
         const progress = parseProgress(line);
-        if (progress !== null) onSecond(progress, child.pid ?? 0);
+        if (progress === null) continue;
+        onSecond(progress, child.pid ?? 0);
+        // pgbench's own limit includes the logins, which take some peers longer than the whole load. The load's time
+        // therefore counts from the first second with transactions, and SIGALRM ends it as that limit would. Many
+        // clients get one more second, because their logins may have taken most of the first.
+        const remainingMs = (run.seconds - (run.clients < 100 ? 1 : 0)) * 1000 + PROGRESS_MARGIN_MS;
+        if (progress.tps > 0) endTimer ??= setTimeout(() => child.kill('SIGALRM'), remainingMs);
       }
     });
     child.once('error', reject);
     child.once('close', code => {
       clearTimeout(timer);
+      clearTimeout(endTimer);
       resolve({ stdout, stderr, code });
     });
   });
@@ -135,11 +146,15 @@ export function parseSummary(text: string): { tps: number; failed: number } {
   return { tps: Number(tps[1]), failed: Number(failed?.[1] ?? 0) };
 }
 
-/** Returns the latencies in a transaction log, in milliseconds. The log's third column is microseconds, or `failed`. */
+/**
+ * Returns the latencies in a transaction log, in milliseconds. The log's third column is microseconds, or `failed`. With
+ * `--rate` that includes the seventh column, the time by which pgbench started the transaction late.
+ */
 export function parseLatencies(log: string): number[] {
   const latencies: number[] = [];
   for (const line of log.split('\n')) {
-    const microseconds = Number(line.split(' ')[2]);
+    const columns = line.split(' ');
+    const microseconds = Number(columns[2]) - Number(columns[6] ?? 0);
     if (line !== '' && !Number.isNaN(microseconds)) latencies.push(microseconds / 1000);
   }
   return latencies;

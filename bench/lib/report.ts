@@ -1,9 +1,8 @@
-// Stores the results of the main benchmark, and formats them as Markdown tables.
+// Stores the results of the benchmark `poolers`, and formats them as Markdown tables.
 
-import { existsSync, readFileSync, writeFileSync } from 'node:fs';
+import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { PEERS, type PeerName } from '../peers/peer.ts';
-import { pointsChart } from './chart.ts';
 import type { Machine } from './machine.ts';
 import { publishResults } from './publish.ts';
 import { formatNumber, medianValue, ratioToPeer, type ScenarioResult } from './scenario.ts';
@@ -19,17 +18,15 @@ export interface Report {
 }
 
 const RESULTS_FILE = 'results.json';
-const CHART_FILE = 'point-reads.svg';
 
 export function readReport(directory: string): Report | null {
   const path = join(directory, RESULTS_FILE);
   return existsSync(path) ? (JSON.parse(readFileSync(path, 'utf8')) as Report) : null;
 }
 
-/** Writes the JSON results, the Markdown table and the chart. */
+/** Writes the JSON results and the Markdown table. */
 export function writeReport(directory: string, report: Report): void {
   publishResults(directory, 'results', report, formatReport(report));
-  writeFileSync(join(directory, CHART_FILE), pointsChart(report));
 }
 
 /** Returns the median of one detail field, or null if no round has it. */

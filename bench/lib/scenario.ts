@@ -13,7 +13,7 @@ export interface Measurement {
 export interface Scenario {
   readonly id: string;
   readonly title: string;
-  /** Unit of `value`: `tps`, `MB/s`, `logins/s` or `KiB`. */
+  /** Unit of `value`: `tps`, `ms`, `MB/s`, `logins/s` or `KiB`. */
   readonly unit: string;
   readonly better: 'more' | 'less';
   /** Maximum number of clients that the scenario connects. */
@@ -22,6 +22,8 @@ export interface Scenario {
   readonly excludedPeers?: Partial<Record<PeerName, string>>;
   /** Limit for scenarios where more rounds add no information. */
   readonly maxRounds?: number;
+  /** Peers that take part only in the first rounds. */
+  readonly maxRoundsByPeer?: Partial<Record<PeerName, number>>;
   measure(peer: Peer, environment: BenchEnvironment): Promise<Measurement>;
 }
 
@@ -69,6 +71,7 @@ export async function runScenario(
       if (
         peerState === undefined ||
         scenario.excludedPeers?.[peer.name] !== undefined ||
+        round >= (scenario.maxRoundsByPeer?.[peer.name] ?? rounds) ||
         peerState.failures >= MAX_FAILURES
       )
         continue;

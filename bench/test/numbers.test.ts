@@ -1,5 +1,4 @@
 import { describe, expect, test } from 'vitest';
-import { niceCeiling } from '../lib/chart.ts';
 import { parseLatencies, parseProgress, parseSummary } from '../lib/pgbench.ts';
 import { cpuMicroseconds, parseStat, withDescendants } from '../lib/process-times.ts';
 import { median, quantile, ratioOfRounds, rotate } from '../lib/stats.ts';
@@ -49,6 +48,7 @@ describe('parsing pgbench output', () => {
     expect(parseLatencies('0 1 1500 0 1700000000 12\n1 2 250 0 1700000000 13\n1 3 failed 0 1700000000 14\n')).toEqual([
       1.5, 0.25,
     ]);
+    expect(parseLatencies('0 1 1500 0 1700000000 12 500\n')).toEqual([1]);
   });
 });
 
@@ -78,8 +78,4 @@ test('benchmark parts are selected by prefix', () => {
   expect(selectScenarios(['points-extended']).length).toBe(5);
   expect(selectScenarios([]).length).toBeGreaterThan(20);
   expect(() => selectScenarios(['pionts'])).toThrow('points-extended-1');
-});
-
-test('an axis ends at a round number', () => {
-  expect([900, 1000, 1005, 1020, 2300, 26_000].map(niceCeiling)).toEqual([1000, 1000, 1000, 2000, 2500, 30_000]);
 });

@@ -2,7 +2,7 @@
 
 import { existsSync, mkdirSync, readFileSync, rmdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { readProcessTable, withDescendants } from '../lib/process-times.ts';
+import { readProcessTable, withDescendants } from './process-times.ts';
 
 const CGROUP_V1_ROOT = '/sys/fs/cgroup/cpu';
 const CGROUP_V2_ROOT = '/sys/fs/cgroup';
