@@ -147,7 +147,7 @@ export function parseSummary(text: string): { tps: number; failed: number } {
 }
 
 /**
- * Returns the latencies in a transaction log, in milliseconds. The log's third column is microseconds, or `failed`. With
+ * Returns the latencies in a transaction log, in milliseconds. The third column is microseconds, or `failed`. With
  * `--rate` that includes the seventh column, the time by which pgbench started the transaction late.
  */
 export function parseLatencies(log: string): number[] {

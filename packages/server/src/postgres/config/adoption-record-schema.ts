@@ -1,4 +1,4 @@
-// The type and schema of adopted.json. It is a module of its own, so that only the agent of an adopted server loads zod.
+// The type and schema of adopted.json, in a module of their own so that only an adopted server's agent loads zod.
 
 import type { PostgresSettings } from '@understudy/core/cluster';
 import * as z from 'zod';
