@@ -586,8 +586,9 @@ describe('the OpenAPI document', () => {
         const content: Record<string, object> = {
           '/move': { from: 'n2', to: 'n4' },
           '/demote': { standbyOf: 'host=a' },
+          '/settings': { changes: { jit: 'off' } },
         };
-        const body = content[path] ? { body: JSON.stringify(content[path]) } : {};
+        const body = content[path] && method === 'post' ? { body: JSON.stringify(content[path]) } : {};
         const response = await app.request(url, {
           method: method.toUpperCase(),
           headers: { ...TOKEN, host: 'localhost' },
