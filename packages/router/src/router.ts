@@ -81,9 +81,7 @@ export class Router {
     peers,
     tables,
   }: RouterDependencies) {
-    const positions: PositionTracker = new PositionTracker(options, topologySource.current(), server =>
-      pools.connectionsTo(server),
-    );
+    const positions = new PositionTracker(options, topologySource.current());
     const freshness = new FreshnessTracker(options, positions, commitCounter);
     topologySource.onUpstreamPosition?.((lsn, atMs) => positions.lag.recordPrimaryLsn(lsn, atMs));
     this.#interruptedWorkReporter = new InterruptedWorkReporter(stats.retries, (term, counts) =>

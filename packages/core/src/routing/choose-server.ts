@@ -6,14 +6,14 @@
 // 2. If the floor depends on a pending probe (a query for the primary's WAL position), wait for the probe.
 // 3. Let the load balancer pick among the replicas that have replayed up to the floor.
 // 4. If there is no such replica, the read policy decides whether the read waits for replay, falls back to the primary
-//    or fails.
+//    or fails. A read that may use the primary does not wait for replicas that will be late.
 
 import type { MemberId } from '../cluster/member.ts';
 import type { ConsistencyLevel } from './consistency-levels.ts';
 import type { SessionConsistencyState } from './consistency-state.ts';
 import type { LsnFloor } from './floors.ts';
 import { computeFreshnessRequirement } from './freshness-requirement.ts';
-import { findUsableReplica, pickEjectedReplicaAsLastResort, pickReplica } from './load-balancer.ts';
+import { areAllReplicasLate, findUsableReplica, pickEjectedReplicaAsLastResort, pickReplica } from './load-balancer.ts';
 import type { ReplicaState } from './replica-state.ts';
 import type { RouteReasonCode } from './route-reasons.ts';
 import type { RouterView } from './router-view.ts';
@@ -132,8 +132,10 @@ function routeReadAwaitingProbe(
   if (kind === 'open' && canFallBackToPrimary(view, request) && findUsableReplica(view, nowMs) === null)
     return routeToPrimary(view, 'no-replica');
   const timeoutMs = remainingWaitMs(view, request);
-  if (timeoutMs > 0) return { kind: 'wait-probe', probeId, timeoutMs, reason: 'floor-unknown' };
-  return fallBackToPrimaryOrFail(view, request, 'floor-unknown');
+  if (timeoutMs <= 0) return fallBackToPrimaryOrFail(view, request, 'floor-unknown');
+  // The probe can only raise the last floor.
+  if (isWaitFutile(view, request, view.consistencyState.floor, nowMs)) return routeToPrimary(view, 'replicas-late');
+  return { kind: 'wait-probe', probeId, timeoutMs, reason: 'floor-unknown' };
 }
 
 /** Routes a read that no replica can serve right now. */
@@ -147,9 +149,10 @@ function routeWithoutFreshReplica(
   if (findUsableReplica(view, nowMs)) {
     // A read at the `bounded` level limits the replica's lag in milliseconds, so the read has no WAL position to wait
     // for.
-    if (timeoutMs > 0 && request.level.kind !== 'bounded')
-      return { kind: 'wait-replay', floor, timeoutMs, reason: 'replicas-stale' };
-    return fallBackToPrimaryOrFail(view, request, 'replicas-stale');
+    if (timeoutMs <= 0 || request.level.kind === 'bounded')
+      return fallBackToPrimaryOrFail(view, request, 'replicas-stale');
+    if (isWaitFutile(view, request, floor, nowMs)) return routeToPrimary(view, 'replicas-late');
+    return { kind: 'wait-replay', floor, timeoutMs, reason: 'replicas-stale' };
   }
   if (canFallBackToPrimary(view, request) && getStandbyClusterSource(view.topology) === null)
     return routeToPrimary(view, 'no-replica');
@@ -157,6 +160,15 @@ function routeWithoutFreshReplica(
   return ejectedReplica
     ? { kind: 'replica', replica: ejectedReplica, reason: 'last-resort' }
     : { kind: 'hold', reason: 'no-replica' };
+}
+
+/** True if the primary can take the read now, and would probably get it after the wait anyway. */
+function isWaitFutile(view: RouterView, request: RouteRequest, floor: LsnFloor, nowMs: number): boolean {
+  return (
+    view.topology.primary.kind === 'open' &&
+    canFallBackToPrimary(view, request) &&
+    areAllReplicasLate(view, floor, remainingWaitMs(view, request), nowMs)
+  );
 }
 
 /** Returns how much longer the read may wait for a fresh replica, or 0 if it may not wait. */

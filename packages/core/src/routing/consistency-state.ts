@@ -8,7 +8,7 @@
 
 import type { MemberId } from '../cluster/member.ts';
 import { type LsnFloor, mergeLsnFloors, NO_LSN_FLOOR } from './floors.ts';
-import { createProbeCounters, nextProbeId, type ProbeCounters, recordProbeAnswered } from './probes.ts';
+import { createProbeCounters, isProbeAnswered, nextProbeId, type ProbeCounters, recordProbeAnswered } from './probes.ts';
 import type { ReplicaState } from './replica-state.ts';
 import type { Topology } from './topology.ts';
 
@@ -19,7 +19,7 @@ import type { Topology } from './topology.ts';
 export interface RouterConsistencyState {
   /** Counts the probes for the primary's WAL insert position. */
   readonly probes: ProbeCounters;
-  /** The primary's WAL position that the latest answered probe returned. */
+  /** A position at or past every commit that was visible on the primary at the latest answered probe. */
   floor: LsnFloor;
   /**
    * ID of the probe that will return a position at or past every commit acknowledged so far, or 0 if no probe is
@@ -90,17 +90,32 @@ export function applyConsistencyToken(session: SessionConsistencyState, floor: L
   session.floor = mergeLsnFloors(session.floor, floor, topology);
 }
 
+/** True if the router has acknowledged a commit that no answered probe covers yet. */
+export function hasUnprobedCommit(router: RouterConsistencyState): boolean {
+  return !isProbeAnswered(router.probes, router.probeId);
+}
+
+/** The two positions that a probe of the primary yields. */
+export interface PrimaryPositions {
+  readonly endOfWal: LsnFloor;
+  /** At or past every commit, and at most `endOfWal`. See `advanceCommitBound`. */
+  readonly commitBound: LsnFloor;
+}
+
 /**
- * Records the insert position that the primary returned for probe `probeId`. Results that arrive out of order are
- * ignored.
+ * Records the result of probe `probeId`. Results that arrive out of order are ignored.
+ *
+ * After a commit through the router, the floor is the end of the WAL. That also covers a statement that writes without
+ * a transaction ID, as VACUUM does when it updates pg_class.
  */
 export function recordPrimaryPosition(
   router: RouterConsistencyState,
   probeId: number,
-  floor: LsnFloor,
+  { endOfWal, commitBound }: PrimaryPositions,
   topology: Topology,
 ): void {
   if (probeId <= router.probes.lastAnsweredId) return;
+  const floor = hasUnprobedCommit(router) ? endOfWal : commitBound;
   recordProbeAnswered(router.probes, probeId);
   router.floor = mergeLsnFloors(router.floor, floor, topology);
 }

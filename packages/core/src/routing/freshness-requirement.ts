@@ -4,7 +4,7 @@
 
 import type { MemberId } from '../cluster/member.ts';
 import type { ConsistencyLevel } from './consistency-levels.ts';
-import type { SessionConsistencyState } from './consistency-state.ts';
+import { recordCommit, type SessionConsistencyState } from './consistency-state.ts';
 import { type LsnFloor, mergeLsnFloors, NO_LSN_FLOOR } from './floors.ts';
 import { isProbeAnswered, nextProbeId } from './probes.ts';
 import type { RouterView } from './router-view.ts';
@@ -33,8 +33,8 @@ function applyReplicaProbeResult(
     return;
   } else {
     // The replica was removed or is unresponsive, so the position that the last read saw will stay unknown. Use the
-    // primary's position instead, which cannot be behind the replica's.
-    session.primaryProbeId = nextProbeId(view.consistencyState.probes);
+    // end of the primary's WAL instead, as after a commit. The replica cannot have been past that.
+    recordCommit(view.consistencyState, session);
   }
   session.replicaId = null;
 }

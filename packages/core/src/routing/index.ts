@@ -6,6 +6,7 @@ export { buildTopology, type DrainDeadline, findOperationRequiringDrain } from '
 export * from './checkout/decide-checkout.ts';
 export * from './checkout/leftovers.ts';
 export * from './choose-server.ts';
+export * from './commit-bound.ts';
 export * from './commit-status.ts';
 export * from './consistency-levels.ts';
 export * from './consistency-state.ts';
@@ -20,6 +21,7 @@ export * from './lag-tracker.ts';
 export * from './load-balancer.ts';
 export * from './probes.ts';
 export * from './read-barrier.ts';
+export * from './replay-rate.ts';
 export * from './replica-state.ts';
 export * from './route-reasons.ts';
 export * from './router-view.ts';

@@ -6,8 +6,9 @@
 // (a failing or slow replica is excluded for a while).
 
 import type { MemberId } from '../cluster/member.ts';
-import { type ConsistencyLevel, EVENTUAL_CONSISTENCY } from './consistency-levels.ts';
+import { type ConsistencyLevel, EVENTUAL_CONSISTENCY, STRONG_CONSISTENCY } from './consistency-levels.ts';
 import { hasReachedLsnFloor, type LsnFloor } from './floors.ts';
+import { isReplayLate } from './replay-rate.ts';
 import { expectedLatencyMs, type LoadBalancingPolicy, type ReplicaState } from './replica-state.ts';
 import type { RouterView } from './router-view.ts';
 
@@ -90,6 +91,15 @@ export function findUsableReplica(view: RouterView, nowMs: number): ReplicaState
       candidate =>
         canCatchUp(candidate) && isReplicaUsable(candidate, EVENTUAL_CONSISTENCY, nowMs, view.policy.balance),
     ) ?? null
+  );
+}
+
+/** True if the measured replay rates say that no usable replica will reach the floor within `timeoutMs`. */
+export function areAllReplicasLate(view: RouterView, floor: LsnFloor, timeoutMs: number, nowMs: number): boolean {
+  return view.candidates.every(
+    candidate =>
+      isReplayLate(candidate.replayProgress, floor.lsn - candidate.position.lsn, timeoutMs) ||
+      !isReplicaUsable(candidate, STRONG_CONSISTENCY, nowMs, view.policy.balance),
   );
 }
 

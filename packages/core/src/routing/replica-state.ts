@@ -4,6 +4,7 @@
 import { lagBytes } from '../cluster/lsn.ts';
 import type { TimelinePosition } from './floors.ts';
 import { createProbeCounters, type ProbeCounters, recordProbeAnswered } from './probes.ts';
+import type { ReplayProgress } from './replay-rate.ts';
 import type { RoutableServer } from './topology.ts';
 
 /** Load-balancing limits and tuning. Times are in milliseconds. */
@@ -57,6 +58,8 @@ export interface ReplicaState {
   /** The last reported lag behind the primary. */
   lagMs: number;
   lagBytes: number;
+  /** Null unless the replica is behind a position that a read has needed. */
+  replayProgress: ReplayProgress | null;
   /** When the last probe result arrived, or -Infinity before the first. */
   observedAtMs: number;
   /** True if an operator paused replay or the server is being cloned. The replica then takes no reads. */
@@ -109,6 +112,7 @@ export function createReplicaState(server: RoutableServer, nowMs: number, startM
     position: { timeline: 0, lsn: 0n },
     lagMs: 0,
     lagBytes: 0,
+    replayProgress: null,
     observedAtMs: Number.NEGATIVE_INFINITY,
     replayPaused: false,
     exceedsLagLimit: false,

@@ -41,6 +41,10 @@ const ROUTE_REASONS = {
     description: 'a read, but no replica has replayed enough yet',
     advice: 'Find out why the replicas lag, raise routing.freshWaitMs, or use the consistency level session.',
   },
+  'replicas-late': {
+    description: 'a read, but the replicas replay too slowly to be fresh enough in time',
+    advice: 'Find out why the replicas lag, raise routing.freshWaitMs, or use the consistency level session.',
+  },
   'floor-unknown': {
     description: 'a read that waits for the current WAL position of the primary',
     advice: 'The primary reports its position too slowly. Raise routing.freshWaitMs, or use the level session.',

@@ -14,7 +14,7 @@ import {
   SESSION_CONSISTENCY,
   STRONG_CONSISTENCY,
 } from '../../src/routing/index.ts';
-import { buildTestView, probePrimary, replicaAt, report, routerAt, topology } from './fixtures.ts';
+import { buildTestView, primaryAt, probePrimary, replicaAt, report, routerAt, topology } from './fixtures.ts';
 
 const NOW = 1000;
 const PRIMARY_ONLY = topology([]);
@@ -57,7 +57,7 @@ describe('the freshness requirement of a read', () => {
     const view = buildTestView([], { causality });
     const inFlightProbe = recordProbeSent(causality.probes);
     recordCommit(causality, writer);
-    recordPrimaryPosition(causality, inFlightProbe, { timeline: 1, lsn: 90n }, PRIMARY_ONLY);
+    recordPrimaryPosition(causality, inFlightProbe, primaryAt(90n), PRIMARY_ONLY);
     expect(computeFreshnessRequirement(STRONG_CONSISTENCY, reader, view, NOW)).toEqual({
       kind: 'pending',
       probeId: inFlightProbe + 1,
@@ -88,8 +88,8 @@ describe('the freshness requirement of a read', () => {
   it('ignores a probe result that arrives out of order', () => {
     const causality = routerAt(10n, PRIMARY_ONLY);
     const [lost, next] = [recordProbeSent(causality.probes), recordProbeSent(causality.probes)];
-    recordPrimaryPosition(causality, next, { timeline: 1, lsn: 50n }, PRIMARY_ONLY);
-    recordPrimaryPosition(causality, lost, { timeline: 1, lsn: 40n }, PRIMARY_ONLY);
+    recordPrimaryPosition(causality, next, primaryAt(50n), PRIMARY_ONLY);
+    recordPrimaryPosition(causality, lost, primaryAt(40n), PRIMARY_ONLY);
     expect(causality.floor.lsn).toBe(50n);
     expect(causality.probes.lastAnsweredId).toBe(next);
   });
@@ -100,7 +100,7 @@ describe('the freshness requirement of a read', () => {
     recordCommit(causality, session);
     recordProbeSent(causality.probes);
     const again = recordProbeSent(causality.probes);
-    recordPrimaryPosition(causality, again, { timeline: 1, lsn: 60n }, PRIMARY_ONLY);
+    recordPrimaryPosition(causality, again, primaryAt(60n), PRIMARY_ONLY);
     expect(
       computeFreshnessRequirement(STRONG_CONSISTENCY, session, buildTestView([], { causality }), NOW),
     ).toMatchObject({ kind: 'floor', floor: { lsn: 60n } });

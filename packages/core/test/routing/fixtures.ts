@@ -5,6 +5,7 @@ import {
   createReplicaState,
   createRouterConsistencyState,
   DEFAULT_READ_POLICY,
+  type PrimaryPositions,
   type PrimaryState,
   type ReadPolicy,
   type ReplicaState,
@@ -61,9 +62,14 @@ export function report(
   recordProbeResult(replica, observation, nowMs, policy.balance);
 }
 
+/** The result of a probe of a primary without open transactions. */
+export function primaryAt(lsn: bigint, timeline = 1): PrimaryPositions {
+  return { endOfWal: { timeline, lsn }, commitBound: { timeline, lsn } };
+}
+
 /** Simulates a probe of the primary that is answered immediately. */
 export function probePrimary(router: RouterConsistencyState, lsn: bigint, of: Topology, timeline = 1): void {
-  recordPrimaryPosition(router, recordProbeSent(router.probes), { timeline, lsn }, of);
+  recordPrimaryPosition(router, recordProbeSent(router.probes), primaryAt(lsn, timeline), of);
 }
 
 /** Creates the state of a router that has probed its primary once. */

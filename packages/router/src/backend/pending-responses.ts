@@ -126,12 +126,6 @@ export class PendingResponses {
    * messages until that Sync.
    */
   #isSkippingUntilSync = false;
-  #totalExpected = 0;
-
-  /** Total number of responses ever expected on this connection. */
-  get totalExpected(): number {
-    return this.#totalExpected;
-  }
 
   get size(): number {
     return this.#queue.size;
@@ -166,7 +160,6 @@ export class PendingResponses {
   }
 
   expectResponse(response: PendingResponse): void {
-    this.#totalExpected += 1;
     if (this.#isCopyingIn && response.kind !== 'synthetic') {
       if (response.kind === 'sync') return response.onDone?.(true);
       // The server treats any other message as an error that ends the COPY.

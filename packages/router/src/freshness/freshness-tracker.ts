@@ -1,7 +1,7 @@
 // Lets a read go to a replica only if that replica has replayed everything the read must see. The decision itself is
 // `chooseServer`, a pure function. This file gives each read its barrier, and does the waiting.
 //
-// A "probe" is a query for the primary's current WAL insert position. A read at consistency level `strong` starts by
+// A "probe" is a query for a WAL position at or past the primary's last commit. A read at consistency level `strong` starts by
 // taking a "read barrier", which is the ID of the next probe. That probe is sent after the read started, so its result
 // is at or past every commit that was acknowledged before the read. The result becomes the read's "floor": the minimum
 // position that a replica must have replayed. One probe serves all reads that started before the probe was sent, much
@@ -18,6 +18,7 @@ import {
   getStandbyClusterSource,
   type Histogram,
   hasReachedLsnFloor,
+  hasUnprobedCommit,
   isBarrierPending,
   isProbeAnswered,
   isReplicaUsable,
@@ -140,8 +141,15 @@ export class FreshnessTracker {
       this.#positions.pollReplicas();
     }
     const decision = chooseServer(this.#viewAtBarrier(barrier), toRouteRequest(request), session, now, Math.random);
-    if (decision.kind === 'wait-probe') this.#positions.primaryProber?.requestProbe(decision.probeId);
+    if (decision.kind === 'wait-probe') this.#requestProbe(decision.probeId);
+    else if (decision.reason === 'replicas-late') this.#positions.recordSkippedWait();
     return decision;
+  }
+
+  /** After a known commit the probe will raise the floor, so the replicas are polled at the same time. */
+  #requestProbe(probeId: number): void {
+    this.#positions.primaryProber?.requestProbe(probeId);
+    if (hasUnprobedCommit(this.#positions.consistencyState)) this.#positions.pollReplicas();
   }
 
   /** Resolves when the caller should call {@link routeRead} again, and records the wait time. */
@@ -157,9 +165,7 @@ export class FreshnessTracker {
   #waitForUpdate(decision: WaitDecision): Promise<void> {
     if (decision.kind === 'wait-probe')
       return this.#positions.waiters.waitForProbe(decision.probeId, decision.timeoutMs);
-    const done = this.#positions.waiters.waitForReplay(decision.floor.lsn, decision.timeoutMs);
-    this.#positions.pollReplicas();
-    return done;
+    return this.#positions.waitForReplay(decision.floor.lsn, decision.timeoutMs);
   }
 
   /** True if replica `id`, which is already running other reads of the session, is also fresh enough for this read. */
@@ -222,13 +228,10 @@ export class FreshnessTracker {
         return 'replayed';
       const leftMs = deadlineAtMs - performance.now();
       if (leftMs <= 0) return 'behind';
-      const done =
-        barrier.floor === null
-          ? this.#positions.waiters.waitForProbe(barrier.probeId, leftMs)
-          : this.#positions.waiters.waitForReplay(barrier.floor.lsn, leftMs);
-      if (barrier.floor === null) this.#positions.primaryProber?.requestProbe(barrier.probeId);
-      else this.#positions.pollReplicas();
-      await done;
+      if (barrier.floor === null) {
+        this.#requestProbe(barrier.probeId);
+        await this.#positions.waiters.waitForProbe(barrier.probeId, leftMs);
+      } else await this.#positions.waitForReplay(barrier.floor.lsn, leftMs);
     }
   }
 
@@ -259,12 +262,10 @@ export class FreshnessTracker {
    */
   waitForProbeOrReplay(barrier: ReadBarrier): Promise<void> {
     if (this.#positions.isStopped || this.isBarrierPending(barrier)) return this.waitForBarrier(barrier);
-    const done = this.#positions.waiters.waitForReplay(
+    return this.#positions.waitForReplay(
       (barrier.floor ?? this.#positions.consistencyState.floor).lsn,
       this.#positions.view.policy.freshWaitMs,
     );
-    this.#positions.pollReplicas();
-    return done;
   }
 }
 

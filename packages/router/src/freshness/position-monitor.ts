@@ -4,36 +4,44 @@ import { performance } from 'node:perf_hooks';
 import { endOfLastRecord, formatLsn, type Lsn, parseLsn } from '@understudy/core/cluster';
 import {
   ClockOffsetEstimator,
+  type EmptyCommit,
+  type PrimaryObservation,
   type RoutableServer,
   SYSTEM_IDENTIFIER_QUERY,
-  type TimelinePosition,
 } from '@understudy/core/routing';
 import type { BackendConnection } from '../backend/connection.ts';
 import { StatementRefused } from '../backend/errors.ts';
 import { PreparedInternalQuery } from '../backend/internal-query.ts';
 import type { RouterOptions } from '../options.ts';
 import { connectAsRouterRole } from '../pool/internal-connection.ts';
-import { fetchInsertLsn } from './insert-lsn.ts';
 
-/** A position query in two variants. `withClock` also returns the server's clock, in seconds, as its last column. */
+/**
+ * A position query in two variants. `withClock` also returns the values that are needed only now and then, and the
+ * server's clock, in seconds, as its last column.
+ */
 interface PositionQuery {
   readonly plain: PreparedInternalQuery;
   readonly withClock: PreparedInternalQuery;
 }
 
-const positionQuery = (columns: string, from = ''): PositionQuery => ({
-  plain: new PreparedInternalQuery(`SELECT ${columns} ${from}`),
-  withClock: new PreparedInternalQuery(
-    `SELECT ${columns}, pg_catalog.date_part('epoch', pg_catalog.clock_timestamp()) ${from}`,
-  ),
+const CLOCK_SQL = "pg_catalog.date_part('epoch', pg_catalog.clock_timestamp())";
+
+const positionQuery = (columns: string, ...occasionalColumns: readonly string[]): PositionQuery => ({
+  plain: new PreparedInternalQuery(`SELECT ${columns}`),
+  withClock: new PreparedInternalQuery(`SELECT ${[columns, ...occasionalColumns, CLOCK_SQL].join(', ')}`),
 });
 
 /** The postmaster's start time, in a form that no setting affects. */
 export const START_TIME_SQL = "EXTRACT('epoch' FROM pg_catalog.pg_postmaster_start_time())";
 
+/**
+ * The snapshot must be older than the position. It is, because pg_current_snapshot() returns the statement's snapshot,
+ * which is taken before any column is evaluated.
+ */
 const PRIMARY_POSITION_QUERY = positionQuery(
-  "l, pg_catalog.pg_walfile_name(l), pg_catalog.current_setting('default_transaction_isolation')",
-  'FROM pg_catalog.pg_current_wal_insert_lsn() AS l',
+  'pg_catalog.pg_backend_pid(), pg_catalog.pg_current_snapshot(), pg_catalog.pg_current_wal_insert_lsn()',
+  'pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_insert_lsn())',
+  "pg_catalog.current_setting('default_transaction_isolation')",
 );
 const REPLICA_POSITION_QUERY = positionQuery(
   `pg_catalog.pg_last_wal_replay_lsn(), pg_catalog.pg_is_in_recovery() AND pg_catalog.pg_get_wal_replay_pause_state() <> 'not paused', ${START_TIME_SQL}`,
@@ -60,13 +68,10 @@ export class WalPositionMonitor {
   configuredIsolation: string | null = null;
   readonly #options: RouterOptions;
   #connection: BackendConnection | null = null;
-  /** The primary's timeline, cached per connection. The timeline cannot change while the connection stays open. */
-  #cachedTimeline: { readonly connection: BackendConnection; readonly timeline: number } | null = null;
-  /**
-   * Whether the protocol's fast-path function call, which fetches the insert LSN without SQL, works on this server. A
-   * pooler between the router and the server may not support such calls.
-   */
-  #fastPathSupport: 'untried' | 'works' | 'refused' = 'untried';
+  /** Counts the connections so far. Process IDs alone do not identify a backend, because they are reused. */
+  #connectionCount = 0;
+  /** The primary's timeline, which the first probe on each connection fetches. It cannot change after that. */
+  #timeline: number | null = null;
   #opening: Promise<BackendConnection> | null = null;
   #lastCloseOrFailureAtMs = Number.NEGATIVE_INFINITY;
   #ended = false;
@@ -81,11 +86,6 @@ export class WalPositionMonitor {
     this.#options = options;
   }
 
-  /** PID of the backend, or null if there is no connection. */
-  get processId(): number | null {
-    return this.#connection?.cancelKey?.processId ?? null;
-  }
-
   /**
    * Runs arbitrary SQL on the monitor's connection and returns the rows as text. Rejects on a server error or a
    * timeout.
@@ -94,36 +94,35 @@ export class WalPositionMonitor {
     return this.#withTimeout(connection => connection.query(sql));
   }
 
-  /** Returns the primary's insert position. Rejects if the server is not a primary or does not respond in time. */
-  probePrimary(): Promise<TimelinePosition> {
-    const cached = this.#cachedTimeline;
-    if (
-      cached?.connection !== this.#connection ||
-      performance.now() - this.#lastClockSampleAtMs >= CLOCK_SAMPLE_INTERVAL_MS
-    )
-      return this.#probeWithSql();
-    return this.#withTimeout(fetchInsertLsn).then(
-      lsn => {
-        this.#fastPathSupport = 'works';
-        return { lsn: endOfLastRecord(lsn), timeline: cached.timeline };
-      },
-      () => {
-        if (this.#fastPathSupport === 'untried') this.#fastPathSupport = 'refused';
-        this.#cachedTimeline = null;
-        return this.#probeWithSql();
-      },
-    );
+  /**
+   * Returns the primary's snapshot and the end of its WAL. Rejects if the server is not a primary or does not respond
+   * in time.
+   */
+  async probePrimary(): Promise<PrimaryObservation> {
+    if (this.#timeline === null) this.#lastClockSampleAtMs = Number.NEGATIVE_INFINITY;
+    const [pid, snapshot, lsn, walFile, isolation] = (await this.#queryPosition(PRIMARY_POSITION_QUERY)) ?? [];
+    // A WAL segment name starts with the timeline, as eight hexadecimal digits.
+    if (walFile) this.#timeline = Number.parseInt(walFile.slice(0, 8), 16);
+    if (isolation) this.configuredIsolation = isolation;
+    if (!snapshot || !lsn || this.#timeline === null) throw new Error('no position');
+    const position = { timeline: this.#timeline, lsn: endOfLastRecord(parseLsn(lsn)) };
+    return { backend: this.#identifyBackend(pid), snapshot, position };
   }
 
-  async #probeWithSql(): Promise<TimelinePosition> {
-    const connection = this.#connection;
-    const row = await this.#queryPosition(PRIMARY_POSITION_QUERY);
-    if (!row) throw new Error('no position');
-    this.configuredIsolation = row[2] ?? null;
-    // A WAL segment name starts with the timeline, as eight hexadecimal digits.
-    const timeline = Number.parseInt(String(row[1]).slice(0, 8), 16);
-    if (connection !== null && this.#fastPathSupport !== 'refused') this.#cachedTimeline = { connection, timeline };
-    return { lsn: endOfLastRecord(parseLsn(String(row[0]))), timeline };
+  /**
+   * Commits a transaction that changes nothing, unless the WAL is already flushed up to `lsn`; then returns null. The
+   * commit is asynchronous and does not wait for standbys. It makes the WAL writer flush all earlier WAL
+   * (XLogSetAsyncXactLSN in xlog.c).
+   */
+  async requestFlush(lsn: Lsn): Promise<EmptyCommit | null> {
+    const [row] = await this.query(`SET LOCAL synchronous_commit = off;
+      SELECT pg_backend_pid(), pg_current_xact_id() WHERE pg_current_wal_flush_lsn() < '${formatLsn(lsn)}'`);
+    return row?.[1] ? { backend: this.#identifyBackend(row[0]), xid: BigInt(row[1]) } : null;
+  }
+
+  /** The process ID is included because a pooler in front of the server may change the backend of a connection. */
+  #identifyBackend(pid: string | null | undefined): string {
+    return `${this.#connectionCount}:${pid}`;
   }
 
   /** Returns the replica's replay status, or null if the server is not a replica. */
@@ -220,8 +219,10 @@ export class WalPositionMonitor {
       const connection = await connectAsRouterRole(this.server, this.#options, { member: this.server.id });
       connection.socket.once('close', () => {
         if (this.#connection === connection) this.#connection = null;
+        this.#timeline = null;
         this.#lastCloseOrFailureAtMs = performance.now();
       });
+      this.#connectionCount += 1;
       if (this.#ended) connection.end();
       else this.#connection = connection;
       return connection;

@@ -2,8 +2,9 @@
 // on request, after commits, and slowly otherwise. Each result wakes the reads that wait for it.
 
 import { performance } from 'node:perf_hooks';
-import type { MemberId } from '@understudy/core/cluster';
+import { type Lsn, type MemberId, maxLsn, minLsn } from '@understudy/core/cluster';
 import {
+  advanceReplayProgress,
   buildRouterView,
   createReadCandidateForPrimary,
   createRouterConsistencyState,
@@ -12,10 +13,11 @@ import {
   EVENTUAL_CONSISTENCY,
   ejectLatencyOutliers,
   hasReachedLsnFloor,
-  isProbeAnswered,
+  hasUnprobedCommit,
   isReplicaUsable,
   LagTracker,
   maxClockLagMs,
+  type PrimaryPositions,
   type ProbeCounters,
   type ReadPolicy,
   type ReplicaState,
@@ -25,7 +27,7 @@ import {
   reconcileReplicaStates,
   recordPrimaryPosition,
   recordProbeResult,
-  type TimelinePosition,
+  replayRateIntervalMs,
   type Topology,
 } from '@understudy/core/routing';
 import type { RouterOptions } from '../options.ts';
@@ -48,6 +50,13 @@ const IDLE_POLL_SLOWDOWN_FACTOR = 4;
  */
 const POST_COMMIT_PROBE_MS = 5;
 /**
+ * While reads are arriving, all servers are asked for their positions this long after a commit. The replicas have
+ * usually replayed the commit by then, so the next read finds a fresh replica without asking.
+ */
+const POST_COMMIT_REFRESH_MS = 1;
+/** Limits these refreshes to this many after the last read, so that a load of mostly writes does not pay for them. */
+const MAX_REFRESHES_PER_READ = 4;
+/**
  * Number of slow polls between two checks for replicas with unusually high latency. This makes one check per second.
  */
 const POLLS_PER_OUTLIER_CHECK = 4;
@@ -63,9 +72,6 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   readonly consistencyState: RouterConsistencyState = createRouterConsistencyState();
   readonly waiters: ReadWaiters;
   readonly lag: LagTracker = new LagTracker();
-  readonly probeCountsByMethod: PrimaryProberOwner['probeCountsByMethod'] = { asked: 0, proven: 0 };
-  /** Returns the pooled connections to a server. `IdlePrimaryDetector` uses them. */
-  readonly connectionsTo: PrimaryProberOwner['connectionsTo'];
   /** Returns false while waiting reads must not make the primary flush its WAL. */
   mayFlushWal = (): boolean => true;
   #view: RouterView;
@@ -78,6 +84,10 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   #slowPollCount = 0;
   /** Number of slow polls since the last read. */
   #pollsSinceLastRead = 0;
+  #refreshesLeft = 0;
+  #lastRefreshAtMs = Number.NEGATIVE_INFINITY;
+  /** The highest position that a read has needed and found on no replica, since the topology last changed. */
+  #neededLsn: Lsn = 0n;
   #stopped = false;
   #formerIsolation: string | null = null;
   /**
@@ -87,8 +97,7 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
    */
   systemIdentifier: string | null = null;
 
-  constructor(options: RouterOptions, topology: Topology, connectionsTo: PrimaryProberOwner['connectionsTo']) {
-    this.connectionsTo = connectionsTo;
+  constructor(options: RouterOptions, topology: Topology) {
     this.#options = options;
     this.#policy = toReadPolicy(options);
     this.waiters = new ReadWaiters(options.maxClients);
@@ -153,6 +162,7 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   }
 
   onTopology(topology: Topology): void {
+    this.#neededLsn = 0n;
     this.#view = this.#buildView(topology, 'slow');
     this.#syncProberAndPollers(topology);
     this.probePrimary(this.#nextProbePurpose());
@@ -218,14 +228,45 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   /** Keeps the servers polled at the normal rate. Must be called for every read. */
   recordRead(): void {
     this.#pollsSinceLastRead = 0;
+    this.#refreshesLeft = MAX_REFRESHES_PER_READ;
+  }
+
+  /** Resolves when a replica has replayed up to `lsn`, or after `timeoutMs`. Polls the replicas in the meantime. */
+  waitForReplay(lsn: Lsn, timeoutMs: number): Promise<void> {
+    // A client's token may name a position that the primary has not reached.
+    this.#neededLsn = maxLsn(this.#neededLsn, minLsn(lsn, this.consistencyState.floor.lsn));
+    const done = this.waiters.waitForReplay(lsn, timeoutMs);
+    this.pollReplicas();
+    return done;
+  }
+
+  /** Records that a read did not wait for late replicas. Keeps measuring them, so that reads return to them soon. */
+  recordSkippedWait(): void {
+    if (performance.now() - this.#lastRefreshAtMs <= replayRateIntervalMs(this.#policy.freshWaitMs)) return;
+    this.#neededLsn = maxLsn(this.#neededLsn, this.consistencyState.floor.lsn);
+    this.#refresh();
   }
 
   /** Probes the primary shortly, unless a read does so first. */
   scheduleProbeAfterCommit(): void {
-    this.#probeTimer ??= setTimeout(() => {
-      this.#probeTimer = null;
-      if (this.#nextProbePurpose() === 'floor') this.probePrimary('floor');
-    }, POST_COMMIT_PROBE_MS);
+    if (this.#probeTimer !== null) return;
+    const expectsRead = this.#refreshesLeft > 0;
+    if (expectsRead) this.#refreshesLeft -= 1;
+    this.#probeTimer = setTimeout(
+      () => {
+        this.#probeTimer = null;
+        if (!hasUnprobedCommit(this.consistencyState)) return;
+        if (expectsRead) this.#refresh();
+        else this.probePrimary('floor');
+      },
+      expectsRead ? POST_COMMIT_REFRESH_MS : POST_COMMIT_PROBE_MS,
+    );
+  }
+
+  #refresh(): void {
+    this.#lastRefreshAtMs = performance.now();
+    this.probePrimary('floor');
+    this.pollReplicas();
   }
 
   /**
@@ -242,12 +283,19 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
 
   // ---- Callbacks of the prober and the pollers
 
-  get lowestAwaitedLsn(): bigint | null {
-    return this.#stopped || !this.mayFlushWal() ? null : this.waiters.lowestAwaitedLsn;
+  get lowestAwaitedLsn(): Lsn | null {
+    return this.#stopped ? null : this.waiters.lowestAwaitedLsn;
   }
 
-  onProbeResult(probeId: number, position: TimelinePosition): void {
-    recordPrimaryPosition(this.consistencyState, probeId, position, this.#view.topology);
+  get lsnToFlush(): Lsn | null {
+    if (this.#stopped || !this.mayFlushWal()) return null;
+    const isNeeded =
+      this.#neededLsn > 0n && this.#view.candidates.every(({ position }) => position.lsn < this.#neededLsn);
+    return this.waiters.lowestAwaitedLsn ?? (isNeeded ? this.#neededLsn : null);
+  }
+
+  onProbeResult(probeId: number, positions: PrimaryPositions): void {
+    recordPrimaryPosition(this.consistencyState, probeId, positions, this.#view.topology);
     this.waiters.onProbeResult(this.probes.lastAnsweredId);
   }
 
@@ -270,6 +318,8 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
       probeId,
     };
     recordProbeResult(state, observation, now, this.#policy.balance);
+    const intervalMs = replayRateIntervalMs(this.#policy.freshWaitMs);
+    state.replayProgress = advanceReplayProgress(state.replayProgress, lsn, this.#neededLsn, now, intervalMs);
     // Progress of an unusable replica does not help any waiting read.
     if (isReplicaUsable(state, EVENTUAL_CONSISTENCY, now, this.#policy.balance)) this.waiters.onReplay(lsn);
   }
@@ -277,7 +327,7 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   // ---- Polling
 
   #nextProbePurpose(): PrimaryProbePurpose {
-    return isProbeAnswered(this.probes, this.consistencyState.probeId) ? 'sample' : 'floor';
+    return hasUnprobedCommit(this.consistencyState) ? 'floor' : 'sample';
   }
 
   probePrimary(purpose: PrimaryProbePurpose): void {

@@ -4,16 +4,16 @@
 import { performance } from 'node:perf_hooks';
 import type { Lsn } from '@understudy/core/cluster';
 import {
+  advanceCommitBound,
   type ClockOffsetEstimator,
   type LagTracker,
+  type PrimaryObservation,
+  type PrimaryPositions,
   type ProbeCounters,
   type RoutableServer,
   recordProbeSent,
-  type TimelinePosition,
 } from '@understudy/core/routing';
-import type { BackendConnection } from '../backend/connection.ts';
 import type { RouterOptions } from '../options.ts';
-import { IdlePrimaryDetector } from './idle-primary.ts';
 import { WalPositionMonitor } from './position-monitor.ts';
 import { WalFlushTrigger } from './wal-flush-trigger.ts';
 
@@ -33,17 +33,10 @@ export interface PrimaryProberOwner {
   /** The IDs of the last probe sent and the last probe answered. */
   readonly probes: ProbeCounters;
   readonly lag: LagTracker;
-  /** The lowest position that a read is waiting for, or null. */
-  readonly lowestAwaitedLsn: Lsn | null;
-  /**
-   * Counts of `floor` probes. `asked` counts those that queried the primary. `proven` counts those that needed no
-   * query, because the primary was known to be idle. Both keys appear in `SHOW understudy.stats`.
-   */
-  readonly probeCountsByMethod: { asked: number; proven: number };
-  /** Returns the router's pooled connections to the server, on which clients' statements run. */
-  connectionsTo(server: RoutableServer): Iterable<BackendConnection>;
+  /** The lowest position that reads need and no replica has. Null if there is none, or if no flush is allowed. */
+  readonly lsnToFlush: Lsn | null;
   /** Called when probe `probeId` has completed. */
-  onProbeResult(probeId: number, position: TimelinePosition): void;
+  onProbeResult(probeId: number, positions: PrimaryPositions): void;
   onSystemIdentifier(systemIdentifier: string): void;
 }
 
@@ -56,7 +49,6 @@ export class PrimaryProber {
   readonly term: number;
   readonly flushTrigger: WalFlushTrigger;
   readonly monitor: WalPositionMonitor;
-  readonly #idleDetector: IdlePrimaryDetector;
   readonly #owner: PrimaryProberOwner;
   #inFlightPurpose: PrimaryProbePurpose | null = null;
   /**
@@ -66,7 +58,7 @@ export class PrimaryProber {
   #needsAnotherProbe = false;
   /** True if a probe is scheduled for the end of this event loop iteration. */
   #isProbeScheduled = false;
-  #isPrimaryIdle = false;
+  #commitBound: PrimaryObservation | null = null;
   #hasFetchedSystemIdentifier = false;
   #ended = false;
 
@@ -74,8 +66,7 @@ export class PrimaryProber {
     this.server = server;
     this.term = term;
     this.monitor = new WalPositionMonitor(server, options);
-    this.flushTrigger = new WalFlushTrigger(this.monitor, () => owner.lowestAwaitedLsn);
-    this.#idleDetector = new IdlePrimaryDetector(this.monitor, () => owner.connectionsTo(server));
+    this.flushTrigger = new WalFlushTrigger(this.monitor, () => owner.lsnToFlush);
     this.#owner = owner;
   }
 
@@ -117,34 +108,11 @@ export class PrimaryProber {
 
   readonly #runScheduledProbe = (): void => {
     this.#isProbeScheduled = false;
-    if (!this.tryCompleteWithoutQuery()) void this.probe('floor');
+    void this.probe('floor');
   };
-
-  /**
-   * True if the last call of `tryCompleteWithoutQuery` found the primary idle. The next probe then probably needs no
-   * query either.
-   */
-  get isPrimaryIdle(): boolean {
-    return this.#isPrimaryIdle;
-  }
-
-  /**
-   * Completes a probe without querying the primary, if the primary is known to be idle. Returns false if a query is
-   * needed.
-   */
-  tryCompleteWithoutQuery(): boolean {
-    // Probes must complete in ID order, so this shortcut applies only while no probe is in flight.
-    const position = this.#inFlightPurpose === null ? this.#idleDetector.positionIfIdle() : null;
-    this.#isPrimaryIdle = position !== null;
-    if (position === null) return false;
-    this.#owner.probeCountsByMethod.proven += 1;
-    this.#owner.onProbeResult(recordProbeSent(this.#owner.probes), position);
-    return true;
-  }
 
   end(): void {
     this.#ended = true;
-    this.#idleDetector.end();
     this.monitor.end();
   }
 
@@ -156,15 +124,16 @@ export class PrimaryProber {
    */
   async #sendProbe(purpose: PrimaryProbePurpose): Promise<boolean> {
     const probeId = purpose === 'floor' ? recordProbeSent(this.#owner.probes) : null;
-    if (probeId !== null) this.#owner.probeCountsByMethod.asked += 1;
     // The lag sample is stamped with the time of sending. The returned position is at least as new as the primary's
     // position was at that time.
     const sentAtMs = performance.now();
-    const position = await this.#idleDetector.probe();
+    const observation = await this.monitor.probePrimary();
     // Discard the response if the prober has ended, because it may come from a former primary or from before a restart.
     if (this.#ended) return false;
-    this.#owner.lag.recordPrimaryLsn(position.lsn, sentAtMs);
-    if (probeId !== null) this.#owner.onProbeResult(probeId, position);
+    this.#owner.lag.recordPrimaryLsn(observation.position.lsn, sentAtMs);
+    this.#commitBound = advanceCommitBound(this.#commitBound, observation, this.flushTrigger.lastCommit);
+    if (probeId !== null)
+      this.#owner.onProbeResult(probeId, { endOfWal: observation.position, commitBound: this.#commitBound.position });
     if (!this.#hasFetchedSystemIdentifier) {
       const systemIdentifier = await this.monitor.fetchSystemIdentifier();
       if (systemIdentifier !== null) this.#owner.onSystemIdentifier(systemIdentifier);

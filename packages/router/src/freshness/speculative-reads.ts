@@ -5,10 +5,10 @@ import { performance } from 'node:perf_hooks';
 import {
   chooseServer,
   hasReachedLsnFloor,
+  hasUnprobedCommit,
   isBarrierPending,
   type ReadBarrier,
   type ReadRoutingOptions,
-  type ReplicaState,
   type RoutableServer,
   type SessionConsistencyState,
   type TimelinePosition,
@@ -18,9 +18,10 @@ import { toRouteRequest } from './freshness-tracker.ts';
 import type { PositionTracker } from './position-tracker.ts';
 
 /**
- * Speculative reads are suspended for this long after one of them turns out to be stale. In the meantime, reads wait
- * for their probe.
+ * Speculative reads are suspended for `SPECULATION_BACKOFF_MS` after this many in a row were stale. In the meantime,
+ * reads wait for their probe. A single miss means little: some commit ends during a read now and then.
  */
+const MISSES_BEFORE_BACKOFF = 3;
 const SPECULATION_BACKOFF_MS = 50;
 
 /** A read that was sent to a replica before the probe of its barrier had completed. */
@@ -34,15 +35,16 @@ export interface SpeculativeReplicaRead {
 /** Plans and validates a router's speculative reads. */
 export class SpeculativeReads {
   readonly #positions: PositionTracker;
-  /** Speculative reads are suspended until this time, because a recent one was stale. */
+  /** Speculative reads are suspended until this time, because recent ones were stale. */
   #noSpeculationUntilMs = 0;
+  #consecutiveMisses = 0;
 
   constructor(positions: PositionTracker) {
     this.#positions = positions;
   }
 
   /**
-   * Chooses a replica for a strong read whose barrier is still pending. Usually nothing has been written since the last
+   * Chooses a replica for a strong read whose barrier is still pending. Usually nothing was committed since the last
    * probe, so the read can run immediately. The caller must withhold the response until {@link validate}
    * returns `fresh`. Returns null if speculation is not possible or unlikely to succeed.
    */
@@ -55,6 +57,7 @@ export class SpeculativeReads {
     if (
       request.level.kind !== 'strong' ||
       !isBarrierPending(barrier, this.#positions.probes) ||
+      hasUnprobedCommit(this.#positions.consistencyState) ||
       now < this.#noSpeculationUntilMs
     )
       return null;
@@ -68,16 +71,9 @@ export class SpeculativeReads {
     return { server: decision.replica.server, position: decision.replica.position, barrier };
   }
 
-  /**
-   * Requests the probe that will validate a speculative read, so that the probe runs while the replica executes the
-   * read. If the primary is idle and other reads are in flight, no probe is requested yet. Instead, {@link
-   * validate} checks that the primary is still idle when a response arrives, and that one check
-   * validates several reads.
-   */
+  /** Requests the probe that will validate a speculative read, so that it runs while the replica executes the read. */
   requestValidationProbe({ barrier }: SpeculativeReplicaRead): void {
-    const canDefer =
-      this.#positions.primaryProber?.isPrimaryIdle === true && this.#positions.view.candidates.some(hasReadsInFlight);
-    if (!canDefer) this.#positions.primaryProber?.requestProbe(barrier.probeId);
+    this.#positions.primaryProber?.requestProbe(barrier.probeId);
   }
 
   /**
@@ -85,16 +81,12 @@ export class SpeculativeReads {
    * the barrier is pending.
    */
   validate({ position, barrier }: SpeculativeReplicaRead): 'fresh' | 'stale' | 'unknown' {
-    if (isBarrierPending(barrier, this.#positions.probes) && this.#positions.primaryProber?.isPrimaryIdle === true)
-      this.#positions.primaryProber.tryCompleteWithoutQuery();
     if (isBarrierPending(barrier, this.#positions.probes)) return 'unknown';
     barrier.floor ??= this.#positions.consistencyState.floor;
-    if (hasReachedLsnFloor(position, barrier.floor, this.#positions.view.topology)) return 'fresh';
-    // The replica missed a commit, so writes are in progress and further speculative reads would probably be wasted
-    // too.
-    this.#noSpeculationUntilMs = performance.now() + SPECULATION_BACKOFF_MS;
-    return 'stale';
+    const isFresh = hasReachedLsnFloor(position, barrier.floor, this.#positions.view.topology);
+    this.#consecutiveMisses = isFresh ? 0 : this.#consecutiveMisses + 1;
+    if (this.#consecutiveMisses >= MISSES_BEFORE_BACKOFF)
+      this.#noSpeculationUntilMs = performance.now() + SPECULATION_BACKOFF_MS;
+    return isFresh ? 'fresh' : 'stale';
   }
 }
-
-const hasReadsInFlight = ({ inFlight }: ReplicaState): boolean => inFlight > 0;

@@ -1,6 +1,7 @@
 // Makes the primary flush its WAL when reads are waiting for replicas to replay WAL that has not been flushed yet.
 
-import { formatLsn, type Lsn } from '@understudy/core/cluster';
+import type { Lsn } from '@understudy/core/cluster';
+import type { EmptyCommit } from '@understudy/core/routing';
 import type { WalPositionMonitor } from './position-monitor.ts';
 
 /**
@@ -10,15 +11,7 @@ import type { WalPositionMonitor } from './position-monitor.ts';
 const FLUSH_DELAY_MS = 5;
 
 /**
- * Returns SQL for a transaction that changes nothing, but takes a transaction ID if the WAL is not yet flushed up to
- * `lsn`. Its asynchronous commit then makes the WAL writer flush all earlier WAL (XLogSetAsyncXactLSN in xlog.c). The
- * commit does not wait for standbys.
- */
-const flushSql = (lsn: Lsn): string =>
-  `SET LOCAL synchronous_commit = off; SELECT pg_current_xact_id() WHERE pg_current_wal_flush_lsn() < '${formatLsn(lsn)}'`;
-
-/**
- * Triggers a WAL flush when a read has waited for the same position for `FLUSH_DELAY_MS`. Replicas receive only flushed
+ * Triggers a WAL flush when reads have needed the same position for `FLUSH_DELAY_MS`. Replicas receive only flushed
  * WAL, and the WAL before that position may include unflushed records of an open transaction. On a quiet server, those
  * records would stay unflushed until the next commit, or until the background writer next logs the running
  * transactions, which it does every 15 seconds.
@@ -27,8 +20,10 @@ export class WalFlushTrigger {
   readonly #monitor: WalPositionMonitor;
   readonly #getAwaitedLsn: () => Lsn | null;
   #isScheduled = false;
+  /** The last transaction that was committed to trigger a flush. Its end does not raise the floor. */
+  lastCommit: EmptyCommit | null = null;
 
-  /** @param getAwaitedLsn Returns the lowest position that a read is waiting for, or null. */
+  /** @param getAwaitedLsn Returns the lowest position that reads need and no replica has, or null. */
   constructor(monitor: WalPositionMonitor, getAwaitedLsn: () => Lsn | null) {
     this.#monitor = monitor;
     this.#getAwaitedLsn = getAwaitedLsn;
@@ -45,7 +40,7 @@ export class WalFlushTrigger {
   async #flushIfStillNeeded(lsn: Lsn): Promise<void> {
     const isStillNeeded = this.#getAwaitedLsn() === lsn;
     // If this fails, the reads go to the primary when they time out.
-    if (isStillNeeded) await this.#monitor.query(flushSql(lsn)).catch(() => undefined);
+    if (isStillNeeded) this.lastCommit = (await this.#monitor.requestFlush(lsn).catch(() => null)) ?? this.lastCommit;
     this.#isScheduled = false;
     if (!isStillNeeded) this.schedule();
   }

@@ -122,11 +122,6 @@ export class PoolManager {
     this.#usersToPrewarm.clear();
   }
 
-  /** Returns all open pooled connections to a server. */
-  connectionsTo(server: RoutableServer): BackendConnection[] {
-    return [...this.#getConnectionBudget(server).pools].flatMap(pool => [...pool.connections]);
-  }
-
   /** Returns a session's connection to its pool. */
   release(connection: BackendConnection): void {
     if (connection.pool === null) connection.destroy(new Error('the connection belongs to no pool'));

@@ -232,8 +232,7 @@ export class ProxyServer {
       reads: () => [stats.readRoutes.report(performance.now())],
       *stats() {
         yield* stats.counts();
-        for (const [method, count] of Object.entries(context().positions.probeCountsByMethod))
-          yield [`floors.${method}`, count];
+        yield ['floors.asked', context().positions.probes.lastSentId];
         for (const [reason, waits] of context().freshness.waitHistograms)
           yield [`waits.${reason}`, histogramCount(waits)];
       },
