@@ -9,6 +9,7 @@ const APPS = 'test/apps/apps.test.ts';
 const SLOW = [
   'packages/core/test/sim/{many-seeds,mutations}.test.ts',
   'packages/router/test/integration/cursors/buffered-cursors.test.ts',
+  'packages/router/test/integration/commit-bound.test.ts',
   'packages/router/test/integration/continuity.test.ts',
   'packages/router/test/integration/listener-switchover.test.ts',
   'packages/router/test/integration/lost-locks.test.ts',

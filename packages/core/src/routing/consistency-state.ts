@@ -8,7 +8,13 @@
 
 import type { MemberId } from '../cluster/member.ts';
 import { type LsnFloor, mergeLsnFloors, NO_LSN_FLOOR } from './floors.ts';
-import { createProbeCounters, isProbeAnswered, nextProbeId, type ProbeCounters, recordProbeAnswered } from './probes.ts';
+import {
+  createProbeCounters,
+  isProbeAnswered,
+  nextProbeId,
+  type ProbeCounters,
+  recordProbeAnswered,
+} from './probes.ts';
 import type { ReplicaState } from './replica-state.ts';
 import type { Topology } from './topology.ts';
 

@@ -8,16 +8,27 @@ import {
   describeRouteReason,
   EVENTUAL_CONSISTENCY,
   type PrimaryState,
+  type ReplicaState,
   type RouteDecision,
   type RouteRequest,
   type RouterView,
   reconcileReplicaStates,
+  recordCommitByOtherWorker,
   routeReason,
   SESSION_CONSISTENCY,
   type SessionConsistencyState,
   STRONG_CONSISTENCY,
 } from '../../src/routing/index.ts';
-import { buildTestView, replicaAt, report, routerAt, seededRandom, server, topology } from './fixtures.ts';
+import {
+  buildTestView,
+  replicaAt,
+  report,
+  routerAt,
+  seededRandom,
+  server,
+  type TestViewOptions,
+  topology,
+} from './fixtures.ts';
 
 const NOW = 10_000;
 const READ: RouteRequest = { destination: 'replica', preference: 'auto', level: STRONG_CONSISTENCY, waitedMs: 0 };
@@ -311,5 +322,41 @@ describe('in a standby cluster', () => {
       reason: 'replicas-stale',
     });
     expect(route(standby(), { level: EVENTUAL_CONSISTENCY })).toEqual({ kind: 'hold', reason: 'no-replica' });
+  });
+});
+
+describe('a read whose replicas are 1,000 bytes behind', () => {
+  const replayingAt = (bytesPerMs: number | null, i: number): ReplicaState => ({
+    ...replicaAt(`n${i + 2}`, 1000n, NOW),
+    replayProgress: { targetLsn: 2000n, startLsn: 1000n, startedAtMs: NOW, bytesPerMs, isMeasured: true },
+  });
+  const LATE = { kind: 'primary', reason: 'replicas-late' };
+  const WAITS = { kind: 'wait-replay' };
+
+  it.each<[string, (number | null)[], Partial<RouteRequest>, TestViewOptions, object]>([
+    ['uses the primary at once if all will be late', [49, 0], {}, {}, LATE],
+    ['waits if one will be in time', [50, 0], {}, {}, WAITS],
+    ['waits if the rate of one is unknown', [null, 0], {}, {}, WAITS],
+    ['counts the time that it has waited', [50, 0], { waitedMs: 1 }, {}, LATE],
+    ['waits if it asked for a replica', [0], { preference: 'replica' }, {}, WAITS],
+    ['waits if the primary takes no reads', [0], {}, { policy: { readsOnPrimary: 'never' } }, WAITS],
+    ['waits during a switchover', [0], {}, { primary: draining }, WAITS],
+  ])('%s', (_, rates, request, options, expected) => {
+    const view = buildTestView(rates.map(replayingAt), { causality: at(2000n), ...options });
+    expect(route(view, request)).toMatchObject(expected);
+  });
+
+  it('does not count on a paused replica', () => {
+    const replicas = [replayingAt(0, 0), { ...replayingAt(null, 1), replayPaused: true }];
+    expect(route(buildTestView(replicas, { causality: at(2000n) }))).toMatchObject(LATE);
+  });
+
+  it.each([
+    [0, LATE],
+    [50, { kind: 'wait-probe' }],
+  ])('waits for a probe only if a replica can reach the last floor in time: %i bytes per ms', (rate, expected) => {
+    const causality = at(2000n);
+    recordCommitByOtherWorker(causality);
+    expect(route(buildTestView([replayingAt(rate, 0)], { causality }))).toMatchObject(expected);
   });
 });

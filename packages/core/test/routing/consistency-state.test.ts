@@ -85,6 +85,30 @@ describe('the freshness requirement of a read', () => {
     });
   });
 
+  it('is the commit bound, but the end of the WAL after a commit through the router', () => {
+    const causality = routerAt(10n, PRIMARY_ONLY);
+    const probe = (lsn: bigint): bigint => {
+      const positions = { ...primaryAt(20n), endOfWal: { timeline: 1, lsn } };
+      recordPrimaryPosition(causality, recordProbeSent(causality.probes), positions, PRIMARY_ONLY);
+      return causality.floor.lsn;
+    };
+    expect(probe(30n)).toBe(20n);
+    recordCommit(causality, createSessionConsistencyState());
+    expect([probe(40n), probe(50n)]).toEqual([40n, 40n]);
+  });
+
+  it('is the end of the WAL after a read on a replica that has since been lost', () => {
+    const causality = routerAt(10n, PRIMARY_ONLY);
+    const session = createSessionConsistencyState();
+    recordReplicaRead(replicaAt('n2', 10n, NOW), session);
+    const require = () =>
+      computeFreshnessRequirement(SESSION_CONSISTENCY, session, buildTestView([], { causality }), NOW);
+    expect(require().kind).toBe('pending');
+    const positions = { ...primaryAt(10n), endOfWal: { timeline: 1, lsn: 30n } };
+    recordPrimaryPosition(causality, recordProbeSent(causality.probes), positions, PRIMARY_ONLY);
+    expect(require()).toMatchObject({ floor: { lsn: 30n } });
+  });
+
   it('ignores a probe result that arrives out of order', () => {
     const causality = routerAt(10n, PRIMARY_ONLY);
     const [lost, next] = [recordProbeSent(causality.probes), recordProbeSent(causality.probes)];

@@ -50,11 +50,9 @@ const IDLE_POLL_SLOWDOWN_FACTOR = 4;
  */
 const POST_COMMIT_PROBE_MS = 5;
 /**
- * While reads are arriving, all servers are asked for their positions this long after a commit. The replicas have
- * usually replayed the commit by then, so the next read finds a fresh replica without asking.
+ * After a read, this many commits are each followed by a refresh: all servers are asked for their positions at once, so
+ * that the next read finds a fresh replica without asking. With the limit, a load of mostly writes pays little for it.
  */
-const POST_COMMIT_REFRESH_MS = 1;
-/** Limits these refreshes to this many after the last read, so that a load of mostly writes does not pay for them. */
 const MAX_REFRESHES_PER_READ = 4;
 /**
  * Number of slow polls between two checks for replicas with unusually high latency. This makes one check per second.
@@ -85,6 +83,7 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
   /** Number of slow polls since the last read. */
   #pollsSinceLastRead = 0;
   #refreshesLeft = 0;
+  #isRefreshScheduled = false;
   #lastRefreshAtMs = Number.NEGATIVE_INFINITY;
   /** The highest position that a read has needed and found on no replica, since the topology last changed. */
   #neededLsn: Lsn = 0n;
@@ -247,20 +246,20 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
     this.#refresh();
   }
 
-  /** Probes the primary shortly, unless a read does so first. */
+  /** Refreshes the positions if reads are arriving. Otherwise probes the primary shortly, unless a read does so first. */
   scheduleProbeAfterCommit(): void {
-    if (this.#probeTimer !== null) return;
-    const expectsRead = this.#refreshesLeft > 0;
-    if (expectsRead) this.#refreshesLeft -= 1;
-    this.#probeTimer = setTimeout(
-      () => {
-        this.#probeTimer = null;
-        if (!hasUnprobedCommit(this.consistencyState)) return;
-        if (expectsRead) this.#refresh();
-        else this.probePrimary('floor');
-      },
-      expectsRead ? POST_COMMIT_REFRESH_MS : POST_COMMIT_PROBE_MS,
-    );
+    if (this.#refreshesLeft > 0 && !this.#isRefreshScheduled) {
+      this.#refreshesLeft -= 1;
+      this.#isRefreshScheduled = true;
+      setImmediate(() => {
+        this.#isRefreshScheduled = false;
+        this.#refresh();
+      });
+    }
+    this.#probeTimer ??= setTimeout(() => {
+      this.#probeTimer = null;
+      if (this.#nextProbePurpose() === 'floor') this.probePrimary('floor');
+    }, POST_COMMIT_PROBE_MS);
   }
 
   #refresh(): void {

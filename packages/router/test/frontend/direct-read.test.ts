@@ -45,3 +45,11 @@ test('direct reads are refused while the stream has buffered data', async () => 
   while (accepted.readableLength === 0) await nextTurn();
   expect(enableDirectSocketRead(accepted, () => undefined)).toBe(false);
 });
+
+test('a socket whose runtime lacks the internals keeps its data events', async () => {
+  const [client, accepted] = await pair();
+  Object.assign((accepted as unknown as { _handle: object })._handle, { useUserBuffer: undefined });
+  expect(enableDirectSocketRead(accepted, () => undefined)).toBe(false);
+  client.write('late');
+  expect(String((await once(accepted.resume(), 'data'))[0])).toBe('late');
+});
