@@ -23,6 +23,8 @@ import type { PositionTracker } from './position-tracker.ts';
  */
 const MISSES_BEFORE_BACKOFF = 3;
 const SPECULATION_BACKOFF_MS = 50;
+/** With this many reads in flight on a replica, saving probes gains more than overlapping them with the reads. */
+const BUSY_REPLICA_READS = 8;
 
 /** A read that was sent to a replica before the probe of its barrier had completed. */
 export interface SpeculativeReplicaRead {
@@ -71,9 +73,13 @@ export class SpeculativeReads {
     return { server: decision.replica.server, position: decision.replica.position, barrier };
   }
 
-  /** Requests the probe that will validate a speculative read, so that it runs while the replica executes the read. */
-  requestValidationProbe({ barrier }: SpeculativeReplicaRead): void {
-    this.#positions.primaryProber?.requestProbe(barrier.probeId);
+  /**
+   * Requests the probe that will validate a speculative read, so that it runs while the replica executes the read. On a
+   * busy replica, the first response that lacks a probe requests it instead. That probe serves all reads in flight.
+   */
+  requestValidationProbe({ server, barrier }: SpeculativeReplicaRead): void {
+    const inFlight = this.#positions.getServerState(server.id)?.inFlight ?? 0;
+    if (inFlight < BUSY_REPLICA_READS) this.#positions.primaryProber?.requestProbe(barrier.probeId);
   }
 
   /**
