@@ -1,33 +1,6 @@
 // Batches outgoing bytes into as few socket writes, and as few copies, as possible. Used for both client and backend
 // sockets.
 
-import { writeSync } from 'node:fs';
-
-/** Undocumented members of a Node.js socket. */
-interface SocketInternals {
-  readonly _handle?: { readonly fd?: number } | null;
-  readonly encrypted?: boolean;
-  readonly connecting?: boolean;
-  readonly writableLength?: number;
-}
-
-/**
- * Writes directly to the socket's file descriptor, which avoids the request object and callback of a stream write.
- * Returns the number of bytes written. The caller must pass the remaining bytes to `socket.write`, which is also where
- * any error is reported. Writes nothing and returns 0 if the socket is encrypted, has no descriptor or has data queued.
- */
-export function tryWriteSync(socket: object, bytes: Buffer, start: number, end: number): number {
-  const { _handle: handle, encrypted, connecting, writableLength } = socket as SocketInternals;
-  if (encrypted === true || connecting !== false || writableLength !== 0) return 0;
-  const fd = handle?.fd ?? -1;
-  if (fd < 0) return 0;
-  try {
-    return writeSync(fd, bytes, start, end - start);
-  } catch {
-    return 0;
-  }
-}
-
 /** The writable side of a socket, or of an in-memory stream that stands in for a socket. */
 export interface WritableSocket {
   readonly writable: boolean;
@@ -86,19 +59,14 @@ export class WriteBuffer {
     this.#last = null;
     this.#totalBytes = 0;
     if (!this.#socket.writable) return true;
-    if (first.next === null) return this.#write(first.chunk, first.start, first.end);
-    if (bytes <= MAX_COPY_BYTES) return this.#write(concatRanges(first, bytes), 0, bytes);
+    if (first.next === null) return this.#socket.write(toSubarray(first));
+    if (bytes <= MAX_COPY_BYTES) return this.#socket.write(concatRanges(first, bytes));
     this.#socket.cork();
     let canWriteMore = true;
     for (let range: Range | null = first; range !== null; range = range.next)
       canWriteMore = this.#socket.write(toSubarray(range));
     this.#socket.uncork();
     return canWriteMore;
-  }
-
-  #write(chunk: Buffer, start: number, end: number): boolean {
-    const unwrittenStart = start + tryWriteSync(this.#socket, chunk, start, end);
-    return unwrittenStart === end || this.#socket.write(chunk.subarray(unwrittenStart, end));
   }
 }
 

@@ -18,7 +18,6 @@ import {
   getStandbyClusterSource,
   type Histogram,
   hasReachedLsnFloor,
-  hasUnprobedCommit,
   isBarrierPending,
   isProbeAnswered,
   isReplicaUsable,
@@ -146,10 +145,10 @@ export class FreshnessTracker {
     return decision;
   }
 
-  /** After a known commit the probe will raise the floor, so the replicas are polled at the same time. */
+  /** If the read will need newer positions of the replicas too, they are polled at the same time. */
   #requestProbe(probeId: number): void {
     this.#positions.primaryProber?.requestProbe(probeId);
-    if (hasUnprobedCommit(this.#positions.consistencyState)) this.#positions.pollReplicas();
+    this.#positions.pollReplicasIfBehind();
   }
 
   /** Resolves when the caller should call {@link routeRead} again, and records the wait time. */

@@ -54,6 +54,8 @@ const POST_COMMIT_PROBE_MS = 5;
  * that the next read finds a fresh replica without asking. With the limit, a load of mostly writes pays little for it.
  */
 const MAX_REFRESHES_PER_READ = 4;
+/** The polls of a refresh may arrive before the replicas have replayed the commit. They are then repeated once. */
+const REPOLL_DELAY_MS = 1;
 /**
  * Number of slow polls between two checks for replicas with unusually high latency. This makes one check per second.
  */
@@ -266,6 +268,17 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
     this.#lastRefreshAtMs = performance.now();
     this.probePrimary('floor');
     this.pollReplicas();
+    setTimeout(() => this.pollReplicasIfBehind(), REPOLL_DELAY_MS).unref();
+  }
+
+  /** Polls the replicas unless one of them is known to have every commit that the router knows of. */
+  pollReplicasIfBehind(): void {
+    if (hasUnprobedCommit(this.consistencyState) || this.#areAllBehind(this.consistencyState.floor.lsn))
+      this.pollReplicas();
+  }
+
+  #areAllBehind(lsn: Lsn): boolean {
+    return lsn > 0n && this.#view.candidates.every(({ position }) => position.lsn < lsn);
   }
 
   /**
@@ -288,9 +301,7 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
 
   get lsnToFlush(): Lsn | null {
     if (this.#stopped || !this.mayFlushWal()) return null;
-    const isNeeded =
-      this.#neededLsn > 0n && this.#view.candidates.every(({ position }) => position.lsn < this.#neededLsn);
-    return this.waiters.lowestAwaitedLsn ?? (isNeeded ? this.#neededLsn : null);
+    return this.waiters.lowestAwaitedLsn ?? (this.#areAllBehind(this.#neededLsn) ? this.#neededLsn : null);
   }
 
   onProbeResult(probeId: number, positions: PrimaryPositions): void {

@@ -1,5 +1,8 @@
 // A fast path for reading from client sockets that bypasses Node's stream machinery. The fast path relies on
 // undocumented internals, and is disabled on runtimes that lack them.
+//
+// Measured on Node.js 20: it saves 1.1 µs per read in an echo loop (20.1 against 21.2 µs per round trip), and a median
+// of 7 % of the router's CPU time for one client's point reads, with quartiles of -6 % and 25 %.
 
 import { Socket } from 'node:net';
 

@@ -2,28 +2,14 @@ import { once } from 'node:events';
 import { type AddressInfo, connect, createServer, type Socket } from 'node:net';
 import { buffer } from 'node:stream/consumers';
 import { expect, test } from 'vitest';
-import { type WritableSocket, WriteBuffer } from '../../src/backend/write-buffer.ts';
+import { WriteBuffer } from '../../src/backend/write-buffer.ts';
 
-/** Exposes only the documented members of a socket. */
-const hideInternals = (socket: Socket): WritableSocket => ({
-  writable: true,
-  get writableNeedDrain() {
-    return socket.writableNeedDrain;
-  },
-  write: bytes => socket.write(bytes),
-  cork: () => socket.cork(),
-  uncork: () => socket.uncork(),
-});
-
-test.each([
-  { path: 'the descriptor', wrap: (socket: Socket): WritableSocket => socket },
-  { path: 'the public API', wrap: hideInternals },
-])('bytes arrive complete and in order after partial writes through $path', async ({ wrap }) => {
+test('bytes arrive complete and in order after partial writes', async () => {
   const server = createServer({ pauseOnConnect: true }).listen(0, '127.0.0.1');
   await once(server, 'listening');
   const near = connect((server.address() as AddressInfo).port, '127.0.0.1');
   const [[far]] = await Promise.all([once(server, 'connection') as Promise<[Socket]>, once(near, 'connect')]);
-  const sink = new WriteBuffer(wrap(near));
+  const sink = new WriteBuffer(near);
   const sent: Buffer[] = [];
   // The peer is not reading yet. Write until the kernel buffer is full, and a little more.
   for (let refused = 0; refused < 3; refused += sink.flush() ? 0 : 1) {
