@@ -175,7 +175,7 @@ export class Fleet {
     recordPrimaryPosition(
       consistencyState,
       recordProbeSent(consistencyState.probes),
-      { timeline: 1, lsn: this.#lsn },
+      { endOfWal: { timeline: 1, lsn: this.#lsn }, commitBound: { timeline: 1, lsn: this.#lsn } },
       topology,
     );
     this.#policy = POLICIES[plan.policy](this.#view, this.#random);
@@ -243,7 +243,7 @@ export class Fleet {
         return recordPrimaryPosition(
           this.#view.consistencyState,
           event.number,
-          { timeline: 1, lsn: event.lsn },
+          { endOfWal: { timeline: 1, lsn: event.lsn }, commitBound: { timeline: 1, lsn: event.lsn } },
           this.#view.topology,
         );
       case 'poll':

@@ -104,7 +104,7 @@ function createView(count: number, freshShare: number): RouterView {
   recordPrimaryPosition(
     consistencyState,
     recordProbeSent(consistencyState.probes),
-    { timeline: 1, lsn: 1000n },
+    { endOfWal: { timeline: 1, lsn: 1000n }, commitBound: { timeline: 1, lsn: 1000n } },
     topology,
   );
   const replicas = servers.map((one, i) => {

@@ -1,7 +1,7 @@
 // Lets a read go to a replica only if that replica has replayed everything the read must see. The decision itself is
 // `chooseServer`, a pure function. This file gives each read its barrier, and does the waiting.
 //
-// A "probe" is a query for a WAL position at or past the primary's last commit. A read at consistency level `strong` starts by
+// A "probe" asks the primary for a position past its last commit. A read at consistency level `strong` starts by
 // taking a "read barrier", which is the ID of the next probe. That probe is sent after the read started, so its result
 // is at or past every commit that was acknowledged before the read. The result becomes the read's "floor": the minimum
 // position that a replica must have replayed. One probe serves all reads that started before the probe was sent, much

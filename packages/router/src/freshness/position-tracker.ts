@@ -248,7 +248,7 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
     this.#refresh();
   }
 
-  /** Refreshes the positions if reads are arriving. Otherwise probes the primary shortly, unless a read does so first. */
+  /** Probes the primary shortly, unless a read does so first. Refreshes all positions at once if reads arrive. */
   scheduleProbeAfterCommit(): void {
     if (this.#refreshesLeft > 0 && !this.#isRefreshScheduled) {
       this.#refreshesLeft -= 1;

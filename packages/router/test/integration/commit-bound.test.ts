@@ -131,7 +131,7 @@ test("the router's own empty commit keeps the bound, unless the connection is ne
   expect(bound.position).toEqual(before.position);
 
   await monitor.query('SELECT pg_terminate_backend(pg_backend_pid())').catch(() => undefined);
-  const reconnected = await eventually(() => monitor.probePrimary().catch(() => false as const), 'a new connection');
+  const reconnected = await eventually(() => monitor.probePrimary().catch(() => null), 'a new connection');
   expect(advanceCommitBound(bound, reconnected, emptyCommit)).toBe(reconnected);
 });
 
