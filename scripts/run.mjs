@@ -18,6 +18,7 @@ const PROGRAMS = {
     fleet: ['bench/fleet/main.ts', 'load balancing over a simulated fleet of replicas'],
     freshness: ['bench/freshness.ts', 'the cost of each consistency level'],
     idle: ['bench/idle/main.ts', 'CPU time and memory of an idle cluster'],
+    interruptions: ['bench/machines/interruptions.ts', 'network interruptions under each failover profile'],
     machines: ['bench/machines/main.ts', 'failover across machines beside Patroni'],
     poolers: ['bench/main.ts', 'single statements, large results and logins beside other poolers'],
     routing: ['bench/micro/routing.ts', 'the cost of routing one statement'],

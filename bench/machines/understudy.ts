@@ -7,7 +7,7 @@ import type { Contender, FailoverPhases, InjectedFault } from '../failover/conte
 import { computeFailoverPhases } from '../failover/phases.ts';
 import { type FaultTargets, getKilledHosts, injectMachineFault, type MachineFault } from './faults.ts';
 
-/** Three etcd nodes, three members and two proxies, each on its own machine, with default settings. */
+/** Three etcd nodes, three members and two proxies, each on its own machine, with the failover profile `fast`. */
 export class UnderstudyMachines implements Contender<MachineFault> {
   readonly name: string;
   readonly #bin: string;
@@ -24,7 +24,7 @@ export class UnderstudyMachines implements Contender<MachineFault> {
   }
 
   async start(): Promise<void> {
-    this.#started = await Machines.start({}, 'one-clock', this.#bin);
+    this.#started = await Machines.start({ UNDERSTUDY_FAILOVER_PROFILE: 'fast' }, 'one-clock', this.#bin);
   }
 
   async whenReady(): Promise<void> {

@@ -2,17 +2,8 @@
 // them in the cluster state, and every agent copies them into its server's postgresql.auto.conf.
 
 import { UnderstudyError } from './errors.ts';
-import { type PostgresSettings, validatePostgresSetting } from './postgres-settings.ts';
+import { type PostgresSettings, type SettingChanges, validatePostgresSetting } from './postgres-settings.ts';
 import type { ClusterState, MemberReport } from './state.ts';
-
-/** Values by lower-case name. Null means that the setting was reset, so that no member's ALTER SYSTEM sets it. */
-export type SettingChanges = Readonly<Record<string, string | null>>;
-
-export interface ClusterSettings {
-  /** Increases with each change. A member reports the version that its server has loaded. */
-  readonly version: number;
-  readonly values: SettingChanges;
-}
 
 /** PostgreSQL has about 400 settings. */
 export const MAX_CLUSTER_SETTINGS = 500;

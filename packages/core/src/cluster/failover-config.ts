@@ -45,3 +45,14 @@ export const DEFAULT_FAILOVER_CONFIG: FailoverConfig = {
   flapBlockMs: 60_000,
   repairAttempts: 5,
 };
+
+export type FailoverProfile = 'fast' | 'tolerant';
+
+/**
+ * The timings by which a profile differs from `DEFAULT_FAILOVER_CONFIG`. They only concern a member that cannot be
+ * reached, so a crashed PostgreSQL is replaced equally fast in both. docs/failover.md has measurements.
+ */
+export const FAILOVER_PROFILES: Readonly<Record<FailoverProfile, Partial<FailoverConfig>>> = {
+  fast: {},
+  tolerant: { leaseMs: 8000, streamVetoMs: 4000, replicaTimeoutMs: 10_000 },
+};

@@ -12,6 +12,7 @@ export * from './glossary.ts';
 export * from './lsn.ts';
 export * from './managed-roles.ts';
 export * from './member.ts';
+export * from './memory-sizing.ts';
 export * from './postgres-settings.ts';
 export * from './replication-slot.ts';
 export * from './rule.ts';

@@ -6,6 +6,16 @@
  */
 export type PostgresSettings = Readonly<Record<string, string>>;
 
+/** Values by lower-case name. Null means that the setting was reset, so that no member's ALTER SYSTEM sets it. */
+export type SettingChanges = Readonly<Record<string, string | null>>;
+
+/** The settings that belong to the cluster; see cluster-settings.ts. */
+export interface ClusterSettings {
+  /** Increases with each change. A member reports the version that its server has loaded. */
+  readonly version: number;
+  readonly values: SettingChanges;
+}
+
 /** The explanations shown to an operator who tries to set a managed setting. */
 const MANAGED_SETTING_REASONS = {
   address: 'the address of each member comes from `host` and `memberPort`',

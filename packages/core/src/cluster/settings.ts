@@ -2,7 +2,7 @@
 // `schemas/settings-schema.ts`.
 
 import type { LogLevel } from './event-levels.ts';
-import type { FailoverConfig } from './failover-config.ts';
+import type { FailoverConfig, FailoverProfile } from './failover-config.ts';
 import type { PostgresSettings } from './postgres-settings.ts';
 
 /** The allowed range for the number of replicas that `understudy up` creates. Failover needs at least one replica. */
@@ -124,12 +124,17 @@ export interface Settings {
   readonly httpPort: number;
   readonly memberPort: number;
   readonly replicas: number;
-  readonly provider: 'embedded' | 'system' | 'conda';
-  /** Major version of the embedded PostgreSQL for a new cluster, or null for the installed version. */
+  readonly provider: 'auto' | 'embedded' | 'system' | 'conda';
+  /** Major version of PostgreSQL for a new cluster, or null for the provider's default. */
   readonly postgresMajor: number | null;
   readonly binDir: string | null;
   /** PostgreSQL settings for every server. They are applied by a reload where PostgreSQL allows it. */
   readonly postgres: PostgresSettings;
+  /** The operating system's locale for a new cluster, or null for one that sorts the same on every machine. */
+  readonly locale: string | null;
+  /** The memory in bytes for all members on this machine together, or null to decide by the machine. */
+  readonly memory: number | null;
+  readonly postgresLogFormat: PostgresLogFormat;
   readonly durability: 'quorum' | 'async';
   readonly acks: number;
   /** Whether writes continue or block when no replica is left to acknowledge them. */
@@ -143,7 +148,10 @@ export interface Settings {
   readonly backups: BackupSettings;
   readonly repository: ExternalBackupRepositorySettings;
   readonly proxy: ProxySettings;
-  readonly failover: FailoverConfig;
+  readonly failover: FailoverConfig & { readonly profile: FailoverProfile | 'auto' };
   readonly logLevel: LogLevel;
   readonly logFormat: 'auto' | 'pretty' | 'json';
 }
+
+/** A value of PostgreSQL's log_destination. The `stderr` log is written in every case, because the agent reads it. */
+export type PostgresLogFormat = 'stderr' | 'jsonlog' | 'csvlog';

@@ -6,9 +6,9 @@
 // by "promising" the new term: the member records on disk that it will accept no more WAL from the primaries of lower
 // terms.
 
-import type { ClusterSettings } from './cluster-settings.ts';
 import type { Lsn } from './lsn.ts';
 import type { MemberId, MemberSpec } from './member.ts';
+import type { ClusterSettings } from './postgres-settings.ts';
 import type { SlotHandover } from './replication-slot.ts';
 import type { QuorumRule } from './rule.ts';
 import type { ServerReport } from './server-report.ts';

@@ -9,7 +9,7 @@ describe('parseSettings', () => {
       ok: true,
       settings: { cluster: 'main', port: 5432, httpPort: 8008, replicas: 2, durability: 'quorum' },
     });
-    expect(result.ok && result.settings.failover).toEqual(DEFAULT_FAILOVER_CONFIG);
+    expect(result.ok && result.settings.failover).toEqual({ ...DEFAULT_FAILOVER_CONFIG, profile: 'auto' });
   });
 
   it('reads numbers and sizes written as text', () => {
@@ -48,7 +48,7 @@ describe('parseSettings', () => {
     [{ postgres: { work_mem: [1] } }, 'postgres.work_mem', 'must be a string, a number, on or off'],
     [{ postgres: { work_mem: "1\nfsync = 'off'" } }, 'postgres.work_mem', 'must be one line'],
     [{ postgres: ['work_mem'] }, 'postgres', 'must be a map of names to values'],
-    [{ binDir: '/opt/pg/bin' }, 'binDir', 'can only be used with the provider system'],
+    [{ binDir: '/opt/pg/bin', provider: 'embedded' }, 'binDir', 'can only be used with the provider system'],
   ])('explains what is wrong with %j', (value, key, message) => {
     expect(parseSettings(value)).toEqual({ ok: false, issues: [{ kind: 'bad-value', key, message }] });
   });

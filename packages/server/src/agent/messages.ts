@@ -1,6 +1,7 @@
 // The IPC messages between the supervisor and an agent process.
 
 import type { FailoverConfig, MemberId, PostgresSettings, Settings, UnsavedEvent } from '@understudy/core/cluster';
+import type { ServerSettings } from '../postgres/config/settings.ts';
 import type { Credentials, TlsFilePaths } from '../postgres/index.ts';
 
 /** Everything that an agent needs to start. This is plain data because it crosses a process boundary. */
@@ -23,6 +24,7 @@ export interface AgentOptions {
   readonly extraIdleIntervalMs: { readonly primary: number; readonly replica: number };
   /** The PostgreSQL settings that the operator has configured. */
   readonly postgres: PostgresSettings;
+  readonly server: Pick<ServerSettings, 'locale' | 'memoryBytes' | 'logFormat'>;
   /** The pgBackRest, Barman or WAL-G repository from which new replicas are copied. */
   readonly repository: Settings['repository'];
   /** The replay delay (`recovery_min_apply_delay`). Greater than 0 only on a delayed replica. */

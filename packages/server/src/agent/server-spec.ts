@@ -40,6 +40,7 @@ export async function prepareServerSpec(
   const settings = {
     ...DEFAULT_SETTINGS,
     ...computeWalLimits(await getDiskSizeBytes(adoption?.dataDirectory ?? directory)),
+    ...options.server,
     port,
     listenAddress: host,
     applyDelayMs,

@@ -14,7 +14,7 @@ export interface MarkerFileContent {
   readonly schema: 1;
   readonly cluster: string;
   readonly createdAtMs: number;
-  readonly provider: Settings['provider'];
+  readonly provider: Exclude<Settings['provider'], 'auto'>;
   /** The directory of the system's PostgreSQL binaries. Absent for the default location. */
   readonly binDir?: string | undefined;
   /** PostgreSQL's major version. */

@@ -1,6 +1,7 @@
 // Generates the etcd, member and proxy configuration files for each machine of a multi-machine cluster.
 
 import { isIP } from 'node:net';
+import type { Settings } from '@understudy/core/cluster';
 import { stringify } from 'yaml';
 import { formatHostPort } from '../cluster-dir/ports.ts';
 
@@ -12,7 +13,7 @@ export interface ClusterLayout {
   readonly proxies: readonly string[];
   /** The directory for data on each machine. */
   readonly dataDirectory: string;
-  readonly provider: 'embedded' | 'system';
+  readonly provider: Settings['provider'];
   /**
    * The archive and the recovery target from which the new cluster's data is restored. Absent if the cluster starts
    * empty.

@@ -338,7 +338,9 @@ export class MemberService {
 
   get #agentOptions(): AgentOptions {
     const { current, otherGenerations, olderGenerations } = this.#deps.secrets;
-    const options = buildAgentOptions(this.#config, { ...this.#deps, secrets: current });
+    const members = Object.values(this.#deps.store.current.state.members);
+    const membersOnMachine = members.filter(({ host }) => host === this.#config.settings.host).length;
+    const options = buildAgentOptions(this.#config, { ...this.#deps, secrets: current, membersOnMachine });
     const credentials = {
       ...options.credentials,
       otherAgentPasswords: otherGenerations.map(other => deriveAgentLogin(other).password),

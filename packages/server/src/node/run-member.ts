@@ -7,6 +7,7 @@ import { UnderstudyError } from '@understudy/core/cluster';
 import {
   createDirectoryMarker,
   ensureTraversableDirectory,
+  inspectClusterDirectory,
   requireMatchingMajorVersion,
   writeDirectoryMarker,
 } from '../cluster-dir/directory.ts';
@@ -18,7 +19,7 @@ import { removeRuntimeFile } from '../cluster-dir/runtime-file.ts';
 import { readSecrets } from '../cluster-dir/secrets.ts';
 import { readAdoptionRecord } from '../postgres/index.ts';
 import { buildAgentOptions } from '../provision/agent-options.ts';
-import { findOrInstallPostgres } from '../provision/binaries.ts';
+import { describeBinariesForMarker, findOrInstallPostgres, withRecordedBinaries } from '../provision/binaries.ts';
 import { planBootstrap } from '../provision/bootstrap.ts';
 import { watchEtcdCertificate } from '../provision/etcd-certificate.ts';
 import { type BootstrapPlan, formatStoreWaitMessage, openStoreWithRetry } from '../provision/open-store.ts';
@@ -41,7 +42,11 @@ export async function runMemberService(
   const secrets = readSecrets(config.secretsPath);
   // Validate the API's certificate before changing anything, so that a misconfigured member does not join the cluster.
   if (config.httpTls === 'machine' && config.machineTls) loadApiTls(config.machineTls);
-  const installation = await findOrInstallPostgres(config.settings);
+  const marker = existsSync(paths.marker) ? inspectClusterDirectory(paths) : null;
+  const installation = await findOrInstallPostgres(
+    marker?.kind === 'ours' ? withRecordedBinaries(config, marker.marker) : config.settings,
+    ({ state, message }) => state !== 'progress' && context.info(`${config.name}: ${message}.`),
+  );
   const { provider, account } = installation;
   await requireValidPostgresSettings(installation, config.settings, config.configPath);
   requireMatchingMajorVersion(paths, provider.version.major, provider.version.text);
@@ -52,7 +57,10 @@ export async function runMemberService(
     );
   const lock = lockDirectory(paths.lock);
   try {
-    writeDirectoryMarker(paths, createDirectoryMarker(config.settings, provider));
+    writeDirectoryMarker(paths, {
+      ...createDirectoryMarker(config.settings, provider),
+      ...describeBinariesForMarker(installation),
+    });
     const listenHost = await resolveListenAddress(config.settings.host);
     const agent = buildAgentOptions(config, { paths, secrets, provider, listenHost });
     const store = await connectToStore(

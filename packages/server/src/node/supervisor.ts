@@ -25,6 +25,7 @@ import { validateSettings } from '../postgres/config/validate.ts';
 import { buildArchiverOptions, selectServersToArchiveFrom } from '../provision/archive-config.ts';
 import { describeRecoveredData } from '../provision/origin.ts';
 import { type PreparedCluster, requireValidPostgresSettings } from '../provision/prepare-cluster.ts';
+import { buildServerDefaults } from '../provision/server-defaults.ts';
 import { readStandbySourcePassword } from '../provision/standby-source.ts';
 import type { ReloadCause } from '../settings/reloads.ts';
 import { ClusterView } from '../status/cluster-view.ts';
@@ -364,6 +365,7 @@ export class Supervisor {
           failover: this.#options.settings.failover,
           extraIdleIntervalMs: EXTRA_IDLE_INTERVAL_MS,
           postgres: this.#postgresReloader.current,
+          server: buildServerDefaults(this.#options.settings, Object.keys(store.current.state.members).length),
           repository: this.#options.settings.repository,
           applyDelayMs: spec.applyDelayMs,
           tls: null,

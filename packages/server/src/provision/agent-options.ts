@@ -5,6 +5,7 @@ import { type ClusterPaths, COPIED_BINARIES_DIRECTORY, memberDirectory } from '.
 import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
 import type { PostgresProvider } from '../postgres/index.ts';
 import type { ServiceSettings } from '../settings/service.ts';
+import { buildServerDefaults } from './server-defaults.ts';
 import { readStandbySourcePassword } from './standby-source.ts';
 
 /** The part of a member's configuration that concerns its PostgreSQL server. */
@@ -16,12 +17,14 @@ interface MachineResources {
   readonly provider: PostgresProvider;
   /** The address that PostgreSQL listens on. */
   readonly listenHost: string;
+  /** The number of members that share this machine's memory. */
+  readonly membersOnMachine?: number;
 }
 
 /** Combines the member's configuration file and secrets into the agent's options. */
 export function buildAgentOptions(
   { name, settings, applyDelayMs, machineTls }: MemberServerConfig,
-  { paths, secrets, provider, listenHost }: MachineResources,
+  { paths, secrets, provider, listenHost, membersOnMachine = 1 }: MachineResources,
 ): AgentOptions {
   const { superuser, superuserRole, replication, router } = secrets;
   return {
@@ -36,6 +39,7 @@ export function buildAgentOptions(
     failover: settings.failover,
     extraIdleIntervalMs: { primary: 0, replica: 0 },
     postgres: settings.postgres,
+    server: buildServerDefaults(settings, membersOnMachine),
     repository: settings.repository,
     applyDelayMs,
     tls: machineTls,

@@ -1,8 +1,9 @@
-// Finds the PostgreSQL binaries and the account that runs them. Installs the binaries from conda-forge if so
-// configured.
+// Finds the PostgreSQL binaries and the account that runs them. Installs the binaries first if their provider needs
+// that.
 
+import { spawnSync } from 'node:child_process';
 import { existsSync } from 'node:fs';
-import { join } from 'node:path';
+import { delimiter, isAbsolute, join } from 'node:path';
 import type { Settings } from '@understudy/core/cluster';
 import type { MarkerFileContent } from '../cluster-dir/directory.ts';
 import { COPIED_BINARIES_DIRECTORY } from '../cluster-dir/paths.ts';
@@ -23,13 +24,22 @@ export interface PostgresInstallation {
   readonly provider: PostgresProvider;
 }
 
+/** A provider other than `auto`. */
+export type BinarySource = MarkerFileContent['provider'];
+
+const SOURCE_NAMES: Readonly<Record<BinarySource, string>> = {
+  system: 'the system',
+  conda: 'conda-forge',
+  embedded: 'npm',
+};
+
 /** How often progress is reported during an installation. */
 const PROGRESS_INTERVAL_MS = 10_000;
 
 /** The settings that select the binaries. */
 type BinarySettings = Pick<Settings, 'provider' | 'binDir' | 'postgresMajor'>;
 
-/** The default major version for conda-forge. The embedded provider has a separate default. */
+/** The default major version. It is also that of the npm package that Understudy depends on. */
 const DEFAULT_MAJOR = 18;
 
 /**
@@ -44,9 +54,12 @@ export function binarySettingsFromMarker({ provider, binDir, major }: MarkerFile
  * Returns the loaded settings, changed to select the binaries that the cluster was created with. Binaries that the user
  * has configured explicitly take precedence.
  */
-export function withRecordedBinaries({ settings, sources }: LoadedSettings, marker: MarkerFileContent): Settings {
+export function withRecordedBinaries(
+  { settings }: Pick<LoadedSettings, 'settings'>,
+  marker: MarkerFileContent,
+): Settings {
   const recorded = binarySettingsFromMarker(marker);
-  const isExplicit = sources.has('provider') || sources.has('binDir');
+  const isExplicit = settings.provider !== 'auto' || settings.binDir !== null;
   return {
     ...settings,
     ...(isExplicit ? {} : recorded),
@@ -54,36 +67,61 @@ export function withRecordedBinaries({ settings, sources }: LoadedSettings, mark
   };
 }
 
+/** Returns what a cluster's marker file records, so that the cluster keeps these binaries. */
+export function describeBinariesForMarker({
+  source,
+  provider,
+}: FoundInstallation): Pick<MarkerFileContent, 'provider' | 'binDir' | 'major'> {
+  return {
+    provider: source,
+    ...(source === 'system' && { binDir: provider.binDirectory }),
+    major: provider.version.major,
+  };
+}
+
+export interface FoundInstallation extends PostgresInstallation {
+  readonly source: BinarySource;
+}
+
 /**
  * Finds the account and the binaries. If the binaries must be installed first, installs them and reports the progress.
- * Throws UnderstudyError.
+ * With the provider `auto`, also reports each source that fails and the one that is chosen. Throws UnderstudyError.
  */
 export async function findOrInstallPostgres(
   settings: BinarySettings,
   progress: ProgressListener = () => undefined,
-): Promise<PostgresInstallation> {
-  let progressTimer: NodeJS.Timeout | null = null;
+): Promise<FoundInstallation> {
+  const report = (state: 'begin' | 'progress' | 'done', message: string): void =>
+    progress({ kind: 'step', step: 'install', state, message });
   try {
     const account = await choosePostgresOsAccount();
-    const condaInstall = planCondaInstall(settings, account);
-    const report = (state: 'begin' | 'progress' | 'done', message: string): void =>
-      progress({ kind: 'step', step: 'install', state, message });
-    const packageDescription = `PostgreSQL ${condaInstall?.major} from conda-forge`;
-    if (condaInstall !== null) {
-      report('begin', `installing ${packageDescription}`);
-      progressTimer = setInterval(
-        () => report('progress', `still installing ${packageDescription}`),
-        PROGRESS_INTERVAL_MS,
-      );
+    const [first, ...fallbacks] = listBinarySources(settings);
+    for (let source = first!; ; ) {
+      try {
+        const provider = await prepareBinaries(source, settings, account, report);
+        if (settings.provider === 'auto')
+          report('done', `using PostgreSQL ${provider.version.text} from ${SOURCE_NAMES[source]}`);
+        return { account, provider, source };
+      } catch (error) {
+        if (fallbacks.length === 0) throw error;
+        report('done', `PostgreSQL from ${SOURCE_NAMES[source]} cannot be used: ${(error as Error).message}`);
+        source = fallbacks.shift()!;
+      }
     }
-    const provider = await findOrInstallBinaries(settings, account);
-    if (condaInstall !== null) report('done', `${packageDescription} is installed`);
-    return { account, provider };
   } catch (error) {
     throw toUserError(error, {});
-  } finally {
-    if (progressTimer !== null) clearInterval(progressTimer);
   }
+}
+
+/** Returns the sources to try, in order. */
+export function listBinarySources({ provider, binDir, postgresMajor }: BinarySettings): readonly BinarySource[] {
+  if (provider !== 'auto') return [provider];
+  if (binDir !== null) return ['system'];
+  return [
+    ...(findSystemBinDirectory(postgresMajor ?? DEFAULT_MAJOR) === null ? [] : (['system'] as const)),
+    ...(findCondaInstaller() === null ? [] : (['conda'] as const)),
+    'embedded',
+  ];
 }
 
 /**
@@ -91,45 +129,74 @@ export async function findOrInstallPostgres(
  * (null if none is found). Otherwise returns null.
  */
 export function planCondaInstall(
-  { provider, postgresMajor }: BinarySettings,
+  settings: BinarySettings,
   account: OsAccount | null,
 ): { major: number; installer: string | null } | null {
-  const major = postgresMajor ?? DEFAULT_MAJOR;
-  if (provider !== 'conda' || existsSync(condaEnvironmentPath(major, account))) return null;
+  const major = settings.postgresMajor ?? DEFAULT_MAJOR;
+  if (listBinarySources(settings)[0] !== 'conda' || existsSync(condaEnvironmentPath(major, account))) return null;
   return { major, installer: findCondaInstaller() };
 }
 
-async function findOrInstallBinaries(
+async function prepareBinaries(
+  source: BinarySource,
   { provider, binDir, postgresMajor }: BinarySettings,
   account: OsAccount | null,
+  report: (state: 'begin' | 'progress' | 'done', message: string) => void,
 ): Promise<PostgresProvider> {
-  switch (provider) {
-    case 'embedded':
-      return await prepareEmbeddedInstallation({
-        account,
-        copyDirectory: COPIED_BINARIES_DIRECTORY,
-        major: postgresMajor ?? undefined,
-      });
-    case 'system':
-      return await inspectSystemInstallation(binDir ?? systemBinDirectory(postgresMajor), account);
-    case 'conda':
-      return await inspectSystemInstallation(
-        await ensureCondaBinaries(postgresMajor ?? DEFAULT_MAJOR, account),
-        account,
-      );
+  const major = postgresMajor ?? DEFAULT_MAJOR;
+  if (source === 'embedded')
+    return await prepareEmbeddedInstallation({
+      account,
+      copyDirectory: COPIED_BINARIES_DIRECTORY,
+      major: postgresMajor ?? undefined,
+    });
+  if (source === 'system') {
+    const wantedMajor = provider === 'auto' ? major : postgresMajor;
+    return await inspectSystemInstallation(
+      binDir ?? findSystemBinDirectory(wantedMajor) ?? findAnyBinDirectory(),
+      account,
+    );
   }
+  if (existsSync(condaEnvironmentPath(major, account)))
+    return await inspectSystemInstallation(await ensureCondaBinaries(major, account), account);
+  const description = `PostgreSQL ${major} from conda-forge`;
+  report('begin', `installing ${description}`);
+  const timer = setInterval(() => report('progress', `still installing ${description}`), PROGRESS_INTERVAL_MS);
+  const binDirectory = await ensureCondaBinaries(major, account).finally(() => clearInterval(timer));
+  const installed = await inspectSystemInstallation(binDirectory, account);
+  if (provider !== 'auto') report('done', `${description} is installed`);
+  return installed;
 }
 
-/**
- * Returns Debian's bin directory for the given major version, or for the newest installed version if `major` is null.
- * Falls back to /usr/local/pgsql/bin and then /usr/bin, whichever version they hold.
- */
-function systemBinDirectory(major: number | null): string {
-  const candidates = (major === null ? [19, 18, 17, 16, 15, 14] : [major]).map(
-    major => `/usr/lib/postgresql/${major}/bin`,
-  );
+/** The directories in which Debian, Red Hat, Alpine, Homebrew and Postgres.app install a major version. */
+const listVersionedDirectories = (major: number): readonly string[] => [
+  `/usr/lib/postgresql/${major}/bin`,
+  `/usr/pgsql-${major}/bin`,
+  `/usr/libexec/postgresql${major}`,
+  `/opt/homebrew/opt/postgresql@${major}/bin`,
+  `/usr/local/opt/postgresql@${major}/bin`,
+  `/Applications/Postgres.app/Contents/Versions/${major}/bin`,
+];
+
+const hasServer = (directory: string): boolean => existsSync(join(directory, 'postgres'));
+
+/** The directories that may hold any version. */
+const listUnversionedDirectories = (): readonly string[] =>
+  ['/usr/local/pgsql/bin', '/usr/bin', ...(process.env['PATH'] ?? '').split(delimiter)].filter(isAbsolute);
+
+/** Returns the directory of this major version, or of the newest installed one if `major` is null. */
+function findSystemBinDirectory(major: number | null): string | null {
+  const majors = major === null ? [19, 18, 17, 16, 15, 14] : [major];
+  const isWantedVersion = (directory: string): boolean => {
+    const { stdout } = spawnSync(join(directory, 'postgres'), ['--version'], { encoding: 'utf8', timeout: 5000 });
+    return majors.includes(Number(/\) (\d+)/.exec(stdout ?? '')?.[1]));
+  };
   return (
-    [...candidates, '/usr/local/pgsql/bin', '/usr/bin'].find(path => existsSync(join(path, 'postgres'))) ??
-    '/usr/lib/postgresql'
+    majors.flatMap(listVersionedDirectories).find(hasServer) ??
+    listUnversionedDirectories().filter(hasServer).find(isWantedVersion) ??
+    null
   );
 }
+
+/** The inspection of this directory then names the version that is installed instead, or says that there is none. */
+const findAnyBinDirectory = (): string => listUnversionedDirectories().find(hasServer) ?? '/usr/lib/postgresql';

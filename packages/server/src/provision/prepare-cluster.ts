@@ -29,7 +29,7 @@ import { rollBackDataSwap } from '../cluster-dir/swap.ts';
 import { DEFAULT_SUPERUSER } from '../postgres/client/credentials.ts';
 import { DEFAULT_SETTINGS } from '../postgres/config/settings.ts';
 import type { ServerSpec } from '../postgres/config/spec.ts';
-import { validateSettings } from '../postgres/config/validate.ts';
+import { hasLocale, validateSettings } from '../postgres/config/validate.ts';
 import { readControlFile } from '../postgres/formats/control-file.ts';
 import { memberPaths } from '../postgres/formats/layout.ts';
 import type { PostgresProvider } from '../postgres/install/provider.ts';
@@ -39,7 +39,13 @@ import type { LoadedSettings } from '../settings/load.ts';
 import { writeFileDurably } from '../store/durable-file.ts';
 import { EmbeddedStore } from '../store/embedded.ts';
 import { assertArchiveNotOwnedByOtherCluster, resolveArchiveSpec } from './archive-config.ts';
-import { findOrInstallPostgres, type PostgresInstallation, withRecordedBinaries } from './binaries.ts';
+import {
+  describeBinariesForMarker,
+  type FoundInstallation,
+  findOrInstallPostgres,
+  type PostgresInstallation,
+  withRecordedBinaries,
+} from './binaries.ts';
 import { planImport } from './import-checks.ts';
 import {
   type DataOrigin,
@@ -163,11 +169,12 @@ export async function prepareNewOrExistingCluster(
 async function createOrResumeCluster(
   loadedSettings: LoadedSettings,
   paths: ClusterPaths,
-  { provider, account }: PostgresInstallation,
+  installation: FoundInstallation,
   origin: ResolvedDataOrigin | null,
   { progress, signal }: PrepareClusterOptions,
 ): Promise<Pick<PreparedCluster, 'store' | 'secrets' | 'ports' | 'isNewCluster' | 'recoveryOutcome'>> {
   const { settings } = loadedSettings;
+  const { provider, account } = installation;
   const content = inspectClusterDirectory(paths);
   const directoryMarker = content.kind === 'ours' ? content.marker : null;
   const isNewCluster = directoryMarker === null || !existsSync(paths.state);
@@ -187,9 +194,7 @@ async function createOrResumeCluster(
     schema: 1,
     cluster: directoryMarker?.cluster ?? settings.cluster,
     createdAtMs: directoryMarker?.createdAtMs ?? Date.now(),
-    provider: settings.provider,
-    ...(settings.binDir !== null && { binDir: settings.binDir }),
-    major: provider.version.major,
+    ...describeBinariesForMarker(installation),
     port: ports.router,
     httpPort: ports.http,
   });
@@ -229,7 +234,7 @@ async function removeMemberDirectories({ members }: ClusterPaths): Promise<void>
  */
 async function prepareFirstMember(
   state: ClusterState,
-  { postgres: operatorSettings }: Settings,
+  { postgres: operatorSettings, locale }: Settings,
   { paths, secrets, provider, account }: Pick<PreparedCluster, 'paths' | 'secrets' | 'provider' | 'account'>,
 ): Promise<ServerSpec> {
   const [first] = Object.values(state.members);
@@ -238,7 +243,8 @@ async function prepareFirstMember(
   await chownToAccount(account, directory);
   const settings = {
     ...DEFAULT_SETTINGS,
-    operatorSettings: operatorSettings,
+    operatorSettings,
+    locale,
     port: first!.port,
     listenAddress: first!.host,
   };
@@ -264,6 +270,13 @@ export async function requireValidPostgresSettings(
   const validationError = await validateSettings(provider, account, settings.postgres);
   if (validationError !== null)
     throw new UnderstudyError('bad-config', { path: file ?? 'of `postgres`', why: `postgres: ${validationError}` });
+  const refuse = (why: string): never => {
+    throw new UnderstudyError('bad-config', { path: file ?? 'of the cluster', why });
+  };
+  if (settings.locale !== null && !(await hasLocale(provider, account, settings.locale)))
+    refuse(`the locale ${settings.locale} is not installed on this machine (\`locale -a\` lists the installed ones)`);
+  if (settings.postgresLogFormat === 'jsonlog' && provider.version.major < 15)
+    refuse('jsonlog needs PostgreSQL 15 or later');
 }
 
 /**

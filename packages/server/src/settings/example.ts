@@ -1,5 +1,6 @@
 // Generates the commented configuration files that `understudy config example` prints.
 
+import { FAILOVER_PROFILES } from '@understudy/core/cluster';
 import { describeSettings, type SettingDescription } from '@understudy/core/schemas';
 
 type ConfigKind = 'up' | 'member' | 'proxy';
@@ -74,7 +75,13 @@ const PROXY_EXAMPLE = `# A view of the cluster that nobody has confirmed for thi
  * Returns an example file with the required settings first, then every other setting with its default, commented out.
  */
 export function formatExampleConfig(kind: ConfigKind): string {
-  const all = describeSettings();
+  const timings = new Map(
+    Object.entries(FAILOVER_PROFILES[kind === 'up' ? 'fast' : 'tolerant']).map(([name, ms]) => [
+      `failover.${name}`,
+      ms,
+    ]),
+  );
+  const all = describeSettings().map(setting => ({ ...setting, default: timings.get(setting.key) ?? setting.default }));
   if (kind === 'up') return `# Settings of \`understudy up\`, with their defaults.\n${formatAsComments(all)}`;
   const unused = kind === 'member' ? UNUSED_BY_MEMBER : UNUSED_BY_PROXY;
   return `${formatSharedServiceExample(kind)}${kind === 'member' ? MEMBER_EXAMPLE : PROXY_EXAMPLE}${formatAsComments(all.filter(({ key }) => !unused.test(key)))}`;

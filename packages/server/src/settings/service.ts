@@ -209,7 +209,7 @@ export function readEtcdTlsFiles({ ca, cert, key }: EtcdTlsFiles): EtcdTls {
 }
 
 function parseCommonSettings(commonKeys: Record<string, unknown>, file: string): Settings {
-  const result = parseSettings(commonKeys);
+  const result = parseSettings(commonKeys, 'tolerant');
   if (result.ok) return result.settings;
   const issue = result.issues[0]!;
   if (issue.kind === 'bad-value')

@@ -87,7 +87,7 @@ function parseLayout(options: InitOptions, previousLayout: ClusterLayout | null)
     members: parseAddressList(options.members),
     proxies: parseAddressList(options.proxies),
     dataDirectory: options.dataDir ?? previousLayout?.dataDirectory ?? '/var/lib/understudy',
-    provider: options.provider ?? previousLayout?.provider ?? 'embedded',
+    provider: options.provider ?? previousLayout?.provider ?? 'auto',
   };
   const throwBadOption = (option: string, why: string): never => {
     throw new UnderstudyError('bad-option', { option, why, command: 'init' });
@@ -101,7 +101,7 @@ function parseLayout(options: InitOptions, previousLayout: ClusterLayout | null)
   if (invalidAddress !== undefined) throwBadOption('--machines', `${invalidAddress} is no address or host name`);
   if (!UNQUOTED_ROLE_NAME_PATTERN.test(options.superuser))
     throwBadOption('--superuser', `${options.superuser} is not a name of lower-case letters, digits and _`);
-  if (layout.provider !== 'embedded' && layout.provider !== 'system')
-    throwBadOption('--provider', 'must be embedded or system');
+  if (!['auto', 'embedded', 'system', 'conda'].includes(layout.provider))
+    throwBadOption('--provider', 'must be auto, system, conda or embedded');
   return layout as ClusterLayout;
 }

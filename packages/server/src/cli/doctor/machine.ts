@@ -2,7 +2,9 @@
 
 import { existsSync, readdirSync, statfsSync, statSync } from 'node:fs';
 import { dirname, join } from 'node:path';
-import { formatBytes } from '@understudy/core/cluster';
+import { computeMemorySettings, computeMemoryShare, formatBytes } from '@understudy/core/cluster';
+import { listBinarySources } from '../../provision/binaries.ts';
+import { readMemoryFacts } from '../../provision/server-defaults.ts';
 import { type DoctorCheck, failedResult, passedResult, warningResult } from './check.ts';
 
 const MEGABYTE = 1024 ** 2;
@@ -29,13 +31,10 @@ export const checkLibc: DoctorCheck = ({ loadedSettings }) => {
   if (process.platform !== 'linux') return passedResult('libc', 'not Linux: nothing to check');
   if (glibcVersionRuntime) return passedResult('libc', `glibc ${glibcVersionRuntime}`);
   const action = 'Install PostgreSQL 14 to 19 and use --provider system, or use an image with glibc (Debian).';
-  return loadedSettings.settings.provider === 'system'
+  const [source] = listBinarySources(loadedSettings.settings);
+  return source === 'system'
     ? passedResult('libc', 'no glibc, but it is not needed')
-    : failedResult(
-        'libc',
-        `no glibc (musl?): PostgreSQL of the provider ${loadedSettings.settings.provider} cannot run here`,
-        action,
-      );
+    : failedResult('libc', `no glibc (musl?): PostgreSQL of the provider ${source} cannot run here`, action);
 };
 
 export const checkOpenFileLimit: DoctorCheck = () => {
@@ -58,6 +57,23 @@ export const checkSharedMemory: DoctorCheck = () => {
     `only ${formatBytes(free)} free in /dev/shm`,
     'Parallel queries may fail; in Docker use --shm-size=256m.',
   );
+};
+
+/** Explains the defaults of PostgreSQL's memory settings. */
+export const checkMemory: DoctorCheck = ({ loadedSettings: { settings }, cluster }) => {
+  const members = listMemberDirectories(cluster.paths.members).length || settings.replicas + 1;
+  const facts = readMemoryFacts({ ...settings, host: cluster.runtime?.router.host ?? settings.host }, members);
+  const share = computeMemoryShare(facts);
+  const values = Object.entries(computeMemorySettings(share)).map(([name, value]) => `${name} ${value}`);
+  const total = facts.configuredBytes ?? facts.availableBytes;
+  const reason =
+    share < Math.floor(total / members)
+      ? `a cluster on a loopback address stays small, although there are ${formatBytes(total)} (see \`memory\`)`
+      : `${formatBytes(total)} ${facts.configuredBytes === null ? 'of this machine or its cgroup' : 'of `memory`'}, divided by ${members}`;
+  const message = `${formatBytes(share)} a member: ${reason}. Defaults: ${values.join(', ')}`;
+  return total <= facts.availableBytes
+    ? passedResult('memory', message)
+    : warningResult('memory', message, `Lower \`memory\`: there are only ${formatBytes(facts.availableBytes)}.`);
 };
 
 function listMemberDirectories(directory: string): readonly string[] {

@@ -4,6 +4,7 @@ import { existsSync } from 'node:fs';
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { inspectClusterDirectory } from '../../cluster-dir/directory.ts';
 import { formatHostPort, isPortFree } from '../../cluster-dir/ports.ts';
+import { isLoopback } from '../../cluster-dir/tls.ts';
 import { choosePostgresOsAccount } from '../../postgres/index.ts';
 import { findOrInstallPostgres, planCondaInstall, withRecordedBinaries } from '../../provision/binaries.ts';
 import { errorMessage } from '../output/failure.ts';
@@ -54,8 +55,15 @@ export const checkPostgresBinaries: DoctorCheck = async context => {
         'programs',
         `${installPlan.installer} will install PostgreSQL ${installPlan.major} from conda-forge`,
       );
-    const { provider } = await findOrInstallPostgres(settings);
-    return passedResult('programs', `PostgreSQL ${provider.version.text} in ${provider.binDirectory}`);
+    const { provider, source } = await findOrInstallPostgres(settings);
+    const message = `PostgreSQL ${provider.version.text} in ${provider.binDirectory}`;
+    if (source !== 'embedded' || isLoopback(context.cluster.runtime?.router.host ?? settings.host))
+      return passedResult('programs', message);
+    return warningResult(
+      'programs',
+      `${message} serves other machines, but is a third party's build from npm whose OpenSSL 1.1 gets no security fixes`,
+      'Start the cluster with --provider system or --provider conda.',
+    );
   } catch (error) {
     if (error instanceof UnderstudyError) return failedResult('programs', error.message, error.action);
     return failedResult('programs', errorMessage(error), INSTALL_HINT);

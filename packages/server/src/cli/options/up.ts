@@ -14,6 +14,8 @@ export interface UpOptions extends CommonCliOptions {
   readonly provider?: string;
   readonly postgres?: string;
   readonly binDir?: string;
+  readonly locale?: string;
+  readonly memory?: string;
   readonly tlsMode?: string;
   readonly tlsCert?: string;
   readonly tlsKey?: string;
@@ -39,10 +41,8 @@ export interface UpOptions extends CommonCliOptions {
   readonly background?: boolean;
 }
 
-/** Loads the settings of `up`. --bin-dir without --provider implies the `system` provider. */
 export function loadUpSettings(context: CommandContext, options: UpOptions): LoadedSettings {
-  const { data, port, httpPort, host, httpHost, replicas, durability, consistency, binDir } = options;
-  const provider = options.provider ?? (binDir === undefined ? undefined : 'system');
+  const { data, port, httpPort, host, httpHost, replicas, durability, consistency, provider, binDir } = options;
   return loadSettings({
     flags: {
       data,
@@ -56,6 +56,8 @@ export function loadUpSettings(context: CommandContext, options: UpOptions): Loa
       provider,
       postgresMajor: options.postgres,
       binDir,
+      locale: options.locale,
+      memory: options.memory,
       'backups.to': options.backupsTo,
       'standby.of': options.standbyOf,
       'standby.secrets': options.standbySecrets,

@@ -3,7 +3,7 @@
 
 import { didYouMean, UnderstudyError } from '@understudy/core/cluster';
 import { type Command, InvalidArgumentError, Option } from 'commander';
-import type { DefineCommand } from './define.ts';
+import { type DefineCommand, hideRemoteClusterOptions } from './define.ts';
 
 export function addInspectionCommands(program: Command, define: DefineCommand): void {
   define(
@@ -34,6 +34,22 @@ export function addInspectionCommands(program: Command, define: DefineCommand): 
   define(program, 'events', 'Show the events of the cluster, oldest first.', () => import('../commands/events.ts'))
     .option('--follow', 'keep showing new events until Ctrl-C')
     .option('--limit <count>', 'show only the newest events', integerParser(1, 2000), 50);
+  hideRemoteClusterOptions(
+    define(
+      program,
+      'logs',
+      'Show the logs of the PostgreSQL servers on this machine.',
+      () => import('../commands/logs.ts'),
+    )
+      .argument('[member]', 'only this member')
+      .option('-f, --follow', 'keep showing new lines until Ctrl-C')
+      .option(
+        '-n, --lines <count>',
+        'how many of the newest lines of each member to show first',
+        integerParser(0, 1_000_000),
+        50,
+      ),
+  );
   define(
     program,
     'explain',

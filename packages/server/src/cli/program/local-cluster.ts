@@ -15,9 +15,17 @@ export function addLifecycleCommands(program: Command, define: DefineCommand): v
     .option('--replicas <count>', `number of replicas, ${MIN_REPLICAS} to ${MAX_REPLICAS} (default: 2)`)
     .option('--durability <mode>', 'quorum or async (default: quorum)')
     .option('--consistency <level>', `${CONSISTENCY_LEVELS.join(', ')} (default: strong)`)
-    .option('--postgres <major>', 'major version of PostgreSQL, 14 to 19 (default: 18, or the newest of your system)')
-    .option('--provider <name>', 'where PostgreSQL comes from: embedded, system or conda (default: embedded)')
+    .option('--postgres <major>', 'major version of PostgreSQL, 14 to 19 (default: 18)')
+    .option(
+      '--provider <name>',
+      'where PostgreSQL comes from: system, conda or embedded (default: auto, the first of these that works)',
+    )
     .option('--bin-dir <dir>', 'directory of the PostgreSQL programs, for the provider system')
+    .option('--locale <name>', 'locale of a new cluster, such as en_US.UTF-8 (default: Unicode, sorted by code point)')
+    .option(
+      '--memory <size>',
+      'memory for all members together, such as 8GB (default: small on a loopback address, else that of the machine)',
+    )
     .option('--tls-mode <mode>', `${TLS_MODES.join(', ')} (default: auto, TLS where clients come from other machines)`)
     .option('--tls-cert <file>', 'certificate of the router in PEM format (default: generated)')
     .option('--tls-key <file>', 'its private key in PEM format')

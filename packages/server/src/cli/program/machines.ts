@@ -99,7 +99,10 @@ export function addMultiMachineCommands(program: Command, define: DefineCommand)
     .option('--cluster <name>', 'name of the cluster (default: main, or as before)')
     .option('--out <dir>', 'directory to write into', './understudy-machines')
     .option('--data-dir <dir>', 'where data goes on each machine (default: /var/lib/understudy, or as before)')
-    .option('--provider <name>', 'where PostgreSQL comes from: embedded or system (default: embedded, or as before)')
+    .option(
+      '--provider <name>',
+      'where PostgreSQL comes from: auto, system, conda or embedded (default: auto, or as before)',
+    )
     .option(
       '--superuser <role>',
       'superuser of the cluster; for adopted servers, choose a new role to leave their postgres as it is',

@@ -2,6 +2,8 @@
 // understudy-defaults.conf. Nothing here touches the disk.
 
 import {
+  computeMemorySettings,
+  type PostgresLogFormat,
   type PostgresSettings,
   parseAnyApplicationName,
   parseReplicaApplicationName,
@@ -62,6 +64,11 @@ export interface ServerSettings {
   readonly listenAddress: string;
   /** The operator's settings, which override the defaults. */
   readonly operatorSettings: PostgresSettings;
+  /** The locale for initdb, or null for the default. */
+  readonly locale: string | null;
+  /** The memory that this server plans with. */
+  readonly memoryBytes: number;
+  readonly logFormat: PostgresLogFormat;
   readonly walLevel: 'replica' | 'logical';
   /** max_wal_size in MiB: how much WAL may accumulate before a checkpoint. */
   readonly maxWalMb: number;
@@ -110,6 +117,9 @@ const MIN_REPLICATION_SLOTS = 32;
 export const DEFAULT_SETTINGS: Omit<ServerSettings, 'port'> = {
   listenAddress: '127.0.0.1',
   operatorSettings: {},
+  locale: null,
+  memoryBytes: 512 * 1024 ** 2,
+  logFormat: 'stderr',
   walLevel: 'logical',
   maxWalMb: 2048,
   slotWalKeepMb: 4096,
@@ -223,7 +233,7 @@ export function renderDefaultsConf(settings: ServerSettings): string {
     [
       ['include_if_exists', INHERITED_SETTINGS_FILE],
       ['max_connections', HOT_STANDBY_DEFAULTS.max_connections],
-      ['shared_buffers', '128MB'],
+      ...Object.entries(computeMemorySettings(settings.memoryBytes)),
       // Queries must not delay replay for long, because promotions and reads that need recent data wait for replay.
       // Routers retry cancelled reads on the primary.
       ['max_standby_streaming_delay', '1s'],
@@ -259,8 +269,8 @@ export function renderUnderstudyConf(
     ['port', String(settings.port)],
     ['password_encryption', 'scram-sha-256'],
     ['lc_messages', 'C'],
-    ['logging_collector', 'off'],
-    ['log_destination', 'stderr'],
+    ['logging_collector', settings.logFormat === 'stderr' ? 'off' : 'on'],
+    ['log_destination', [...new Set(['stderr', settings.logFormat])].join(', ')],
     ['fsync', 'on'],
     ['full_page_writes', 'on'],
     ['synchronous_commit', 'on'],

@@ -69,3 +69,8 @@ export async function validateCompressionSupport(
   );
   return await validateSettings(provider, account, Object.fromEntries(used));
 }
+
+/** Returns true if the operating system has this locale. */
+export async function hasLocale(provider: PostgresProvider, account: OsAccount | null, name: string): Promise<boolean> {
+  return (await validateSettings(provider, account, { lc_time: name })) === null;
+}

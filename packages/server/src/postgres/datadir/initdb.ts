@@ -6,6 +6,7 @@ import { join } from 'node:path';
 import { AGENT_DATABASE, AGENT_ROLE, type Credentials, deriveAgentLogin, ROUTER_ROLE } from '../client/credentials.ts';
 import { REPLICATION_ROLE, type ServerSettings } from '../config/settings.ts';
 import { installSettingsFiles } from '../config/settings-files.ts';
+import { hasLocale } from '../config/validate.ts';
 import type { MemberPaths } from '../formats/layout.ts';
 import type { PostgresProvider } from '../install/provider.ts';
 import {
@@ -75,7 +76,7 @@ async function runInitdb(options: InitdbOptions, directory: string): Promise<voi
         '--no-instructions',
         // The directory is synced once, after Understudy's files have been added.
         '--no-sync',
-        ...localeOptions(provider.version.major),
+        ...(await chooseLocaleOptions(options)),
       ],
       { timeoutMs: INITDB_TIMEOUT_MS, ...(options.signal ? { signal: options.signal } : {}) },
     );
@@ -91,11 +92,19 @@ async function runInitdb(options: InitdbOptions, directory: string): Promise<voi
 }
 
 /**
- * Avoids operating system locales, so that text sorts the same on every machine and one member's indexes are valid on
- * another.
+ * By default text sorts without the operating system's help, so one member's indexes are valid on another and after an
+ * upgrade of the system. Letters are classified by a UTF-8 locale, because pg_trgm and text search ask LC_CTYPE, and
+ * with C they ignore everything beyond ASCII. Older macOS versions lack C.UTF-8.
  */
-function localeOptions(major: number): readonly string[] {
-  return major >= 17 ? ['--locale=C', '--locale-provider=builtin', '--builtin-locale=C.UTF-8'] : ['--locale=C'];
+async function chooseLocaleOptions({ provider, account, settings }: InitdbOptions): Promise<readonly string[]> {
+  if (settings.locale !== null) return [`--locale=${settings.locale}`];
+  const options = [
+    '--locale=C',
+    ...(provider.version.major >= 17 ? ['--locale-provider=builtin', '--builtin-locale=C.UTF-8'] : []),
+  ];
+  for (const name of ['C.UTF-8', 'en_US.UTF-8'])
+    if (await hasLocale(provider, account, name)) return [...options, `--lc-ctype=${name}`];
+  return options;
 }
 
 async function createRoles(

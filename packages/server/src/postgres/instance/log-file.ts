@@ -1,6 +1,8 @@
 // Opens, rotates and reads a server's log file.
 
 import { copyFile, type FileHandle, lstat, open, rm, stat, symlink, truncate } from 'node:fs/promises';
+import { basename, dirname } from 'node:path';
+import type { PostgresLogFormat } from '@understudy/core/cluster';
 import { chownToAccount, type OsAccount } from '../os/account.ts';
 
 /** The size at which the log is rotated. One rotated file is kept. */
@@ -16,6 +18,27 @@ export async function openPostmasterLog(account: OsAccount | null, path: string)
   const file = await open(path, 'a', 0o600);
   await chownToAccount(account, path);
   return file;
+}
+
+/** Returns the file that PostgreSQL writes this format to, beside the text log (logfile_getname in syslogger.c). */
+export function logFileInFormat(textLog: string, format: PostgresLogFormat): string {
+  return textLog.replace(/\.log$/, { stderr: '.log', jsonlog: '.json', csvlog: '.csv' }[format]);
+}
+
+/**
+ * Returns the postmaster's options for a log format. The other formats need the logging collector, which then also
+ * takes over the text log. It appends to the same file and leaves the rotation to the agent. On the command line, no
+ * ALTER SYSTEM can move the log to where the agent does not read it.
+ */
+export function buildLogCollectorArgs(textLog: string, format: PostgresLogFormat): readonly string[] {
+  if (format === 'stderr') return [];
+  const settings = [
+    `log_directory=${dirname(textLog)}`,
+    `log_filename=${basename(textLog)}`,
+    'log_rotation_age=0',
+    'log_rotation_size=0',
+  ];
+  return settings.flatMap(setting => ['-c', setting]);
 }
 
 /**

@@ -33,7 +33,14 @@ import { openPostmasterPipe, type PostmasterPipe } from '../os/postmaster-pipe.t
 import { monotonicMs, pollUntil, raceTimeout } from '../os/wait.ts';
 import { describeCollationMismatches } from './collations.ts';
 import { fenceServer } from './fence.ts';
-import { readLogSize, readLogTail, relinkDeletedLog, rotateLog } from './log-file.ts';
+import {
+  buildLogCollectorArgs,
+  logFileInFormat,
+  readLogSize,
+  readLogTail,
+  relinkDeletedLog,
+  rotateLog,
+} from './log-file.ts';
 import { ManagedObjectReconciler } from './managed-roles.ts';
 import { observeServer, type ServerObservation } from './observe.ts';
 import {
@@ -207,7 +214,7 @@ export class PostgresServer {
       account,
       paths,
       this.spec.settings.adopted?.socketDirectories ?? [],
-      startupArgs,
+      [...startupArgs, ...buildLogCollectorArgs(paths.logFile, this.spec.settings.logFormat)],
     );
     this.#attach(postmaster, startRole.role === 'replica' && startRole.upstream === null);
   }
@@ -627,7 +634,9 @@ export class PostgresServer {
    */
   async rotateLog(): Promise<void> {
     const { logFile } = this.spec.paths;
-    if (this.pid !== null) await relinkDeletedLog(logFile, this.pid);
+    const { logFormat } = this.spec.settings;
+    if (logFormat !== 'stderr') await rotateLog(logFileInFormat(logFile, logFormat));
+    else if (this.pid !== null) await relinkDeletedLog(logFile, this.pid);
     await rotateLog(logFile);
   }
 

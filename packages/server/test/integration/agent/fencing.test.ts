@@ -8,6 +8,7 @@ import { InstalledBinaries } from '../../../src/agent/state/installed-binaries.t
 import { PromisedTermFile } from '../../../src/agent/state/promise-file.ts';
 import { PromotionMarker } from '../../../src/agent/state/promotion-marker.ts';
 import { createInitialState, createMemberSpec } from '../../../src/cluster-dir/members.ts';
+import { DEFAULT_SETTINGS } from '../../../src/postgres/config/settings.ts';
 import { chownToAccount, PostgresServer } from '../../../src/postgres/index.ts';
 import { EmbeddedStore } from '../../../src/store/embedded.ts';
 
@@ -52,6 +53,7 @@ test('a running primary is fenced exactly once when a newer term is proposed, an
       credentials: CREDENTIALS,
       failover: DEFAULT_FAILOVER_CONFIG,
       postgres: {},
+      server: DEFAULT_SETTINGS,
       repository: { fetchBackup: null, fetchWal: null },
       applyDelayMs: 0,
       extraIdleIntervalMs: { primary: 0, replica: 0 },
