@@ -16,6 +16,7 @@ const SLOW = [
   'packages/router/test/integration/lost-session-state.test.ts',
   'packages/router/test/integration/catalog-isolation.test.ts',
   'packages/router/test/integration/read-counts.test.ts',
+  'packages/router/test/integration/lanes/shared-reads.test.ts',
   'packages/router/test/integration/leading-reads-failover.test.ts',
   'packages/router/test/integration/extensions/real-extensions.test.ts',
   'packages/server/test/integration/archive/{archive,continuity,stop-record}.test.ts',

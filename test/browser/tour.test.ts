@@ -21,7 +21,10 @@ describe.runIf(has('chromium'))('the guided tour', () => {
     ['reads-and-writes', /reads \(\d+ %\)/],
     ['refused-write', /SQLSTATE 25006/],
     ['add-replica', /n4 copied and following[\s\S]*with 3 replicas\s*\d+ writes a second/],
-    ['viral-post', /the primary alone\s*\d+ reads and \d+ writes a second[\s\S]*n4\s*0 → \d+ reads a second/],
+    [
+      'viral-post',
+      /the primary alone\s*\d+ reads and \d+ writes a second[\s\S]*n4\s*0 → \d+ reads a second\s*shared reads\s*\d+ reads/,
+    ],
     ['lag', /is behind/],
     ['stale-read', /gives “The post” after/],
     ['failover', /acknowledged and lost\s*0/],

@@ -45,21 +45,23 @@ export interface Anomalies {
   overBound: number;
   /** The read showed a later append to a list but not an earlier, acknowledged one, or an increment was lost. */
   lost: number;
+  /** The read returned the result for another session's role or settings. */
+  foreign: number;
 }
 
 export type Anomaly = keyof Anomalies;
 
 export const FORBIDDEN_ANOMALIES: Readonly<Record<CheckedLevel, readonly Anomaly[]>> = {
-  strong: ['stale', 'staleOwn', 'nonMonotonic', 'overBound', 'lost'],
-  transaction: ['stale', 'staleOwn', 'nonMonotonic', 'overBound', 'lost'],
-  session: ['staleOwn', 'nonMonotonic', 'lost'],
-  token: ['staleOwn', 'nonMonotonic', 'lost'],
-  bounded: ['overBound', 'lost'],
-  eventual: ['lost'],
+  strong: ['stale', 'staleOwn', 'nonMonotonic', 'overBound', 'lost', 'foreign'],
+  transaction: ['stale', 'staleOwn', 'nonMonotonic', 'overBound', 'lost', 'foreign'],
+  session: ['staleOwn', 'nonMonotonic', 'lost', 'foreign'],
+  token: ['staleOwn', 'nonMonotonic', 'lost', 'foreign'],
+  bounded: ['overBound', 'lost', 'foreign'],
+  eventual: ['lost', 'foreign'],
 };
 
 export function noAnomalies(): Anomalies {
-  return { stale: 0, staleOwn: 0, nonMonotonic: 0, overBound: 0, lost: 0 };
+  return { stale: 0, staleOwn: 0, nonMonotonic: 0, overBound: 0, lost: 0, foreign: 0 };
 }
 
 /** Returns all anomalies of a counter read, whether or not its level forbids them. */

@@ -28,10 +28,12 @@ const report = await runConsistency({
   onLine: line => process.stderr.write(`${line}\n`),
 });
 process.stdout.write(`${JSON.stringify(report, null, 2)}\n`);
-process.stderr.write('\nfrontend   level         reads     stale  stale (own)  non-monotonic  over the bound  lost\n');
+process.stderr.write(
+  '\nfrontend   level         reads     stale  stale (own)  non-monotonic  over the bound  lost  foreign\n',
+);
 for (const [frontend, { levels }] of Object.entries(report.frontends)) {
   for (const level of CHECKED_LEVELS) {
-    const { reads, stale, staleOwn, nonMonotonic, overBound, lost } = levels[level];
+    const { reads, stale, staleOwn, nonMonotonic, overBound, lost, foreign } = levels[level];
     if (reads === 0) continue;
     const cells = [
       String(reads).padStart(7),
@@ -41,7 +43,7 @@ for (const [frontend, { levels }] of Object.entries(report.frontends)) {
     ];
     const bound = String(overBound).padStart(15);
     process.stderr.write(
-      `${frontend.padEnd(11)}${level.padEnd(12)}${cells.join(' ')} ${bound} ${String(lost).padStart(5)}\n`,
+      `${frontend.padEnd(11)}${level.padEnd(12)}${cells.join(' ')} ${bound} ${String(lost).padStart(5)} ${String(foreign).padStart(8)}\n`,
     );
   }
 }

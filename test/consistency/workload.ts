@@ -3,6 +3,7 @@
 import type pg from 'pg';
 import { AcknowledgedCounter } from './acknowledged.ts';
 import { CHECKED_LEVELS, type CheckedLevel, checkCounterRead, checkListRead, type ReadExpectation } from './checker.ts';
+import { Crowd } from './crowd.ts';
 import type { Traffic } from './frontends.ts';
 import { pause, WorkloadStats } from './tally.ts';
 
@@ -46,12 +47,14 @@ export class Workload extends WorkloadStats implements Traffic {
   readonly #lists = new Map<number, Set<number>>();
   readonly #handovers: Handover[] = [];
   readonly #running: Promise<void>[] = [];
+  readonly #crowd: Crowd;
   #stopped = false;
 
   /** @param name The suffix of the workload's table names. */
   constructor(name: string, newClient: () => pg.Client) {
     super();
     this.#newClient = newClient;
+    this.#crowd = new Crowd(`crowd_of_${name}`, newClient, this);
     this.#counterTable = `counters_of_${name}`;
     this.#listTable = `lists_of_${name}`;
   }
@@ -61,6 +64,7 @@ export class Workload extends WorkloadStats implements Traffic {
   }
 
   async prepare(): Promise<void> {
+    await this.#crowd.prepare();
     const { client } = await this.#connect('strong');
     await client.query(`create table ${this.#counterTable}(key int primary key, value int not null)`);
     await client.query(`create table ${this.#listTable}(key int primary key, items int[] not null)`);
@@ -71,6 +75,7 @@ export class Workload extends WorkloadStats implements Traffic {
   }
 
   start(): void {
+    this.#running.push(this.#crowd.run(() => this.#stopped));
     const levels: readonly CheckedLevel[] = ['strong', 'session', 'eventual'];
     for (let id = 0; id < WRITERS; id++)
       this.#running.push(this.#write(id, levels[id % levels.length] as CheckedLevel));

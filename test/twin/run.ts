@@ -114,8 +114,10 @@ export class TwinRun {
         return null;
       case 'connect':
         return await this.#connect(step);
-      case 'say':
-        return await this.#send(step.session, step.messages);
+      case 'say': {
+        const all = await Promise.all(step.session.split('+').map(session => this.#send(session, step.messages)));
+        return [all.flatMap(each => each?.[0] ?? []), all.flatMap(each => each?.[1] ?? [])];
+      }
       default:
         return step satisfies never;
     }

@@ -6,6 +6,7 @@
 //     a connect twin_app application_name=web
 //     a Q select 1                               a simple query
 //     a P s1 select $1::int | B p1 s1 ["1"] | E p1 0 | S
+//     a+b Q select 1                             several sessions send the same messages at the same time
 //     - hold                                     pauses replay on the replicas
 //     - release                                  resumes replay
 //     - cut                                      terminates the router's idle backend connections

@@ -27,8 +27,9 @@ function draw(state) {
   });
   const writes = mean(samples, sample => sample.writes);
   const total = servers.reduce((sum, { reads }) => sum + reads, 0);
+  const shared = mean(samples, sample => sample.sharedReads);
   byId('now').textContent =
-    `${visitors} readers · ${round(total)} reads and ${round(writes)} writes a second · a page takes ${round(p50Ms)} ms`;
+    `${visitors} readers · ${round(total)} reads and ${round(writes)} writes a second · ${round(shared)} more reads share an answer · a page takes ${round(p50Ms)} ms`;
   byId('times').textContent = `${times} × the readers`;
   if (document.activeElement !== byId('crowd')) byId('crowd').value = Math.log2(times);
   for (const button of document.querySelectorAll('[data-do]')) button.disabled = busy !== null;

@@ -25,6 +25,8 @@ const NOTES_KEPT = 6;
 interface Sample {
   readonly atMs: number;
   readonly reads: Readonly<Record<string, number>>;
+  /** Reads that got the response of an identical read, so that no server ran them. */
+  readonly sharedReads: number;
   readonly writes: number;
   readonly stale: number;
   readonly failed: number;
@@ -44,6 +46,7 @@ export class Lab {
   #level: 'strong' | 'eventual' = 'strong';
   #replayDelay: { readonly ended: AbortController; readonly done: Promise<void> } | null = null;
   #multiplier = 1;
+  #sharedReadCount = 0;
   #members: readonly Member[] = [];
   #samples: readonly Sample[] = [];
   #notes: readonly Note[] = [];
@@ -93,10 +96,10 @@ export class Lab {
     await Promise.all(Object.values(this.#sites).map(site => site.close()));
   }
 
-  /** Sets the number of visitors to this multiple of the usual number. */
+  /** Sets the number of visitors to this multiple of the usual number. The additional reads are all of one post. */
   setTrafficMultiplier(multiplier: number): void {
     this.#multiplier = Math.min(MAX_MULTIPLIER, Math.max(1, Math.round(multiplier) || 1));
-    this.#traffic.change({ visitors: VISITORS * this.#multiplier });
+    this.#traffic.change({ visitors: VISITORS * this.#multiplier, viralShare: 1 - 1 / this.#multiplier });
     this.#addNote(
       this.#multiplier === 1 ? 'The usual readers' : `A post goes viral: ${this.#multiplier} times the readers`,
     );
@@ -168,12 +171,22 @@ export class Lab {
 
   #recordSample(reads: Readonly<Record<string, number>>, seconds: number): void {
     const { writes, stale, failedReads, failedWrites, latenciesMs } = this.#traffic.takeStats();
-    const sample = { atMs: Date.now(), reads, writes: writes / seconds, stale, failed: failedReads + failedWrites };
+    const sharedReadCount = Object.values(this.#sites).reduce((sum, { pool }) => sum + pool.routes.sharedReads, 0);
+    const sharedReads = (sharedReadCount - this.#sharedReadCount) / seconds;
+    this.#sharedReadCount = sharedReadCount;
+    const sample = {
+      atMs: Date.now(),
+      reads,
+      sharedReads,
+      writes: writes / seconds,
+      stale,
+      failed: failedReads + failedWrites,
+    };
     this.#samples = [...this.#samples, sample].slice(-SAMPLES_KEPT);
     this.#latenciesMs = latenciesMs;
     const byServer = Object.entries(reads).map(([id, rate]) => `${id} ${Math.round(rate)}`);
     this.#log(
-      `${this.#traffic.visitors} visitors · writes/s ${sample.writes.toFixed(1)} · reads/s by server: ${byServer.join('  ')} · stale ${stale}`,
+      `${this.#traffic.visitors} visitors · writes/s ${sample.writes.toFixed(1)} · reads/s by server: ${byServer.join('  ')} · stale ${stale} · shared reads/s ${Math.round(sharedReads)}`,
     );
   }
 

@@ -15,6 +15,8 @@ export interface TrafficPlan {
   readonly readsPerWrite: number;
   /** Whether visitors keep cookies, and with them their session token. */
   readonly cookies: boolean;
+  /** The share of the reads, from 0 to 1, that ask for the one post that has gone viral. */
+  readonly viralShare?: number;
 }
 
 /** Counts since the statistics were last taken. */
@@ -103,6 +105,7 @@ export class TrafficGenerator {
   }
 
   #randomPath(): string {
+    if (Math.random() < (this.#plan.viralShare ?? 0)) return '/posts/1';
     const dice = Math.random();
     const post = 1 + Math.floor(Math.random() ** 2 * this.#posts);
     if (dice < 0.2) return '/';

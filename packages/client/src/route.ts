@@ -25,6 +25,8 @@ export interface RouteCounts {
   readonly reads: Readonly<Record<string, number>>;
   /** How many of `reads` ran on a connection that several sessions use at the same time. */
   readonly shared: number;
+  /** Reads that got the response of an identical read of another session. They are not part of `reads`. */
+  readonly sharedReads: number;
   /** Statements that may have written. */
   readonly writes: number;
   /** Routed statements, counted by their reason code (`RouteInfo.reason`). */

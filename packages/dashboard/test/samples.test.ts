@@ -26,6 +26,7 @@ describe('rates', () => {
       writes: 2,
       reads: { n2: 100, n3: 20 },
       readsTotal: 120,
+      sharedReads: 0,
       replicaReadFraction: 1,
     });
   });

@@ -17,6 +17,7 @@ import { ClientTimeoutEnforcer } from './frontend/client-timeouts.ts';
 import { ParameterStatusCache } from './frontend/parameter-status.ts';
 import type { SessionContext } from './frontend/session-context.ts';
 import { MultiplexedLaneManager } from './lanes/lane-manager.ts';
+import { SharedReads } from './lanes/shared-reads.ts';
 import type { RouterOptions } from './options.ts';
 import { PoolManager } from './pool/pool-manager.ts';
 import { PoolUserRegistry } from './pool/pool-users.ts';
@@ -128,6 +129,7 @@ export class Router {
       ),
       pools,
       lanes: new MultiplexedLaneManager(pools, options),
+      sharedReads: new SharedReads(),
       parameterStatusCache: new ParameterStatusCache(),
       longReads: { protectReadsFromDdl: () => this.#longReadMonitor.protectReadsFromDdl() },
       adminTables: tables,

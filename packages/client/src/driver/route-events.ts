@@ -51,6 +51,7 @@ export function getRouteCounts({ stats, countsByReason }: SharedRouter): RouteCo
   return {
     reads: Object.fromEntries(stats.reads),
     shared: stats.laneReads,
+    sharedReads: stats.sharedReads,
     writes: stats.writes,
     reasons: Object.fromEntries(countsByReason),
     retries: Object.fromEntries(stats.retries),

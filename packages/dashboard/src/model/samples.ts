@@ -14,6 +14,8 @@ export interface StatementRates {
   /** The reads per second of each member, by member ID. */
   readonly reads: Readonly<Record<string, number>>;
   readonly readsTotal: number;
+  /** The reads that got the response of an identical read. No server ran them, so `readsTotal` leaves them out. */
+  readonly sharedReads: number;
   /**
    * The fraction of reads that replicas served. Null if there were no reads or the primary changed during the interval.
    */
@@ -56,6 +58,7 @@ function toSample(earlier: readonly ChartSample[], status: StatusDocument, atMs:
     routerPid: router.pid,
     writes: router.writes,
     reads: router.reads,
+    sharedReads: router.traffic?.sharedReads,
     lag,
     rates: null,
   };
@@ -93,7 +96,13 @@ function ratesBetween(from: ChartSample, to: ChartSample): StatementRates | null
     Object.entries(to.reads).map(([id, count]) => [id, perSecond(count, from.reads[id] ?? 0)]),
   );
   const replicaReadFraction = from.primary === to.primary ? computeReplicaReadFraction(reads, to.primary) : null;
-  return { writes: perSecond(to.writes, from.writes), reads, readsTotal: sumValues(reads), replicaReadFraction };
+  return {
+    writes: perSecond(to.writes, from.writes),
+    reads,
+    readsTotal: sumValues(reads),
+    sharedReads: perSecond(to.sharedReads ?? 0, from.sharedReads ?? 0),
+    replicaReadFraction,
+  };
 }
 
 function computeReplicaReadFraction(reads: Readonly<Record<string, number>>, primary: string | null): number | null {

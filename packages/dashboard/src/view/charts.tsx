@@ -91,13 +91,21 @@ function UnitSwitch({
   );
 }
 
-const READ_SERIES: readonly ChartSeries[] = [{ name: 'reads/s', color: '--reads' }];
+const READ_SERIES: readonly ChartSeries[] = [
+  { name: 'reads/s', color: '--reads' },
+  { name: 'shared reads/s', color: '--muted' },
+];
 const WRITE_SERIES: readonly ChartSeries[] = [{ name: 'writes/s', color: '--writes' }];
 
 /** Plots the statements per second that pass through the router. */
 export function TrafficChart(): JSX.Element {
   const reads = useMemo(
-    () => toChartColumns(chartSamples.value, ['reads'], ({ rates }) => rates?.readsTotal ?? null),
+    () =>
+      toChartColumns(
+        chartSamples.value,
+        ['run', 'shared'],
+        ({ rates }, name) => (name === 'run' ? rates?.readsTotal : rates?.sharedReads) ?? null,
+      ),
     [chartSamples.value],
   );
   const writes = useMemo(

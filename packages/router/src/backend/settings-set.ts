@@ -1,6 +1,6 @@
 // An immutable set of session settings, and the SQL that changes a backend from one set to another.
 
-import { isParserSetting, isRoleSetting } from '@understudy/core/sql';
+import { getDefaultTransactionModes, isParserSetting, isRoleSetting } from '@understudy/core/sql';
 
 /**
  * Settings that determine how names are resolved. If one of these settings changes, PostgreSQL resolves the names in a
@@ -41,10 +41,12 @@ export class SettingValueMap {
    * Like `signature`, but covers only the search path and the role, because the path can refer to the role's schema.
    */
   readonly searchPathKey: string;
+  readonly defaultTransactionModes: ReturnType<typeof getDefaultTransactionModes>;
 
   private constructor(values: ReadonlyMap<string, string>, signature: string) {
     this.values = values;
     this.signature = signature;
+    this.defaultTransactionModes = getDefaultTransactionModes(values);
     this.parserSettingsKey = computeSignature(
       [...values].filter(([name]) => isParserSetting(name) || isRoleSetting(name)),
     );

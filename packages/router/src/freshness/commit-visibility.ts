@@ -46,9 +46,18 @@ const buildReplicaQuery = (snapshot: string): string => `
 
 const RUNNING_TRANSACTIONS = "FROM pg_locks WHERE locktype = 'transactionid' AND granted";
 
+/** One comparison of a replica with the primary. All transactions that ask before it starts use its result. */
+interface Comparison {
+  readonly primary: WalPositionMonitor;
+  readonly topology: Topology;
+  readonly hiddenIds: Promise<string | null>;
+  hasStarted: boolean;
+}
+
 /** Compares the commits of a replica with those of the primary, over the router's own connections. */
 export class CommitVisibility {
   readonly #positions: PositionTracker;
+  readonly #latestComparisons = new WeakMap<ReplicaRun, Comparison>();
 
   constructor(positions: PositionTracker) {
     this.#positions = positions;
@@ -65,7 +74,7 @@ export class CommitVisibility {
       const primary = this.#positions.primaryProber?.monitor;
       if (topology.primary.kind !== 'open' || primary === undefined) return NO_PRIMARY;
       try {
-        const hiddenIds = await this.#findHiddenCommits(replica, primary, topology);
+        const hiddenIds = await this.#joinNextComparison(replica, primary, topology);
         if (hiddenIds !== null) return await waitUntilVisible(primary, hiddenIds, deadlineAtMs);
         const isSameTerm = topology.term === replica.term;
         if (isSameTerm && (await waitForRunningTransactions(primary))) return VISIBLE;
@@ -81,6 +90,21 @@ export class CommitVisibility {
       if (this.#positions.isStopped) return failed('the router is stopping');
       await sleep(MAX_BACKOFF_MS);
     }
+  }
+
+  /** Runs one `#findHiddenCommits` at a time, so that concurrent callers share its queries. */
+  #joinNextComparison(replica: ReplicaRun, primary: WalPositionMonitor, topology: Topology): Promise<string | null> {
+    const latest = this.#latestComparisons.get(replica);
+    const previous = latest?.primary === primary && latest.topology === topology ? latest : null;
+    if (previous?.hasStarted === false) return previous.hiddenIds;
+    const start = (): Promise<string | null> => {
+      next.hasStarted = true;
+      return this.#findHiddenCommits(replica, primary, topology);
+    };
+    const hiddenIds = Promise.resolve(previous?.hiddenIds).then(start, start);
+    const next: Comparison = { primary, topology, hiddenIds, hasStarted: false };
+    this.#latestComparisons.set(replica, next);
+    return hiddenIds;
   }
 
   /**

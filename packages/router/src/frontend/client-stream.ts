@@ -45,14 +45,26 @@ export class ClientStream {
   #processId = 0;
   /** Non-null while responses are discarded; see {@link discardResponses}. */
   #discarding: { remaining: number; readonly onError: () => void } | null = null;
+  #recording: { readonly parts: Buffer[]; remainingBytes: number; readonly onOverflow: () => void } | null = null;
 
   constructor(socket: WritableSocket) {
     this.#out = new WriteBuffer(socket);
   }
 
   add(bytes: Buffer): void {
-    if (this.#discarding === null) this.#out.add(bytes);
-    else this.addRange(bytes, 0, bytes.length);
+    this.addRange(bytes, 0, bytes.length);
+  }
+
+  /** Keeps the output from now on. If it exceeds `maxBytes`, stops recording and calls `onOverflow`. */
+  startRecording(maxBytes: number, onOverflow: () => void): void {
+    this.#recording = { parts: [], remainingBytes: maxBytes, onOverflow };
+  }
+
+  /** Returns a copy of the recorded output. It is empty if nothing is being recorded. */
+  stopRecording(): Buffer {
+    const parts = this.#recording?.parts ?? [];
+    this.#recording = null;
+    return Buffer.concat(parts);
   }
 
   /**
@@ -111,15 +123,23 @@ export class ClientStream {
   }
 
   addRange(chunk: Buffer, start: number, end: number): void {
-    if (!this.#mustDiscard(chunk, start, end)) this.#out.addRange(chunk, start, end);
+    if (this.#mustDiscard(chunk, start, end)) return;
+    this.#out.addRange(chunk, start, end);
+    const recording = this.#recording;
+    if (recording === null) return;
+    recording.parts.push(chunk.subarray(start, end));
+    recording.remainingBytes -= end - start;
+    if (recording.remainingBytes >= 0) return;
+    this.#recording = null;
+    recording.onOverflow();
   }
 
   /**
    * Writes the buffered output. Returns false on backpressure: the caller must pause the session's backends until the
-   * socket drains.
+   * socket drains. A recording suspends backpressure, because other clients are waiting for the recorded response.
    */
   flush(): boolean {
-    return this.#out.flush();
+    return this.#out.flush() || this.#recording !== null;
   }
 
   /** Sends ParameterStatus for each value that differs from the one the client last received. */

@@ -111,10 +111,10 @@ export type MultiplexedLaneOpenResult = 'open' | 'cancelled' | 'failed';
 const TIMEOUT_SETTINGS = ['statement_timeout', 'transaction_timeout'] as const;
 
 /**
- * Returns true if a request may share a connection with other clients' reads. It must be one complete, plain read,
- * executed once, of a statement known to be quick and small.
+ * Returns true for one complete, plain read, executed once, that neither needs nor leaves state on its connection. It
+ * may use a lane if it also passes {@link isQuickAndSmall}.
  */
-export function canMultiplex(request: ClientRequest, settings: SettingValueMap): boolean {
+export function isStatelessRead(request: ClientRequest, settings: SettingValueMap): boolean {
   if (
     !request.complete ||
     request.progress.needsDedicatedConnection ||
@@ -131,15 +131,17 @@ export function canMultiplex(request: ClientRequest, settings: SettingValueMap):
   )
     return false;
   for (const statement of request.texts)
-    if (!statement.parsed.isMultiplexable || !isQuickAndSmall(statement) || readsConnectionAddress(statement))
-      return false;
+    if (!statement.parsed.isMultiplexable || readsConnectionAddress(statement)) return false;
   for (const name of TIMEOUT_SETTINGS) if (settings.values.has(name)) return false;
   // A client that receives server log messages would see the router's internal names for prepared statements in them.
   if (settings.receivesLogMessages) return false;
   return request.kind === 'query' || (request.kind === 'extended' && request.messages.every(isStatelessMessage));
 }
 
-function isQuickAndSmall({ runStats }: StatementCacheEntry): boolean {
+/** Returns true if the earlier executions of the request's statements were quick and returned little data. */
+export const isQuickAndSmall = ({ texts }: ClientRequest): boolean => texts.every(hasBeenQuickAndSmall);
+
+function hasBeenQuickAndSmall({ runStats }: StatementCacheEntry): boolean {
   return (
     runStats.runCount >= MIN_RUNS_BEFORE_MULTIPLEXING &&
     runStats.meanDurationMs <= MAX_MEAN_DURATION_MS &&

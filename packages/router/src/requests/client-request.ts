@@ -17,7 +17,7 @@ import {
   statementsMayCommitWrite,
   statementsMayWrite,
 } from '@understudy/core/sql';
-import { FrontendMessageType, frontend, type TransactionStatus } from '@understudy/wire';
+import { FRAME_HEADER_BYTES, FrontendMessageType, type TransactionStatus } from '@understudy/wire';
 import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
 import { createRequestProgress, type RequestProgress } from './request-progress.ts';
 import { READY, type RequestState } from './request-state.ts';
@@ -422,13 +422,19 @@ export function mayFetchFromPortalLater({ messages }: ClientRequest): boolean {
     if (type === FrontendMessageType.close) return targetsPortal;
     if (type === FrontendMessageType.bind || type === FrontendMessageType.execute)
       hasUnexecutedBind = type === FrontendMessageType.bind;
-    if (type === FrontendMessageType.bind) return frontend.readBindNames(chunk, start, end).portal !== '';
+    if (type === FrontendMessageType.bind) return namesPortal(chunk, start);
     if (type !== FrontendMessageType.execute) return false;
-    const { portal, maxRows } = frontend.readExecute(chunk, start, end);
+    const maxRows = chunk.readInt32BE(end - 4);
     // pgJDBC sets a limit of one row whenever it expects none, as for SET and COMMIT.
-    return portal !== '' || (maxRows > 0 && statement?.classification.parsed.statements.every(returnsNoRows) !== true);
+    return (
+      namesPortal(chunk, start) ||
+      (maxRows > 0 && statement?.classification.parsed.statements.every(returnsNoRows) !== true)
+    );
   });
 }
+
+/** The portal's name is the first field of both Bind and Execute. */
+const namesPortal = (chunk: Buffer, start: number): boolean => chunk[start + FRAME_HEADER_BYTES] !== 0;
 
 const returnsNoRows = (statement: Statement): boolean =>
   statement.kind === 'transaction' || (statement.kind === 'session' && statement.effect.kind === 'set');

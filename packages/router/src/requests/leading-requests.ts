@@ -47,7 +47,15 @@ export function mayUseTransactionTime({ texts, messages }: ClientRequest): boole
 function containsNowLiteral({ type, chunk, start, end }: ClientMessage): boolean {
   const hasValues =
     type === FrontendMessageType.query || type === FrontendMessageType.parse || type === FrontendMessageType.bind;
-  return hasValues && NOW_VALUE.test(chunk.toString('latin1', start, end));
+  return hasValues && containsLettersNow(chunk, start, end) && NOW_VALUE.test(chunk.toString('latin1', start, end));
+}
+
+/** Avoids building a string for most messages. Setting the bit 0x20 turns an ASCII letter into lowercase. */
+function containsLettersNow(chunk: Buffer, start: number, end: number): boolean {
+  for (let at = start + 2; at < end; at++)
+    if ((chunk[at]! | 0x20) === 0x77 && (chunk[at - 1]! | 0x20) === 0x6f && (chunk[at - 2]! | 0x20) === 0x6e)
+      return true;
+  return false;
 }
 
 /** Matches the word as a whole value: a literal, a parameter, or an element of an array, a range or a row. */

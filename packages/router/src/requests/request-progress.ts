@@ -24,6 +24,8 @@ export interface RequestProgress {
    * use a lane did not succeed.
    */
   needsDedicatedConnection: boolean;
+  /** Number of groups of identical reads that the request has entered; see `SharedReads`. */
+  sharedReadGroupCount: number;
   /**
    * The request ran while the catalog cache was stale, so its classification is unreliable and it may have had any
    * effect.
@@ -87,6 +89,7 @@ export function createRequestProgress(): RequestProgress {
     connectFailures: 0,
     primaryReason: null,
     needsDedicatedConnection: false,
+    sharedReadGroupCount: 0,
     usedStaleCatalog: false,
     avoidsTemporaryObjects: false,
     barrier: null,

@@ -33,6 +33,7 @@ import { ReadDispatcher } from './read-dispatcher.ts';
 import { ReplicaTransactionDispatcher } from './replica-transaction.ts';
 import { type DispatchResult, RequestSender } from './request-sender.ts';
 import { decideRoute, type Route, type RouteContext } from './route.ts';
+import type { SharedReader } from './shared-read.ts';
 
 const isDdlMaintenanceOrLock = ({ reason }: Statement): boolean =>
   reason.code === 'ddl' || reason.code === 'maintenance' || reason.code === 'lock-table';
@@ -54,6 +55,7 @@ export class RequestDispatcher {
     components: SessionComponents,
     waiter: RequestWaiter,
     multiplexedReader: MultiplexedReader,
+    sharedReader: SharedReader,
     outcomeHandler: RequestOutcomeHandler,
     loop: SessionLoop,
   ) {
@@ -70,6 +72,7 @@ export class RequestDispatcher {
       this.#checkout,
       this.#sender,
       multiplexedReader,
+      sharedReader,
       this.#primary,
     );
     this.#replicaTransaction = new ReplicaTransactionDispatcher(components, waiter, this.#sender, outcomeHandler);

@@ -16,7 +16,7 @@ import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents, SessionLoop } from '../frontend/session-components.ts';
 import type { MultiplexedLaneRead, MultiplexedReadListener, ReadEvictionReason } from '../lanes/lane.ts';
 import { describeLaneForCheckout } from '../lanes/lane-checkout.ts';
-import { canMultiplex, type MultiplexedLaneOpenResult, recordStatementRunStats } from '../lanes/lane-manager.ts';
+import { isStatelessRead, type MultiplexedLaneOpenResult, recordStatementRunStats } from '../lanes/lane-manager.ts';
 import type { ServerRole } from '../pool/open-connection.ts';
 import type { ClientRequest } from '../requests/client-request.ts';
 import { recordLostAttempt } from '../requests/request-state.ts';
@@ -62,11 +62,14 @@ export class MultiplexedReader implements MultiplexedReadListener {
     else if (this.#pipeliningCountdown > 0) this.#pipeliningCountdown -= 1;
   }
 
-  /** Returns true if the request may use a lane. In a transaction, only a standalone read may. */
-  canSend(request: ClientRequest): boolean {
+  /**
+   * Returns true if the request has the same response on any connection with the session's settings, as lanes and
+   * shared reads require. In a transaction, only a standalone read has.
+   */
+  isStateless(request: ClientRequest): boolean {
     const { state, catalog, backends } = this.#components;
     const settings = state.settings.current;
-    if (this.#pipeliningCountdown !== 0 || !canMultiplex(request, settings)) return false;
+    if (this.#pipeliningCountdown !== 0 || !isStatelessRead(request, settings)) return false;
     if (state.status !== 'I' && !state.canRunStandalone(request)) return false;
     if (mayCacheClientSpecificPlans(request, catalog.lookup)) return false;
     const decision = decideCheckout(

@@ -23,12 +23,14 @@ import {
 import { MAX_REQUEST_ATTEMPTS } from '../frontend/in-flight-queue.ts';
 import type { RequestWaiter } from '../frontend/request-waiter.ts';
 import type { SessionComponents } from '../frontend/session-components.ts';
+import { isQuickAndSmall } from '../lanes/lane-manager.ts';
 import { CheckoutSuperseded, ReplicaLacksRoleChangesError, type ServerRole } from '../pool/open-connection.ts';
 import { type ClientRequest, findSessionSetupServer } from '../requests/client-request.ts';
 import type { SessionCheckout } from './checkout.ts';
 import type { MultiplexedReader } from './multiplexed-read.ts';
 import type { PrimaryDispatcher } from './primary-dispatcher.ts';
 import type { DispatchResult, RequestSender } from './request-sender.ts';
+import type { SharedReader } from './shared-read.ts';
 
 const FRESH_REPLICA = routeReason('fresh-replica');
 
@@ -39,6 +41,7 @@ export class ReadDispatcher {
   readonly #checkout: SessionCheckout;
   readonly #sender: RequestSender;
   readonly #multiplexedReader: MultiplexedReader;
+  readonly #sharedReader: SharedReader;
   readonly #primary: PrimaryDispatcher;
 
   constructor(
@@ -47,6 +50,7 @@ export class ReadDispatcher {
     checkout: SessionCheckout,
     sender: RequestSender,
     multiplexedReader: MultiplexedReader,
+    sharedReader: SharedReader,
     primary: PrimaryDispatcher,
   ) {
     this.#components = components;
@@ -54,6 +58,7 @@ export class ReadDispatcher {
     this.#checkout = checkout;
     this.#sender = sender;
     this.#multiplexedReader = multiplexedReader;
+    this.#sharedReader = sharedReader;
     this.#primary = primary;
   }
 
@@ -76,6 +81,8 @@ export class ReadDispatcher {
         freshness.isBarrierPending(request.progress.barrier);
       return isBarrierPending ? this.#waiter.blockOn(freshness.waitForBarrier(request.progress.barrier)) : 'blocked';
     }
+    const isStateless = this.#multiplexedReader.isStateless(request);
+    if (isStateless && this.#sharedReader.enter(request, level) === 'wait') return 'blocked';
     const { replica } = backends;
     if (
       replica !== null &&
@@ -86,8 +93,10 @@ export class ReadDispatcher {
     if (replica !== null) backends.release(replica);
     const now = performance.now();
     if (request.progress.replicaWaitStartMs === 0) request.progress.replicaWaitStartMs = now;
-    const canUseLane = this.#multiplexedReader.canSend(request);
-    const batchReplicaId = canUseLane ? context.lanes.getBatchServer(backends.user, settings.current) : null;
+    const canUseLane = isStateless && isQuickAndSmall(request);
+    const batchReplicaId =
+      this.#sharedReader.followersReplicaId ??
+      (canUseLane ? context.lanes.getBatchServer(backends.user, settings.current) : null);
     const routeQuery = {
       preference: routerSettings.route,
       level,
@@ -173,9 +182,10 @@ export class ReadDispatcher {
     role: ServerRole,
     reason: RouteReason,
   ): DispatchResult | null {
-    const sendResult = this.#multiplexedReader.canSend(request)
-      ? this.#multiplexedReader.send(request, server, role, reason)
-      : 'no-capacity';
+    const sendResult =
+      isQuickAndSmall(request) && this.#multiplexedReader.isStateless(request)
+        ? this.#multiplexedReader.send(request, server, role, reason)
+        : 'no-capacity';
     if (sendResult === 'no-capacity') return null;
     if (sendResult !== 'sent') return this.#waiter.blockOn(sendResult);
     this.#sender.recordPrimaryWaitTime(request);

@@ -38,6 +38,7 @@ import { RequestDispatcher } from './dispatcher.ts';
 import type { LongReadMonitorSession } from './long-reads.ts';
 import { MultiplexedReader } from './multiplexed-read.ts';
 import { RequestOutcomeHandler } from './outcome-handler.ts';
+import { SharedReader } from './shared-read.ts';
 
 const STREAMED_MESSAGE_TYPES: ReadonlySet<number> = new Set([FrontendMessageType.copyData]);
 /** After the session has ended, the client has this long to close its side of the socket before it is disconnected. */
@@ -90,6 +91,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   #writablePrimarySince = { term: 0, atMs: 0 };
   readonly #waiter: RequestWaiter;
   readonly #multiplexedReader: MultiplexedReader;
+  readonly #sharedReader: SharedReader;
   readonly #outcomeHandler: RequestOutcomeHandler;
   readonly #lossHandler: SessionLossHandler;
   readonly #dispatcher: RequestDispatcher;
@@ -142,10 +144,12 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
           if (replica !== null) state.transaction?.unconfirmedReplicas.add(replica);
         }
         onRoute?.(request, route);
+        this.#sharedReader.onSent(request, route);
       },
     };
     this.#waiter = new RequestWaiter(this.#components, () => this.#resume());
     this.#multiplexedReader = new MultiplexedReader(this.#components, this.#waiter, this);
+    this.#sharedReader = new SharedReader(this.#components, this);
     this.#outcomeHandler = new RequestOutcomeHandler(this.#components, this.#waiter, this);
     this.#lossHandler = new SessionLossHandler(this.#components, this.#waiter, this);
     inFlight.setObserver(this.#outcomeHandler);
@@ -153,6 +157,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
       this.#components,
       this.#waiter,
       this.#multiplexedReader,
+      this.#sharedReader,
       this.#outcomeHandler,
       this,
     );
@@ -308,7 +313,9 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     if (this.#isProcessingQueue) return;
     this.#isProcessingQueue = true;
     try {
+      do this.#finishSharedRead();
       while (!this.#ended && this.#lossHandler.handleLoss() && !this.#waiter.isWaiting && this.#dispatchHead());
+      this.#finishSharedRead();
     } catch (error) {
       this.#failOnUnexpectedError(error);
     }
@@ -317,6 +324,14 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     if (!mustRetakeLocks(state)) context.replayGate.leave(state);
     this.#releaseIdleConnections();
     this.#updateBackpressure();
+  }
+
+  /** Hands the response to the followers of this session's read, once that read is neither queued nor in flight. */
+  #finishSharedRead(): void {
+    const request = this.#sharedReader.leadingRequest;
+    if (request === null || this.#multiplexedReader.isInFlight) return;
+    const { queue, inFlight } = this.#components;
+    if (queue.head !== request && inFlight.head?.request !== request) this.#sharedReader.finish();
   }
 
   /** Continues after a wait has ended. */
@@ -333,6 +348,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     if (
       request === undefined ||
       this.#multiplexedReader.isInFlight ||
+      this.#sharedReader.isWaiting ||
       (request.progress.sentMessageCount === 0 && this.#socket.writableNeedDrain)
     )
       return false;
@@ -563,6 +579,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   async cancel(): Promise<void> {
     const { context, responder, inFlight, state } = this.#components;
     context.stats.cancels += 1;
+    if (this.#sharedReader.cancel()) return this.#resume();
     const multiplexedRequest = this.#multiplexedReader.abandon();
     if (multiplexedRequest !== null) {
       // Do not cancel on the server, because the lane may be running another client's read by now.
@@ -589,6 +606,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
     this.#ended = true;
     this.#waiter.cancel();
     this.#multiplexedReader.abandon();
+    this.#sharedReader.abandon();
     for (const { connection } of this.#components.inFlight) {
       this.#components.context.freshness.onReadAbandoned(connection.member);
       // Close the connection even if all responses have arrived. A request without its Sync is an open implicit

@@ -14,7 +14,6 @@ import {
 } from '@understudy/core/routing';
 import {
   canRunTransactionOnReplica,
-  getDefaultTransactionModes,
   getModesIfOnlySetTransaction,
   getSoleTransactionControl,
   isEndOfTransaction,
@@ -190,22 +189,20 @@ export class SessionState {
    */
   mayRunOnReplica({ modes, hints }: OpenTransaction, clusterMode: 'read-write' | 'standby'): boolean {
     if (modes === null || hints.route === 'primary') return false;
-    const { readOnly, ...defaults } = getDefaultTransactionModes(this.settings.current.values);
+    const defaults = this.settings.current.defaultTransactionModes;
     if (clusterMode === 'standby')
-      return canRunTransactionOnReplica(modes, { ...defaults, readOnly: readOnly ?? true });
+      return canRunTransactionOnReplica(modes, { ...defaults, readOnly: defaults.readOnly ?? true });
     return (
       !this.pins.requiresTransactionsOnPrimary &&
       !this.mustStartTransactionsOnPrimary &&
-      canRunTransactionOnReplica(modes, { ...defaults, readOnly })
+      canRunTransactionOnReplica(modes, defaults)
     );
   }
 
   /** True if a transaction is open and is not known to be read-only. */
   get isTransactionWritable(): boolean {
     const modes = this.transaction?.modes;
-    return (
-      modes != null && (modes.readOnly ?? getDefaultTransactionModes(this.settings.current.values).readOnly) !== true
-    );
+    return modes != null && (modes.readOnly ?? this.settings.current.defaultTransactionModes.readOnly) !== true;
   }
 
   /**

@@ -26,6 +26,8 @@ export class RouterCounters {
   writes = 0;
   /** Reads served on lanes, which are connections that multiplex the reads of many sessions. */
   laneReads = 0;
+  /** Reads that got the response of an identical read. No server ran them, so no other counter includes them. */
+  sharedReads = 0;
   refusedLogins = 0;
   cancels = 0;
 
@@ -59,6 +61,7 @@ export class RouterCounters {
     yield ['holds', histogramCount(this.holds)];
     for (const [reason, count] of Object.entries(this.holdFailures)) yield [`holds.${reason}`, count];
     yield ['reads.lanes', this.laneReads];
+    yield ['shared_reads', this.sharedReads];
     for (const [member, count] of this.reads) yield [`reads.${member}`, count];
     for (const [cause, count] of this.retries) yield [`retries.${cause}`, count];
   }

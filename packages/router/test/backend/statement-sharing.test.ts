@@ -6,7 +6,7 @@ import { isWorthPreparing, PARSE_RESULT_TTL_MS, QueryTextCache } from '../../src
 import { SettingValueMap } from '../../src/backend/settings-set.ts';
 import type { StatementDescription } from '../../src/backend/statement-description.ts';
 import { loadSqlParser } from '../../src/catalog/sql-parser.ts';
-import { canMultiplex, recordStatementRunStats } from '../../src/lanes/lane-manager.ts';
+import { isQuickAndSmall, isStatelessRead, recordStatementRunStats } from '../../src/lanes/lane-manager.ts';
 import type { ClientRequest } from '../../src/requests/client-request.ts';
 import { RequestReader, type RequestReceiver } from '../../src/requests/request-reader.ts';
 
@@ -53,6 +53,9 @@ const withRunHistory = (request: ClientRequest, ms = 1, bytes = 100): ClientRequ
   for (let i = 0; i < 3; i++) for (const one of new Set(request.texts)) recordStatementRunStats(one, ms, bytes);
   return request;
 };
+
+const canMultiplex = (request: ClientRequest, settings: SettingValueMap): boolean =>
+  isStatelessRead(request, settings) && isQuickAndSmall(request);
 
 describe('which reads can be multiplexed', () => {
   it('accepts a plain read that has been fast and small', () => {

@@ -134,6 +134,7 @@ test('a read on a lane counts once', async () => {
 });
 
 test("the counts of a mixed workload agree with the servers' logs", async () => {
+  const sharedBefore = fixture.proxy.stats().sharedReads!;
   const [clients, rounds, pointReads] = [4, 5, 100];
   const logged = (member: TestMember): number =>
     readFileSync(member.spec.paths.logFile, 'utf8')
@@ -150,7 +151,9 @@ test("the counts of a mixed workload agree with the servers' logs", async () => 
   const inLogs = await growthOf(logs, async () => {
     counted = await growthOf(() => fixture.proxy.stats().reads, workload);
   });
-  expect(sum(counted)).toBe(clients * rounds * (pointReads + CASES.reduce((total, [, , reads]) => total + reads, 0)));
+  expect(sum(counted) + fixture.proxy.stats().sharedReads! - sharedBefore).toBe(
+    clients * rounds * (pointReads + CASES.reduce((total, [, , reads]) => total + reads, 0)),
+  );
   for (const [member, count] of Object.entries(counted)) expect(inLogs[member]).toBeGreaterThanOrEqual(count);
   expect(sum(inLogs) - sum(counted)).toBeLessThanOrEqual(0.02 * sum(inLogs));
 });

@@ -25,6 +25,7 @@ const histogram = z.strictObject({ counts: z.array(count), sumMs: milliseconds }
 const traffic = z.strictObject({
   laneReads: count,
   lanes: count,
+  sharedReads: count.optional(),
   retries: counts,
   refusedLogins: count,
   cancels: count,
@@ -206,6 +207,7 @@ export const statusSamplesResponseSchema: z.ZodType<types.StatusSamplesResponse>
       routerPid: count.nullable(),
       writes: count,
       reads: z.record(memberIdSchema, count),
+      sharedReads: count.optional(),
       lag: z.record(memberIdSchema, sampledLag),
     }),
   ),

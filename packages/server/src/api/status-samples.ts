@@ -15,6 +15,7 @@ export function toStatusSample(status: StatusDocument, atMs: number): StatusSamp
     routerPid: status.router.pid,
     writes: status.router.writes,
     reads: status.router.reads,
+    sharedReads: status.router.traffic?.sharedReads,
     lag: Object.fromEntries(replicas.map(({ id, lagBytes, lagMs }) => [id, { bytes: lagBytes, ms: lagMs }])),
   };
 }

@@ -231,6 +231,8 @@ export interface StatusSample {
   readonly routerPid: number | null;
   readonly writes: number;
   readonly reads: Readonly<Record<string, number>>;
+  /** See `RouterTraffic`. */
+  readonly sharedReads?: number | undefined;
   readonly lag: Readonly<Record<string, { readonly bytes: number | null; readonly ms: number | null }>>;
 }
 

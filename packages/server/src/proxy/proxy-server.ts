@@ -196,6 +196,7 @@ export class ProxyServer {
       reads: Object.fromEntries(this.#stats.reads),
       laneReads: this.#stats.laneReads,
       lanes: context?.lanes.count ?? 0,
+      sharedReads: this.#stats.sharedReads,
       retries: Object.fromEntries(this.#stats.retries),
       refusedLogins: this.#stats.refusedLogins,
       cancels: this.#stats.cancels,

@@ -30,7 +30,9 @@ export async function runViralPostChapter(context: ChapterContext): Promise<void
   );
   const primaryOnly = await measureThroughput(facade.url('router'), 'primary');
   report('the primary alone', formatRates(primaryOnly));
+  const sharedBefore = await countSharedReads(facade.url('router'));
   const withReplicas = await measureThroughput(facade.url('router'), 'auto');
+  const sharedCount = (await countSharedReads(facade.url('router'))) - sharedBefore;
   report(`with ${replicas.map(({ id }) => id).join(', ')}`, formatRates(withReplicas));
   const { members, primary } = facade.status();
   for (const { id } of members)
@@ -39,9 +41,20 @@ export async function runViralPostChapter(context: ChapterContext): Promise<void
       `${perSecond(primaryOnly.readsByMember.get(id) ?? 0)} → ${perSecond(withReplicas.readsByMember.get(id) ?? 0)} reads a second`,
     );
   report(
+    'shared reads',
+    `${sharedCount} reads waited together with an identical one and got its answer, so no server ran them`,
+  );
+  report(
     'keep in mind',
     `all servers and clients share this machine (CPU cores: ${availableParallelism()}), so the total may even fall. It grows when each replica has its own machine`,
   );
+}
+
+function countSharedReads(url: string): Promise<number> {
+  return withClient(url, async client => {
+    const { rows } = await client.query<string[]>({ text: 'show understudy.stats', rowMode: 'array' });
+    return Number(rows.find(([name]) => name === 'shared_reads')?.[1] ?? 0);
+  });
 }
 
 interface StatementCounts {

@@ -28,6 +28,11 @@ export interface RouterTraffic {
   readonly laneReads: number;
   readonly lanes: number;
   /**
+   * Number of reads that got the response of an identical read. No server ran them, so the other read counters leave
+   * them out. Absent in the reports of earlier versions.
+   */
+  readonly sharedReads?: number | undefined;
+  /**
    * Number of retried requests by cause: an SQLSTATE, `lost` for a lost connection, or the reason why the request could
    * not run on a lane.
    */
@@ -73,6 +78,7 @@ export function sumTrafficMetrics(a: RouterTraffic, b: RouterTraffic): RouterTra
   return {
     laneReads: a.laneReads + b.laneReads,
     lanes: a.lanes + b.lanes,
+    sharedReads: a.sharedReads === undefined ? b.sharedReads : a.sharedReads + (b.sharedReads ?? 0),
     retries: sumCountsByName(a.retries, b.retries),
     refusedLogins: a.refusedLogins + b.refusedLogins,
     cancels: a.cancels + b.cancels,

@@ -154,6 +154,16 @@ export const PRIMARY_ONLY_BUILTINS: readonly string[] = [...BUILTINS]
   .filter(([, category]) => category !== 'multiplexable' && category !== 'replicaSafe')
   .map(([name]) => name);
 
+/**
+ * The built-in functions that a replica can run, but whose results or effects differ between two executions with the
+ * same data, role and settings. now() is not among them: it is the start of whichever execution serves the client.
+ */
+export const UNREPEATABLE_BUILTINS: readonly string[] = [
+  ...[...BUILTINS].filter(([, category]) => category === 'replicaSafe').map(([name]) => name),
+  'inet_client_addr',
+  'inet_client_port',
+];
+
 /** Returns the category of a pg_catalog function, or null if the name is not in the table. */
 export function getBuiltinCategory(name: string): BuiltinCategory | null {
   const category = BUILTINS.get(name);

@@ -76,6 +76,7 @@ export class CatalogGraph {
       primaryReason: flags & EffectFlag.needsPrimary ? this.#formatPath(toKey(role, id)) : null,
       sideEffects: findWorstSideEffect(flag => (flags & flag) !== 0),
       dependsOnTime: (flags & EffectFlag.dependsOnTime) !== 0,
+      ...((flags & EffectFlag.unrepeatable) !== 0 && { isUnrepeatable: true }),
       ...((flags & EffectFlag.unloggedData) !== 0 && { usesUnloggedData: true }),
     };
   }

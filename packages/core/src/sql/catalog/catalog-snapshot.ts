@@ -24,6 +24,7 @@ const mergeEffects = (a: TransitiveEffects, b: TransitiveEffects): TransitiveEff
   primaryReason: a.primaryReason ?? b.primaryReason,
   sideEffects: maxSideEffectLevel(a.sideEffects, b.sideEffects),
   dependsOnTime: a.dependsOnTime === true || b.dependsOnTime === true,
+  ...((a.isUnrepeatable || b.isUnrepeatable) && { isUnrepeatable: true }),
   ...((a.usesUnloggedData || b.usesUnloggedData) && { usesUnloggedData: true }),
 });
 

@@ -14,6 +14,8 @@ export interface TransitiveEffects {
   readonly sideEffects: SideEffectLevel;
   /** True if the result depends on the current time. */
   readonly dependsOnTime?: boolean;
+  /** True if two executions with the same data, role and settings may differ, as they do with random(). */
+  readonly isUnrepeatable?: boolean;
   /** True if the rows of an unlogged relation may be read or written. */
   readonly usesUnloggedData?: boolean;
 }

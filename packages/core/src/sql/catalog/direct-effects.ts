@@ -1,6 +1,6 @@
 // The effects that a function, a relation or a built-in function has itself, apart from the objects that it uses.
 
-import { getLocalRelationScope } from '../builtins/functions.ts';
+import { getLocalRelationScope, UNREPEATABLE_BUILTINS } from '../builtins/functions.ts';
 import type { SideEffectLevel } from '../statement/side-effects.ts';
 import type { CatalogFunction, CatalogRelation } from './catalog-index.ts';
 import { TRACED_FLAG } from './dependency-closure.ts';
@@ -15,6 +15,7 @@ import {
   CURRVAL_CALL_MARKER,
   type RelationKind,
   STATEMENT_TIMESTAMP_CALL_MARKER,
+  UNREPEATABLE_CALL_MARKER,
 } from './queries.ts';
 
 /** The bits of a mask of effects. `CatalogSnapshot` explains those that it has a property for. */
@@ -38,6 +39,8 @@ export const EffectFlag = {
   unreadSource: 0x8000,
   permanentState: 0x10000,
   rewriteRule: 0x20000,
+  /** See `TransitiveEffects.isUnrepeatable`. */
+  unrepeatable: 0x40000,
 } as const;
 
 export interface DirectEffects {
@@ -73,6 +76,7 @@ const SESSION_LOCK_FUNCTIONS: readonly string[] = [
 ];
 
 export const NO_DIRECT_EFFECTS: DirectEffects = effects(null);
+const UNREPEATABLE_EFFECTS = effects(null, 'nothing', EffectFlag.unrepeatable);
 
 /** Returns the effects of a built-in function or marker, as named in a `BuiltinCallRow`. */
 export function getBuiltinEffects(name: string): DirectEffects {
@@ -85,6 +89,8 @@ export function getBuiltinEffects(name: string): DirectEffects {
       return effects(null, 'nothing', EffectFlag.readsStatementTime);
     case CURRENT_TIME_CALL_MARKER:
       return effects(null, 'nothing', EffectFlag.dependsOnTime);
+    case UNREPEATABLE_CALL_MARKER:
+      return UNREPEATABLE_EFFECTS;
     default:
       return effects(
         getBuiltinPrimaryOnlyReason(name) ?? name,
@@ -131,7 +137,7 @@ export function getDirectFunctionEffects({ name, kind, analysis }: CatalogFuncti
     case 'source':
       return analysis === null ? effects('too long to be read', 'unknown', UNREAD) : getSourceEffects(analysis);
     case 'volatile':
-      return REPLICA_SAFE_EXTENSION_FUNCTIONS.has(name) ? NO_DIRECT_EFFECTS : effects('volatile', 'state');
+      return REPLICA_SAFE_EXTENSION_FUNCTIONS.has(name) ? UNREPEATABLE_EFFECTS : effects('volatile', 'state');
     case 'stateful':
       return effects('may keep state for the session', 'permanent');
     case 'trigger':
@@ -148,7 +154,12 @@ export function getDirectFunctionEffects({ name, kind, analysis }: CatalogFuncti
 function getSourceEffects(source: FunctionSourceAnalysis): DirectEffects {
   const { calledNames } = source;
   const mayTakeSessionLocks = source.mayCallAnyFunction || SESSION_LOCK_FUNCTIONS.some(name => calledNames.has(name));
+  const isUnrepeatable =
+    source.mayCallAnyFunction ||
+    source.identifiers.has('tablesample') ||
+    UNREPEATABLE_BUILTINS.some(name => calledNames.has(name));
   const flags =
+    (isUnrepeatable ? EffectFlag.unrepeatable : 0) |
     (mayTakeSessionLocks ? EffectFlag.sessionLocks : 0) |
     (source.dependsOnTime || source.hasTimeLiteral ? EffectFlag.dependsOnTime : 0) |
     (calledNames.has('current_setting') ? EffectFlag.readsSettings : 0) |

@@ -4,7 +4,7 @@
 // User-defined objects have OIDs from 16384 (FirstNormalObjectId in access/transam.h). pg_depend records dependencies
 // on system views (OIDs from 12000), but not on built-in functions.
 
-import { PRIMARY_ONLY_BUILTINS } from '../builtins/functions.ts';
+import { PRIMARY_ONLY_BUILTINS, UNREPEATABLE_BUILTINS } from '../builtins/functions.ts';
 import { SERVER_SPECIFIC_SETTINGS } from '../builtins/server-settings.ts';
 import type { OidSpan } from './catalog-fingerprint.ts';
 import { STATEFUL_EXTENSION_FUNCTIONS, STATELESS_EXTENSIONS } from './extensions.ts';
@@ -240,6 +240,8 @@ export const STATEMENT_TIMESTAMP_CALL_MARKER = 'the time of the statement';
  * time: now(), age(), CURRENT_DATE and similar.
  */
 export const CURRENT_TIME_CALL_MARKER = 'the time';
+/** Stands in for the function name when a definition calls one of `UNREPEATABLE_BUILTINS`, or samples a table. */
+export const UNREPEATABLE_CALL_MARKER = 'an unrepeatable result';
 
 /**
  * A call of a built-in function in the definition of a view, rewrite rule, policy, check constraint, default or
@@ -268,6 +270,9 @@ const selectBuiltinCalls = (): string =>
     UNION SELECT node, '${CURRVAL_CALL_MARKER}' FROM calls WHERE id IN ('1575', '2559')
     UNION SELECT node, '${STATEMENT_TIMESTAMP_CALL_MARKER}' FROM calls WHERE id = '2648'
     UNION SELECT node, '${CURRENT_TIME_CALL_MARKER}' FROM trees WHERE node NOT LIKE 'w%' AND tree ~ ':funcid (1299|2647|2648|2649|274|1386|2059) |SQLVALUEFUNCTION :op [0-8] '
+    UNION SELECT node, '${UNREPEATABLE_CALL_MARKER}' FROM calls WHERE node NOT LIKE 'w%'
+      AND id = ANY(ARRAY(SELECT oid::text FROM pg_proc WHERE oid < 16384 AND proname = ANY('{${UNREPEATABLE_BUILTINS.join()}}')))
+    UNION SELECT node, '${UNREPEATABLE_CALL_MARKER}' FROM trees WHERE node NOT LIKE 'w%' AND strpos(tree, '{TABLESAMPLECLAUSE ') > 0
     UNION SELECT node, 'the state of the server' FROM calls WHERE node NOT LIKE 'w%' AND id IN ('2077', '3294')
       AND (split_part(setting, '{', 2) NOT LIKE 'CONST %' OR split_part(setting, '[', 2) ~ '^( [-0-9]+){4}(${[...SERVER_SPECIFIC_SETTINGS].map(toConstBytesPattern).join('|')})')) AS found`,
   );

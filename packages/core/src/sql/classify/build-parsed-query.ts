@@ -24,6 +24,8 @@ export function buildParsedQuery(tree: ParseTree, hints: RoutingHints, context: 
   for (const { stmt } of tree.stmts ?? []) if (stmt !== undefined) classified.push(classifyStatement(stmt, context));
   const statements = classified.map(classification => classification.statement);
   const [destination, reason] = getDestinationWithHints(statements, hints);
+  const isMultiplexable =
+    destination === 'replica' && classified.length === 1 && classified[0]?.isMultiplexable === true;
   return {
     destination,
     reason,
@@ -43,7 +45,8 @@ export function buildParsedQuery(tree: ParseTree, hints: RoutingHints, context: 
     onlySetsConstants: onlySetsConstants(tree),
     isTransactionSetup: hints.route !== 'primary' && classified.every(isTransactionSetup),
     hints,
-    isMultiplexable: destination === 'replica' && classified.length === 1 && classified[0]?.isMultiplexable === true,
+    isMultiplexable,
+    isShareable: isMultiplexable && classified[0]?.isRepeatable === true,
   };
 }
 
@@ -82,6 +85,7 @@ export function buildFallbackClassification(
     isTransactionSetup: false,
     hints,
     isMultiplexable: false,
+    isShareable: false,
   };
 }
 

@@ -216,6 +216,7 @@ function redirectToPrimary(parsed: ParsedQuery, code: ClassificationReasonCode):
     reason,
     statements: parsed.statements.map(statement => ({ ...statement, reason })),
     isMultiplexable: false,
+    isShareable: false,
   };
 }
 

@@ -2,7 +2,7 @@
 // primary, and how it changes the session. Function calls and relations are looked up in the router's cached summary of
 // the database's system catalog.
 
-import { getBuiltinCategory } from '../builtins/functions.ts';
+import { getBuiltinCategory, UNREPEATABLE_BUILTINS } from '../builtins/functions.ts';
 import { isServerSpecificSetting } from '../builtins/server-settings.ts';
 import { isTimeDependentFunction } from '../builtins/time-functions.ts';
 import { type CatalogLookup, classifyFunction, type FunctionRoutingOverrides } from '../catalog/database-facts.ts';
@@ -63,6 +63,8 @@ export interface ClassifiedStatement {
    * category `multiplexable`, and neither locks nor changes anything.
    */
   readonly isMultiplexable: boolean;
+  /** True for a SELECT whose result is known to be the same in two executions with the same data, role and settings. */
+  readonly isRepeatable?: boolean;
 }
 
 /**
@@ -243,6 +245,7 @@ function classifySelect(fields: ParseNode, context: ClassificationContext): Clas
       onlyCallsSetConfig(references, effects, context),
     mayBeRewritten: mayBeRewritten(references, context),
     isMultiplexable,
+    isRepeatable: sideEffects === 'nothing' && !classifiedCalls.isUnrepeatable && !resolved.isUnrepeatable,
   };
 }
 
@@ -347,6 +350,7 @@ interface ClassifiedCalls {
   readonly unknownFunctions: readonly FunctionCall[];
   readonly sideEffects: SideEffectLevel;
   readonly dependsOnTime: boolean;
+  readonly isUnrepeatable: boolean;
   readonly isMultiplexable: boolean;
 }
 
@@ -362,6 +366,7 @@ function classifyCalls(references: StatementReferences, context: ClassificationC
   let definiteReason: ClassificationReason | null = null;
   let sideEffects: SideEffectLevel = 'nothing';
   let dependsOnTime = false;
+  let isUnrepeatable = false;
   let isMultiplexable = true;
   for (const call of references.calls) {
     const effect = getSessionEffectOfCall(call);
@@ -379,6 +384,7 @@ function classifyCalls(references: StatementReferences, context: ClassificationC
       definiteReason ??= reason(classification.code, classification.detail ?? qualifiedName);
     if (classification.kind === 'unknown') unknownFunctions.push(functionCall);
     dependsOnTime ||= isTimeDependentFunction(call.name) || userFunction?.dependsOnTime === true;
+    isUnrepeatable ||= UNREPEATABLE_BUILTINS.includes(call.name) || userFunction?.isUnrepeatable === true;
     // The side effects of built-in functions are already in `effects`. The exception is the built-ins that run SQL
     // passed as text (category `volatile`), which are handled below.
     sideEffects = maxSideEffectLevel(
@@ -406,6 +412,7 @@ function classifyCalls(references: StatementReferences, context: ClassificationC
     unknownFunctions,
     sideEffects,
     dependsOnTime,
+    isUnrepeatable,
     isMultiplexable,
   };
 }

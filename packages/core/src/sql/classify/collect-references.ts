@@ -42,6 +42,8 @@ export interface StatementReferences {
   writeReason: ClassificationReason | null;
   /** Set if the statement reads a relation or system column that is specific to the server or the session. */
   nonReplicatedReason: ClassificationReason | null;
+  /** True if the statement has a TABLESAMPLE clause. */
+  samplesTable: boolean;
   readonly calls: FunctionCallSite[];
   createsTemporaryTable: boolean;
   /** All names used as relations, including references to WITH queries. */
@@ -88,6 +90,7 @@ export function collectReferences(root: unknown): StatementReferences {
   const references: StatementReferences = {
     writeReason: null,
     nonReplicatedReason: null,
+    samplesTable: false,
     calls: [],
     createsTemporaryTable: false,
     relations: [],
@@ -228,6 +231,7 @@ function visitNode(references: StatementReferences, tag: string, node: ParseNode
       references.functionAliases.add(getTextField(getRecordField(node, 'alias') ?? {}, 'aliasname'));
       return;
     case 'RangeTableSample':
+      references.samplesTable = true;
       return recordSamplingMethod(references, getLastNamePart(node, 'method'));
     default:
   }

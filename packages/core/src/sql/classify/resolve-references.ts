@@ -21,6 +21,7 @@ export interface ReferencedObjectEffects {
   readonly sideEffects: SideEffectLevel;
   /** True if the result depends on the current time. */
   readonly dependsOnTime: boolean;
+  readonly isUnrepeatable: boolean;
 }
 
 /**
@@ -36,8 +37,10 @@ export function resolveReferencedObjectEffects(
   let primaryOnlyReason: ClassificationReason | null = null;
   let sideEffects: SideEffectLevel = 'nothing';
   let dependsOnTime = false;
+  let isUnrepeatable = references.samplesTable;
   const applyEffects = (code: ClassificationReasonCode, effects: TransitiveEffects): void => {
     dependsOnTime ||= effects.dependsOnTime === true;
+    isUnrepeatable ||= effects.isUnrepeatable === true;
     sideEffects = maxSideEffectLevel(sideEffects, effects.sideEffects);
     if (effects.primaryReason === null) return;
     // Only one reason is reported, and callers also use it to decide whether the statement may write. A reason that
@@ -72,8 +75,9 @@ export function resolveReferencedObjectEffects(
       unknownRelations,
       sideEffects: maxSideEffectLevel(sideEffects, 'state'),
       dependsOnTime,
+      isUnrepeatable,
     };
-  return { reason: mayWriteReason ?? primaryOnlyReason, unknownRelations, sideEffects, dependsOnTime };
+  return { reason: mayWriteReason ?? primaryOnlyReason, unknownRelations, sideEffects, dependsOnTime, isUnrepeatable };
 }
 
 /**

@@ -187,4 +187,9 @@ export interface ParsedQuery {
    * such a query depends only on the data and the settings, so the query can share a backend with other clients' reads.
    */
   readonly isMultiplexable: boolean;
+  /**
+   * True if the query is multiplexable, and also reaches nothing volatile through views, policies and functions. One
+   * execution can then serve several clients with the same role and settings.
+   */
+  readonly isShareable: boolean;
 }

@@ -178,6 +178,43 @@ describe('the transitive effects of a statement', () => {
   });
 
   it.each([
+    ['select 1, now(), current_user', true],
+    ['select double(1)', true],
+    ['select random()', false],
+    ['select clock_timestamp()', false],
+    ['select pg_backend_pid()', false],
+    ['select inet_client_port()', false],
+    ['select * from plain', true],
+    ['select * from plain tablesample system (1)', false],
+    ['select * from best_offer', false],
+    ['select dice()', false],
+    ['select 1; select 2', false],
+  ])('clients can share an execution of %s: %s', (sql, isShareable) => {
+    const facts = snapshotOf({
+      ...SHOP,
+      relations: [
+        ...SHOP.relations,
+        [21, 'shop', 'offer', ''],
+        [22, 'shop', 'best_offer', ''],
+        [23, 'shop', 'plain', ''],
+      ],
+      functions: [
+        ...SHOP.functions,
+        [10, 'shop', 'dice', 'source', '1', false, 'sql', false],
+        [11, 'shop', 'double', 'source', '1', false, 'sql', false],
+      ],
+      dependencies: [...SHOP.dependencies, ['r22', 'r21']],
+      builtinCalls: [['r21', 'an unrepeatable result']],
+      sourceFacts: new Map([
+        ...SHOP.sourceFacts,
+        [10, analyzeFunctionSource('select ceil(random() * 6)', 'sql')],
+        [11, analyzeFunctionSource('select 2 * $1', 'sql')],
+      ]),
+    });
+    expect(new SqlClassifier({ parser, facts }).classifyText(sql).parsed.isShareable).toBe(isShareable);
+  });
+
+  it.each([
     ['insert into log values (1)', 'w40', true],
     ['with d as (delete from log returning 1) select 1', 'w40', true],
     ['update ticket set a = 1', 'w40', true],

@@ -183,6 +183,7 @@ describe('StatementCache', () => {
     unknownRelations: [],
     sideEffects: 'nothing',
     dependsOnTime: false,
+    isShareable: false,
     unloggedData: { isUsed: false, unknownNames: [] },
     mayBeRewritten: false,
     onlySetsConstants: false,

@@ -240,6 +240,11 @@ export const METRICS = {
     labels: [],
     help: 'Reads on connections that several clients share at the same time.',
   },
+  router_shared_reads_total: {
+    type: 'counter',
+    labels: [],
+    help: 'Reads that got the response of an identical read of another client. No server ran them, so the other read counters leave them out.',
+  },
   router_lanes: { type: 'gauge', labels: [], help: 'Connections that several clients share at the same time.' },
   router_pool_connections: {
     type: 'gauge',

@@ -230,6 +230,7 @@ function addTrafficMetrics(exposition: MetricsExposition, traffic: RouterTraffic
   for (const [reason, count] of Object.entries({ 'write-transaction': 0, ...onPrimary }))
     exposition.addToCounter('router_primary_reads_total', { reason }, count);
   exposition.addToCounter('router_lane_reads_total', {}, traffic.laneReads);
+  exposition.addToCounter('router_shared_reads_total', {}, traffic.sharedReads ?? 0);
   exposition.setGauge('router_lanes', {}, traffic.lanes);
   for (const { member, role, connections, idle, waiting } of traffic.pools) {
     exposition.setGauge('router_pool_connections', { member, role, state: 'busy' }, connections - idle);
