@@ -1,5 +1,5 @@
 // Startup of `understudy member`: checks the configuration, locks the directory, waits for the store and then runs the
-// MemberService.
+// member.
 
 import { existsSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
@@ -29,7 +29,7 @@ import type { EtcdStore } from '../store/etcd/store.ts';
 import { loadApiTls } from './api-certificate.ts';
 import { resolveListenAddress } from './listen-address.ts';
 import { MachineSecrets } from './machine-secrets.ts';
-import { haveMembersStoppedManagingServers, MemberService, type ServiceContext } from './member-service.ts';
+import { type ServiceContext, superviseMember } from './member-service.ts';
 import { serveStartupApi } from './startup-api.ts';
 
 /** Runs one member until it is stopped or removed from the cluster. Throws UnderstudyError. */
@@ -72,10 +72,10 @@ export async function runMemberService(
     const stopWatching = watchEtcdCertificate(store, config, message => context.log.warn(message));
     try {
       rmSync(paths.copyMarker, { force: true });
-      if (haveMembersStoppedManagingServers(store.current.state, [config.name]))
+      if (store.current.state.released?.done.includes(config.name))
         throw new UnderstudyError('cluster-released', { cluster: config.settings.cluster });
       await requireFreePortIfNoData(paths, config);
-      await new MemberService(config, context, {
+      await superviseMember(config, context, {
         paths,
         secrets: new MachineSecrets(config.secretsPath, store),
         provider,
@@ -83,8 +83,7 @@ export async function runMemberService(
         listenHost,
         store,
         readConfig,
-        validatePostgresSettings: settings => requireValidPostgresSettings(installation, settings, config.configPath),
-      }).run();
+      });
     } finally {
       stopWatching();
       await store.close();

@@ -1,9 +1,22 @@
 // Starts a single-machine cluster in this process. `understudy up` calls it.
 
+import { removeRuntimeFile } from '../cluster-dir/runtime-file.ts';
+import { listRouterCertificatePaths } from '../cluster-dir/tls.ts';
+import { buildAgentOptions } from '../provision/agent-options.ts';
+import { describeRecoveredData } from '../provision/origin.ts';
 import { type PrepareClusterOptions, prepareNewOrExistingCluster } from '../provision/prepare-cluster.ts';
 import type { LoadedSettings } from '../settings/load.ts';
-import { dashboardDirectory } from './dashboard-directory.ts';
+import { EventLog } from '../status/event-log.ts';
+import { createUnsavedEvent } from './processes/member-process.ts';
 import { Supervisor } from './supervisor.ts';
+
+/**
+ * Time added to the agents' polling interval while the cluster is idle, by role. The interval can be long, because the
+ * supervisor notices an agent's exit directly, without waiting for missed heartbeats. With these values a primary that
+ * hangs while idle is still replaced within three seconds (guarantee G5). A replica's interval does not delay a
+ * failover, because its agent wakes early when an election begins or the primary's report is overdue.
+ */
+const EXTRA_IDLE_INTERVAL_MS = { primary: 1000, replica: 2000 };
 
 /**
  * Creates or resumes the cluster in `directory` in this process, and resolves once the API and the proxy listen. Use
@@ -15,17 +28,47 @@ export async function startSupervisor(
   version: string,
   options: PrepareClusterOptions,
 ): Promise<Supervisor> {
+  const { settings, configPath } = loadedSettings;
   const cluster = await prepareNewOrExistingCluster(loadedSettings, directory, options);
-  const supervisor = new Supervisor(
-    cluster,
-    { settings: loadedSettings.settings, version, dashboardDirectory: dashboardDirectory() },
-    options.progress,
+  const { paths, isNewCluster, recoveryOutcome } = cluster;
+  const events = new EventLog(paths.events);
+  events.append(
+    isNewCluster
+      ? createUnsavedEvent('decision', null, 'A new cluster is being created.')
+      : createUnsavedEvent('cluster-resumed', null, 'An existing cluster is starting.'),
   );
-  try {
-    await supervisor.start();
-  } catch (error) {
-    await supervisor.stop();
-    throw error;
+  if (recoveryOutcome) {
+    const message = `The cluster starts with data from an archive: ${describeRecoveredData(recoveryOutcome)}.`;
+    events.append(createUnsavedEvent('cluster-restored', null, message));
   }
+  const supervisor = new Supervisor({
+    ...cluster,
+    settings,
+    configPath,
+    version,
+    events,
+    secrets: () => cluster.secrets,
+    localMember: null,
+    agentOptions: ({ id, host, port, applyDelayMs }) => ({
+      ...buildAgentOptions(
+        { name: id, settings, applyDelayMs, machineTls: null },
+        { ...cluster, listenHost: host, membersOnMachine: Object.keys(cluster.store.current.state.members).length },
+      ),
+      port,
+      extraIdleIntervalMs: EXTRA_IDLE_INTERVAL_MS,
+    }),
+    remoteRouters: null,
+    infrastructureProbes: { certificates: () => listRouterCertificatePaths(settings, paths.tls), etcd: async () => [] },
+    machineTls: null,
+    apiTls: null,
+    progress: options.progress,
+    beforeStop: async () => void events.append(createUnsavedEvent('cluster-stopping', null, 'The cluster is stopped.')),
+    afterStop: () =>
+      cluster.store.close().finally(() => {
+        removeRuntimeFile(paths.runtimeFile);
+        cluster.lock.release();
+      }),
+  });
+  await supervisor.start();
   return supervisor;
 }

@@ -1,5 +1,5 @@
-// The supervisor behind `understudy up`: runs a whole cluster on one machine. It holds the store, serves the HTTP API,
-// and keeps the agents, the proxy and the archiver running as child processes.
+// Runs one machine of a cluster: serves the HTTP API, and keeps the agents, the proxy and the archiver running as child
+// processes. `understudy up` gives it a store in a file and all members; `understudy member` gives it etcd and one.
 
 import { rm } from 'node:fs/promises';
 import {
@@ -11,33 +11,40 @@ import {
   UnderstudyError,
   type UnsavedEvent,
 } from '@understudy/core/cluster';
+import type { AgentOptions } from '../agent/messages.ts';
 import { type ApiServer, createApi, serveApi } from '../api/index.ts';
 import type { StatusDocument } from '../api/types.ts';
 import { type AdoptedServer, readAdoptedServerFile } from '../cluster-dir/adopted-server.ts';
 import { stopOrphanedServers, stopServersInDirectories } from '../cluster-dir/orphans.ts';
-import { COPIED_BINARIES_DIRECTORY, memberDirectory } from '../cluster-dir/paths.ts';
+import { type ClusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
 import { formatHostPort } from '../cluster-dir/ports.ts';
 import type { ProgressListener } from '../cluster-dir/progress.ts';
-import { removeRuntimeFile, writeRuntimeFile } from '../cluster-dir/runtime-file.ts';
-import { listRouterCertificatePaths, loadRouterTls } from '../cluster-dir/tls.ts';
+import { writeRuntimeFile } from '../cluster-dir/runtime-file.ts';
+import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
+import { isWildcardAddress, loadRouterTls } from '../cluster-dir/tls.ts';
 import { OperationRunner } from '../operations/operation-runner.ts';
 import { validateSettings } from '../postgres/config/validate.ts';
 import { buildArchiverOptions, selectServersToArchiveFrom } from '../provision/archive-config.ts';
-import { describeRecoveredData } from '../provision/origin.ts';
-import { type PreparedCluster, requireValidPostgresSettings } from '../provision/prepare-cluster.ts';
-import { buildServerDefaults } from '../provision/server-defaults.ts';
-import { readStandbySourcePassword } from '../provision/standby-source.ts';
+import type { PostgresInstallation } from '../provision/binaries.ts';
+import { requireValidPostgresSettings } from '../provision/prepare-cluster.ts';
 import type { ReloadCause } from '../settings/reloads.ts';
+import type { TlsFiles } from '../settings/service.ts';
 import { ClusterView } from '../status/cluster-view.ts';
-import { EventLog } from '../status/event-log.ts';
+import type { EventLog } from '../status/event-log.ts';
+import type { InfrastructureProbes } from '../status/resource-usage-cache.ts';
 import { isStandbyClusterHealthyIgnoringSource } from '../status/standby-status.ts';
+import type { StoreWithCurrentState } from '../store/cached-store.ts';
 import { sleep } from '../waiting.ts';
+import { loadApiTls, watchApiCertificate } from './api-certificate.ts';
+import { dashboardDirectory } from './dashboard-directory.ts';
+import { resolveListenAddress } from './listen-address.ts';
 import { PostgresSettingsReloader } from './postgres-reloader.ts';
 import { ArchiverProcess } from './processes/archiver-process.ts';
 import { createUnsavedEvent, MemberProcess } from './processes/member-process.ts';
 import { ProxyProcess, STARTING_ROUTER_STATUS } from './processes/proxy-process.ts';
 import { ProgressReporter } from './progress-reporter.ts';
 import { buildProxyOptions } from './proxy-options.ts';
+import type { RouterRegistry } from './router-registry.ts';
 import { RouterSettingsReloader } from './router-reloader.ts';
 import { createClusterStalledError, STALL_TIMEOUT_MS, StallTimeout } from './stall-timeout.ts';
 
@@ -51,73 +58,85 @@ const FIRST_MEMBER_HEAD_START_MS = 2000;
 
 /** How often `whenHealthy` emits a progress event with the current status while it waits. */
 const WAIT_REPORT_INTERVAL_MS = 5000;
-/**
- * Time added to the agents' polling interval while the cluster is idle, by role. The interval can be long, because the
- * supervisor notices an agent's exit directly, without waiting for missed heartbeats. With these values a primary that
- * hangs while idle is still replaced within three seconds (guarantee G5). A replica's interval does not delay a
- * failover, because its agent wakes early when an election begins or the primary's report is overdue.
- */
-const EXTRA_IDLE_INTERVAL_MS = { primary: 1000, replica: 2000 };
 
-/**
- * How long the supervisor keeps running after `understudy release` has handed an adopted server back to the user. The
- * delay lets the API respond to the release request.
- */
+/** During `understudy release`, the longest wait for the other members to stop managing their servers. */
+const RELEASE_WAIT_MS = 60_000;
+const RELEASE_POLL_MS = 50;
+/** How long the API stays up after that wait, so that it can respond to the release request. */
 const STOP_DELAY_AFTER_RELEASE_MS = 1000;
 
 const monotonicMs = (): number => performance.now();
 
-export interface SupervisorOptions {
+/** The parts of a cluster that run on this machine, and their resources. */
+export interface SupervisorOptions extends PostgresInstallation {
   readonly settings: Settings;
+  readonly configPath: string | null;
   readonly version: string;
-  readonly dashboardDirectory: string | null;
+  readonly paths: ClusterPaths;
+  readonly ports: { readonly router: number; readonly http: number };
+  readonly store: StoreWithCurrentState;
+  readonly events: EventLog;
+  readonly secrets: () => ClusterSecrets;
+  /** The one member that runs on this machine, or null if all do. */
+  readonly localMember: MemberId | null;
+  readonly agentOptions: (spec: MemberSpec) => AgentOptions;
+  /** The routers that run as services of their own, or null if the supervisor runs the proxy. */
+  readonly remoteRouters: RouterRegistry | null;
+  readonly infrastructureProbes: InfrastructureProbes;
+  /** The certificate for connections to other machines, if those are encrypted. */
+  readonly machineTls: TlsFiles | null;
+  /** The API's certificate and the receiver of problems with its renewal, or null for plain HTTP. */
+  readonly apiTls: { readonly files: TlsFiles; readonly warn: (message: string) => void } | null;
+  /** Describes the contact with a store that is on other machines. */
+  readonly storeContact?: () => { readonly member: MemberId; readonly sinceContactMs: number };
+  readonly isNewCluster?: boolean;
+  readonly progress?: ProgressListener;
+  /** Runs when a stop begins, while all processes still run. */
+  readonly beforeStop: () => Promise<void>;
+  /** Runs last in a stop, even if the stop has failed. */
+  readonly afterStop?: () => Promise<void>;
 }
 
-/**
- * Runs a single-machine cluster: the store, one agent process per member, the proxy process, the archiver process and
- * the API.
- */
+/** Runs the local members' agents, the archiver, the API and optionally the proxy. */
 export class Supervisor {
   /** Resolves with an exit code when everything has stopped. */
   readonly whenStopped: Promise<number>;
   readonly operator: OperationRunner;
-  readonly #cluster: PreparedCluster;
   readonly #options: SupervisorOptions;
   readonly #adoptedServer: AdoptedServer | null;
-  readonly #events: EventLog;
   readonly #view: ClusterView;
   readonly #members = new Map<MemberId, MemberProcess>();
   /** Members that are being removed. Their IDs must not be reused until the removal completes. */
   readonly #pendingRemovals = new Map<MemberId, Promise<void>>();
   readonly #progress: ProgressReporter;
+  readonly #startedAtMs = Date.now();
   #proxy: ProxyProcess | null = null;
   /** Null if the cluster has no archive. */
   #archiver: ArchiverProcess | null = null;
   readonly #routerReloader: RouterSettingsReloader;
   readonly #postgresReloader: PostgresSettingsReloader;
   #api: ApiServer | null = null;
-  #unwatch: (() => void) | null = null;
+  readonly #stopWatchers: (() => void)[] = [];
   #stopping: Promise<void> | null = null;
   #remainingMembersTimer: NodeJS.Timeout | null = null;
   #resolveStopped: (code: number) => void = () => undefined;
 
-  constructor(cluster: PreparedCluster, options: SupervisorOptions, progress: ProgressListener) {
-    this.#cluster = cluster;
+  constructor(options: SupervisorOptions) {
+    const { settings, paths, ports, store, remoteRouters } = options;
     this.#options = options;
-    this.#adoptedServer = readAdoptedServerFile(cluster.paths);
-    this.#events = new EventLog(cluster.paths.events);
-    this.#view = new ClusterView(cluster.store, options.settings);
-    this.#progress = new ProgressReporter(progress);
+    this.#adoptedServer = readAdoptedServerFile(paths);
+    this.#view = new ClusterView(store, settings);
+    this.#progress = new ProgressReporter(options.progress ?? (() => undefined));
     this.#routerReloader = new RouterSettingsReloader({
-      settings: options.settings,
-      port: cluster.ports.router,
-      routerPassword: cluster.secrets.router,
-      tlsDirectory: cluster.paths.tls,
+      settings,
+      port: ports.router,
+      routerPassword: options.secrets().router,
+      tlsDirectory: paths.tls,
       serverTls: () => null,
       onEvent: event => this.#emit(event),
     });
-    this.#postgresReloader = new PostgresSettingsReloader(options.settings.postgres, {
-      validatePostgresSettings: settings => requireValidPostgresSettings(cluster, settings, null),
+    this.#postgresReloader = new PostgresSettingsReloader(settings.postgres, {
+      validatePostgresSettings: next => requireValidPostgresSettings(options, next, options.configPath),
       members: () => [...this.#members.values()],
       onEvent: event => this.#emit(event),
     });
@@ -125,20 +144,15 @@ export class Supervisor {
       this.#resolveStopped = resolve;
     });
     this.operator = new OperationRunner({
-      store: cluster.store,
-      events: this.#events,
-      secrets: () => cluster.secrets,
-      settings: options.settings,
-      validatePostgresSettings: settings => validateSettings(cluster.provider, cluster.account, settings),
-      major: cluster.provider.version.major,
-      directory: cluster.paths.root,
-      machineTls: null,
-      infrastructureProbes: {
-        certificates: () => listRouterCertificatePaths(options.settings, cluster.paths.tls),
-        etcd: async () => [],
-      },
-      routerAddress: () => ({ host: options.settings.host, port: cluster.ports.router }),
-      memberPlacement: { where: 'here', reservedPorts: () => [cluster.ports.router, cluster.ports.http] },
+      ...options,
+      validatePostgresSettings: values => validateSettings(options.provider, options.account, values),
+      major: options.provider.version.major,
+      directory: paths.root,
+      routerAddress: () => remoteRouters?.address ?? { host: settings.host, port: ports.router },
+      memberPlacement:
+        options.localMember === null
+          ? { where: 'here', reservedPorts: () => [ports.router, ports.http] }
+          : { where: 'elsewhere' },
       status: () => this.status(),
       reports: () => this.#view.recentReports(),
       topology: () => this.#view.topology(),
@@ -147,55 +161,64 @@ export class Supervisor {
     });
   }
 
-  /** Starts all processes and resolves when the API and the proxy listen. The members start in the background. */
+  /**
+   * Starts all processes and resolves when the API and the proxy listen. The members start in the background. If the
+   * start fails, everything is stopped again.
+   */
   async start(): Promise<void> {
-    const { store, isNewCluster, recoveryOutcome } = this.#cluster;
-    this.#emit(
-      createUnsavedEvent(
-        isNewCluster ? 'decision' : 'cluster-resumed',
-        null,
-        isNewCluster ? 'A new cluster is being created.' : 'An existing cluster is starting.',
-      ),
-    );
-    if (recoveryOutcome)
-      this.#emit(
-        createUnsavedEvent(
-          'cluster-restored',
-          null,
-          `The cluster starts with data from an archive: ${describeRecoveredData(recoveryOutcome)}.`,
-        ),
-      );
-    if (isNewCluster) {
-      this.#remainingMembersTimer = setTimeout(() => {
-        this.#remainingMembersTimer = null;
-        this.#reconcileMembers(store.current.state);
-      }, FIRST_MEMBER_HEAD_START_MS);
+    const { store, isNewCluster, remoteRouters, ports } = this.#options;
+    try {
+      await this.#startApi();
+      if (isNewCluster)
+        this.#remainingMembersTimer = setTimeout(() => this.#startRemainingMembers(), FIRST_MEMBER_HEAD_START_MS);
+      this.#stopWatchers.push(store.watch(this.#createStoreListener()));
+      if (remoteRouters === null) await this.#startProxy();
+      this.#writeRuntimeFile();
+      this.#reportStep('api', `the API listens on port ${this.#api?.port}`);
+      if (this.#proxy === null) return;
+      await this.#proxy.listening;
+      this.#reportStep('router', `the router listens on port ${ports.router}`);
+    } catch (error) {
+      await this.stop();
+      throw error;
     }
-    this.#unwatch = store.watch(this.#createStoreListener());
-    await this.#startProxy();
-    await this.#startApi();
-    this.#startArchiver();
-    await this.#proxy?.listening;
-    this.#progress.emit({
-      kind: 'step',
-      step: 'router',
-      state: 'done',
-      message: `the router listens on port ${this.#cluster.ports.router}`,
-    });
   }
 
   status(): StatusDocument {
+    const { remoteRouters, apiTls, ports, paths, storeContact } = this.#options;
     return this.#view.status({
       agentPids: new Map([...this.#members].flatMap(([id, { pid }]) => (pid === null ? [] : [[id, pid] as const]))),
-      router: this.#proxy?.status() ?? STARTING_ROUTER_STATUS,
+      router: remoteRouters?.status ?? this.#proxy?.status() ?? STARTING_ROUTER_STATUS,
       endpoints: {
         router: this.operator.url('router'),
-        http: `http://${formatHostPort(this.#options.settings.httpHost, this.#cluster.ports.http)}`,
+        http: `${apiTls ? 'https' : 'http'}://${formatHostPort(this.#apiHost, ports.http)}`,
       },
-      dataDirectory: this.#cluster.paths.root,
+      dataDirectory: paths.root,
       archive: this.#archiver?.status ?? null,
-      storeContact: null,
+      storeContact: storeContact?.() ?? null,
     });
+  }
+
+  /** True once `understudy release` has handed a server on this machine back to the user. */
+  get isReleased(): boolean {
+    return this.#options.store.current.state.released?.done.some(id => this.#isLocal(id)) ?? false;
+  }
+
+  /** Tells the agents that no router has an open transaction on the primary, for this switchover or restart. */
+  notifyDrained(operationId: string): void {
+    for (const member of this.#members.values()) member.notifyDrained(operationId);
+  }
+
+  /** Passes the current secrets to the agents, the archiver and the runtime file. */
+  applySecrets(): void {
+    for (const spec of Object.values(this.#options.store.current.state.members)) {
+      const member = this.#members.get(spec.id);
+      if (member === undefined) continue;
+      const { credentials } = this.#options.agentOptions(spec);
+      member.setCredentials(credentials);
+      this.#archiver?.setCredentials(credentials);
+    }
+    this.#writeRuntimeFile();
   }
 
   /**
@@ -218,7 +241,7 @@ export class Supervisor {
       const nowMs = monotonicMs();
       // Waiting does not clear an alarm. The summary tells the user about it.
       if (status.ready || isStandbyClusterHealthyIgnoringSource(status)) {
-        this.#progress.emit({ kind: 'step', step: 'ready', state: 'done', message: status.summary });
+        this.#reportStep('ready', status.summary);
         return status;
       }
       if (stallTimeout.hasStalled(status, nowMs)) throw createClusterStalledError(status, stallTimeoutMs);
@@ -232,7 +255,7 @@ export class Supervisor {
         });
       }
       if (this.#stopping)
-        throw new UnderstudyError('supervisor-failed', { why: 'it was stopped', log: this.#cluster.paths.log });
+        throw new UnderstudyError('supervisor-failed', { why: 'it was stopped', log: this.#options.paths.log });
       await sleep(20);
     }
   }
@@ -253,29 +276,35 @@ export class Supervisor {
   }
 
   async #stop(): Promise<void> {
-    const { store, paths, lock } = this.#cluster;
-    this.#emit(createUnsavedEvent('cluster-stopping', null, 'The cluster is stopped.'));
     if (this.#remainingMembersTimer !== null) clearTimeout(this.#remainingMembersTimer);
     try {
+      await this.#options.beforeStop();
       await this.#proxy?.stop();
       await this.#stopMembers();
       // By now the archiver has been sent all of the primary's WAL.
       await this.#archiver?.stop();
-      this.#unwatch?.();
+      for (const stopWatcher of this.#stopWatchers) stopWatcher();
       this.operator.close();
       await this.#api?.close();
-      await store.close();
     } finally {
-      removeRuntimeFile(paths.runtimeFile);
-      lock.release();
+      await this.#options.afterStop?.();
     }
   }
 
+  /** Stops once all members are released, so that this API can still respond to the release request. */
+  async #stopAfterRelease(): Promise<void> {
+    const isComplete = ({ members, released }: ClusterState): boolean =>
+      Object.keys(members).every(id => released?.done.includes(id));
+    const deadlineAtMs = monotonicMs() + RELEASE_WAIT_MS;
+    while (!this.#stopping && monotonicMs() < deadlineAtMs && !isComplete(this.#options.store.current.state))
+      await sleep(RELEASE_POLL_MS);
+    setTimeout(() => void this.stop(), STOP_DELAY_AFTER_RELEASE_MS).unref();
+  }
+
   async #stopMembers(): Promise<void> {
-    const { store, paths } = this.#cluster;
-    if (store.current.state.released?.done.length) {
-      // `understudy release` has handed the adopted server back to the user. That server must keep running, so only the
-      // agents are killed.
+    const { store, paths } = this.#options;
+    if (this.isReleased) {
+      // A released server must keep running, so only the agents are killed.
       await Promise.all([
         ...[...this.#members.values()].map(member => member.killAgentOnly()),
         ...this.#pendingRemovals.values(),
@@ -303,13 +332,13 @@ export class Supervisor {
     return {
       onState: ({ state }) => {
         this.#reconcileMembers(state);
-        this.#updateServersToArchiveFrom();
+        this.#reconcileArchiver();
       },
       onReport: report => {
         this.#view.recordReport(report);
         this.#startRemainingMembers();
         this.#progress.onMemberReport(report);
-        this.#updateServersToArchiveFrom();
+        this.#reconcileArchiver();
       },
     };
   }
@@ -319,25 +348,29 @@ export class Supervisor {
     if (this.#remainingMembersTimer === null) return;
     clearTimeout(this.#remainingMembersTimer);
     this.#remainingMembersTimer = null;
-    this.#reconcileMembers(this.#cluster.store.current.state);
+    this.#reconcileMembers(this.#options.store.current.state);
   }
 
   /**
-   * Runs one agent for each member in the state. A member starts only after any previous member with its ID has been
-   * removed completely.
+   * Runs one agent for each local member in the state. A member starts only after any previous member with its ID has
+   * been removed completely.
    */
   #reconcileMembers(state: ClusterState): void {
     for (const id of this.#members.keys()) if (!state.members[id]) this.#removeMember(id);
     if (this.#stopping) return;
     for (const spec of Object.values(state.members).sort((a, b) => (a.id < b.id ? -1 : 1))) {
       if (this.#remainingMembersTimer !== null && this.#members.size > 0) break;
-      if (!this.#members.has(spec.id) && !this.#pendingRemovals.has(spec.id)) this.#startMember(spec);
+      if (this.#isLocal(spec.id) && !this.#members.has(spec.id) && !this.#pendingRemovals.has(spec.id))
+        this.#startMember(spec);
     }
   }
 
+  #isLocal(id: MemberId): boolean {
+    return (this.#options.localMember ?? id) === id;
+  }
+
   #startMember(spec: MemberSpec): void {
-    const { paths, provider, secrets, store } = this.#cluster;
-    const { superuser, superuserRole, replication, router } = secrets;
+    const { paths, store, agentOptions } = this.#options;
     this.#members.set(
       spec.id,
       new MemberProcess({
@@ -345,33 +378,9 @@ export class Supervisor {
         store,
         logDirectory: paths.log,
         inheritedSettings: spec.id === this.#adoptedServer?.member ? undefined : this.#adoptedServer?.settings,
-        agent: {
-          member: spec.id,
-          host: spec.host,
-          port: spec.port,
-          directory: memberDirectory(paths, spec.id),
-          provider:
-            provider.kind === 'embedded'
-              ? { kind: 'embedded' }
-              : { kind: 'system', binDirectory: provider.binDirectory },
-          binaryCopyDirectory: COPIED_BINARIES_DIRECTORY,
-          credentials: {
-            superuser,
-            superuserRole,
-            replication,
-            router,
-            ...readStandbySourcePassword(this.#options.settings),
-          },
-          failover: this.#options.settings.failover,
-          extraIdleIntervalMs: EXTRA_IDLE_INTERVAL_MS,
-          postgres: this.#postgresReloader.current,
-          server: buildServerDefaults(this.#options.settings, Object.keys(store.current.state.members).length),
-          repository: this.#options.settings.repository,
-          applyDelayMs: spec.applyDelayMs,
-          tls: null,
-        },
+        agent: { ...agentOptions(spec), postgres: this.#postgresReloader.current },
         onEvent: event => this.#emit(event),
-        onReleased: () => void setTimeout(() => void this.stop(), STOP_DELAY_AFTER_RELEASE_MS).unref(),
+        onReleased: () => void this.#stopAfterRelease(),
         onAgentExit: () => this.#view.recordAgentExit(spec.id),
       }),
     );
@@ -386,7 +395,7 @@ export class Supervisor {
       )
       .finally(() => {
         this.#pendingRemovals.delete(id);
-        this.#reconcileMembers(this.#cluster.store.current.state);
+        this.#reconcileMembers(this.#options.store.current.state);
       });
     this.#pendingRemovals.set(id, removal);
   }
@@ -396,7 +405,7 @@ export class Supervisor {
    * cluster state.
    */
   async #stopAndDelete(id: MemberId, member: MemberProcess | undefined): Promise<void> {
-    const directory = memberDirectory(this.#cluster.paths, id);
+    const directory = memberDirectory(this.#options.paths, id);
     await member?.stop(SHUTDOWN_TIMEOUT_MS);
     await stopServersInDirectories([directory], SHUTDOWN_TIMEOUT_MS);
     this.#view.removeMember(id);
@@ -404,11 +413,10 @@ export class Supervisor {
   }
 
   async #startProxy(): Promise<void> {
-    const { store, paths, secrets, ports } = this.#cluster;
-    const { settings } = this.#options;
+    const { store, paths, secrets, ports, settings } = this.#options;
     const tls = await loadRouterTls(settings, paths.tls, Date.now());
     this.#proxy = new ProxyProcess({
-      proxy: buildProxyOptions(settings, ports.router, secrets.router, tls, null),
+      proxy: buildProxyOptions(settings, ports.router, secrets().router, tls, null),
       failover: settings.failover,
       viewTtlMs: null,
       // With an adopted server the router connects by TCP. The user's pg_hba.conf usually requires `peer`
@@ -418,56 +426,73 @@ export class Supervisor {
       store,
       logDirectory: paths.log,
       onEvent: event => this.#emit(event),
-      onDrained: switchoverId => {
-        for (const member of this.#members.values()) member.notifyDrained(switchoverId);
-      },
+      onDrained: operationId => this.notifyDrained(operationId),
     });
   }
 
-  #startArchiver(): void {
-    const { store, paths } = this.#cluster;
-    const archiver = buildArchiverOptions(store.current.state, this.#options.settings, {
-      ...this.#cluster,
-      tls: null,
-      sequenceFile: paths.archiveSequence,
+  /**
+   * Starts the archiver once the cluster state names an archive, and sends it the current primary and replicas. On
+   * several machines, any member may add an archive to the state at any time.
+   */
+  #reconcileArchiver(): void {
+    const { store, localMember } = this.#options;
+    const { state } = store.current;
+    if (!this.#stopping) this.#archiver ??= this.#startArchiver(state);
+    this.#archiver?.setServers({
+      ...selectServersToArchiveFrom(state, this.#view.reports(), localMember),
+      ...(localMember !== null && { state }),
     });
-    if (archiver === null) return;
-    this.#archiver = new ArchiverProcess({
-      archiver,
-      store,
-      logDirectory: paths.log,
-      onEvent: event => this.#emit(event),
-    });
-    this.#updateServersToArchiveFrom();
   }
 
-  #updateServersToArchiveFrom(): void {
-    this.#archiver?.setServers(
-      selectServersToArchiveFrom(this.#cluster.store.current.state, this.#view.reports(), null),
-    );
+  #startArchiver(state: ClusterState): ArchiverProcess | null {
+    const { store, paths, settings, secrets, provider, machineTls, localMember } = this.#options;
+    const archiver = buildArchiverOptions(state, settings, {
+      paths,
+      provider,
+      secrets: secrets(),
+      tls: machineTls,
+      sequenceFile: localMember === null ? paths.archiveSequence : null,
+    });
+    const onEvent = (event: UnsavedEvent): void => this.#emit(event);
+    return archiver && new ArchiverProcess({ archiver, store, logDirectory: paths.log, onEvent });
+  }
+
+  /** The host under which clients reach the API. A wildcard address would not match a member's certificate. */
+  get #apiHost(): string {
+    const { settings, localMember } = this.#options;
+    return localMember !== null && isWildcardAddress(settings.httpHost) ? settings.host : settings.httpHost;
   }
 
   async #startApi(): Promise<void> {
-    const { paths, ports, secrets } = this.#cluster;
-    const { settings, version, dashboardDirectory } = this.#options;
-    const app = createApi(this.operator, { host: settings.httpHost, dashboardDirectory, version });
-    this.#api = await serveApi(app, { host: settings.httpHost, port: ports.http }, null, this.operator);
+    const { settings, version, ports, apiTls, localMember } = this.#options;
+    const app = createApi(this.operator, {
+      host: settings.httpHost,
+      dashboardDirectory: dashboardDirectory(),
+      version,
+      ...(localMember !== null && { member: localMember }),
+    });
+    const tls = apiTls && loadApiTls(apiTls.files);
+    const host = localMember === null ? settings.httpHost : await resolveListenAddress(settings.httpHost);
+    this.#api = await serveApi(app, { host, port: ports.http }, tls, this.operator);
+    if (apiTls && tls) this.#stopWatchers.push(watchApiCertificate(this.#api, apiTls.files, tls, apiTls.warn));
+  }
+
+  #writeRuntimeFile(): void {
+    const { paths, ports, secrets, settings, apiTls } = this.#options;
     writeRuntimeFile(paths.runtimeFile, {
       pid: process.pid,
-      http: { host: settings.httpHost, port: this.#api.port },
+      http: { host: this.#apiHost, port: this.#api?.port ?? ports.http, ...(apiTls && { ca: apiTls.files.ca }) },
       router: { host: settings.host, port: ports.router },
-      token: secrets.token,
-      startedAtMs: Date.now(),
-    });
-    this.#progress.emit({
-      kind: 'step',
-      step: 'api',
-      state: 'done',
-      message: `the API listens on port ${this.#api.port}`,
+      token: secrets().token,
+      startedAtMs: this.#startedAtMs,
     });
   }
 
+  #reportStep(step: 'api' | 'router' | 'ready', message: string): void {
+    this.#progress.emit({ kind: 'step', step, state: 'done', message });
+  }
+
   #emit(event: UnsavedEvent): void {
-    this.#events.append(event);
+    this.#options.events.append(event);
   }
 }

@@ -1,4 +1,4 @@
-// Builds the options of the agent process for a member of a multi-machine cluster.
+// Builds the options of the agent process of a member.
 
 import type { AgentOptions } from '../agent/messages.ts';
 import { type ClusterPaths, COPIED_BINARIES_DIRECTORY, memberDirectory } from '../cluster-dir/paths.ts';
