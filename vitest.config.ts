@@ -28,7 +28,7 @@ const SLOW = [
   'test/clients/*.test.ts',
   'test/consistency/*.test.ts',
   'test/e2e/adoption/{adopt,adopt-patroni,adopt-settings,copy-server,release}.test.ts',
-  'test/e2e/cluster/{defaults,lost-store,member-services,minor-upgrade,postgres-providers,published-packages,restart,settings,topologies}.test.ts',
+  'test/e2e/cluster/{defaults,extensions,lost-store,member-services,minor-upgrade,postgres-providers,published-packages,restart,settings,topologies}.test.ts',
   'test/e2e/disaster-recovery/{backup,copies,point-in-time-restore,standby,standby-machines}.test.ts',
   'test/e2e/docs/{blog-example,tutorial}.test.ts',
   'test/e2e/failover/{durability,logical-replication}.test.ts',

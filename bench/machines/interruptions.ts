@@ -17,20 +17,38 @@ const { values } = parseArgs({
   },
 });
 
+/** An election that began at the end of an interruption has finished after this time. */
+const SETTLE_MS = 2000;
+
+/** Returns the address of the server that took the write. */
+async function write(client: pg.Client): Promise<string> {
+  const { rows } = await client.query(
+    'INSERT INTO writes DEFAULT VALUES RETURNING host(inet_server_addr()) AS address',
+  );
+  return rows[0].address;
+}
+
 /** Cuts off the primary's machine, and returns whether it was replaced and how long a write took meanwhile. */
 async function interrupt(machines: Machines, client: pg.Client, durationMs: number) {
-  const whenSettled = () =>
-    machines.whenStatus('a settled cluster', s => s.verdict === 'healthy' && s.durability.cohort.length === 2);
-  const before = await whenSettled();
-  const address = machines.addressOf(primaryOf(before).id);
-  await client.query('INSERT INTO writes DEFAULT VALUES');
+  const address = await write(client);
+  await machines.whenStatus(
+    'a settled cluster',
+    status =>
+      status.verdict === 'healthy' &&
+      status.durability.cohort.length === 2 &&
+      machines.addressOf(primaryOf(status).id) === address,
+  );
   machines.network.cut(address, 'all');
   const startedAtMs = performance.now();
   const healed = sleep(durationMs).then(() => machines.network.heal(address));
-  await client.query('INSERT INTO writes DEFAULT VALUES');
+  // A write that was sent into the interruption may have an unknown outcome after a failover.
+  await write(client).catch((error: pg.DatabaseError) =>
+    error.code === '08007' ? write(client) : Promise.reject(error),
+  );
   const pauseMs = performance.now() - startedAtMs;
   await healed;
-  return { pauseMs, hasFailedOver: (await whenSettled()).term > before.term };
+  await sleep(SETTLE_MS);
+  return { pauseMs, hasFailedOver: (await write(client)) !== address };
 }
 
 console.log('| profile | interruption | failovers | a write waited (median) |\n| --- | ---: | ---: | ---: |');

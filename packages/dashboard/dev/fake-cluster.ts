@@ -48,6 +48,11 @@ export interface FakeMember {
  * are hard to produce. All its figures are made up.
  */
 export class FakeCluster implements ClusterFacade {
+  readonly extensions: ClusterFacade['extensions'] = {
+    add: async ({ name }) => ({ message: `${name} is ready.`, member: null, term: 1 }),
+    statementStatistics: async () => ({ statements: [], missingMembers: [] }),
+  };
+
   readonly settings: ClusterFacade['settings'] = {
     read: async () => ({ cluster: {}, members: [] }),
     change: () => Promise.reject(new Error('the fake cluster has no settings')),

@@ -59,9 +59,8 @@ export function listSettingsThatChangeAnswers(
   member: MemberReport | undefined,
   primary: MemberReport | undefined,
 ): readonly string[] {
-  return member?.resultSettings && primary?.resultSettings
-    ? listChangedSettings(member.resultSettings, primary.resultSettings)
-    : [];
+  const [own, other] = [member?.resultSettings, primary?.resultSettings];
+  return own && other ? listChangedSettings(own, other).filter(name => own[name] !== '' && other[name] !== '') : [];
 }
 
 /** Removes the differences between common spellings of one value, such as `'iso, mdy'` and `ISO,MDY`. */

@@ -105,6 +105,21 @@ export const ERROR_CATALOG = {
     action: 'Nothing was changed. `understudy config get NAME` shows the current value.',
     exit: 'usage',
   },
+  'extension-missing': {
+    message: 'The extension {name} is not installed on {members}.',
+    action: '{advice} Then run the command again. No setting or database was changed.',
+    exit: 'error',
+  },
+  'extension-failed': {
+    message: 'The extension {name} could not be added: {why}.',
+    action: 'Remove the cause and run the command again. It continues where it stopped.',
+    exit: 'error',
+  },
+  'statistics-unavailable': {
+    message: 'There are no statement statistics: {why}.',
+    action: '`understudy extension add pg_stat_statements` turns them on.',
+    exit: 'error',
+  },
   'bad-certificate': {
     message: 'The certificate {path} cannot be used: {why}.',
     action:

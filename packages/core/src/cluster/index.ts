@@ -7,6 +7,7 @@ export * from './duration.ts';
 export * from './errors.ts';
 export * from './event-levels.ts';
 export * from './events.ts';
+export * from './extensions.ts';
 export * from './failover-config.ts';
 export * from './glossary.ts';
 export * from './lsn.ts';

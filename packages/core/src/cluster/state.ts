@@ -247,7 +247,8 @@ export interface MemberReport {
   readonly settingsVersion?: number;
   /**
    * The server's settings that affect the results of queries and are not at their built-in default. Each value is a
-   * digest, because an application's own settings may be secret. Absent until the agent has read them.
+   * digest, because an application's own settings may be secret. It is empty for a setting that a loaded extension
+   * declares as not affecting results. Absent until the agent has read them.
    */
   readonly resultSettings?: Readonly<Record<string, string>>;
   /** The server's values of the settings that must be at least as high on a replica as on its primary. */

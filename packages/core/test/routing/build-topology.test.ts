@@ -177,6 +177,14 @@ test('G10: a replica whose settings change results gets no reads', () => {
   expect(ids(topology({ reports }))).toEqual(['n3']);
 });
 
+test('a setting does not count if a server that has loaded its extension says so', () => {
+  const reports = {
+    n1: { ...OPEN, resultSettings: { 'cron.database_name': 'a' } },
+    n2: report('n2', streaming('n2'), { resultSettings: { 'cron.database_name': '' } }),
+  };
+  expect(ids(topology({ reports }))).toEqual(['n2', 'n3']);
+});
+
 describe('a replica', () => {
   const n2 = (found: ServerReport, change: Partial<MemberReport> = {}): ClusterOverrides => ({
     reports: { n2: report('n2', found, change) },

@@ -6,6 +6,7 @@ import type {
   OperationPlanResponse,
   ResourceUsageResponse,
   StatementSample,
+  StatementStatisticsResponse,
   StatusDocument,
   StatusSamplesResponse,
   TermHistoryResponse,
@@ -53,6 +54,10 @@ export async function fetchStatus(token: string | null): Promise<StatusDocument>
 
 export async function fetchResourceUsage(): Promise<ResourceUsageResponse> {
   return (await getJson('load')) as ResourceUsageResponse;
+}
+
+export async function fetchStatementStatistics(token: string): Promise<StatementStatisticsResponse> {
+  return (await getJson('statement-statistics', { authorization: `Bearer ${token}` })) as StatementStatisticsResponse;
 }
 
 export async function fetchTermHistory(): Promise<TermHistoryResponse> {

@@ -11,6 +11,7 @@ import { PageHeader } from './header.tsx';
 import { HealthBanner } from './health-banner.tsx';
 import { MemberDialog } from './member-dialog.tsx';
 import { ReadsPanel } from './reads.tsx';
+import { StatementStatisticsPanel } from './statement-statistics.tsx';
 import { StatementsPanel } from './statements.tsx';
 import { TopologyPanel } from './topology.tsx';
 import { TourPanel } from './tour.tsx';
@@ -62,6 +63,7 @@ export function App(): JSX.Element {
       <div class="wide">
         <ReadsPanel />
         <StatementsPanel />
+        <StatementStatisticsPanel />
       </div>
       <ActiveDialog />
     </>

@@ -167,7 +167,7 @@ interface StatementTableProps {
   readonly children: readonly JSX.Element[];
 }
 
-function StatementTable({ label, columns, isEmpty, children }: StatementTableProps): JSX.Element {
+export function StatementTable({ label, columns, isEmpty, children }: StatementTableProps): JSX.Element {
   return (
     <div class="statement-list" tabIndex={0} role="region" aria-label={label}>
       <table>

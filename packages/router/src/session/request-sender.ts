@@ -34,6 +34,7 @@ import { createPendingCommit, requestTransactionIdIfNeeded } from './commit-trac
 import { CursorBuffering } from './cursor-buffering.ts';
 import { makeWayForDatabaseCommands } from './database-commands.ts';
 import { getDestinationReason } from './route.ts';
+import { noticeStatisticsOfOneServer } from './statistics-notice.ts';
 import { getSetTransactionBeforeFirstQuery, takeSkippedSnapshot } from './transaction-modes.ts';
 
 /**
@@ -124,6 +125,7 @@ export class RequestSender {
         requestTransactionIdIfNeeded(this.#components, request, connection, commit);
       const entry = createInFlightRequest(request, connection, statusBefore, retry, performance.now(), reason, commit);
       entry.isStandalone = isStandalone;
+      if (connection.role === 'primary') noticeStatisticsOfOneServer(this.#components, request, connection.member);
       inFlight.push(entry);
       context.freshness.onReadStarted(connection.member);
       request.progress.attempts += 1;

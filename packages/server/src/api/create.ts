@@ -7,6 +7,7 @@ import { secureHeaders } from 'hono/secure-headers';
 import { addDashboardRoutes } from './dashboard.ts';
 import { asUnderstudyError, httpStatusForError, toErrorResponse } from './errors.ts';
 import { createEventStream, DEFAULT_EVENTS_PER_RESPONSE, MAX_EVENTS_PER_RESPONSE } from './events.ts';
+import { addExtensionRoutes } from './extensions.ts';
 import type { ClusterFacade, OperationRequest } from './facade.ts';
 import { checkHealth, HEALTH_CHECKS, type HealthCheckPath } from './health.ts';
 import { FailoverMetrics } from './metrics/failover-metrics.ts';
@@ -56,6 +57,7 @@ export function createApi(facade: ClusterFacade, options: ApiOptions): Hono {
   addTopologyRoute(app, facade);
   addOperationRoutes(app, facade);
   addSettingsRoutes(app, facade);
+  addExtensionRoutes(app, facade);
   addTourRoutes(app, facade);
   addDashboardRoutes(app, facade, options.dashboardDirectory);
   return app;

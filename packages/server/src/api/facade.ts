@@ -6,7 +6,15 @@ import type { OperationPlan, OperationRequest } from '@understudy/core/failover'
 import type { StatementSample, Topology } from '@understudy/core/routing';
 import type { ServerStatistics } from '../postgres/instance/statistics.ts';
 import type { EtcdNodeStatus } from '../store/etcd/nodes.ts';
-import type { SettingsResponse, StatusDocument, StatusSample, TourChapter, TourStatus } from './types.ts';
+import type {
+  SettingsResponse,
+  StatementOrder,
+  StatementStatisticsResponse,
+  StatusDocument,
+  StatusSample,
+  TourChapter,
+  TourStatus,
+} from './types.ts';
 
 export type { OperationRequest };
 
@@ -61,6 +69,7 @@ export interface ClusterFacade {
   plan(request: OperationRequest): Promise<OperationPlanWithWarnings>;
   readonly tour: TourController;
   readonly settings: SettingsController;
+  readonly extensions: ExtensionsController;
   /** The bearer token that operations require. */
   readonly token: string;
   /**
@@ -96,4 +105,16 @@ export interface SettingsController {
   read(): Promise<SettingsResponse>;
   /** Waits up to `timeoutMs` until every running server has reloaded. Throws `bad-setting` and `timed-out`. */
   change(changes: SettingChanges, isDryRun: boolean, timeoutMs: number): Promise<OperationResult>;
+}
+
+export interface AddExtensionRequest {
+  readonly name: string;
+  readonly database: string;
+  readonly dryRun: boolean;
+}
+
+/** The operations that concern an extension on all members. They throw `UnderstudyError`. */
+export interface ExtensionsController {
+  add(request: AddExtensionRequest, timeoutMs: number): Promise<OperationResult>;
+  statementStatistics(order: StatementOrder, limit: number): Promise<StatementStatisticsResponse>;
 }

@@ -1,6 +1,7 @@
 // Generates the OpenAPI document that GET /openapi.json serves.
 
 import * as z from 'zod';
+import { addExtensionSchema } from './extensions.ts';
 import { HEALTH_CHECKS } from './health.ts';
 import { API_OPERATIONS } from './operations.ts';
 import { PLANNABLE_OPERATIONS } from './request-schemas.ts';
@@ -21,6 +22,7 @@ export const RESPONSE_SCHEMAS: Readonly<Record<string, z.ZodType>> = {
   Health: schemas.healthResponseSchema,
   Url: schemas.connectionUrlResponseSchema,
   Settings: schemas.settingsResponseSchema,
+  StatementStatistics: schemas.statementStatisticsResponseSchema,
   Tour: schemas.tourResponseSchema,
   TourChapter: schemas.tourChapterSchema,
   OperationResult: schemas.operationResultSchema,
@@ -171,6 +173,15 @@ function readOnlyPaths(): Json {
       [],
       { security: token },
     ),
+    '/statement-statistics': get(
+      'pg_stat_statements, added up over all members.',
+      jsonResponse('StatementStatistics', 'The statements, the largest first.'),
+      [
+        queryParameter('order', 'The column to sort by.', { enum: ['totalMs', 'calls', 'meanMs'] }),
+        queryParameter('limit', 'How many statements.', integer),
+      ],
+      { security: token },
+    ),
     '/metrics': get('Metrics for Prometheus.', textResponse('text/plain', "Prometheus' text format.")),
     '/url': get(
       'Where to connect, with the password.',
@@ -218,6 +229,14 @@ function operationPaths(): Json {
         summary: 'Change PostgreSQL settings on all members.',
         security,
         requestBody: { required: true, content: { 'application/json': { schema: jsonSchema(settingsChangeSchema) } } },
+        responses: { 200: jsonResponse('OperationResult', 'Done.'), default: ERROR_RESPONSE },
+      },
+    },
+    '/extensions': {
+      post: {
+        summary: 'Install, preload and create an extension.',
+        security,
+        requestBody: { required: true, content: { 'application/json': { schema: jsonSchema(addExtensionSchema) } } },
         responses: { 200: jsonResponse('OperationResult', 'Done.'), default: ERROR_RESPONSE },
       },
     },

@@ -272,6 +272,22 @@ export const settingsResponseSchema: z.ZodType<types.SettingsResponse> = z.stric
   ),
 });
 
+export const statementStatisticsResponseSchema: z.ZodType<types.StatementStatisticsResponse> = z.strictObject({
+  statements: z.array(
+    z.strictObject({
+      query: z.string(),
+      database: z.string(),
+      role: z.string(),
+      calls: z.number(),
+      totalMs: z.number(),
+      meanMs: z.number(),
+      rows: z.number(),
+      callsByMember: z.record(z.string(), z.number()),
+    }),
+  ),
+  missingMembers: z.array(z.string()),
+});
+
 const errorBody = z.strictObject({
   code: z.enum(Object.keys(ERROR_CATALOG) as ErrorCode[]),
   message: z.string(),

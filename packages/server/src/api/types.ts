@@ -363,3 +363,25 @@ export interface MemberSetting {
   /** True for values that only describe the server, such as server_version. */
   readonly isReadOnly: boolean;
 }
+
+export type StatementOrder = 'totalMs' | 'calls' | 'meanMs';
+
+/** The response of GET /statement-statistics. */
+export interface StatementStatisticsResponse {
+  readonly statements: readonly StatementStatistics[];
+  /** The members whose statistics could not be read, and are therefore not in the sums. */
+  readonly missingMembers: readonly MemberId[];
+}
+
+/** One statement of pg_stat_statements, added up over the members. */
+export interface StatementStatistics {
+  readonly query: string;
+  readonly database: string;
+  readonly role: string;
+  readonly calls: number;
+  /** Execution time, without planning. */
+  readonly totalMs: number;
+  readonly meanMs: number;
+  readonly rows: number;
+  readonly callsByMember: Readonly<Record<MemberId, number>>;
+}

@@ -23,7 +23,6 @@ import { writeRuntimeFile } from '../cluster-dir/runtime-file.ts';
 import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
 import { isWildcardAddress, loadRouterTls } from '../cluster-dir/tls.ts';
 import { OperationRunner } from '../operations/operation-runner.ts';
-import { validateSettings } from '../postgres/config/validate.ts';
 import { buildArchiverOptions, selectServersToArchiveFrom } from '../provision/archive-config.ts';
 import type { PostgresInstallation } from '../provision/binaries.ts';
 import { requireValidPostgresSettings } from '../provision/prepare-cluster.ts';
@@ -145,7 +144,7 @@ export class Supervisor {
     });
     this.operator = new OperationRunner({
       ...options,
-      validatePostgresSettings: values => validateSettings(options.provider, options.account, values),
+      installation: options,
       major: options.provider.version.major,
       directory: paths.root,
       routerAddress: () => remoteRouters?.address ?? { host: settings.host, port: ports.router },

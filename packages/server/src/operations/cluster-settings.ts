@@ -24,7 +24,7 @@ const QUERY_TIMEOUT_MS = 3000;
 const INVALID_VALUE_CODES: ReadonlySet<unknown> = new Set(['22023', '42602', '42704']);
 
 /** Returns PostgreSQL's error message if it rejects one of the settings, or else null. */
-export type SettingsValidator = (settings: PostgresSettings) => Promise<string | null>;
+type SettingsValidator = (settings: PostgresSettings) => Promise<string | null>;
 
 export class ClusterSettingsController implements SettingsController {
   readonly #context: OperationContext;

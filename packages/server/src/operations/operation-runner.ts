@@ -11,6 +11,7 @@ import type {
   ClusterFacade,
   ClusterResourceUsage,
   ConnectionUrlRole,
+  ExtensionsController,
   OperationPlanWithWarnings,
   OperationRequest,
   OperationResult,
@@ -21,11 +22,14 @@ import { type AdoptedServer, readAdoptedServerFile } from '../cluster-dir/adopte
 import { type ClusterPaths, clusterPaths } from '../cluster-dir/paths.ts';
 import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
 import type { TlsFilePaths } from '../postgres/client/tls-files.ts';
+import { validateSettings } from '../postgres/config/validate.ts';
 import { listSwitchoverWarnings } from '../postgres/instance/unlogged.ts';
+import type { PostgresInstallation } from '../provision/binaries.ts';
 import { checkSourceCluster, parseStandbyOfOption, readStandbySourcePassword } from '../provision/standby-source.ts';
 import { type InfrastructureProbes, ResourceUsageCache } from '../status/resource-usage-cache.ts';
 import { Tour } from '../tour/tour.ts';
-import { ClusterSettingsController, type SettingsValidator } from './cluster-settings.ts';
+import { addExtension } from './add-extension.ts';
+import { ClusterSettingsController } from './cluster-settings.ts';
 import { ConnectionUrls } from './connection-urls.ts';
 import { OperationContext, type OperationContextDeps } from './context.ts';
 import { moveMember } from './member-move.ts';
@@ -34,11 +38,12 @@ import { stopManagingAdoptedServer, stopManagingAllMembers } from './release.ts'
 import { addReplica, type MemberPlacement, removeReplica } from './replica-operations.ts';
 import { RollingRestart } from './rolling-restart.ts';
 import { demoteToStandbyCluster, promoteStandbyCluster, waitForPromotionVerdict } from './standby-operations.ts';
+import { readStatementStatistics } from './statement-statistics.ts';
 
 export interface OperationRunnerDeps extends OperationContextDeps {
   readonly secrets: () => ClusterSecrets;
   readonly settings: Settings;
-  readonly validatePostgresSettings: SettingsValidator;
+  readonly installation: PostgresInstallation;
   /** The major version of the PostgreSQL binaries. */
   readonly major: number;
   /** The cluster directory on this machine. */
@@ -65,6 +70,7 @@ export interface OperationRunnerDeps extends OperationContextDeps {
 export class OperationRunner implements ClusterFacade {
   readonly tour: Tour;
   readonly settings: ClusterSettingsController;
+  readonly extensions: ExtensionsController;
   readonly #adoptedServer: AdoptedServer | null;
   readonly #paths: ClusterPaths;
   readonly #deps: OperationRunnerDeps;
@@ -86,7 +92,9 @@ export class OperationRunner implements ClusterFacade {
       isRestartRunning: this.#rollingRestart.isRunning,
     }));
     this.#urls = new ConnectionUrls(deps);
-    this.settings = new ClusterSettingsController(this.#context, this.#urls, deps.validatePostgresSettings);
+    this.settings = new ClusterSettingsController(this.#context, this.#urls, values =>
+      validateSettings(deps.installation.provider, deps.installation.account, values),
+    );
     this.#primaryChanger = new PrimaryChanger(this.#context, deps.events, () => this.#urls.primaryEndpoint());
     this.#rollingRestart = new RollingRestart(this.#context, this.#primaryChanger);
     this.#resourceUsageCache = new ResourceUsageCache({
@@ -98,6 +106,22 @@ export class OperationRunner implements ClusterFacade {
       directory: deps.directory,
       ...deps.infrastructureProbes,
     });
+    const parts = {
+      context: this.#context,
+      urls: this.#urls,
+      settings: this.settings,
+      rollingRestart: this.#rollingRestart,
+    };
+    this.extensions = {
+      add: (request, timeoutMs) =>
+        addExtension(
+          { ...parts, installation: deps.installation, owner: deps.secrets().superuserRole },
+          request,
+          timeoutMs,
+        ),
+      statementStatistics: (order, limit) =>
+        readStatementStatistics(this.status().members, member => this.#urls.memberEndpoint(member), order, limit),
+    };
     this.tour = new Tour(this, deps.memberPlacement.where);
   }
 

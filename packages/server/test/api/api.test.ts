@@ -586,6 +586,7 @@ describe('the OpenAPI document', () => {
         const content: Record<string, object> = {
           '/move': { from: 'n2', to: 'n4' },
           '/demote': { standbyOf: 'host=a' },
+          '/extensions': { name: 'vector' },
           '/settings': { changes: { jit: 'off' } },
         };
         const body = content[path] && method === 'post' ? { body: JSON.stringify(content[path]) } : {};

@@ -142,6 +142,11 @@ export class FakeClusterFacade implements ClusterFacade {
     return this.currentLoad;
   }
 
+  readonly extensions: ClusterFacade['extensions'] = {
+    add: async ({ name }) => ({ message: `${name} is ready.`, member: null, term: 1 }),
+    statementStatistics: async () => ({ statements: [], missingMembers: [] }),
+  };
+
   readonly settings: ClusterFacade['settings'] = {
     read: async () => ({ cluster: {}, members: [] }),
     change: async () => ({ message: 'Changed.', member: null, term: 1 }),

@@ -59,7 +59,7 @@ function serve({ state, reports, where = 'here' }: Cluster) {
     store,
     events: new EventLog(join(directory, 'events.jsonl')),
     secrets: () => ({ superuser: 's', superuserRole: 'postgres', replication: 'r', router: 'x', token: 't' }),
-    validatePostgresSettings: async () => null,
+    installation: { account: null, provider: null as never },
     major: 18,
     directory,
     machineTls: null,

@@ -28,7 +28,7 @@ function operator(change: Partial<ClusterState> = {}, host = '127.0.0.1') {
     store,
     events,
     secrets: () => secrets,
-    validatePostgresSettings: async () => null,
+    installation: { account: null, provider: null as never },
     major: 18,
     directory: '/',
     machineTls: null,

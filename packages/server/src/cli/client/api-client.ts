@@ -9,6 +9,8 @@ import type {
   OperationPlanResponse,
   ResourceUsageResponse,
   SettingsResponse,
+  StatementOrder,
+  StatementStatisticsResponse,
   StatusDocument,
   TourChapter,
   TourStatus,
@@ -85,6 +87,11 @@ export class ApiClient {
 
   async settings(): Promise<SettingsResponse> {
     return (await this.#getJson('/settings')) as SettingsResponse;
+  }
+
+  async statementStatistics(order: StatementOrder, limit: number): Promise<StatementStatisticsResponse> {
+    const path = `/statement-statistics?order=${order}&limit=${limit}`;
+    return (await this.#getJson(path, PLAN_TIMEOUT_MS)) as StatementStatisticsResponse;
   }
 
   async tour(): Promise<TourStatus> {

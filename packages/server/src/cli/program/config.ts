@@ -1,4 +1,4 @@
-// Defines `understudy config` and its subcommands.
+// Defines the commands that configure PostgreSQL on all members: `config` and `extension`.
 
 import { type Command, Option } from 'commander';
 import { type DefineCommand, DRY_RUN_OPTION } from './define.ts';
@@ -35,4 +35,16 @@ export function addConfigCommands(program: Command, define: DefineCommand): void
   ).addOption(
     new Option('--kind <kind>', 'the command that uses the file').choices(['up', 'member', 'proxy']).default('up'),
   );
+}
+
+export function addExtensionCommands(program: Command, define: DefineCommand): void {
+  define(
+    program.command('extension').description('Add an extension to the cluster.'),
+    'add',
+    'Install an extension or name its package, check every member, preload it if necessary, and create it.',
+    () => import('../commands/extension/add.ts'),
+  )
+    .argument('<name>', 'as in CREATE EXTENSION, such as vector')
+    .option('--database <name>', 'the database to create it in', 'postgres')
+    .option(...DRY_RUN_OPTION);
 }

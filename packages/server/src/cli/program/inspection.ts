@@ -52,6 +52,16 @@ export function addInspectionCommands(program: Command, define: DefineCommand): 
   );
   define(
     program,
+    'statements',
+    'Show pg_stat_statements, added up over all members.',
+    () => import('../commands/extension/statements.ts'),
+  )
+    .addOption(
+      new Option('--order <column>', 'the column to sort by').choices(['total', 'calls', 'mean']).default('total'),
+    )
+    .option('--limit <count>', 'how many statements to show', integerParser(1, 5000), 20);
+  define(
+    program,
     'explain',
     'Ask the router where a statement would run, and why. It is not run.',
     () => import('../commands/explain.ts'),

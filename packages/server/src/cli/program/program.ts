@@ -4,7 +4,7 @@ import type { ExitCode } from '@understudy/core/cluster';
 import { Command } from 'commander';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 import { addBackupCommands } from './backups.ts';
-import { addConfigCommands } from './config.ts';
+import { addConfigCommands, addExtensionCommands } from './config.ts';
 import type { CommandLoader } from './define.ts';
 import { addInspectionCommands, addUtilityCommands } from './inspection.ts';
 import { addLifecycleCommands, addRestoreCommands } from './local-cluster.ts';
@@ -38,6 +38,7 @@ export function createProgram(context: CommandContext, onExit: ExitCodeListener,
   addInspectionCommands(program, define);
   addOperationCommands(program, define);
   addConfigCommands(program, define);
+  addExtensionCommands(program, define);
   addMultiMachineCommands(program, define);
   addBackupCommands(program, define);
   addUtilityCommands(program, define);

@@ -61,9 +61,9 @@ export async function readResultSettingDigests(connection: Connection): Promise<
   const settings = await readCurrentSettings(connection, MAY_AFFECT_RESULTS_SQL);
   const digest = ({ name, value }: CurrentSetting): string =>
     createHash('sha256').update(normalizeSettingValue(name, value)).digest('hex').slice(0, 8);
-  return Object.fromEntries(
-    settings.filter(each => affectsResults(each) && !each.isBuiltInDefault).map(each => [each.name, digest(each)]),
-  );
+  const isSet = ({ name, source, isBuiltInDefault }: CurrentSetting): boolean =>
+    name.includes('.') ? source !== 'default' : !isBuiltInDefault;
+  return Object.fromEntries(settings.filter(isSet).map(each => [each.name, affectsResults(each) ? digest(each) : '']));
 }
 
 /** Returns when the session last read the configuration files, by the server's wall clock in milliseconds. */

@@ -1,7 +1,7 @@
 // Installs PostgreSQL from conda-forge with micromamba, mamba or conda.
 
 import { existsSync } from 'node:fs';
-import { mkdir, readlink, rename, rm, symlink } from 'node:fs/promises';
+import { mkdir, readlink, realpath, rename, rm, symlink } from 'node:fs/promises';
 import { homedir } from 'node:os';
 import { basename, delimiter, dirname, join } from 'node:path';
 import type { OsAccount } from '../os/account.ts';
@@ -52,7 +52,7 @@ async function installInto(environment: string, packageSpec: string): Promise<vo
   try {
     await mkdir(dirname(environment), { recursive: true });
     await rm(prefix, { recursive: true, force: true });
-    await install(prefix, packageSpec);
+    await runInstaller(['create'], prefix, packageSpec);
     await symlink(basename(prefix), link);
     // Remove a dangling link to an installation that was deleted.
     await rm(environment, { force: true });
@@ -64,14 +64,25 @@ async function installInto(environment: string, packageSpec: string): Promise<vo
   }
 }
 
-async function install(directory: string, packageSpec: string): Promise<void> {
+/** Returns the conda environment that this bin directory belongs to, if Understudy has installed it. Otherwise null. */
+export function findOwnCondaEnvironment(binDirectory: string, major: number, account: OsAccount | null): string | null {
+  const environment = condaEnvironmentPath(major, account);
+  return binDirectory === join(environment, 'bin') ? environment : null;
+}
+
+/** Adds a package without changing those that running servers use. Throws `binaries-not-found`. */
+export async function installCondaPackage(environment: string, name: string): Promise<void> {
+  await runInstaller(['install', '--freeze-installed'], await realpath(environment), name);
+}
+
+async function runInstaller(command: readonly string[], directory: string, packageSpec: string): Promise<void> {
   const installer = findCondaInstaller();
   if (installer === null) {
     const reason = `none of ${INSTALLERS.join(', ')} is installed, and one of them is needed for --provider conda`;
     throw new PostgresError('binaries-not-found', reason);
   }
   const args = [
-    'create',
+    ...command,
     '--yes',
     '--prefix',
     directory,

@@ -1,0 +1,30 @@
+// Tells a client that reads pg_stat_statements that most of its application's reads are not in there.
+
+import type { MemberId } from '@understudy/core/cluster';
+import { encodeNoticeResponse } from '@understudy/wire';
+import type { SessionComponents } from '../frontend/session-components.ts';
+import type { ClientRequest } from '../requests/client-request.ts';
+
+/** Sends the notice if the request, which is about to go to the primary for the first time, reads the statistics. */
+export function noticeStatisticsOfOneServer(
+  { context, client, state, inFlight }: SessionComponents,
+  { statements, progress }: ClientRequest,
+  member: MemberId,
+): void {
+  const readsStatistics = statements.some(
+    ({ kind, reason }) => kind === 'read' && reason.detail.includes('pg_stat_statements'),
+  );
+  // A notice in the middle of an earlier response would be attributed to that request.
+  if (!readsStatistics || progress.attempts > 0 || inFlight.size > 0) return;
+  const minimumLevel = state.settings.current.values.get('client_min_messages')?.toLowerCase();
+  if (context.topologyTracker.topology.replicas.length === 0 || minimumLevel === 'warning' || minimumLevel === 'error')
+    return;
+  client.add(
+    encodeNoticeResponse({
+      severity: 'NOTICE',
+      code: '00000',
+      message: `pg_stat_statements shows only the primary, ${member}, and not the reads that the replicas have run`,
+      hint: '`understudy statements` adds up the statistics of all members.',
+    }),
+  );
+}

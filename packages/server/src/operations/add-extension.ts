@@ -1,0 +1,179 @@
+// Implements `understudy extension add`. Each step is skipped if it is done, so the command can be repeated.
+
+import { listPreloadedLibraries } from '@understudy/core/adoption';
+import {
+  findCondaPackage,
+  guessDebianPackage,
+  needsPreload,
+  type PostgresSettings,
+  UnderstudyError,
+  withPreloadedLibrary,
+} from '@understudy/core/cluster';
+import pg from 'pg';
+import type { AddExtensionRequest, OperationResult } from '../api/facade.ts';
+import { type Connection, type Endpoint, withConnection } from '../postgres/client/connection.ts';
+import { findOwnCondaEnvironment, installCondaPackage } from '../postgres/install/conda.ts';
+import { PostgresError } from '../postgres/os/errors.ts';
+import type { PostgresInstallation } from '../provision/binaries.ts';
+import type { ClusterSettingsController } from './cluster-settings.ts';
+import type { ConnectionUrls } from './connection-urls.ts';
+import type { OperationContext } from './context.ts';
+import type { RollingRestart } from './rolling-restart.ts';
+
+const QUERY_TIMEOUT_MS = 10_000;
+
+export interface AddExtensionDeps {
+  readonly context: OperationContext;
+  readonly urls: ConnectionUrls;
+  readonly settings: ClusterSettingsController;
+  readonly rollingRestart: RollingRestart;
+  readonly installation: PostgresInstallation;
+  /** The role that will own the extension. */
+  readonly owner: string;
+}
+
+/**
+ * Installs the extension on this machine if possible, checks that every member has it, preloads it if necessary, and
+ * creates it. Throws `extension-missing`, `extension-failed`, and the errors of a rolling restart.
+ */
+export async function addExtension(
+  deps: AddExtensionDeps,
+  request: AddExtensionRequest,
+  timeoutMs: number,
+): Promise<OperationResult> {
+  try {
+    const steps = await new ExtensionAdder(deps, request, timeoutMs).run();
+    return deps.context.buildResult(
+      request.dryRun
+        ? `Would ${steps.join(', then ')}. Nothing was changed.`
+        : `${request.name} is ready in the database ${request.database}, on all members.`,
+    );
+  } catch (error) {
+    if (!(error instanceof PostgresError)) throw error;
+    throw new UnderstudyError('extension-failed', { name: request.name, why: error.message }, { cause: error });
+  }
+}
+
+class ExtensionAdder {
+  readonly #deps: AddExtensionDeps;
+  readonly #request: AddExtensionRequest;
+  readonly #timeoutMs: number;
+  readonly #steps: string[] = [];
+
+  constructor(deps: AddExtensionDeps, request: AddExtensionRequest, timeoutMs: number) {
+    this.#deps = deps;
+    this.#request = request;
+    this.#timeoutMs = timeoutMs;
+  }
+
+  /** Returns the steps that were taken, or that a dry run would take. */
+  async run(): Promise<readonly string[]> {
+    const { name, database } = this.#request;
+    const stopped = this.#deps.context.status.members.find(({ state }) => state !== 'running');
+    if (stopped)
+      throw new UnderstudyError('extension-failed', {
+        name,
+        why: `${stopped.id} is not running, so it cannot be checked`,
+      });
+    // A wrong database name must show before anything is installed or restarted.
+    await this.#inDatabase(connection => connection.query('SELECT'));
+    await this.#installIfMissing();
+    if (needsPreload(name)) await this.#preload();
+    await this.#step(`create it in the database ${database}`, () =>
+      this.#create().catch(async (error: Error) => {
+        if (needsPreload(name) || !error.message.includes('shared_preload_libraries')) throw error;
+        await this.#preload();
+        await this.#create();
+      }),
+    );
+    return this.#steps;
+  }
+
+  async #step(description: string, perform: () => Promise<unknown>): Promise<void> {
+    this.#steps.push(description);
+    if (!this.#request.dryRun) await perform();
+  }
+
+  async #installIfMissing(): Promise<void> {
+    const { name, dryRun } = this.#request;
+    const { provider, account } = this.#deps.installation;
+    if ((await this.#listMembersWithoutFiles()).length === 0) return;
+    const environment = findOwnCondaEnvironment(provider.binDirectory, provider.version.major, account);
+    const condaPackage = findCondaPackage(name);
+    if (environment !== null && condaPackage !== null) {
+      await this.#step(`install ${condaPackage} from conda-forge`, () =>
+        installCondaPackage(environment, condaPackage),
+      );
+      if (dryRun) return;
+    }
+    const members = await this.#listMembersWithoutFiles();
+    if (members.length === 0) return;
+    const debianAdvice = `\`apt-get install ${guessDebianPackage(name, provider.version.major)}\`, or similar`;
+    const advice =
+      environment !== null && condaPackage !== null
+        ? 'Run this command on the machine of each of these members.'
+        : environment !== null
+          ? `No package for it is known in conda-forge. Install it into ${environment}, or use your system's PostgreSQL with ${debianAdvice}.`
+          : provider.kind === 'embedded'
+            ? `The PostgreSQL from npm has only the contrib extensions. Start the cluster with --provider ${condaPackage === null ? 'system' : 'conda'}.`
+            : `Install its package there: ${debianAdvice}.`;
+    throw new UnderstudyError('extension-missing', { name, members: members.join(', '), advice });
+  }
+
+  async #listMembersWithoutFiles(): Promise<readonly string[]> {
+    const { context, urls } = this.#deps;
+    const sql = `SELECT FROM pg_available_extensions WHERE name = ${pg.escapeLiteral(this.#request.name)}`;
+    const missing: string[] = [];
+    for (const member of context.status.members) {
+      const [rows] = await withConnection(urls.memberEndpoint(member), { timeoutMs: QUERY_TIMEOUT_MS }, c =>
+        c.query(sql),
+      );
+      if (rows?.length === 0) missing.push(member.id);
+    }
+    return missing;
+  }
+
+  async #preload(): Promise<void> {
+    const { context, settings, rollingRestart } = this.#deps;
+    const { name, database } = this.#request;
+    const [[row] = []] = await withConnection(this.#primary, { timeoutMs: QUERY_TIMEOUT_MS }, connection =>
+      connection.query(`SELECT current_setting('shared_preload_libraries') AS running, (SELECT setting FROM pg_file_settings
+        WHERE lower(name) = 'shared_preload_libraries' ORDER BY seqno DESC LIMIT 1) AS configured`),
+    );
+    const librariesIn = (value: string | null | undefined): readonly string[] =>
+      listPreloadedLibraries([{ name: 'shared_preload_libraries', value: value ?? '' }]);
+    const isPending = context.status.members.some(member =>
+      member.pendingRestart?.includes('shared_preload_libraries'),
+    );
+    if (librariesIn(row!['running']).includes(name) && !isPending) return;
+    // A cluster that cannot restart without losing its protection must not be left with a pending setting.
+    context.check({ kind: 'restart', which: { kind: 'all' } });
+    const changes: PostgresSettings = {
+      shared_preload_libraries: withPreloadedLibrary(librariesIn(row!['configured'] ?? row!['running']), name),
+      ...(name === 'pg_cron' && { 'cron.database_name': database }),
+    };
+    await this.#step('add it to shared_preload_libraries and restart the servers one after the other', async () => {
+      await settings.change(changes, false, this.#timeoutMs);
+      await rollingRestart.run({ kind: 'restart', which: { kind: 'pending' } }, this.#timeoutMs);
+    });
+  }
+
+  async #create(): Promise<void> {
+    const [owner, name] = [this.#deps.owner, this.#request.name].map(pg.escapeIdentifier);
+    const sql = `SET SESSION AUTHORIZATION ${owner}; CREATE EXTENSION IF NOT EXISTS ${name} CASCADE`;
+    await this.#inDatabase(connection => connection.query(sql), this.#timeoutMs);
+  }
+
+  async #inDatabase<T>(use: (connection: Connection) => Promise<T>, timeoutMs = QUERY_TIMEOUT_MS): Promise<T> {
+    // The database's own search path decides the extension's schema.
+    const options = { database: this.#request.database, protocol: 'sql', keepsSessionDefaults: true } as const;
+    return await withConnection({ ...this.#primary, ...options }, { timeoutMs }, use);
+  }
+
+  get #primary(): Endpoint {
+    const primary = this.#deps.urls.primaryEndpoint();
+    if (primary === null)
+      throw new UnderstudyError('extension-failed', { name: this.#request.name, why: 'there is no primary' });
+    return primary;
+  }
+}

@@ -1,0 +1,89 @@
+// Adds up pg_stat_statements over all members. Replicas have the primary's object IDs, so a statement has the same
+// query ID on every member (https://www.postgresql.org/docs/current/pgstatstatements.html).
+
+import { AGENT_ROLE, REPLICATION_ROLE, UnderstudyError } from '@understudy/core/cluster';
+import pg from 'pg';
+import type { MemberStatus, StatementOrder, StatementStatistics, StatementStatisticsResponse } from '../api/types.ts';
+import { type Endpoint, type QueryRow, withConnection } from '../postgres/client/connection.ts';
+import { AGENT_DATABASE, ROUTER_ROLE } from '../postgres/client/credentials.ts';
+
+const OPTIONS = { timeoutMs: 3000 };
+/** The search for the extension tries this many databases, the oldest first. */
+const MAX_DATABASES = 50;
+const OWN_ROLES_SQL = [AGENT_ROLE, REPLICATION_ROLE, ROUTER_ROLE].map(pg.escapeLiteral).join();
+
+/** Returns the first `limit` statements. Throws `statistics-unavailable`. */
+export async function readStatementStatistics(
+  members: readonly MemberStatus[],
+  endpointOf: (member: MemberStatus) => Endpoint,
+  order: StatementOrder,
+  limit: number,
+): Promise<StatementStatisticsResponse> {
+  const running = members.filter(({ state }) => state === 'running');
+  const view = running[0] === undefined ? null : await findView(endpointOf(running[0])).catch(() => null);
+  if (view === null)
+    throw new UnderstudyError('statistics-unavailable', {
+      why: 'no database with the extension pg_stat_statements was found',
+    });
+  const sql = `SELECT queryid, datname, rolname, left(query, 2000) AS query, calls, total_exec_time, rows
+    FROM ${view.name} JOIN pg_roles r ON r.oid = userid JOIN pg_database d ON d.oid = dbid
+    WHERE toplevel AND rolname NOT IN (${OWN_ROLES_SQL}) AND datname <> '${AGENT_DATABASE}'`;
+  const results = await Promise.allSettled(
+    running.map(member =>
+      withConnection({ ...endpointOf(member), database: view.database }, OPTIONS, c => c.query(sql)),
+    ),
+  );
+  const answers = results.flatMap((result, i) =>
+    result.status === 'fulfilled' ? { member: running[i]!, rows: result.value[0] ?? [] } : [],
+  );
+  if (answers.length === 0)
+    throw new UnderstudyError('statistics-unavailable', {
+      why: ((results[0] as PromiseRejectedResult).reason as Error).message,
+    });
+  return {
+    statements: sumOverMembers(answers)
+      .sort((a, b) => b[order] - a[order])
+      .slice(0, limit),
+    missingMembers: members.filter(each => !answers.some(({ member }) => member === each)).map(({ id }) => id),
+  };
+}
+
+/** The view of any database shows the statements of all databases. */
+async function findView(endpoint: Endpoint): Promise<{ readonly database: string; readonly name: string } | null> {
+  const [databases = []] = await withConnection(endpoint, OPTIONS, connection =>
+    connection.query(
+      `SELECT datname FROM pg_database WHERE datallowconn AND NOT datistemplate ORDER BY oid LIMIT ${MAX_DATABASES}`,
+    ),
+  );
+  const sql = "SELECT extnamespace::regnamespace AS schema FROM pg_extension WHERE extname = 'pg_stat_statements'";
+  for (const database of databases.map(row => row['datname']!)) {
+    const [[row] = []] = await withConnection({ ...endpoint, database }, OPTIONS, c => c.query(sql)).catch(() => []);
+    if (row !== undefined) return { database, name: `${row['schema']}.pg_stat_statements` };
+  }
+  return null;
+}
+
+function sumOverMembers(
+  answers: readonly { readonly member: MemberStatus; readonly rows: readonly QueryRow[] }[],
+): StatementStatistics[] {
+  const sums = new Map<string, StatementStatistics>();
+  for (const { member, rows } of answers) {
+    for (const row of rows) {
+      const key = JSON.stringify([row['queryid'], row['datname'], row['rolname']]);
+      const sum = sums.get(key);
+      const calls = (sum?.calls ?? 0) + Number(row['calls']);
+      const totalMs = (sum?.totalMs ?? 0) + Number(row['total_exec_time']);
+      sums.set(key, {
+        query: sum?.query ?? row['query'] ?? '',
+        database: row['datname']!,
+        role: row['rolname']!,
+        calls,
+        totalMs,
+        meanMs: calls === 0 ? 0 : totalMs / calls,
+        rows: (sum?.rows ?? 0) + Number(row['rows']),
+        callsByMember: { ...sum?.callsByMember, [member.id]: Number(row['calls']) },
+      });
+    }
+  }
+  return [...sums.values()];
+}

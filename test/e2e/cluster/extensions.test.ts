@@ -1,0 +1,77 @@
+import { afterEach, beforeEach, expect, it } from 'vitest';
+import type { StatementStatisticsResponse } from '../../../packages/server/src/api/types.ts';
+import { primaryOf, TestCluster } from '../../support/cluster.ts';
+import { expectSuccess } from '../../support/program.ts';
+import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
+import { has } from '../../support/requirements.ts';
+import { until } from '../../support/wait.ts';
+
+useRelaxedTimeouts();
+
+let cluster: TestCluster;
+beforeEach(async () => {
+  cluster = await TestCluster.prepare();
+});
+afterEach(() => cluster.destroy());
+
+async function connect() {
+  const client = cluster.client();
+  await client.connect();
+  return client;
+}
+const add = (...args: string[]) => cluster.command('extension', 'add', ...args);
+const oneLine = (text: string): string => text.replace(/\s+/g, ' ');
+
+it('G14: pg_stat_statements is preloaded without a client error, and is added up over the members', async () => {
+  expectSuccess(await cluster.up('--provider', 'embedded'));
+  const client = await connect();
+  expect(oneLine((await cluster.command('statements')).stderr)).toContain('understudy extension add');
+  expect(oneLine((await add('vector')).stderr)).toContain('not installed on n1, n2, n3');
+  expect(await add('pg_stat_statements', '--database', 'nowhere')).toMatchObject({ code: 1 });
+  expect((await add('pg_stat_statements', '--dry-run')).stdout).toContain('restart the servers');
+  expect((await cluster.command('config', 'get')).stdout).toBe('');
+
+  expectSuccess(await add('pg_stat_statements'));
+  const { term } = await cluster.waitUntilHealthy();
+  expectSuccess(await add('pg_stat_statements'));
+  expect((await cluster.status()).term).toBe(term);
+
+  await client.query('CREATE TABLE items AS SELECT 1 AS id');
+  for (let i = 0; i < 20; i++) await client.query('SELECT max(id) FROM items');
+  await client.query('/* understudy:primary */ SELECT max(id) FROM items');
+  const { stdout } = await cluster.command('statements', '--json', '--limit', '5000');
+  const { statements } = JSON.parse(stdout) as StatementStatisticsResponse;
+  expect(statements.filter(({ query }) => query.includes('max(id)')).map(({ calls }) => calls)).toEqual([21]);
+  expect(statements.filter(({ query }) => /pg_stat_replication|pg_last_wal_replay_lsn/.test(query))).toEqual([]);
+
+  const notices: unknown[] = [];
+  client.on('notice', ({ message }) => notices.push(message));
+  for (const view of ['pg_stat_statements', 'public.pg_stat_statements'])
+    await client.query(`SELECT count(*) FROM ${view}`);
+  expect(notices).toEqual([expect.stringContaining('only the primary'), expect.stringContaining('only the primary')]);
+  await client.end();
+});
+
+it.runIf(has('postgresql-15', 'pg_cron'))("pg_cron's jobs run after a failover", async () => {
+  expectSuccess(await cluster.up('--postgres', '15'));
+  expectSuccess(await add('pg_cron'));
+  const client = await connect();
+  await client.query('CREATE TABLE ticks (port text)');
+  await client.query("SELECT cron.schedule('* * * * *', $$INSERT INTO ticks VALUES (current_setting('port'))$$)");
+  const { id, postmasterPid } = primaryOf(await cluster.waitUntilHealthy());
+  process.kill(postmasterPid!, 'SIGKILL');
+  const { port } = primaryOf(
+    await cluster.waitForStatus('a new primary', ({ primary }) => primary !== null && primary !== id),
+  );
+  const hasRun = async () => (await client.query('SELECT FROM ticks WHERE port = $1', [port])).rowCount || null;
+  await until('a run on the new primary', hasRun, 130_000);
+  await client.end();
+});
+
+it.runIf(has('micromamba'))('pgvector is installed from conda-forge', async () => {
+  expect((await cluster.up()).stderr).toContain('from conda-forge');
+  expectSuccess(await add('vector'));
+  const client = await connect();
+  expect((await client.query("SELECT '[3,4]'::vector <-> '[0,0]' AS distance")).rows).toEqual([{ distance: 5 }]);
+  await client.end();
+});
