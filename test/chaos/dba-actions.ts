@@ -14,7 +14,7 @@ import {
 import { join } from 'node:path';
 import type pg from 'pg';
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
-import { primaryOf, type TestCluster } from '../support/cluster.ts';
+import { type TestCluster } from '../support/cluster.ts';
 
 /**
  * The resources that an action can use: the cluster, and connections as the DBA's own superuser to the DBA's own
@@ -186,8 +186,9 @@ export const DBA_ACTIONS: readonly DbaAction[] = [
   {
     name: 'pg_hba.conf rewritten',
     perform: async ({ cluster, status, sql }) => {
-      const path = join(cluster.data, 'members', primaryOf(status).id, 'data', 'pg_hba.conf');
-      writeFileSync(path, 'local all all scram-sha-256\nhost all dba,worker,postgres all scram-sha-256\n');
+      const rules = 'local all all scram-sha-256\nhost all dba,worker,postgres all scram-sha-256\n';
+      for (const { id } of status.members)
+        writeFileSync(join(cluster.data, 'members', id, 'data', 'pg_hba.conf'), rules);
       await sql('SELECT pg_reload_conf()');
     },
   },

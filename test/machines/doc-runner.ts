@@ -121,7 +121,7 @@ export function createDocRunner() {
   const statusAt = async (n: number): Promise<StatusDocument | null> => {
     const fetchStatus = createFetchWithCa(readFileSync(written('ca', 'ca.crt'), 'utf8'));
     const response = await fetchStatus(`https://${addressOf(n)}:8008/status`, {
-      headers: {},
+      headers: { authorization: `Bearer ${secrets().token}` },
       signal: AbortSignal.timeout(RESPONSE_TIMEOUT_MS),
     });
     const body = await response.json();

@@ -272,7 +272,7 @@ export class Machines {
 
   #get(member: number, path: string, timeoutMs: number): Promise<Response> {
     return createFetchWithCa(this.authority)(`${this.#api(member)}${path}`, {
-      headers: {},
+      headers: { authorization: `Bearer ${this.#token}` },
       signal: AbortSignal.timeout(timeoutMs),
     });
   }

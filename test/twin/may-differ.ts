@@ -481,13 +481,13 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
   },
   {
     what: 'Authentication',
-    how: 'SCRAM-SHA-256 only, plus a client certificate if `tls.clientCa` is set. Roles with an md5 hash, `trust`, LDAP, GSSAPI and peer do not work.',
-    why: 'With SCRAM the router can log in to the servers as the client without ever knowing a password.',
+    how: '`scram-sha-256`, and `md5` or `cert` where an [access rule](operating/access.md) says so. `trust`, LDAP, GSSAPI and peer do not work.',
+    why: 'The router must log in to the servers as the client without ever knowing a password.',
     allows: null,
   },
   {
     what: '`pg_hba.conf`',
-    how: "It sees the router's address. Filter by client address in front of the router.",
+    how: "A server's own file sees the router's address. The cluster's [access rules](operating/access.md) see the client's.",
     why: 'The connection to the server comes from the router.',
     allows: null,
   },

@@ -2,6 +2,7 @@
 
 import { effect } from '@preact/signals';
 import { render } from 'preact';
+import { setDefaultToken } from './api/client.ts';
 import { loadToken, takeTokenFromUrl } from './api/token.ts';
 import { startLiveUpdates } from './state/feed.ts';
 import { apiToken, clusterStatus } from './state/store.ts';
@@ -16,6 +17,7 @@ import { App } from './view/app.tsx';
 const HEALTH_SYMBOLS = { healthy: '●', degraded: '▲', 'no-primary': '✖' } as const;
 
 apiToken.value = takeTokenFromUrl() ?? loadToken();
+effect(() => setDefaultToken(apiToken.value));
 window.addEventListener('hashchange', () => {
   apiToken.value = takeTokenFromUrl() ?? apiToken.value;
 });

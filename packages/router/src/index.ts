@@ -3,6 +3,7 @@
 export { type BackendConnector } from './backend/connect-options.ts';
 export { BackendConnection } from './backend/connection.ts';
 export { StatementRefused } from './backend/errors.ts';
+export type { BackendCredential } from './backend/login.ts';
 export { BackendLogin, LoginRefused } from './backend/login.ts';
 export { SettingValueMap } from './backend/settings-set.ts';
 export { readNextSocketChunk, type ServerAddress } from './backend/socket.ts';

@@ -58,6 +58,10 @@ export function readAuthentication(frame: Buffer, start = 0, end: number = frame
   }
 }
 
+export function encodeAuthenticationMd5(salt: Buffer): Buffer {
+  return new MessageWriter().int32(5).raw(salt).frame(BackendMessageType.authentication);
+}
+
 export function encodeAuthenticationSasl(mechanisms: readonly string[]): Buffer {
   const writer = new MessageWriter().int32(10);
   for (const name of mechanisms) writer.cstring(name);

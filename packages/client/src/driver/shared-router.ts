@@ -57,7 +57,7 @@ export class SharedRouter {
     this.config = config;
     const { user = '', database = '' } = new pg.Client(config.pgOptions);
     this.user = new PoolUserRegistry(() => null).resolve(
-      { user, keys: NO_SCRAM_KEYS },
+      { user, credential: { kind: 'keys', keys: NO_SCRAM_KEYS } },
       database,
       new Map(),
       UNKNOWN_LOGIN_PROFILE,

@@ -120,6 +120,11 @@ export const ERROR_CATALOG = {
     action: '`understudy extension add pg_stat_statements` turns them on.',
     exit: 'error',
   },
+  'bad-access-rules': {
+    message: 'The access rules were refused: {why}.',
+    action: 'Nothing was changed. `understudy access get` shows the current rules.',
+    exit: 'usage',
+  },
   'bad-certificate': {
     message: 'The certificate {path} cannot be used: {why}.',
     action:
@@ -283,7 +288,7 @@ export const ERROR_CATALOG = {
   'bad-token': {
     message: 'The token is missing or wrong.',
     action:
-      'Send the token of the data directory: `Authorization: Bearer TOKEN`; commands find it by --data or in UNDERSTUDY_TOKEN.',
+      'Send the token of the data directory: `Authorization: Bearer TOKEN`; commands find it by --data or in UNDERSTUDY_TOKEN. It is in secrets.json.',
     exit: 'error',
   },
   'bad-request': { message: 'The request is not valid: {why}.', action: 'See /openapi.json.', exit: 'usage' },

@@ -54,6 +54,8 @@ export interface TlsSettings {
   readonly cert: string | null;
   readonly key: string | null;
   readonly clientCa: string | null;
+  /** Whether every client needs a certificate from `clientCa`, or only those whose access rule asks for one. */
+  readonly clientCert: 'always' | 'by-rule';
 }
 
 /** Settings for creating a cluster as the standby of another cluster. */
@@ -91,6 +93,8 @@ export interface ExternalBackupRepositorySettings {
 }
 
 export interface ProxySettings {
+  /** Addresses or networks of load balancers, whose connections begin with a PROXY header. */
+  readonly trustedProxies: readonly string[];
   readonly loginTimeoutMs: number;
   readonly idleTimeoutMs: number;
   readonly idleInTransactionTimeoutMs: number;
@@ -122,6 +126,8 @@ export interface Settings {
   readonly port: number;
   readonly httpHost: string;
   readonly httpPort: number;
+  /** Whether reading from the HTTP API needs the token. */
+  readonly httpReads: 'auto' | 'open' | 'token';
   readonly memberPort: number;
   readonly replicas: number;
   readonly provider: 'auto' | 'embedded' | 'system' | 'conda';

@@ -61,6 +61,7 @@ export function deriveStateChangeEvents(
     emit('resumed', null, newState.rule?.term ?? null);
   const term = newState.rule?.term ?? null;
   if (oldState.postgres?.version !== newState.postgres?.version) emit('settings-changed', cause.by, term);
+  if (oldState.access?.version !== newState.access?.version) emit('access-changed', cause.by, term);
   if (!oldState.released && newState.released) emit('release-requested', null, term);
   for (const id of newState.released?.done ?? [])
     if (!oldState.released?.done.includes(id)) emit('server-released', id, term);

@@ -6,6 +6,7 @@
 // by "promising" the new term: the member records on disk that it will accept no more WAL from the primaries of lower
 // terms.
 
+import type { ClusterAccess } from './access-rules.ts';
 import type { Lsn } from './lsn.ts';
 import type { MemberId, MemberSpec } from './member.ts';
 import type { ClusterSettings } from './postgres-settings.ts';
@@ -147,6 +148,8 @@ export interface ClusterState {
   readonly durability: DurabilitySettings;
   /** Absent until the first `understudy config set` or ALTER SYSTEM. */
   readonly postgres?: ClusterSettings | undefined;
+  /** Absent until the first `understudy access set`. */
+  readonly access?: ClusterAccess | undefined;
   /** Absent if the cluster has never had an archive. */
   readonly archive?: ArchiveSpec | undefined;
   /**
@@ -245,6 +248,10 @@ export interface MemberReport {
   readonly pendingRestart?: readonly string[];
   /** The `version` of the cluster's settings that the running server has loaded. */
   readonly settingsVersion?: number;
+  /** The `version` of the cluster's access rules that the server's pg_hba.conf has. */
+  readonly accessVersion?: number;
+  /** A digest of the lines in pg_hba.conf that Understudy does not manage. Absent on an adopted server. */
+  readonly hbaDigest?: string;
   /**
    * The server's settings that affect the results of queries and are not at their built-in default. Each value is a
    * digest, because an application's own settings may be secret. It is empty for a setting that a loaded extension

@@ -230,6 +230,20 @@ const proxy = z.strictObject({
   serverLifetimeMs: integerBetween(1_000, 604_800_000)
     .default(3_600_000)
     .describe('A server connection that is older than this is closed as soon as it is free.'),
+  trustedProxies: z
+    .preprocess(
+      value => (typeof value === 'string' ? splitList(value) : value),
+      z
+        .array(
+          z.union([z.ipv4(), z.ipv6(), z.cidrv4(), z.cidrv6()], 'must be an address or a network such as 10.0.0.0/24'),
+          'must be a list of addresses',
+        )
+        .max(100, 'is too long'),
+    )
+    .default([])
+    .describe(
+      "Addresses or networks of load balancers. Their connections must begin with a PROXY protocol header, which gives the client's address.",
+    ),
   loginTimeoutMs: integerBetween(100, 3_600_000).default(60_000).describe('How long a client may take to log in.'),
   idleTimeoutMs: longMilliseconds
     .default(0)
@@ -264,6 +278,9 @@ const tls = z.strictObject({
     .describe(
       'Certificate authorities in PEM format. If set, clients need a certificate from one of them as well as their password.',
     ),
+  clientCert: oneOf(['always', 'by-rule'])
+    .default('always')
+    .describe('Which clients need a certificate from `clientCa`: all, or those whose access rule asks for one.'),
 });
 
 const standby = z.strictObject({
@@ -342,6 +359,11 @@ const schema = z.strictObject({
   httpPort: port
     .default(8008)
     .describe('Port of the HTTP API. If the default port is in use, the next free one is taken.'),
+  httpReads: oneOf(['auto', 'open', 'token'])
+    .default('auto')
+    .describe(
+      'Whether the dashboard, the status and the events need the token. auto: unless `httpHost` is a loopback address; token: always, and so do the metrics. Health checks and `/topology` never need it.',
+    ),
   memberPort: port
     .default(5433)
     .describe('First port for the PostgreSQL servers. Each member takes the next free one.'),

@@ -168,6 +168,7 @@ const schema = z.looseObject({
   postgres: z
     .looseObject({ version: z.number().int().positive(), values: z.record(z.string(), z.string().nullable()) })
     .optional(),
+  access: z.looseObject({ version: z.number().int().positive(), text: z.string().nullable() }).optional(),
   archive: z
     .looseObject({ id: z.string().min(1), to: z.string().min(1).nullable(), begun: z.literal(true).optional() })
     .optional(),

@@ -47,9 +47,15 @@ const STREAM_IDLE_TIMEOUT_MS = 40_000;
 /** Number of past events to request when the page opens. */
 const INITIAL_EVENT_COUNT = 1000;
 
-/** With the token, the status includes example statements. */
-export async function fetchStatus(token: string | null): Promise<StatusDocument> {
-  return (await getJson('status', token === null ? {} : { authorization: `Bearer ${token}` })) as StatusDocument;
+let defaultHeaders: Readonly<Record<string, string>> = {};
+
+/** Sets the token for all requests. The API may need it for reading, and adds example statements to the status for it. */
+export function setDefaultToken(token: string | null): void {
+  defaultHeaders = token === null ? {} : { authorization: `Bearer ${token}` };
+}
+
+export async function fetchStatus(): Promise<StatusDocument> {
+  return (await getJson('status')) as StatusDocument;
 }
 
 export async function fetchResourceUsage(): Promise<ResourceUsageResponse> {
@@ -138,13 +144,13 @@ async function readStream(
   }
 }
 
-async function getJson(path: string, headers: Readonly<Record<string, string>> = {}): Promise<unknown> {
-  return await parseResponse(await send(path, { headers, signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS) }));
+async function getJson(path: string): Promise<unknown> {
+  return await parseResponse(await send(path, { signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS) }));
 }
 
 async function send(path: string, init: RequestInit): Promise<Response> {
   try {
-    return await fetch(path, init);
+    return await fetch(path, { ...init, headers: { ...defaultHeaders, ...init.headers } });
   } catch (error) {
     const reason =
       error instanceof DOMException && error.name === 'TimeoutError' ? 'no answer in time' : 'no connection';

@@ -81,10 +81,15 @@ class StatusPoller {
   }
 }
 
+/** True while the API refuses to show the status without the right token. */
+let isWaitingForToken = false;
+
 async function refreshStatus(): Promise<void> {
   const requestedAtMs = Date.now();
   try {
-    const next = await fetchStatus(store.apiToken.value);
+    const next = await fetchStatus();
+    if (isWaitingForToken) for (const load of [refreshHistory, loadPastSamples]) void load();
+    isWaitingForToken = false;
     batch(() => {
       store.clusterStatus.value = next;
       store.chartSamples.value = appendSample(store.chartSamples.value, next, (requestedAtMs + Date.now()) / 2);
@@ -92,6 +97,11 @@ async function refreshStatus(): Promise<void> {
     });
   } catch (error) {
     markDisconnected(error);
+    if (!(error instanceof ApiError && error.code === 'bad-token')) return;
+    isWaitingForToken = true;
+    const reason = store.apiToken.value === null ? 'This cluster is only shown with its token.' : error.message;
+    if (store.activeDialog.value.kind !== 'unlock')
+      store.activeDialog.value = { kind: 'unlock', pendingOperation: null, reason };
   }
 }
 

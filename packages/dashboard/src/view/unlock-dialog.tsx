@@ -33,7 +33,7 @@ export function UnlockDialog({
         </p>
       )}
       <p>
-        Looking needs nothing; changing the cluster needs its token. <code>understudy up</code> prints this page's
+        Changing the cluster needs its token, and so may looking at it. <code>understudy up</code> prints this page's
         address with it in a terminal; it also lies in <code>secrets.json</code> of the data directory, readable by its
         owner only.
       </p>

@@ -1,7 +1,8 @@
 // Options for opening a backend connection, including a hook that lets the client library log in with the `pg` driver.
 
 import type { Socket } from 'node:net';
-import type { BackendCancelKey, ScramCredential } from '@understudy/wire';
+import type { BackendCancelKey } from '@understudy/wire';
+import type { BackendCredential } from './login.ts';
 import type { ServerAddress } from './socket.ts';
 import type { BackendTlsCredentials } from './tls.ts';
 
@@ -29,7 +30,7 @@ export interface BackendConnectOptions {
   readonly term: number;
   /** The parameters of the startup message. */
   readonly parameters: ReadonlyMap<string, string>;
-  readonly credential: ScramCredential;
+  readonly credential: BackendCredential;
   /** Null for an unencrypted connection. */
   readonly tls: BackendTlsCredentials | null;
   /** If set, replaces the built-in login, and `credential` and `tls` are ignored. */

@@ -5,6 +5,7 @@ import {
   type BackendCancelKey,
   BackendMessageType,
   backend,
+  computeMd5Response,
   type ErrorFields,
   frontend,
   ProtocolError,
@@ -26,6 +27,15 @@ export class LoginRefused extends Error {
   }
 }
 
+/**
+ * The proof for a login to a server. `md5` holds the role's stored hash. `none` is for a client that authenticated with
+ * a certificate: the server must then recognize the router by its certificate or by the Unix socket.
+ */
+export type BackendCredential =
+  | ScramCredential
+  | { readonly kind: 'md5'; readonly hash: string }
+  | { readonly kind: 'none' };
+
 export type LoginStep =
   | { readonly kind: 'send'; readonly bytes: Buffer }
   | { readonly kind: 'wait' }
@@ -34,24 +44,38 @@ export type LoginStep =
 const WAIT: LoginStep = { kind: 'wait' };
 
 /**
- * State machine for one login to a server, with SCRAM-SHA-256 or trust authentication. Pass each server message to
- * `handleMessage` until the result is `ready`. Throws LoginRefused or ProtocolError on failure.
+ * State machine for one login to a server, with SCRAM-SHA-256, MD5 or trust authentication. Pass each server message
+ * to `handleMessage` until the result is `ready`. Throws LoginRefused or ProtocolError on failure.
  */
 export class BackendLogin {
   readonly parameters: Map<string, string> = new Map();
   cancelKey: BackendCancelKey | null = null;
-  readonly #scram: ScramClient;
+  readonly #credential: BackendCredential;
+  #scramClient: ScramClient | null = null;
   #scramState: 'none' | 'in-progress' | 'verified' = 'none';
 
-  constructor(credential: ScramCredential) {
-    this.#scram = new ScramClient(credential, randomBytes(18).toString('base64'));
+  constructor(credential: BackendCredential) {
+    this.#credential = credential;
+  }
+
+  get #scram(): ScramClient {
+    const credential = this.#credential;
+    if (credential.kind === 'md5' || credential.kind === 'none')
+      throw new LoginRefused({
+        severity: 'FATAL',
+        code: '28000',
+        message: 'the server asks the router for a SCRAM password, but the client logged in with another method',
+        hint: "Put the access rules with md5 and cert before those that match the router's address.",
+      });
+    this.#scramClient ??= new ScramClient(credential, randomBytes(18).toString('base64'));
+    return this.#scramClient;
   }
 
   /**
    * The salt of the role's stored verifier. Null if the server requires no password or has not sent its challenge yet.
    */
   get salt(): ScramSaltAndIterations | null {
-    return this.#scram.saltAndIterations;
+    return this.#scramClient?.saltAndIterations ?? null;
   }
 
   handleMessage(type: number, frame: Buffer): LoginStep {
@@ -97,10 +121,13 @@ export class BackendLogin {
         this.#scram.finish(request.data);
         this.#scramState = 'verified';
         return WAIT;
-      case 'cleartext':
-      case 'md5':
-      case 'unsupported':
-        throw new ProtocolError('the server asks for an authentication other than SCRAM-SHA-256');
+      default: {
+        // A password is never downgraded to MD5 at a server's request.
+        if (request.kind !== 'md5' || this.#credential.kind !== 'md5')
+          throw new ProtocolError('the server asks for an authentication other than SCRAM-SHA-256');
+        const response = computeMd5Response(this.#credential.hash, request.salt);
+        return { kind: 'send', bytes: frontend.encodeSaslResponse(response) };
+      }
     }
   }
 }

@@ -1,8 +1,7 @@
 // Opens the unpooled connections on which the router runs its internal queries.
 
-import type { ScramCredential } from '@understudy/wire';
 import { BackendConnection } from '../backend/connection.ts';
-import { LoginRefused } from '../backend/login.ts';
+import { type BackendCredential, LoginRefused } from '../backend/login.ts';
 import type { ServerAddress } from '../backend/socket.ts';
 import type { RouterOptions } from '../options.ts';
 import type { ClientIdentity } from './pool-users.ts';
@@ -11,7 +10,7 @@ import type { ClientIdentity } from './pool-users.ts';
 interface LoginTarget {
   readonly user: string;
   readonly database: string;
-  readonly credential: ScramCredential;
+  readonly credential: BackendCredential;
 }
 
 type InternalConnectOptions = Pick<RouterOptions, 'serverTls' | 'connectTimeoutMs'> &
@@ -45,7 +44,7 @@ export async function connectAsRouterRole(
 /** Logs in with the first of the role's passwords that the server accepts. */
 export async function tryEachPassword(
   { password, otherPasswords = [] }: Pick<RouterOptions['router'], 'password' | 'otherPasswords'>,
-  logIn: (credential: ScramCredential) => Promise<BackendConnection>,
+  logIn: (credential: BackendCredential) => Promise<BackendConnection>,
 ): Promise<BackendConnection> {
   try {
     return await logIn({ kind: 'password', password });
@@ -62,11 +61,11 @@ const DATABASE_UNAVAILABLE_CODES: ReadonlySet<string> = new Set(['3D000', '42501
 /** Opens an internal connection as a client's role. Used when the router's own role may not connect to the database. */
 export function connectAsClientRole(
   address: ServerAddress,
-  { user, keys }: ClientIdentity,
+  { user, credential }: ClientIdentity,
   database: string,
   options: InternalConnectOptions,
 ): Promise<BackendConnection> {
-  return openInternalConnection(address, { user, database, credential: { kind: 'keys', keys } }, options, {});
+  return openInternalConnection(address, { user, database, credential }, options, {});
 }
 
 function openInternalConnection(

@@ -56,13 +56,16 @@ export async function openPooledConnection(
 ): Promise<BackendConnection> {
   if (role === 'replica' && user.loginBarrier !== null && !(await waitForReplay(server.id, user.loginBarrier)))
     throw new ReplicaLacksRoleChangesError(server.id);
+  const { credential } = user.identity;
+  // Without TLS, a server admits a router that has no password only on its private Unix socket.
+  const prefersSocket = transport === 'unix-socket' || credential.kind === 'none';
   const connection = await BackendConnection.open({
-    address: transport === 'unix-socket' ? server : { host: server.host, port: server.port },
+    address: prefersSocket ? server : { host: server.host, port: server.port },
     member: server.id,
     role,
     term,
     parameters: new Map([['user', user.identity.user], ['database', user.database], ...user.startupParameters]),
-    credential: { kind: 'keys', keys: user.identity.keys },
+    credential,
     tls: options.serverTls,
     connect: options.connect,
     timeoutMs: options.connectTimeoutMs,

@@ -2,23 +2,23 @@
 // share backend connections.
 
 import type { ReadBarrier } from '@understudy/core/routing';
-import type { ScramClientKeys } from '@understudy/wire';
+import type { BackendCredential } from '../backend/login.ts';
 import { LoginDefaults } from './login-defaults.ts';
 import type { LoginProfile } from './login-profile.ts';
 
-/** An authenticated role, and the SCRAM keys with which the proxy logs in to the servers on its behalf. */
+/** An authenticated role, and the credential with which the proxy logs in to the servers on its behalf. */
 export interface ClientIdentity {
   readonly user: string;
-  readonly keys: ScramClientKeys;
+  readonly credential: BackendCredential;
 }
 
 /**
- * A role with its most recently verified SCRAM keys. After a password change, the new keys are also used to open
+ * A role with its most recently verified credential. After a password change, the new one is also used to open
  * connections for clients that logged in earlier.
  */
 interface RoleIdentity {
   readonly user: string;
-  keys: ScramClientKeys;
+  credential: BackendCredential;
 }
 
 /**
@@ -102,7 +102,12 @@ export class PoolUserRegistry {
     profile: LoginProfile,
   ): PoolUser {
     const role = this.#getRoleIdentity(identity, profile);
-    const loginKey = JSON.stringify([identity.user, database, ...startupParameters]);
+    const loginKey = JSON.stringify([
+      identity.user,
+      identity.credential.kind === 'none',
+      database,
+      ...startupParameters,
+    ]);
     const commonFields = {
       identity: role,
       database,
@@ -146,13 +151,13 @@ export class PoolUserRegistry {
     return user;
   }
 
-  #getRoleIdentity({ user, keys }: ClientIdentity, profile: LoginProfile): ClientIdentity {
+  #getRoleIdentity({ user, credential }: ClientIdentity, profile: LoginProfile): ClientIdentity {
     // A role that was dropped and recreated has a new OID. Including the OID keeps clients of the old role from using
-    // the new role's password.
-    const roleKey = `${profile.roleOid} ${user}`;
+    // the new role's password. Clients with a certificate must not replace the password of the others.
+    const roleKey = `${profile.roleOid} ${credential.kind === 'none'} ${user}`;
     let role = this.#roles.get(roleKey);
-    if (role === undefined) setWithEviction(this.#roles, roleKey, (role = { user, keys }));
-    role.keys = keys;
+    if (role === undefined) setWithEviction(this.#roles, roleKey, (role = { user, credential }));
+    role.credential = credential;
     return role;
   }
 }

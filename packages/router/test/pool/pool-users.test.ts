@@ -4,7 +4,7 @@ import { type ClientIdentity, PoolUserRegistry } from '../../src/pool/pool-users
 
 const identity = (user: string, key: number): ClientIdentity => ({
   user,
-  keys: { clientKey: Buffer.alloc(32, key), serverKey: null },
+  credential: { kind: 'md5' as const, hash: String(key) },
 });
 const profile = (change: Partial<LoginProfile> = {}): LoginProfile => ({
   ...UNKNOWN_LOGIN_PROFILE,
@@ -43,14 +43,14 @@ describe('pool users', () => {
     const { users } = open();
     const before = users.resolve(identity('ann', 1), 'db', new Map(), profile());
     users.resolve(identity('ann', 2), 'db', new Map(), profile({ signature: '2' }));
-    expect(before.identity.keys.clientKey[0]).toBe(2);
+    expect(before.identity.credential).toMatchObject({ hash: '2' });
   });
 
   it('the password of a recreated role is not used for clients of the old role', () => {
     const { users } = open();
     const before = users.resolve(identity('ann', 1), 'db', new Map(), profile());
     users.resolve(identity('ann', 2), 'db', new Map(), profile({ signature: '2', roleOid: '11' }));
-    expect(before.identity.keys.clientKey[0]).toBe(1);
+    expect(before.identity.credential).toMatchObject({ hash: '1' });
   });
 
   it('with a login trigger, each client gets its own user', () => {

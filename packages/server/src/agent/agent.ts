@@ -28,6 +28,7 @@ import { PostgresError, type PostgresServer } from '../postgres/index.ts';
 import { WakeSignal } from '../waiting.ts';
 import { ActionExecutor } from './actions/executor.ts';
 import { requireSystemId } from './actions/repair.ts';
+import { AccessRulesSync } from './maintenance/access-sync.ts';
 import { LogAndSlotHousekeeping } from './maintenance/housekeeping.ts';
 import { isOnlyMemberOnHost, ServerMaintenance } from './maintenance/maintenance.ts';
 import { ClusterSettingsSync } from './maintenance/settings-sync.ts';
@@ -98,6 +99,7 @@ export class Agent {
   readonly #maintenance: ServerMaintenance;
   readonly #settingsMonitor: SettingsMonitor;
   readonly #settingsSync: ClusterSettingsSync;
+  readonly #accessSync: AccessRulesSync;
   readonly #peerProbe: PeerReachabilityProbe;
   readonly #sourceMonitor: SourceClusterMonitor;
   readonly #storeClient: AgentStoreClient;
@@ -136,6 +138,7 @@ export class Agent {
       onFileChange: () => this.wake(),
       onError: error => emit('decision', `The cluster's settings could not be applied: ${error.message}`),
     });
+    this.#accessSync = new AccessRulesSync(deps.server, () => this.#wakeup.notify());
     this.#peerProbe = new PeerReachabilityProbe(options.failover, () => this.#wakeup.notify());
     this.#sourceMonitor = new SourceClusterMonitor(
       options.member,
@@ -358,6 +361,7 @@ export class Agent {
     );
     this.#updateIdleMode(now);
     this.#storeClient.publishReport(report, now, this.#extraIdleWaitMs());
+    if (this.#storeClient.state) this.#accessSync.sync(this.#storeClient.state, report);
     const settingsProposal = this.#storeClient.state && this.#settingsSync.sync(this.#storeClient.state, report);
     if (report.server.kind === 'primary' || report.server.kind === 'replica')
       this.#settingsMonitor
@@ -372,6 +376,7 @@ export class Agent {
     );
     const decisions = decideNextActions(view, now);
     if (decisions.some(({ action }) => action.kind !== 'alarm')) this.#idleMode.exit();
+    this.#maintenance.recordAccessProblem(this.#accessSync.describeProblem(view, report));
     this.#maintenance.runIfDue(
       view,
       report,
@@ -411,6 +416,7 @@ export class Agent {
         this.#executor.busy ||
           isSubmittingChange ||
           this.#settingsSync.delaysStart ||
+          this.#accessSync.delaysStart ||
           this.#isObservationOutdatedByLoginError,
       ),
       storeSyncedAtMs: storeConfirmedAtMs,
@@ -471,6 +477,7 @@ export class Agent {
       serverVersion: this.#monitor.observation?.serverVersion ?? null,
       startedAtMs: this.#monitor.observation?.startedAtMs ?? null,
       ...this.#settingsMonitor.reportFields,
+      ...this.#accessSync.reportFields,
       openTerm: server.kind === 'primary' ? this.#localState.confirmedTerm : null,
       openLsn: server.kind === 'primary' ? this.#localState.confirmedBarrierLsn : null,
       xidBoundary: server.kind === 'primary' ? this.#localState.xidBoundary : null,

@@ -1,9 +1,10 @@
 // Assembles the HTTP API as a Hono application: middleware, error handling, health checks and the read-only routes.
 // Operations, the topology, the tour and the dashboard are registered by their own modules.
 
-import { type MemberId, parseBytes, UnderstudyError } from '@understudy/core/cluster';
+import { type MemberId, parseBytes, type Settings, UnderstudyError } from '@understudy/core/cluster';
 import { type Context, Hono, type MiddlewareHandler } from 'hono';
 import { secureHeaders } from 'hono/secure-headers';
+import { addAccessRoutes } from './access.ts';
 import { addDashboardRoutes } from './dashboard.ts';
 import { asUnderstudyError, httpStatusForError, toErrorResponse } from './errors.ts';
 import { createEventStream, DEFAULT_EVENTS_PER_RESPONSE, MAX_EVENTS_PER_RESPONSE } from './events.ts';
@@ -14,7 +15,7 @@ import { FailoverMetrics } from './metrics/failover-metrics.ts';
 import { addOperationRoutes, buildRestartRequest, resolveMemberId, validateRequest } from './operations.ts';
 import { removeUrlPassword } from './redact.ts';
 import { eventsQuerySchema, type PlanQueryParameters, planQuerySchema } from './request-schemas.ts';
-import { isBearerToken, rejectCrossSiteRequests, rejectDnsRebinding, requireToken } from './security.ts';
+import { isBearerToken, isLoopback, rejectCrossSiteRequests, rejectDnsRebinding, requireToken } from './security.ts';
 import { addSettingsRoutes } from './settings.ts';
 import { createStatementSampleStream } from './statements.ts';
 import { addTopologyRoute } from './topology.ts';
@@ -31,6 +32,8 @@ export interface ApiOptions {
    */
   readonly dashboardDirectory: string | null;
   readonly version: string;
+  /** Whether reading needs the token. The default is `auto`. */
+  readonly reads?: Settings['httpReads'];
   /**
    * The local member. A health check applies to this member unless the request names another. If neither is given, the
    * check passes if any member satisfies it.
@@ -53,14 +56,27 @@ export function createApi(facade: ClusterFacade, options: ApiOptions): Hono {
   app.notFound(c => c.json(toErrorResponse(new UnderstudyError('no-such-path', { path: c.req.path })), 404));
 
   addHealthRoutes(app, facade, options.member);
-  addReadRoutes(app, facade, options);
   addTopologyRoute(app, facade);
+  const guardedPaths = listGuardedReadPaths(options);
+  for (const path of guardedPaths) app.get(path, requireToken(facade));
+  addReadRoutes(app, facade, options);
   addOperationRoutes(app, facade);
   addSettingsRoutes(app, facade);
   addExtensionRoutes(app, facade);
+  addAccessRoutes(app, facade);
   addTourRoutes(app, facade);
-  addDashboardRoutes(app, facade, options.dashboardDirectory);
+  addDashboardRoutes(app, facade, options.dashboardDirectory, guardedPaths.length > 0);
   return app;
+}
+
+/**
+ * Load balancers and in-process clients have no token, so the health checks and the topology stay open. By default the
+ * metrics do too, because the token would let a monitoring system change the cluster.
+ */
+function listGuardedReadPaths({ reads = 'auto', host }: ApiOptions): readonly string[] {
+  if (reads === 'open' || (reads === 'auto' && isLoopback(host))) return [];
+  const paths = ['/status', '/samples', '/load', '/history', '/events', '/plan', '/tour'];
+  return reads === 'token' ? [...paths, '/metrics'] : paths;
 }
 
 /** Keeps intermediate caches from serving an outdated cluster state. */

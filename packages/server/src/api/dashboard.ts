@@ -4,14 +4,21 @@ import { existsSync } from 'node:fs';
 import { serveStatic } from '@hono/node-server/serve-static';
 import type { Hono } from 'hono';
 import type { ClusterFacade } from './facade.ts';
+import { requireToken } from './security.ts';
 import type { StatusDocument } from './types.ts';
 
 /** Serves the built dashboard if it exists, and a plain HTML status page otherwise. */
-export function addDashboardRoutes(app: Hono, facade: ClusterFacade, dashboardDirectory: string | null): void {
+export function addDashboardRoutes(
+  app: Hono,
+  facade: ClusterFacade,
+  dashboardDirectory: string | null,
+  needsToken: boolean,
+): void {
   if (dashboardDirectory !== null && existsSync(dashboardDirectory)) {
     app.use('/*', serveStatic({ root: dashboardDirectory }));
     return;
   }
+  if (needsToken) app.get('/', requireToken(facade));
   app.get('/', c => c.html(renderPlainStatusPage(facade.status())));
 }
 

@@ -69,6 +69,7 @@ export interface ClusterFacade {
   plan(request: OperationRequest): Promise<OperationPlanWithWarnings>;
   readonly tour: TourController;
   readonly settings: SettingsController;
+  readonly access: AccessController;
   readonly extensions: ExtensionsController;
   /** The bearer token that operations require. */
   readonly token: string;
@@ -98,6 +99,13 @@ export interface TourController {
   play(chapter: string): Promise<TourChapter>;
   /** Stops the workload and removes everything that the tour created. */
   stop(): Promise<TourStatus>;
+}
+
+/** Reads and replaces the cluster's access rules, as text in the syntax of pg_hba.conf. Null stands for no rules. */
+export interface AccessController {
+  read(): string | null;
+  /** Waits up to `timeoutMs` until every running server has reloaded. Throws `bad-access-rules` and `timed-out`. */
+  replace(text: string | null, isDryRun: boolean, timeoutMs: number): Promise<OperationResult>;
 }
 
 /** Reads and changes the PostgreSQL settings of the cluster. */

@@ -2,6 +2,7 @@
 
 import * as z from 'zod';
 import { addExtensionSchema } from './extensions.ts';
+import { accessChangeSchema } from './access.ts';
 import { HEALTH_CHECKS } from './health.ts';
 import { API_OPERATIONS } from './operations.ts';
 import { PLANNABLE_OPERATIONS } from './request-schemas.ts';
@@ -21,6 +22,7 @@ export const RESPONSE_SCHEMAS: Readonly<Record<string, z.ZodType>> = {
   Plan: schemas.operationPlanResponseSchema,
   Health: schemas.healthResponseSchema,
   Url: schemas.connectionUrlResponseSchema,
+  Access: z.strictObject({ rules: z.string().nullable() }),
   Settings: schemas.settingsResponseSchema,
   StatementStatistics: schemas.statementStatisticsResponseSchema,
   Tour: schemas.tourResponseSchema,
@@ -237,6 +239,19 @@ function operationPaths(): Json {
         summary: 'Install, preload and create an extension.',
         security,
         requestBody: { required: true, content: { 'application/json': { schema: jsonSchema(addExtensionSchema) } } },
+        responses: { 200: jsonResponse('OperationResult', 'Done.'), default: ERROR_RESPONSE },
+      },
+    },
+    '/access': {
+      get: {
+        summary: "The cluster's access rules.",
+        security,
+        responses: { 200: jsonResponse('Access', 'The rules, or null if there are none.'), default: ERROR_RESPONSE },
+      },
+      post: {
+        summary: 'Replace the access rules of all routers and members.',
+        security,
+        requestBody: { required: true, content: { 'application/json': { schema: jsonSchema(accessChangeSchema) } } },
         responses: { 200: jsonResponse('OperationResult', 'Done.'), default: ERROR_RESPONSE },
       },
     },

@@ -42,6 +42,7 @@ export async function loadRouterTls(
   const tlsOptions = {
     ...keyPair,
     clientCa: clientCa === null ? null : readPem(clientCa),
+    isClientCertOptional: tls.clientCert === 'by-rule',
     required: mode === 'require',
   };
   try {

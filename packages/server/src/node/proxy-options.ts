@@ -48,6 +48,7 @@ export function buildProxyOptions(
     lanes: settings.proxy.lanes,
     serverIdleMs: settings.proxy.serverIdleMs,
     serverLifetimeMs: settings.proxy.serverLifetimeMs,
+    trustedProxies: settings.proxy.trustedProxies,
     loginTimeoutMs: settings.proxy.loginTimeoutMs,
     idleTimeoutMs: settings.proxy.idleTimeoutMs,
     idleInTransactionTimeoutMs: settings.proxy.idleInTransactionTimeoutMs,

@@ -466,6 +466,7 @@ export class Supervisor {
     const { settings, version, ports, apiTls, localMember } = this.#options;
     const app = createApi(this.operator, {
       host: settings.httpHost,
+      reads: settings.httpReads,
       dashboardDirectory: dashboardDirectory(),
       version,
       ...(localMember !== null && { member: localMember }),

@@ -29,6 +29,7 @@ import { checkSourceCluster, parseStandbyOfOption, readStandbySourcePassword } f
 import { type InfrastructureProbes, ResourceUsageCache } from '../status/resource-usage-cache.ts';
 import { Tour } from '../tour/tour.ts';
 import { addExtension } from './add-extension.ts';
+import { ClusterAccessController } from './cluster-access.ts';
 import { ClusterSettingsController } from './cluster-settings.ts';
 import { ConnectionUrls } from './connection-urls.ts';
 import { OperationContext, type OperationContextDeps } from './context.ts';
@@ -70,6 +71,7 @@ export interface OperationRunnerDeps extends OperationContextDeps {
 export class OperationRunner implements ClusterFacade {
   readonly tour: Tour;
   readonly settings: ClusterSettingsController;
+  readonly access: ClusterAccessController;
   readonly extensions: ExtensionsController;
   readonly #adoptedServer: AdoptedServer | null;
   readonly #paths: ClusterPaths;
@@ -95,6 +97,10 @@ export class OperationRunner implements ClusterFacade {
     this.settings = new ClusterSettingsController(this.#context, this.#urls, values =>
       validateSettings(deps.installation.provider, deps.installation.account, values),
     );
+    this.access = new ClusterAccessController(this.#context, {
+      superuserRole: () => deps.secrets().superuserRole,
+      canRoutersLogInWithoutPassword: deps.machineTls !== null || (deps.memberPlacement.where === 'here' && this.#adoptedServer === null),
+    });
     this.#primaryChanger = new PrimaryChanger(this.#context, deps.events, () => this.#urls.primaryEndpoint());
     this.#rollingRestart = new RollingRestart(this.#context, this.#primaryChanger);
     this.#resourceUsageCache = new ResourceUsageCache({

@@ -24,6 +24,8 @@ export interface ConnectedClient {
   readonly database: string;
   readonly applicationName: string;
   readonly socket: Socket;
+  /** The client's address and port. */
+  readonly clientAddress: string;
   readonly connectedAtMs: number;
   /** Null for a replication connection. */
   readonly session: Session | null;
@@ -130,9 +132,16 @@ export class ClientRegistry {
 
   *tableRows(): IterableIterator<ClientTableRow> {
     const worker = this.#worker.workerIndex + 1;
-    for (const { user, database, applicationName, socket, connectedAtMs, session } of this.#clients.values()) {
+    for (const {
+      user,
+      database,
+      applicationName,
+      socket,
+      clientAddress,
+      connectedAtMs,
+      session,
+    } of this.#clients.values()) {
       const connectedMs = performance.now() - connectedAtMs;
-      const clientAddress = `${socket.remoteAddress}:${socket.remotePort}`;
       const [state, lastRoute] =
         session === null ? (['replication', ''] as const) : ([session.activity, session.lastRoute] as const);
       yield {

@@ -1,5 +1,6 @@
 // The proxy's options and their defaults.
 
+import { randomBytes } from 'node:crypto';
 import type { ConsistencyLevelName } from '@understudy/core/sql';
 // The supervisor imports this file, and the router's main entry point would make it load the whole router.
 import { DEFAULT_ROUTER_OPTIONS, type RouterOptions } from '@understudy/router/options';
@@ -33,6 +34,10 @@ export interface ProxyOptions extends RouterOptions {
     readonly roles: Readonly<Record<string, ConsistencyLevelName>>;
     readonly databases: Readonly<Record<string, ConsistencyLevelName>>;
   };
+  /** Addresses or networks whose connections begin with a PROXY protocol header. */
+  readonly trustedProxies: readonly string[];
+  /** Seeds the salts that are shown for roles that do not exist. All workers get the same value. */
+  readonly mockSaltSecret: string;
   /** The time limit for a client's login, from the start of the handshake to the end of authentication. */
   readonly loginTimeoutMs: number;
   /**
@@ -54,6 +59,8 @@ export const DEFAULT_PROXY_OPTIONS: Omit<ProxyOptions, 'router'> = {
   secrets: { kind: 'function' },
   tls: null,
   levels: { roles: {}, databases: {} },
+  trustedProxies: [],
+  mockSaltSecret: randomBytes(32).toString('hex'),
   loginTimeoutMs: 60_000,
   failureDelayMs: 250,
   secretTtlMs: 60_000,

@@ -3,6 +3,7 @@
 
 import { type AddressInfo, createServer, type Server, type Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
+import type { AccessRule } from '@understudy/core/cluster';
 import { histogramCount, mergePoolUsage, type RoutableServer } from '@understudy/core/routing';
 import type { RouterEvent, SessionContext, TopologySource } from '@understudy/router';
 import {
@@ -36,6 +37,9 @@ import { createSingleWorkerContext, type WorkerContext } from './workers/worker-
 
 const DRAIN_POLL_MS = 20;
 
+/** Only a cluster that Understudy manages has access rules. */
+type TopologyWithAccessRules = TopologySource & { accessRules?(): readonly AccessRule[] | null };
+
 /** Accepts clients on one port and serves them from the primary and the replicas. */
 export class ProxyServer {
   /**
@@ -43,7 +47,7 @@ export class ProxyServer {
    * the object in place.
    */
   readonly #options: ProxyOptions;
-  readonly #topologySource: TopologySource;
+  readonly #topologySource: TopologyWithAccessRules;
   readonly #onEvent: (event: RouterEvent) => void;
   readonly #stats: RouterCounters = new RouterCounters();
   /** Samples the routed statements while a user is watching them. */
@@ -60,7 +64,7 @@ export class ProxyServer {
 
   constructor(
     options: ProxyOptions,
-    topologySource: TopologySource,
+    topologySource: TopologyWithAccessRules,
     onEvent: (event: RouterEvent) => void = () => undefined,
     workerContext: WorkerContext = createSingleWorkerContext(),
   ) {
@@ -103,11 +107,13 @@ export class ProxyServer {
       this.#options,
       () => router.serverAddresses,
       loginLookup,
+      message => this.#onEvent({ kind: 'warning', message }),
     );
     const acceptor = new ClientAcceptor({
       options: this.#options,
       tls: this.#options.tls === null ? null : await ClientTls.create(this.#options.tls),
       verifiers,
+      accessRules: () => this.#topologySource.accessRules?.() ?? null,
       clients: this.#clients,
       onRefusedLogin: (address, user) => {
         this.#stats.refusedLogins += 1;
@@ -333,7 +339,7 @@ export class ProxyServer {
       buffered: unreadBytes,
       server: primary.server,
       parameters,
-      credential: { kind: 'keys', keys: identity.keys },
+      credential: identity.credential,
       tls: this.#options.serverTls,
       timeoutMs: this.#options.connectTimeoutMs,
     });
@@ -344,7 +350,7 @@ export class ProxyServer {
 }
 
 function toClientInfo(
-  { socket, identity, parameters }: AuthenticatedClient,
+  { socket, address, identity, parameters }: AuthenticatedClient,
   cancelKey: ConnectedClient['cancelKey'],
 ): Omit<ConnectedClient, 'session' | 'end'> {
   return {
@@ -353,6 +359,7 @@ function toClientInfo(
     database: parameters.get('database') ?? identity.user,
     applicationName: parameters.get('application_name') ?? '',
     socket,
+    clientAddress: `${address.host}:${address.port}`,
     connectedAtMs: performance.now(),
   };
 }

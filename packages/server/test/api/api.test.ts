@@ -587,6 +587,7 @@ describe('the OpenAPI document', () => {
           '/move': { from: 'n2', to: 'n4' },
           '/demote': { standbyOf: 'host=a' },
           '/extensions': { name: 'vector' },
+          '/access': { rules: null },
           '/settings': { changes: { jit: 'off' } },
         };
         const body = content[path] && method === 'post' ? { body: JSON.stringify(content[path]) } : {};

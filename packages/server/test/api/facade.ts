@@ -152,6 +152,11 @@ export class FakeClusterFacade implements ClusterFacade {
     change: async () => ({ message: 'Changed.', member: null, term: 1 }),
   };
 
+  readonly access: ClusterFacade['access'] = {
+    read: () => null,
+    replace: async () => ({ message: 'Changed.', member: null, term: 1 }),
+  };
+
   readonly tour: TourController = {
     status: () => TOUR,
     start: async () => ({ ...TOUR, state: 'on' }),

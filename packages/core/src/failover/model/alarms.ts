@@ -49,6 +49,7 @@ export type ServerProblemAlarmCode =
   | 'tablespace-shared'
   | 'collation-changed'
   | 'settings-differ'
+  | 'access-differs'
   | 'vacuum-held-back'
   | 'slot-invalidated'
   | 'slot-handover-impossible'
@@ -212,6 +213,10 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
     sentence: 'This replica would answer some queries differently from the primary, so it gets no reads.',
     remedy:
       '`understudy config diff` shows the values. `understudy config set NAME VALUE` gives all members the same one; a few settings then need `understudy restart`.',
+  },
+  'access-differs': {
+    sentence: 'A rule in the pg_hba.conf of one member does not hold for the cluster, or is lost at a failover.',
+    remedy: 'Give the rules to the cluster with `understudy access set FILE`, or undo the edit.',
   },
   'vacuum-held-back': {
     sentence: 'Dead rows cannot be removed, so tables and indexes grow and queries get slower.',

@@ -125,6 +125,11 @@ export class ServerMaintenance {
     else this.#lockedOutSinceMs ??= this.#deps.now();
   }
 
+  /** Records why the local pg_hba.conf does not hold for the cluster, or null if it does. */
+  recordAccessProblem(description: string | null): void {
+    this.#problems.update('access-differs', description);
+  }
+
   /**
    * Makes the next `runIfDue` check and restore the managed objects. Call this when their desired state has changed.
    */

@@ -94,6 +94,11 @@ export class ApiClient {
     return (await this.#getJson(path, PLAN_TIMEOUT_MS)) as StatementStatisticsResponse;
   }
 
+  /** Returns the text of the access rules, or null if the cluster has none. */
+  async accessRules(): Promise<string | null> {
+    return ((await this.#getJson('/access')) as { readonly rules: string | null }).rules;
+  }
+
   async tour(): Promise<TourStatus> {
     return (await this.#getJson('/tour')) as TourStatus;
   }

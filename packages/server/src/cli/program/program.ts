@@ -3,6 +3,7 @@
 import type { ExitCode } from '@understudy/core/cluster';
 import { Command } from 'commander';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
+import { addAccessCommands } from './access.ts';
 import { addBackupCommands } from './backups.ts';
 import { addConfigCommands, addExtensionCommands } from './config.ts';
 import type { CommandLoader } from './define.ts';
@@ -39,6 +40,7 @@ export function createProgram(context: CommandContext, onExit: ExitCodeListener,
   addOperationCommands(program, define);
   addConfigCommands(program, define);
   addExtensionCommands(program, define);
+  addAccessCommands(program, define);
   addMultiMachineCommands(program, define);
   addBackupCommands(program, define);
   addUtilityCommands(program, define);
@@ -57,7 +59,7 @@ function addCommonOptions(command: Command): Command {
     .option('--data <dir>', 'directory of the cluster (default: ./understudy-data)')
     .option(
       '--url <url>',
-      'HTTP API of a cluster on other machines, e.g. https://10.0.0.1:8008; commands that change it need UNDERSTUDY_TOKEN',
+      'HTTP API of a cluster on other machines, e.g. https://10.0.0.1:8008; its token goes in UNDERSTUDY_TOKEN',
     )
     .option('--ca <file>', 'PEM file of the certificate authority for the API at --url (default: UNDERSTUDY_CA)')
     .option('--json', 'machine-readable output on stdout; errors as one JSON line on stderr');

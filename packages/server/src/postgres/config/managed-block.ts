@@ -1,18 +1,18 @@
 // Edits a block of Understudy's lines, delimited by marker comments, inside a configuration file that belongs to the
 // user.
 
-const BEGIN = '# >>> Understudy';
-const END = '# <<< Understudy';
+const DEFAULT_NAME = 'Understudy';
 
-/** Returns `text` with `lines` as a marked block at its front or end, replacing any existing block. Pure. */
+/** Returns `text` with `lines` as a marked block at its front or end, replacing any block of that name. Pure. */
 export function withManagedBlock(
   text: string,
   position: 'front' | 'end',
   description: string,
   lines: readonly string[],
+  name: string = DEFAULT_NAME,
 ): string {
-  const rest = withoutManagedBlock(text);
-  const block = `${BEGIN}: ${description}\n${lines.map(line => `${line}\n`).join('')}${END}\n`;
+  const rest = withoutManagedBlock(text, name);
+  const block = `# >>> ${name}: ${description}\n${lines.map(line => `${line}\n`).join('')}# <<< ${name}\n`;
   if (position === 'front') return `${block}${rest}`;
   return `${rest}${rest === '' || rest.endsWith('\n') ? '' : '\n'}${block}`;
 }
@@ -21,12 +21,12 @@ export function withManagedBlock(
  * Returns `text` without the marked block. Pure. A begin marker without an end marker is removed alone, because the
  * lines after it may be the user's.
  */
-export function withoutManagedBlock(text: string): string {
+export function withoutManagedBlock(text: string, name: string = DEFAULT_NAME): string {
   const outsideLines: string[] = [];
   let blockStart: number | null = null;
   for (const line of text.split('\n')) {
-    if (line.startsWith(BEGIN)) blockStart = outsideLines.length;
-    else if (line.startsWith(END)) {
+    if (line.startsWith(`# >>> ${name}`)) blockStart = outsideLines.length;
+    else if (line.startsWith(`# <<< ${name}`)) {
       outsideLines.length = blockStart ?? outsideLines.length;
       blockStart = null;
     } else outsideLines.push(line);

@@ -11,6 +11,7 @@ import { AGENT_ROLE, ROUTER_ROLE } from '../client/credentials.ts';
 import { type AdoptionRecord, readAdoptionRecord, removeAdoptionRecord } from '../config/adoption-record.ts';
 import { renderAutoConfForUnmanagedServer } from '../config/auto-conf.ts';
 import { withManagedBlock, withoutManagedBlock } from '../config/managed-block.ts';
+import { withoutAccessBlock } from '../config/member-hba.ts';
 import { removePassfiles } from '../config/passfile.ts';
 import { rewriteFileAtomically } from '../config/rewrite-file.ts';
 import { INHERITED_SETTINGS_FILE, REPLICATION_ROLE, type Upstream } from '../config/settings.ts';
@@ -87,7 +88,7 @@ export async function removeManagedFiles({ paths }: ServerSpec): Promise<void> {
   if (record !== null) {
     await editFile(record.hbaFile, text =>
       withManagedBlock(
-        text,
+        withoutAccessBlock(text),
         'front',
         LEFTOVER_HBA_BLOCK_COMMENT,
         managedHbaLines({ replicationAuth: 'password', roles: [REPLICATION_ROLE] }),
@@ -152,7 +153,7 @@ async function removeManagedConfig(
     const roles = [REPLICATION_ROLE, AGENT_ROLE, credentials.superuserRole, ROUTER_ROLE];
     await editFile(record.hbaFile, text =>
       withManagedBlock(
-        text,
+        withoutAccessBlock(text),
         'front',
         LEFTOVER_HBA_BLOCK_COMMENT,
         managedHbaLines({ replicationAuth: 'password', roles }),
@@ -170,6 +171,7 @@ async function removeManagedConfig(
   // have. Fall back to passwords.
   if (settings.tlsDirectory !== null)
     await writeFileAtomically(account, join(paths.dataDirectory, 'pg_hba.conf'), renderHba('password'));
+  else await editFile(paths.hbaFile, withoutAccessBlock);
 }
 
 /**

@@ -1,19 +1,22 @@
-// Authenticates a client with SCRAM-SHA-256. The exchange reveals the client's SCRAM ClientKey, which the proxy then
-// uses to log in to the PostgreSQL servers as that client.
+// Authenticates a client, and obtains the credential with which the proxy then logs in to the PostgreSQL servers as that
+// client. A SCRAM-SHA-256 exchange reveals the client's ClientKey. For MD5, the stored hash is the credential.
 
-import { randomBytes } from 'node:crypto';
+import { randomBytes, timingSafeEqual } from 'node:crypto';
 import type { Socket } from 'node:net';
 import { TLSSocket } from 'node:tls';
-import type { ClientIdentity, LoginProfile } from '@understudy/router';
+import type { BackendCredential, ClientIdentity, LoginProfile } from '@understudy/router';
 import { authUnavailableError, protocolViolationError, readNextSocketChunk } from '@understudy/router';
 import {
   backend,
+  computeMd5Response,
   FRAME_HEADER_BYTES,
   FrontendMessageType,
   frontend,
   ProtocolError,
+  type ScramSecret,
   ScramServer,
 } from '@understudy/wire';
+import { type AuthenticationMethod, accessDeniedError, type LoginRequest } from './access-check.ts';
 import type { ScramVerifierStore } from './verifier-store.ts';
 
 /** No legitimate password message is larger than this. */
@@ -29,43 +32,69 @@ export interface AuthenticationResult {
 }
 
 /**
- * Runs the SCRAM exchange for `user`. Returns `refused` for a wrong password, and null if the client disconnects, as
+ * Runs the exchange of `method`. Returns `refused` for a wrong password, and null if the client disconnects, as
  * psql does when it has no password yet.
  *
  * @param certificateBinding Channel binding data for TLS connections, or null to offer no channel binding.
  * @throws RouterFailure on a protocol violation, or if the role's verifier cannot be looked up.
  */
 export async function authenticateClient(
-  socket: Socket,
-  { user, database }: { readonly user: string; readonly database: string },
+  { socket, user, database }: LoginRequest,
+  method: AuthenticationMethod,
   verifiers: ScramVerifierStore,
   certificateBinding: Buffer | null,
   buffered: Buffer,
 ): Promise<AuthenticationResult | 'refused' | null> {
   const messages = new PasswordMessageReader(socket, buffered);
-  const channelBinding = socket instanceof TLSSocket ? certificateBinding : null;
-  const { secret, connectionLimit, login } = await verifiers.lookup(user, database).catch((error: Error) => {
+  const role = await verifiers.lookup(user, database).catch((error: Error) => {
     throw authUnavailableError(error.message);
   });
+  if (method === 'cert' && !role.exists) throw accessDeniedError(`role "${user}" does not exist`);
+  if (method === 'scram-sha-256' && role.md5Hash !== null) verifiers.warnAboutMd5Role(user);
+  const exchange = async (): Promise<ExchangeOutcome> => {
+    if (method === 'cert') return { kind: 'none' };
+    // As in PostgreSQL, `md5` uses SCRAM unless the role's password is stored as an MD5 hash.
+    if (method === 'md5' && role.md5Hash !== null) return await exchangeMd5(socket, messages, role.md5Hash);
+    return await exchangeScram(socket, messages, role.secret, socket instanceof TLSSocket ? certificateBinding : null);
+  };
+  const credential = await exchange().catch((error: unknown) => {
+    throw error instanceof ProtocolError ? protocolViolationError(error.message) : error;
+  });
+  if (credential === null || credential === 'refused') return credential;
+  socket.write(backend.AUTHENTICATION_OK);
+  const { login, connectionLimit } = role;
+  return { identity: { user, credential }, login, connectionLimit, unreadBytes: messages.unreadBytes() };
+}
+
+type ExchangeOutcome = BackendCredential | 'refused' | null;
+
+async function exchangeScram(
+  socket: Socket,
+  messages: PasswordMessageReader,
+  secret: ScramSecret,
+  channelBinding: Buffer | null,
+): Promise<ExchangeOutcome> {
   const scramServer = new ScramServer(secret, randomBytes(18).toString('base64'), channelBinding);
-  try {
-    socket.write(backend.encodeAuthenticationSasl(ScramServer.mechanisms(channelBinding)));
-    const clientFirstMessage = await messages.next();
-    if (clientFirstMessage === null) return null;
-    const { mechanism, data } = frontend.readSaslInitialResponse(clientFirstMessage);
-    socket.write(backend.encodeAuthenticationSaslContinue(scramServer.challenge(mechanism, data)));
-    const clientFinalMessage = await messages.next();
-    if (clientFinalMessage === null) return null;
-    const outcome = scramServer.verify(frontend.readSaslResponse(clientFinalMessage));
-    if (outcome.kind === 'refused') return 'refused';
-    socket.write(
-      Buffer.concat([backend.encodeAuthenticationSaslFinal(outcome.serverFinal), backend.AUTHENTICATION_OK]),
-    );
-    return { identity: { user, keys: outcome.keys }, login, connectionLimit, unreadBytes: messages.unreadBytes() };
-  } catch (error) {
-    if (error instanceof ProtocolError) throw protocolViolationError(error.message);
-    throw error;
-  }
+  socket.write(backend.encodeAuthenticationSasl(ScramServer.mechanisms(channelBinding)));
+  const clientFirstMessage = await messages.next();
+  if (clientFirstMessage === null) return null;
+  const { mechanism, data } = frontend.readSaslInitialResponse(clientFirstMessage);
+  socket.write(backend.encodeAuthenticationSaslContinue(scramServer.challenge(mechanism, data)));
+  const clientFinalMessage = await messages.next();
+  if (clientFinalMessage === null) return null;
+  const outcome = scramServer.verify(frontend.readSaslResponse(clientFinalMessage));
+  if (outcome.kind === 'refused') return 'refused';
+  socket.write(backend.encodeAuthenticationSaslFinal(outcome.serverFinal));
+  return { kind: 'keys', keys: outcome.keys };
+}
+
+async function exchangeMd5(socket: Socket, messages: PasswordMessageReader, hash: string): Promise<ExchangeOutcome> {
+  const salt = randomBytes(4);
+  socket.write(backend.encodeAuthenticationMd5(salt));
+  const message = await messages.next();
+  if (message === null) return null;
+  const [response, expected] = [message.subarray(FRAME_HEADER_BYTES), computeMd5Response(hash, salt)];
+  return response.length === expected.length && timingSafeEqual(response, expected) ? { kind: 'md5', hash } : 'refused';
 }
 
 /** Reads password messages from a client, and rejects all other messages. */

@@ -3,12 +3,14 @@
 
 import type { Socket } from 'node:net';
 import { performance } from 'node:perf_hooks';
+import type { AccessRule } from '@understudy/core/cluster';
 import type { ClientIdentity, LoginProfile } from '@understudy/router';
 import {
   invalidStartupParameterError,
   type LoginSettingsResult,
   missingUserError,
   noServerAvailableError,
+  protocolViolationError,
   RouterFailure,
   resolveLoginSettings,
   roleConnectionLimitError,
@@ -16,18 +18,22 @@ import {
   tooManyFailedLoginsError,
   wrongPasswordError,
 } from '@understudy/router';
-import { type BackendCancelKey, backend, negotiateProtocol } from '@understudy/wire';
+import { type BackendCancelKey, backend, negotiateProtocol, ProtocolError } from '@understudy/wire';
 import { sleep } from '../../waiting.ts';
 import type { ProxyOptions } from '../options.ts';
+import { checkAccess, type LoginRequest } from './access-check.ts';
+import { isInNetwork, normalizeAddress } from './addresses.ts';
 import { type AuthenticationResult, authenticateClient } from './authenticate.ts';
 import type { ClientTls } from './client-tls.ts';
 import { type HandshakeResult, performHandshake } from './handshake.ts';
 import { DEFAULT_LOGIN_THROTTLE, LoginThrottle } from './login-throttle.ts';
+import { type ClientAddress, readProxyHeader } from './proxy-protocol.ts';
 import type { ScramVerifierStore } from './verifier-store.ts';
 
 /** A client that has authenticated. */
 export interface AuthenticatedClient {
   readonly socket: Socket;
+  readonly address: ClientAddress;
   readonly identity: ClientIdentity;
   /** The server-side properties of the client's role and database, such as their default settings. */
   readonly login: LoginProfile;
@@ -63,6 +69,8 @@ export interface ClientAcceptorOptions {
   readonly options: ProxyOptions;
   readonly tls: ClientTls | null;
   readonly verifiers: ScramVerifierStore;
+  /** Returns the cluster's current access rules, or null if it has none. Throws if they are not known. */
+  readonly accessRules: () => readonly AccessRule[] | null;
   /** Current client counts, in total and by role. */
   readonly clients: { readonly totalAcrossWorkers: number; countByRole(user: string): Promise<number> };
   readonly onRefusedLogin: (address: string, user: string) => void;
@@ -75,14 +83,16 @@ export class ClientAcceptor {
   readonly #verifiers: ScramVerifierStore;
   readonly #clients: ClientAcceptorOptions['clients'];
   readonly #onRefusedLogin: ClientAcceptorOptions['onRefusedLogin'];
+  readonly #accessRules: ClientAcceptorOptions['accessRules'];
   readonly #throttle: LoginThrottle;
   /** Connections that have not finished logging in, oldest first. */
   readonly #pendingLogins = new Set<Socket>();
 
-  constructor({ options, tls, verifiers, clients, onRefusedLogin }: ClientAcceptorOptions) {
+  constructor({ options, tls, verifiers, accessRules, clients, onRefusedLogin }: ClientAcceptorOptions) {
     this.#options = options;
     this.#tls = tls;
     this.#verifiers = verifiers;
+    this.#accessRules = accessRules;
     this.#clients = clients;
     this.#onRefusedLogin = onRefusedLogin;
     this.#throttle = new LoginThrottle({ ...DEFAULT_LOGIN_THROTTLE, delayMs: options.failureDelayMs });
@@ -97,8 +107,17 @@ export class ClientAcceptor {
     this.#pendingLogins.add(socket);
     const timer = setTimeout(() => socket.destroy(), this.#options.loginTimeoutMs);
     try {
-      const handshake = await performHandshake(socket, this.#tls);
-      return handshake.kind === 'startup' ? await this.#login(handshake) : toAcceptResult(handshake);
+      const peer = { host: normalizeAddress(socket.remoteAddress ?? ''), port: socket.remotePort ?? 0 };
+      const header = this.#options.trustedProxies.some(network => isInNetwork(peer.host, network))
+        ? await readProxyHeader(socket)
+        : { source: null, unreadBytes: Buffer.alloc(0) };
+      if (header === null) return CLOSED;
+      const handshake = await performHandshake(socket, this.#tls, header.unreadBytes);
+      if (handshake.kind !== 'startup') return toAcceptResult(handshake);
+      return await this.#login(handshake, header.source ?? peer);
+    } catch (error) {
+      if (!(error instanceof ProtocolError)) throw error;
+      return toAcceptResult({ kind: 'refused', socket, failure: protocolViolationError(error.message) });
     } finally {
       clearTimeout(timer);
       this.#pendingLogins.delete(socket);
@@ -116,7 +135,10 @@ export class ClientAcceptor {
     if (oldest !== undefined) this.#pendingLogins.delete(oldest);
   }
 
-  async #login(handshake: Extract<HandshakeResult, { kind: 'startup' }>): Promise<AcceptResult> {
+  async #login(
+    handshake: Extract<HandshakeResult, { kind: 'startup' }>,
+    address: ClientAddress,
+  ): Promise<AcceptResult> {
     const { socket, parameters } = handshake;
     try {
       const negotiated = negotiateProtocol(handshake.protocolMinorVersion, parameters);
@@ -127,7 +149,11 @@ export class ClientAcceptor {
       if (user === undefined || user === '') throw missingUserError();
       if (this.#clients.totalAcrossWorkers >= this.#options.maxClients + MAX_RESERVED_SLOTS)
         throw tooManyClientsError();
-      const result = await this.#authenticate(socket, user, parameters.get('database') ?? user, handshake.unreadBytes);
+      // PostgreSQL also takes an empty name to mean the role's name.
+      const database = parameters.get('database') || user;
+      const isPhysicalReplication = kind === 'replication' && parameters.get('replication') !== 'database';
+      const request = { socket, host: address.host, user, database, isPhysicalReplication };
+      const result = await this.#authenticate(request, handshake.unreadBytes);
       if (result === null) return CLOSED;
       const { identity, login, unreadBytes, connectionLimit } = result;
       if (
@@ -143,6 +169,7 @@ export class ClientAcceptor {
       return {
         kind,
         socket,
+        address,
         identity,
         login,
         protocolMinorVersion,
@@ -168,17 +195,13 @@ export class ClientAcceptor {
     this.#throttle.recordFailure(address, user, performance.now());
   }
 
-  async #authenticate(
-    socket: Socket,
-    user: string,
-    database: string,
-    buffered: Buffer,
-  ): Promise<AuthenticationResult | null> {
-    const address = socket.remoteAddress ?? '';
+  async #authenticate(request: LoginRequest, buffered: Buffer): Promise<AuthenticationResult | null> {
+    const { host: address, user } = request;
     if (this.#throttle.isBlocked(address, user, performance.now())) throw tooManyFailedLoginsError();
+    const method = await checkAccess(this.#accessRules(), request, role => this.#verifiers.lookupGroups(role));
     const result = await authenticateClient(
-      socket,
-      { user, database },
+      request,
+      method,
       this.#verifiers,
       this.#tls?.channelBinding ?? null,
       buffered,

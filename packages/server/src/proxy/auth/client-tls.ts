@@ -9,7 +9,9 @@ export interface ClientTlsOptions {
   readonly key: string;
   /** CAs for client certificates (mutual TLS), or null to request none. */
   readonly clientCa: string | null;
-  /** If true, clients without TLS are refused. They are also refused whenever `clientCa` is set. */
+  /** If true, a client may connect without a valid certificate, unless its access rule asks for one. */
+  readonly isClientCertOptional?: boolean;
+  /** If true, clients without TLS are refused. They are also refused whenever they need a certificate. */
   readonly required: boolean;
 }
 
@@ -24,8 +26,10 @@ export class ClientTls {
   readonly #server: Server;
   readonly #pendingHandshakes = new Map<string, (tlsSocket: TLSSocket) => void>();
 
-  private constructor({ cert, key, clientCa, required }: ClientTlsOptions, channelBinding: Buffer | null) {
-    this.required = required || clientCa !== null;
+  private constructor(options: ClientTlsOptions, channelBinding: Buffer | null) {
+    const { cert, key, clientCa, required, isClientCertOptional = false } = options;
+    const rejectUnauthorized = clientCa !== null && !isClientCertOptional;
+    this.required = required || rejectUnauthorized;
     this.channelBinding = channelBinding;
     // This server never listens. It only performs handshakes and rejects clients without a valid certificate.
     this.#server = createServer({
@@ -34,7 +38,7 @@ export class ClientTls {
       minVersion: 'TLSv1.2',
       ALPNProtocols: ['postgresql'],
       pauseOnConnect: true,
-      ...(clientCa === null ? {} : { ca: clientCa, requestCert: true, rejectUnauthorized: true }),
+      ...(clientCa === null ? {} : { ca: clientCa, requestCert: true, rejectUnauthorized }),
     });
     this.#server.on('secureConnection', tlsSocket =>
       this.#pendingHandshakes.get(connectionKey(tlsSocket))?.(tlsSocket),

@@ -38,10 +38,17 @@ export type HandshakeResult =
 const ENCRYPTION_DENIED = Buffer.from('N');
 const SSL_ACCEPTED = Buffer.from('S');
 
-/** Negotiates TLS and reads the startup message or cancel request. The caller is responsible for the timeout. */
-export async function performHandshake(plainSocket: Socket, tls: ClientTls | null): Promise<HandshakeResult> {
+/**
+ * Negotiates TLS and reads the startup message or cancel request. `buffered` holds bytes that were already read. The
+ * caller is responsible for the timeout.
+ */
+export async function performHandshake(
+  plainSocket: Socket,
+  tls: ClientTls | null,
+  buffered: Buffer,
+): Promise<HandshakeResult> {
   let socket = plainSocket;
-  let data: Buffer = Buffer.alloc(0);
+  let data = buffered;
   /** Each kind of encryption request is allowed only once, so that a client cannot loop forever. */
   const seenRequests = new Set<string>();
   for (;;) {

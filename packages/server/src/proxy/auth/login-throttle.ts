@@ -1,5 +1,7 @@
 // Slows down password guessing with exponential backoff on failed logins.
 
+import { toCustomerNetwork } from './addresses.ts';
+
 /** Parameters of the login throttle. Times are in milliseconds. */
 export interface LoginThrottleOptions {
   /**
@@ -69,15 +71,6 @@ export class LoginThrottle {
   }
 }
 
-/**
- * Returns the key of the bucket for an address and a role. An IPv6 address is cut to its first four colon-separated
- * fields, which approximates the /64 prefix (a single customer usually has the whole prefix).
- *
- * `::` is not expanded. If `::` falls within the prefix, as in `2001:db8::1`, addresses in the same /64 can get
- * different keys.
- */
 function bucketKey(address: string, user: string): string {
-  const unmappedAddress = address.startsWith('::ffff:') ? address.slice(7) : address;
-  const network = unmappedAddress.includes(':') ? unmappedAddress.split(':').slice(0, 4).join(':') : unmappedAddress;
-  return `${network} ${user}`;
+  return `${toCustomerNetwork(address)} ${user}`;
 }

@@ -3,14 +3,14 @@
 import { connect, type Socket } from 'node:net';
 import { Transform } from 'node:stream';
 import type { ServerAddress } from '@understudy/router';
-import { BackendLogin, type BackendTlsCredentials, startBackendTls } from '@understudy/router';
-import { encodeStartupMessage, FrameScanner, frontend, type ScramCredential } from '@understudy/wire';
+import { type BackendCredential, BackendLogin, type BackendTlsCredentials, startBackendTls } from '@understudy/router';
+import { encodeStartupMessage, FrameScanner, frontend } from '@understudy/wire';
 
 /** How to log in to the primary as the client. */
 interface PrimaryLogin {
   readonly server: ServerAddress;
   readonly parameters: ReadonlyMap<string, string>;
-  readonly credential: ScramCredential;
+  readonly credential: BackendCredential;
   /** Null for an unencrypted connection. */
   readonly tls: BackendTlsCredentials | null;
   readonly timeoutMs: number;
@@ -89,7 +89,12 @@ async function enableSlotFailover(login: PrimaryLogin, slot: string): Promise<vo
 
 /** `messagesForClient` has everything after authentication: parameters, the cancel key and ReadyForQuery. */
 async function logIn(request: PrimaryLogin): Promise<{ server: Socket; messagesForClient: readonly Buffer[] }> {
-  const plainSocket = connect({ host: request.server.host, port: request.server.port, noDelay: true, keepAlive: true });
+  const { host, port, socket: path } = request.server;
+  // Without TLS, a server admits a router that has no password only on its private Unix socket.
+  const plainSocket =
+    request.credential.kind === 'none' && path !== undefined
+      ? connect({ path })
+      : connect({ host, port, noDelay: true, keepAlive: true });
   const login = new BackendLogin(request.credential);
   const timer = setTimeout(
     () => plainSocket.destroy(new Error('the server did not answer the login in time')),

@@ -1,6 +1,6 @@
 // Looks up the SCRAM verifiers against which the proxy authenticates clients, like PgBouncer's auth_query.
 
-import { createHash, randomBytes } from 'node:crypto';
+import { createHmac } from 'node:crypto';
 import { performance } from 'node:perf_hooks';
 import type { BackendConnection, ServerAddress } from '@understudy/router';
 import {
@@ -10,7 +10,8 @@ import {
   parseLoginProfile,
   UNKNOWN_LOGIN_PROFILE,
 } from '@understudy/router';
-import { parseScramVerifier, type ScramSecret, type ScramVerifier } from '@understudy/wire';
+import { isMd5Hash, parseScramVerifier, type ScramSecret, type ScramVerifier } from '@understudy/wire';
+import { ROUTER_ROLE } from '../../postgres/client/credentials.ts';
 import type { ProxyOptions } from '../options.ts';
 import { deriveVerifierWithServerSalt } from './derive-verifier.ts';
 import type { LoginLookup } from './login-lookup.ts';
@@ -32,13 +33,13 @@ const roleAndDatabaseFromClause = (user: string, database: string): string =>
 
 /**
  * Builds the query for a role's verifier. All names are schema-qualified, so that objects planted in another schema are
- * never called. A role whose password has expired returns no row. NOLOGIN is left for the server to report. As in
+ * never called. An expired password is returned as null. NOLOGIN is left for the server to report. As in
  * PostgreSQL, CONNECTION LIMIT does not apply to superusers.
  */
 const verifierQuery = (user: string, database: string, kind: 'function' | 'catalog'): string =>
-  `SELECT s.verifier, CASE WHEN r.rolsuper THEN -1 ELSE r.rolconnlimit END, ${LOGIN_PROFILE_COLUMNS}
-     FROM ${VERIFIER_FROM_ITEMS[kind](quoteUntrusted(user))} AS s, ${roleAndDatabaseFromClause(user, database)}
-      AND (s.valid_until IS NULL OR s.valid_until OPERATOR(pg_catalog.>) pg_catalog.now())`;
+  `SELECT CASE WHEN s.valid_until IS NULL OR s.valid_until OPERATOR(pg_catalog.>) pg_catalog.now() THEN s.verifier END,
+       CASE WHEN r.rolsuper THEN -1 ELSE r.rolconnlimit END, ${LOGIN_PROFILE_COLUMNS}
+     FROM ${VERIFIER_FROM_ITEMS[kind](quoteUntrusted(user))} AS s, ${roleAndDatabaseFromClause(user, database)}`;
 
 const loginProfileQuery = (user: string, database: string): string =>
   `SELECT ${LOGIN_PROFILE_COLUMNS} FROM ${roleAndDatabaseFromClause(user, database)}`;
@@ -50,21 +51,32 @@ function quoteUntrusted(text: string): string {
 
 /** A role's verifier and login properties, as stored on the servers. */
 interface RoleRecord {
-  readonly verifier: ScramVerifier;
+  /** At most one of `verifier` and `md5Hash` is set. */
+  readonly verifier: ScramVerifier | null;
+  readonly md5Hash: string | null;
   readonly connectionLimit: number;
   readonly login: LoginProfile;
 }
 
 interface CacheEntry {
   readonly role: RoleRecord | null;
-  /** The password from which the verifier was derived. Set only if passwords come from a users file. */
-  readonly password?: string;
   readonly atMs: number;
 }
 
+/** A verifier that was derived from a password in the users file. It is null if the servers rejected the password. */
+interface DerivedVerifier {
+  readonly password: string;
+  readonly verifier: ScramVerifier | null;
+  readonly atMs: number;
+}
+
+const MAX_MD5_WARNINGS = 20;
+
 /** The secret that a client is authenticated against, with the role's connection limit and login properties. */
 export interface RoleLookupResult {
+  readonly exists: boolean;
   readonly secret: ScramSecret;
+  readonly md5Hash: string | null;
   /** The role's connection limit, or -1 for none. */
   readonly connectionLimit: number;
   readonly login: LoginProfile;
@@ -81,15 +93,21 @@ export class ScramVerifierStore {
     string,
     { readonly result: Promise<RoleRecord | null>; next: Promise<RoleRecord | null> | null }
   >();
-  /**
-   * Seeds the mock salt of nonexistent roles. Like a real salt, a mock salt must be the same on every login attempt.
-   */
-  readonly #mockSecret: Buffer = randomBytes(32);
+  /** By role. The users file limits the size. */
+  readonly #derivedVerifiers = new Map<string, DerivedVerifier>();
+  readonly #md5RolesWarnedAbout = new Set<string>();
+  readonly #onWarning: (message: string) => void;
   #connection: BackendConnection | null = null;
   readonly #pendingConnects = new Set<AbortController>();
   #term = 0;
 
-  constructor(options: ProxyOptions, servers: () => readonly ServerAddress[], lookup: LoginLookup) {
+  constructor(
+    options: ProxyOptions,
+    servers: () => readonly ServerAddress[],
+    lookup: LoginLookup,
+    onWarning: (message: string) => void = () => undefined,
+  ) {
+    this.#onWarning = onWarning;
     this.#lookup = lookup;
     this.#options = options;
     this.#servers = servers;
@@ -104,12 +122,44 @@ export class ScramVerifierStore {
     const role = await this.#lookupCoalesced(user, database).catch((error: unknown) =>
       this.#getCachedOrThrow(user, database, error as Error),
     );
-    if (role !== null) {
-      const { verifier, connectionLimit, login } = role;
-      return { secret: { kind: 'verifier', verifier }, connectionLimit, login };
-    }
-    const salt = createHash('sha256').update(this.#mockSecret).update(user).digest().subarray(0, 16);
-    return { secret: { kind: 'mock', salt }, connectionLimit: -1, login: UNKNOWN_LOGIN_PROFILE };
+    const { verifier = null, md5Hash = null, connectionLimit = -1, login = UNKNOWN_LOGIN_PROFILE } = role ?? {};
+    const secret: ScramSecret = verifier
+      ? { kind: 'verifier', verifier }
+      : { kind: 'mock', salt: this.#mockSalt(user) };
+    return { exists: role !== null, secret, md5Hash, connectionLimit, login };
+  }
+
+  /**
+   * Like a real salt, a mock salt must be the same on every worker and proxy. The generated password of Understudy's
+   * own role is such a shared secret. A password that a person chose is not used, because the salt would help to guess
+   * it.
+   */
+  #mockSalt(user: string): Buffer {
+    const { router, mockSaltSecret } = this.#options;
+    const secret = router.user === ROUTER_ROLE ? router.password : mockSaltSecret;
+    return createHmac('sha256', secret).update(`mock salt ${user}`).digest().subarray(0, 16);
+  }
+
+  /** Tells the operator, once per role, why its logins fail. The client must not learn how a password is stored. */
+  warnAboutMd5Role(user: string): void {
+    const warned = this.#md5RolesWarnedAbout;
+    if (warned.has(user) || warned.size >= MAX_MD5_WARNINGS) return;
+    warned.add(user);
+    this.#onWarning(
+      `The role ${user} cannot log in, because its password is stored as MD5. Set the password again, or admit the role with the method md5 (\`understudy access set\`).`,
+    );
+  }
+
+  /**
+   * Returns `role` and the roles of which it is a direct or indirect member. As in pg_hba.conf, being a superuser does
+   * not count. Rejects if no server is reachable.
+   */
+  async lookupGroups(role: string): Promise<readonly string[]> {
+    const rows = await this.#query(`WITH RECURSIVE g(oid) AS (
+        SELECT oid FROM pg_catalog.pg_roles WHERE rolname OPERATOR(pg_catalog.=) ${quoteUntrusted(role)}
+        UNION SELECT m.roleid FROM pg_catalog.pg_auth_members AS m, g WHERE m.member OPERATOR(pg_catalog.=) g.oid)
+      SELECT pg_catalog.pg_get_userbyid(oid) FROM g`);
+    return rows.map(([name]) => name ?? '');
   }
 
   /**
@@ -191,16 +241,20 @@ export class ScramVerifierStore {
         ? await this.#fetchFromUsersFile(user, database, secrets.passwords)
         : await this.#fetchFromServer(verifierQuery(user, database, secrets.kind));
     if (this.#cache.size >= this.#options.maxSecrets) this.#cache.delete(this.#cache.keys().next().value as string);
-    const password = secrets.kind === 'users' ? secrets.passwords[user] : undefined;
-    this.#cache.set(entryKey, { role, atMs: performance.now(), ...(password === undefined ? {} : { password }) });
+    this.#cache.set(entryKey, { role, atMs: performance.now() });
     return role;
   }
 
   async #fetchFromServer(sql: string): Promise<RoleRecord | null> {
     const row = await this.#queryLogin(sql);
-    const [text, limit] = row;
-    const verifier = typeof text === 'string' ? parseScramVerifier(text) : null;
-    return verifier === null ? null : { verifier, connectionLimit: Number(limit ?? -1), login: parseLoginProfile(row) };
+    if (row.length === 0) return null;
+    const secret = row[0] ?? '';
+    return {
+      verifier: parseScramVerifier(secret),
+      md5Hash: isMd5Hash(secret) ? secret : null,
+      connectionLimit: Number(row[1] ?? -1),
+      login: parseLoginProfile(row),
+    };
   }
 
   /**
@@ -214,20 +268,21 @@ export class ScramVerifierStore {
   ): Promise<RoleRecord | null> {
     const password = Object.hasOwn(passwords, user) ? passwords[user] : undefined;
     if (password === undefined) return null;
-    const verifier = await this.#deriveVerifier(user, database, password);
+    const verifier = await this.#deriveVerifier(user, password);
     if (verifier === null) return null;
     const row = await this.#queryLogin(loginProfileQuery(user, database));
-    return { verifier, connectionLimit: -1, login: parseLoginProfile(row) };
+    return { verifier, md5Hash: null, connectionLimit: -1, login: parseLoginProfile(row) };
   }
 
-  async #deriveVerifier(user: string, database: string, password: string): Promise<ScramVerifier | null> {
-    const cached = this.#cache.get(cacheKey(user, database));
-    if (cached?.password === password && performance.now() - cached.atMs <= this.#options.secretTtlMs)
-      return cached.role?.verifier ?? null;
-    return (
+  async #deriveVerifier(user: string, password: string): Promise<ScramVerifier | null> {
+    const atMs = performance.now();
+    const cached = this.#derivedVerifiers.get(user);
+    if (cached?.password === password && atMs - cached.atMs <= this.#options.secretTtlMs) return cached.verifier;
+    const verifier =
       parseScramVerifier(password) ??
-      (await deriveVerifierWithServerSalt(this.#servers(), user, password, this.#options))
-    );
+      (await deriveVerifierWithServerSalt(this.#servers(), user, password, this.#options));
+    this.#derivedVerifiers.set(user, { password, verifier, atMs });
+    return verifier;
   }
 
   #queryLogin(sql: string): Promise<readonly (string | null)[]> {

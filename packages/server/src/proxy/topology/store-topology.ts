@@ -2,7 +2,14 @@
 // member reports in the store. The proxy's copy of that data is called its view. If neither the store nor the primary
 // confirms in time that the view is current, the topology is marked stale.
 
-import type { FailoverConfig, MemberId, MemberReport, Store, VersionedState } from '@understudy/core/cluster';
+import type {
+  AccessRule,
+  FailoverConfig,
+  MemberId,
+  MemberReport,
+  Store,
+  VersionedState,
+} from '@understudy/core/cluster';
 import {
   buildTopology,
   type DrainDeadline,
@@ -10,7 +17,8 @@ import {
   type RoutableServer,
   type Topology,
 } from '@understudy/core/routing';
-import type { ProxyTopologySource } from '@understudy/router';
+import { authUnavailableError, type ProxyTopologySource } from '@understudy/router';
+import { parseAccessRules } from '../../postgres/config/parse-access-rules.ts';
 import { withUnixSockets } from './local-sockets.ts';
 
 const INITIAL_TOPOLOGY: Topology = {
@@ -64,6 +72,7 @@ export class StoreTopologySource implements ProxyTopologySource {
   #drainDeadline: DrainDeadline | null = null;
   #topology: Topology = INITIAL_TOPOLOGY;
   #serializedTopology = '';
+  #access: { readonly text: string; readonly rules: readonly AccessRule[] } | null = null;
   #onSourceClusterPosition: (lsn: bigint, atMs: number) => void = () => undefined;
 
   constructor(
@@ -96,6 +105,15 @@ export class StoreTopologySource implements ProxyTopologySource {
 
   current(): Topology {
     return this.#topology;
+  }
+
+  /** Returns null if the cluster has no access rules. Throws if they are unknown or unreadable, so that nobody logs in. */
+  accessRules(): readonly AccessRule[] | null {
+    if (this.#versionedState === null) throw authUnavailableError('nothing has been heard from the store yet');
+    const text = this.#versionedState.state.access?.text ?? null;
+    if (text === null) return null;
+    if (this.#access?.text !== text) this.#access = { text, rules: parseAccessRules(text) };
+    return this.#access.rules;
   }
 
   /**

@@ -1,0 +1,106 @@
+// Writes the cluster's access rules into the local pg_hba.conf, and notices edits of that file that do not hold for the
+// whole cluster.
+
+import type { ClusterState, MemberReport } from '@understudy/core/cluster';
+import type { AgentView } from '@understudy/core/failover';
+import { withManagedHbaRules } from '../../postgres/config/managed-hba.ts';
+import { digestOtherLines, hasIgnoredEdits, withAccessBlock } from '../../postgres/config/member-hba.ts';
+import { rewriteFileAtomically } from '../../postgres/config/rewrite-file.ts';
+import { readIfExists } from '../../postgres/config/settings-files.ts';
+import type { PostgresServer } from '../../postgres/index.ts';
+
+const RETRY_MS = 5000;
+
+export class AccessRulesSync {
+  readonly #server: PostgresServer;
+  readonly #onChange: () => void;
+  /** The file's text and the version of the rules when they last agreed. */
+  #synced: { readonly text: string; readonly version: number; readonly digest: string } | null = null;
+  #hasIgnoredEdits = false;
+  #isWriting = false;
+  #needsReload = false;
+  #failure: { readonly message: string; readonly retryAtMs: number } | null = null;
+
+  constructor(server: PostgresServer, onChange: () => void) {
+    this.#server = server;
+    this.#onChange = onChange;
+  }
+
+  /** True while the file of a stopped server is written. The server must not start with the old rules. */
+  get delaysStart(): boolean {
+    return this.#isWriting && this.#server.pid === null;
+  }
+
+  get reportFields(): Pick<MemberReport, 'accessVersion' | 'hbaDigest'> {
+    if (this.#synced === null) return {};
+    const { version, digest } = this.#synced;
+    // The files of adopted servers differ for good reasons, and the adoption has warned about that.
+    return { accessVersion: version, ...(this.#server.spec.settings.adopted === null ? { hbaDigest: digest } : {}) };
+  }
+
+  /** Call this in every iteration of the agent's loop. */
+  sync(state: ClusterState, { server, operation }: MemberReport): void {
+    // A reload signal would end a postmaster that has not installed its signal handlers yet.
+    if (this.#isWriting || operation?.kind === 'starting' || state.released !== undefined) return;
+    if (server.kind === 'absent' || ['initdb', 'cloning', 'rewinding'].includes(operation?.kind ?? '')) {
+      this.#synced = null;
+      return;
+    }
+    if (performance.now() < (this.#failure?.retryAtMs ?? 0)) return;
+    try {
+      this.#syncFile(state);
+    } catch (error) {
+      this.#recordFailure(error as Error);
+    }
+  }
+
+  /** Returns why this member's pg_hba.conf does not hold what an operator would expect, or null. */
+  describeProblem({ state, members }: AgentView, { server, hbaDigest }: MemberReport): string | null {
+    if (this.#failure !== null) return `pg_hba.conf could not be updated (${this.#failure.message})`;
+    if (typeof state.access?.text === 'string')
+      return this.#hasIgnoredEdits ? "pg_hba.conf was edited, but the cluster's access rules override it" : null;
+    const onPrimary = state.rule === null ? undefined : members[state.rule.primary]?.report.hbaDigest;
+    const differs = server.kind === 'replica' && onPrimary && hbaDigest && onPrimary !== hbaDigest;
+    return differs ? 'The primary has other lines in pg_hba.conf' : null;
+  }
+
+  #syncFile({ access }: ClusterState): void {
+    const { spec } = this.#server;
+    if (this.#needsReload && this.#server.pid !== null) this.#server.reload();
+    this.#needsReload = false;
+    const text = readIfExists(spec.paths.hbaFile);
+    const version = access?.version ?? 0;
+    // A missing file is restored with the rules of Understudy's own roles, before the server starts.
+    if (text === '') return;
+    if (this.#failure === null && text === this.#synced?.text && version === this.#synced.version) return;
+    const transport = {
+      hasMachineTls: spec.settings.tlsDirectory !== null,
+      hasPrivateSocket: spec.settings.adopted === null,
+    };
+    const wanted = access === undefined ? text : withManagedHbaRules(withAccessBlock(text, access, transport), spec);
+    if (wanted !== text) return void this.#write(wanted);
+    // The previous agent may have ended between writing the file and the reload.
+    if (this.#synced === null && access !== undefined && this.#server.pid !== null) this.#server.reload();
+    this.#failure = null;
+    this.#synced = { text, version, digest: digestOtherLines(text) };
+    this.#hasIgnoredEdits = hasIgnoredEdits(text);
+    this.#onChange();
+  }
+
+  async #write(text: string): Promise<void> {
+    this.#isWriting = true;
+    try {
+      await rewriteFileAtomically(this.#server.spec.paths.hbaFile, text);
+      this.#needsReload = true;
+      this.#failure = null;
+    } catch (error) {
+      this.#recordFailure(error as Error);
+    }
+    this.#isWriting = false;
+    this.#onChange();
+  }
+
+  #recordFailure({ message }: Error): void {
+    this.#failure = { message, retryAtMs: performance.now() + RETRY_MS };
+  }
+}

@@ -1,0 +1,31 @@
+// `understudy access set` and `reset`: replace or remove the cluster's access rules.
+
+import { readFile } from 'node:fs/promises';
+import { resolve } from 'node:path';
+import { text } from 'node:stream/consumers';
+import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import { connectToApi } from '../../client/target.ts';
+import type { CommandContext, CommonCliOptions } from '../../context/command-context.ts';
+
+const TIMEOUT_MS = 30_000;
+
+export interface AccessChangeOptions extends CommonCliOptions {
+  /** Absent for `reset`. */
+  readonly file?: string;
+  readonly dryRun?: boolean;
+}
+
+export async function run(context: CommandContext, options: AccessChangeOptions): Promise<ExitCode> {
+  const { file, dryRun, json } = options;
+  const rules = file === undefined ? null : await readRules(file, context.cwd);
+  const client = await connectToApi(context, options, 'access');
+  const result = await client.performOperation('POST', '/access', { rules, dryRun }, TIMEOUT_MS);
+  context.terminal.out(`${json ? JSON.stringify(result) : result.message}\n`);
+  return EXIT_CODES.ok;
+}
+
+function readRules(file: string, cwd: string): Promise<string> {
+  return (file === '-' ? text(process.stdin) : readFile(resolve(cwd, file), 'utf8')).catch((error: Error) => {
+    throw new UnderstudyError('bad-access-rules', { why: error.message }, { cause: error });
+  });
+}

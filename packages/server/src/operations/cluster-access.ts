@@ -1,0 +1,72 @@
+// Reads and replaces the cluster's access rules, for `understudy access`.
+
+import { type AccessRule, findAccessRule, rejectsEverywhere, UnderstudyError } from '@understudy/core/cluster';
+import type { AccessController, OperationResult } from '../api/facade.ts';
+import { parseAccessRules } from '../postgres/config/parse-access-rules.ts';
+import type { OperationContext } from './context.ts';
+
+interface ClusterAccessDeps {
+  readonly superuserRole: () => string;
+  /** True if the members can recognize a router without a password, by its certificate or by a private socket. */
+  readonly canRoutersLogInWithoutPassword: boolean;
+}
+
+export class ClusterAccessController implements AccessController {
+  readonly #context: OperationContext;
+  readonly #deps: ClusterAccessDeps;
+
+  constructor(context: OperationContext, deps: ClusterAccessDeps) {
+    this.#context = context;
+    this.#deps = deps;
+  }
+
+  read(): string | null {
+    return this.#context.state.access?.text ?? null;
+  }
+
+  async replace(text: string | null, isDryRun: boolean, timeoutMs: number): Promise<OperationResult> {
+    const context = this.#context;
+    const warning = text === null ? '' : this.#check(parseAccessRules(text));
+    if (isDryRun) return context.buildResult(`The change is valid. Nothing was changed.${warning}`);
+    await context.updateState(
+      state => ({ ...state, access: { version: (state.access?.version ?? 0) + 1, text } }),
+      `An operator ${text === null ? 'removed' : 'replaced'} the access rules.`,
+    );
+    const version = context.state.access?.version ?? 0;
+    const running = () =>
+      [...context.reports.values()].filter(({ server }) => server.kind === 'primary' || server.kind === 'replica');
+    await context.waitUntil(
+      () => running().every(({ accessVersion = -1 }) => accessVersion >= version),
+      'The access rules are stored, but their reload on all members',
+      timeoutMs,
+    );
+    const absent = Object.keys(context.state.members).filter(id => !running().some(report => report.id === id));
+    const outcome = text === null ? 'The access rules were removed.' : 'The access rules apply to new connections.';
+    const later = absent.length > 0 ? ` ${absent.join(', ')} will get the change at the next start.` : '';
+    return context.buildResult(`${outcome}${later}${warning}`);
+  }
+
+  /** Throws `bad-access-rules`. Returns a warning to append to the result, or an empty string. */
+  #check(rules: readonly AccessRule[]): string {
+    const cert = rules.find(({ method }) => method === 'cert');
+    if (cert !== undefined && !this.#deps.canRoutersLogInWithoutPassword)
+      throw new UnderstudyError('bad-access-rules', {
+        why: `line ${cert.line}: with the method cert the router has no password, so the servers must recognize it by \`machineTls\`, or be created by \`understudy up\`. Use scram-sha-256 clientcert=verify-full instead`,
+      });
+    const decisive = rules.filter(rule => rule.method !== 'reject' || rejectsEverywhere(rule));
+    const [first] = decisive.filter(
+      ({ method, databases, roles }) =>
+        method !== 'reject' || [databases, roles].every(list => list.some(({ kind }) => kind === 'all')),
+    );
+    if (first === undefined || first.method === 'reject')
+      throw new UnderstudyError('bad-access-rules', {
+        why: "they would lock out every client, including Understudy's own commands",
+      });
+    const user = this.#deps.superuserRole();
+    const login = { user, database: 'postgres', isPhysicalReplication: false, isFrom: () => true, groups: [user] };
+    const admitsSuperuser = [true, false].some(
+      isEncrypted => (findAccessRule(decisive, { ...login, isEncrypted })?.method ?? 'reject') !== 'reject',
+    );
+    return admitsSuperuser ? '' : ` No rule admits ${user}, which \`understudy psql\`, \`url\` and \`explain\` use.`;
+  }
+}
