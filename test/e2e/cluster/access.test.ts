@@ -26,7 +26,9 @@ describe.runIf(process.platform === 'linux')('access rules on one machine', () =
     const config = join(cluster.parent, 'understudy.yaml');
     const tls = { clientCa: certificate.clientCa, clientCert: 'by-rule' };
     writeFileSync(config, JSON.stringify({ tls, proxy: { workers: 2, trustedProxies: ['127.0.0.9'] } }));
-    expectSuccess(await cluster.up('--config', config, '--replicas', '1'));
+    expectSuccess(
+      await cluster.up('--config', config, '--replicas', '1', '--backups-to', join(cluster.parent, 'archive')),
+    );
     expect(await login({ user: 'postgres', password: new URL(cluster.url).password }, ROLES_SQL)).toBe('undefined');
   });
   afterAll(() => cluster.destroy());
@@ -74,6 +76,13 @@ describe.runIf(process.platform === 'linux')('access rules on one machine', () =
       'the refusal',
       async () => /certificate authentication/.test(await login({ user: 'app', ssl })) || null,
     );
+  });
+
+  it('survive a restore', async () => {
+    expectSuccess(await cluster.command('backup', 'create'));
+    expectSuccess(await cluster.command('restore', '--to', 'latest', '--yes'));
+    await cluster.waitUntilHealthy();
+    expect(await login({ user: 'outsider' })).toContain('no pg_hba.conf entry');
   });
 
   it('hold for direct clients, until they are reset', async () => {

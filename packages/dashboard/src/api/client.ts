@@ -49,7 +49,7 @@ const INITIAL_EVENT_COUNT = 1000;
 
 let defaultHeaders: Readonly<Record<string, string>> = {};
 
-/** Sets the token for all requests. The API may need it for reading, and adds example statements to the status for it. */
+/** Sets the token for all requests. The API may need it for reading, and for example statements. */
 export function setDefaultToken(token: string | null): void {
   defaultHeaders = token === null ? {} : { authorization: `Bearer ${token}` };
 }
@@ -144,8 +144,8 @@ async function readStream(
   }
 }
 
-async function getJson(path: string): Promise<unknown> {
-  return await parseResponse(await send(path, { signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS) }));
+async function getJson(path: string, headers: Readonly<Record<string, string>> = {}): Promise<unknown> {
+  return await parseResponse(await send(path, { headers, signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS) }));
 }
 
 async function send(path: string, init: RequestInit): Promise<Response> {

@@ -3,6 +3,7 @@
 import { readFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { UnderstudyError } from '@understudy/core/cluster';
+import { withoutAccessBlock } from '../postgres/config/member-hba.ts';
 import { computeRecoverySettings } from '../postgres/config/recovery-settings.ts';
 import { renderDefaultsConf } from '../postgres/config/settings.ts';
 import { copySettingsFiles, removeSettingLines } from '../postgres/config/settings-files.ts';
@@ -60,6 +61,9 @@ export async function configureRestoredData(
   const originalDefaults = original === null ? '' : await readIfExists(join(original, DEFAULTS_FILE));
   if (purpose.kind === 'in-place') return await write(DEFAULTS_FILE, originalDefaults);
   if (purpose.kind === 'fork') {
+    // The access rules are in the original's cluster state, and the fork's router would not know them.
+    const hba = await readIfExists(join(directory, 'pg_hba.conf'));
+    if (hba !== withoutAccessBlock(hba)) await write('pg_hba.conf', withoutAccessBlock(hba));
     // The fork's agents rewrite the defaults file from the fork's own configuration, so the original's `postgres:`
     // settings go into user.conf.
     const builtIn = new Set(renderDefaultsConf({ ...spec.settings, operatorSettings: {} }).split('\n'));

@@ -235,6 +235,7 @@ export async function swapInRestoredData(plan: RestorePlan, { recovered, spec }:
         ...createInitialState(state.name, members, state.durability),
         systemId: recoveredSystemId,
         archive: state.archive,
+        access: state.access,
       });
       await store.close();
       await commitDataSwap(paths);

@@ -291,7 +291,7 @@ describe('cross-site requests', () => {
 
   it('cannot use DNS rebinding', async () => {
     const read = async (host: string, listen: string): Promise<number> =>
-      (await setup(listen).app.request('/status', { headers: { host } })).status;
+      (await setup(listen).app.request('/primary', { headers: { host } })).status;
     expect(await read('evil.example:8008', '127.0.0.1')).toBe(403);
     expect(await read('localhost.evil.example', '127.0.0.1')).toBe(403);
     expect(await read('localhost:8008', '127.0.0.1')).toBe(200);

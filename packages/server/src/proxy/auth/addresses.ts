@@ -22,7 +22,7 @@ export function isInNetwork(address: string, network: string): boolean {
   return list.check(address, family);
 }
 
-/** Returns an IPv4 address itself, and the /64 prefix of an IPv6 address, because one customer usually has all of it. */
+/** Returns an IPv4 address itself, and the /64 prefix of an IPv6 address, which one customer usually owns. */
 export function toCustomerNetwork(address: string): string {
   const normalized = normalizeAddress(address);
   if (!isIPv6(normalized)) return normalized;

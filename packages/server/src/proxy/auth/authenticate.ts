@@ -1,4 +1,4 @@
-// Authenticates a client, and obtains the credential with which the proxy then logs in to the PostgreSQL servers as that
+// Authenticates a client, and obtains the credential with which the proxy then logs in to the servers as that
 // client. A SCRAM-SHA-256 exchange reveals the client's ClientKey. For MD5, the stored hash is the credential.
 
 import { randomBytes, timingSafeEqual } from 'node:crypto';

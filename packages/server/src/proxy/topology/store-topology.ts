@@ -107,7 +107,7 @@ export class StoreTopologySource implements ProxyTopologySource {
     return this.#topology;
   }
 
-  /** Returns null if the cluster has no access rules. Throws if they are unknown or unreadable, so that nobody logs in. */
+  /** Returns null if the cluster has no access rules. Throws if they are unknown or unreadable. */
   accessRules(): readonly AccessRule[] | null {
     if (this.#versionedState === null) throw authUnavailableError('nothing has been heard from the store yet');
     const text = this.#versionedState.state.access?.text ?? null;

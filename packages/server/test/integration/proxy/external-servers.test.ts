@@ -4,6 +4,7 @@ import type { ServerDiscoveryConfig } from '@understudy/router';
 import { createPolledTopology } from '@understudy/router';
 import pg from 'pg';
 import { afterAll, afterEach, beforeAll, describe, expect, it } from 'vitest';
+import { tryQuery } from '../../../../../test/support/logins.ts';
 import { promoteExternally, waitForReplicaCatchUp } from '../../../../../test/support/manual-failover.ts';
 import {
   CREDENTIALS,
@@ -13,6 +14,7 @@ import {
   type TestMember,
 } from '../../../../../test/support/postgres-fixture.ts';
 import { lastRoute, startTestCluster, testProxyOptions } from '../../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../../test/support/wait.ts';
 import { checkExternalServer, decideProxyReadiness } from '../../../src/node/server-check.ts';
 import type { ProxyOptions, VerifierSource } from '../../../src/proxy/options.ts';
 import { ProxyServer } from '../../../src/proxy/proxy-server.ts';
@@ -103,6 +105,29 @@ describe('a proxy that discovers the roles of external servers', () => {
       `${nameOf(fixture.primary)} primary`,
       `${nameOf(fixture.replica)} replica`,
     ]);
+  });
+
+  it('derives the verifier for a password of the users file again, also under frequent logins', async () => {
+    const admin = await fixture.client(await fixture.proxy());
+    await admin.query("create role salted login password 'pw'; grant connect on database understudy_agent to salted");
+    const port = await fixture.proxy({ secrets: { kind: 'users', passwords: { salted: 'pw' } }, secretTtlMs: 1000 });
+    const logIn = () => tryQuery({ port, user: 'salted' });
+    expect(await logIn()).toBe('admitted');
+    await admin.query("alter role salted password 'other'");
+    await until('a refusal', async () => (await logIn()).includes('password authentication failed') || null);
+  });
+
+  it('shows the same salt for an unknown role as another proxy does', async () => {
+    const readSalt = async (): Promise<string> => {
+      const client = new pg.Client({ host: '127.0.0.1', port: await fixture.proxy(), user: 'unknown', password: 'x' });
+      let challenge = '';
+      client.connection.on('authenticationSASLContinue', ({ data }: { data: string }) => {
+        challenge = data;
+      });
+      await expect(client.connect()).rejects.toMatchObject({ code: '28P01' });
+      return /,s=([^,]+)/.exec(challenge)![1]!;
+    };
+    expect(await readSalt()).toBe(await readSalt());
   });
 
   it('losing an internal connection blocks no request and ends no transaction', async () => {
