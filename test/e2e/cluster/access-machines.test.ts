@@ -64,7 +64,7 @@ it.runIf(has('etcd') && process.platform === 'linux')(
     const { primary } = await n1.waitForStatus('health', s => s.verdict === 'healthy' && s.members.length === 3);
     const proxies = [await startProxy('p1')];
     const old = [n1, n2, n3].find(({ name }) => name === primary)!;
-    const others = [n1, n2, n3].filter(member => member !== old);
+    const other = [n1, n2, n3].find(member => member !== old)!;
     expect(await tryQuery({ port: old.port, user: 'postgres', password: n1.secrets.superuser }, ROLES_SQL)).toBe(
       'undefined',
     );
@@ -74,7 +74,7 @@ it.runIf(has('etcd') && process.platform === 'linux')(
     await expectEverywhere([n1, n2, n3], proxies);
 
     await fenceServer(old.data, 60_000);
-    await others[0]!.waitForStatus('a new primary', s => s.primary !== null && s.primary !== primary);
+    await other.waitForStatus('a new primary', s => s.primary !== null && s.primary !== primary);
     n4.start();
     proxies.push(await startProxy('p2'));
     await n4.waitForStatus('health', s => s.verdict === 'healthy' && s.members.length === 4);

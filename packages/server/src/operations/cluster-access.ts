@@ -54,7 +54,7 @@ export class ClusterAccessController implements AccessController {
         why: `line ${cert.line}: with the method cert the router has no password, so the servers must recognize it by \`machineTls\`, or be created by \`understudy up\`. Use scram-sha-256 clientcert=verify-full instead`,
       });
     const decisive = rules.filter(rule => rule.method !== 'reject' || rejectsEverywhere(rule));
-    const [first] = decisive.filter(
+    const first = decisive.find(
       ({ method, databases, roles }) =>
         method !== 'reject' || [databases, roles].every(list => list.some(({ kind }) => kind === 'all')),
     );
