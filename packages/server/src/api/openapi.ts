@@ -1,8 +1,8 @@
 // Generates the OpenAPI document that GET /openapi.json serves.
 
 import * as z from 'zod';
-import { addExtensionSchema } from './extensions.ts';
 import { accessChangeSchema } from './access.ts';
+import { addExtensionSchema } from './extensions.ts';
 import { HEALTH_CHECKS } from './health.ts';
 import { API_OPERATIONS } from './operations.ts';
 import { PLANNABLE_OPERATIONS } from './request-schemas.ts';

@@ -99,7 +99,8 @@ export class OperationRunner implements ClusterFacade {
     );
     this.access = new ClusterAccessController(this.#context, {
       superuserRole: () => deps.secrets().superuserRole,
-      canRoutersLogInWithoutPassword: deps.machineTls !== null || (deps.memberPlacement.where === 'here' && this.#adoptedServer === null),
+      canRoutersLogInWithoutPassword:
+        deps.machineTls !== null || (deps.memberPlacement.where === 'here' && this.#adoptedServer === null),
     });
     this.#primaryChanger = new PrimaryChanger(this.#context, deps.events, () => this.#urls.primaryEndpoint());
     this.#rollingRestart = new RollingRestart(this.#context, this.#primaryChanger);
