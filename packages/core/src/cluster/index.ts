@@ -1,6 +1,6 @@
 // The types that all packages share: WAL positions, members, the cluster state, settings, errors and events.
 
-export * from './access-rules.ts';
+export * from './access/rules.ts';
 export * from './bytes.ts';
 export * from './cluster-settings.ts';
 export * from './did-you-mean.ts';

@@ -6,7 +6,7 @@
 // by "promising" the new term: the member records on disk that it will accept no more WAL from the primaries of lower
 // terms.
 
-import type { ClusterAccess } from './access-rules.ts';
+import type { ClusterAccess } from './access/rules.ts';
 import type { Lsn } from './lsn.ts';
 import type { MemberId, MemberSpec } from './member.ts';
 import type { ClusterSettings } from './postgres-settings.ts';
