@@ -1,6 +1,7 @@
 import { existsSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterEach, beforeEach, expect, it } from 'vitest';
+import type { DoctorResult } from '../../../packages/server/src/cli/doctor/check.ts';
 import { primaryOf, TestCluster } from '../../support/cluster.ts';
 import { expectSuccess } from '../../support/program.ts';
 import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
@@ -30,6 +31,13 @@ it('a new cluster knows letters beyond ASCII, follows `memory`, and writes JSON 
   expect(await query(TEXT_SQL)).toEqual({ finds: true, folds: true, byCodePoint: true });
   expect(await query('SHOW shared_buffers')).toEqual({ shared_buffers: '200MB' });
   expect((await cluster.command('doctor')).stdout).toMatch(/memory .*divided by 3.*shared_buffers 200MB/);
+
+  const readiness = await cluster.command('doctor', '--production', '--json');
+  const failed = JSON.parse(readiness.stdout).checks.filter(({ result }: DoctorResult) => result === 'fail');
+  expect([readiness.code, failed.slice(0, 2).map(({ name }: DoctorResult) => name)]).toEqual([
+    1,
+    ['machines', 'backups'],
+  ]);
 
   const { id, postmasterPid } = primaryOf(await cluster.status());
   process.kill(postmasterPid!, 'SIGKILL');

@@ -99,6 +99,15 @@ export class ApiClient {
     return ((await this.#getJson('/access')) as { readonly rules: string | null }).rules;
   }
 
+  async isReadableWithoutToken(): Promise<boolean> {
+    const response = await this.#fetch(`${this.url}/history`, {
+      headers: {},
+      signal: AbortSignal.timeout(GET_TIMEOUT_MS),
+    });
+    await response.text();
+    return response.ok;
+  }
+
   async tour(): Promise<TourStatus> {
     return (await this.#getJson('/tour')) as TourStatus;
   }

@@ -24,6 +24,8 @@ import {
   checkPsql,
   checkRouterPort,
 } from '../doctor/postgresql.ts';
+import { checkProductionReadiness } from '../doctor/production.ts';
+import { gatherProductionFacts } from '../doctor/production-facts.ts';
 
 const CHECKS: readonly DoctorCheck[] = [
   checkNodeVersion,
@@ -42,8 +44,27 @@ const CHECKS: readonly DoctorCheck[] = [
   checkArchiveIsWritable,
 ];
 
-/** Exits with 1 if any check found a problem that would prevent a cluster from running. */
-export async function run(context: CommandContext, options: CommonCliOptions): Promise<ExitCode> {
+/**
+ * Exits with 1 if any check found a problem that would prevent a cluster from running, or from being fit for
+ * production.
+ */
+export async function run(
+  context: CommandContext,
+  options: CommonCliOptions & { readonly production?: boolean },
+): Promise<ExitCode> {
+  const results: DoctorResult[] = [];
+  const checks = options.production
+    ? checkProductionReadiness(await gatherProductionFacts(context, options))
+    : checkMachine(context, options);
+  for await (const result of checks) {
+    results.push(result);
+    if (!options.json) context.terminal.out(formatResult(result, context.terminal));
+  }
+  if (options.json) context.terminal.out(`${JSON.stringify({ checks: results }, null, 2)}\n`);
+  return results.some(({ result }) => result === 'fail') ? EXIT_CODES.error : EXIT_CODES.ok;
+}
+
+async function* checkMachine(context: CommandContext, options: CommonCliOptions): AsyncGenerator<DoctorResult> {
   const loadedSettings = loadSettings({
     flags: { data: options.data },
     env: context.env,
@@ -52,14 +73,7 @@ export async function run(context: CommandContext, options: CommonCliOptions): P
     configPath: null,
   });
   const doctorContext = { loadedSettings, cluster: await findLocalCluster(context, options, 'doctor') };
-  const results: DoctorResult[] = [];
-  for (const check of CHECKS) {
-    const checkResult = await check(doctorContext);
-    results.push(checkResult);
-    if (!options.json) context.terminal.out(formatResult(checkResult, context.terminal));
-  }
-  if (options.json) context.terminal.out(`${JSON.stringify({ checks: results }, null, 2)}\n`);
-  return results.some(({ result }) => result === 'fail') ? EXIT_CODES.error : EXIT_CODES.ok;
+  for (const check of CHECKS) yield await check(doctorContext);
 }
 
 function formatResult({ name, result, message, action }: DoctorResult, { outColors }: Terminal): string {

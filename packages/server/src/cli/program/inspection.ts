@@ -86,7 +86,7 @@ export function addUtilityCommands(program: Command, define: DefineCommand): voi
     'doctor',
     'Check whether this machine can run a cluster, and say what to do if not.',
     () => import('../commands/doctor.ts'),
-  );
+  ).option('--production', 'check a running cluster against the production checklist instead');
   program
     .command('completion')
     .description('Print a script that completes commands and flags.')

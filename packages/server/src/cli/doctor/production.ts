@@ -1,0 +1,127 @@
+// The checks of `doctor --production`. Each is a row of docs/operating/production.md.
+
+import type { ResourceUsageResponse, SettingsResponse, StatusDocument } from '../../api/types.ts';
+import { isLoopback } from '../../cluster-dir/tls.ts';
+import { listDifferingSettings } from '../output/settings-view.ts';
+import { type DoctorResult, failedResult, passedResult, warningResult } from './check.ts';
+
+/** What `doctor` has observed of a running cluster. Null means that the request failed. */
+export interface ProductionFacts {
+  readonly status: StatusDocument;
+  readonly usage: ResourceUsageResponse | null;
+  readonly settings: SettingsResponse;
+  readonly hasAccessRules: boolean;
+  readonly routerOffersTls: boolean | null;
+  readonly isReadableWithoutToken: boolean;
+  /** The provider of the member on this machine. Null if the cluster was addressed with --url. */
+  readonly provider: string | null;
+}
+
+type Check = (facts: ProductionFacts) => DoctorResult;
+
+const checkHealth: Check = ({ status, usage }) => {
+  const warnings = usage?.warnings.map(({ message }) => message) ?? ['The use of disks and connections is unknown.'];
+  if (status.verdict !== 'healthy' || status.paused)
+    return failedResult('health', status.summary, 'See `understudy status`.');
+  return warnings.length > 0
+    ? warningResult('health', warnings.join(' '), 'See `understudy status`.')
+    : passedResult('health', 'healthy, without alarms or warnings');
+};
+
+const checkMachines: Check = ({ status, usage }) => {
+  const machines = new Set(status.members.map(({ host }) => (isLoopback(host) ? 'localhost' : host))).size;
+  const etcdNodes = usage?.etcd.filter(({ role }) => role !== 'none').length ?? 0;
+  const message = `${status.members.length} members on ${machines} ${machines === 1 ? 'machine' : 'machines'}, ${etcdNodes} working etcd nodes`;
+  if (machines >= 3 && etcdNodes >= 3) return passedResult('machines', message);
+  const action = 'Use three machines, each with a member and an etcd node: see `understudy init --help`.';
+  return (machines === 1 || etcdNodes < 3 ? failedResult : warningResult)('machines', message, action);
+};
+
+const checkDurability: Check = ({ status: { durability } }) =>
+  durability.mode === 'quorum' && durability.protected
+    ? passedResult('durability', `each commit is on ${durability.acks + 1} servers`)
+    : failedResult(
+        'durability',
+        'a failover can lose acknowledged writes',
+        'Set `durability: quorum`, and keep a replica running.',
+      );
+
+const checkBackups: Check = ({ status: { archive } }) => {
+  if (archive === undefined)
+    return failedResult('backups', 'there is no archive', 'Set `backups.to` to a bucket or another machine.');
+  if (archive.lastBackupAtMs === null)
+    return failedResult('backups', 'the archive has no base backup yet', 'See `understudy status`.');
+  return archive.provenAtMs === null
+    ? warningResult('backups', 'no test restore has succeeded yet', 'Wait for the first one, or try `understudy fork`.')
+    : passedResult('backups', `a test restore succeeded at ${new Date(archive.provenAtMs).toISOString()}`);
+};
+
+const checkProvider: Check = ({ provider }) => {
+  if (provider === null)
+    return warningResult('provider', 'not checked with --url', 'Run this command on each machine, with --data.');
+  return provider === 'embedded'
+    ? failedResult(
+        'provider',
+        "PostgreSQL is a third party's build from npm, with OpenSSL 1.1",
+        'Set `provider: system` or `provider: conda`.',
+      )
+    : passedResult('provider', provider);
+};
+
+const checkTls: Check = ({ status, routerOffersTls }) => {
+  const { host, hostname } = new URL(status.endpoints.router);
+  if (routerOffersTls === null) return failedResult('tls', `the router at ${host} does not respond`, 'Start a proxy.');
+  if (routerOffersTls) return passedResult('tls', `the router at ${host} offers TLS`);
+  return isLoopback(hostname)
+    ? passedResult('tls', 'not needed on a loopback address')
+    : failedResult('tls', `the router at ${host} offers no TLS`, 'Set `tls.mode: require`.');
+};
+
+const checkAccessRules: Check = ({ hasAccessRules }) =>
+  hasAccessRules
+    ? passedResult('access', 'the cluster has access rules')
+    : warningResult('access', 'every role may log in from anywhere', 'Limit that with `understudy access set FILE`.');
+
+const checkDashboard: Check = ({ status, isReadableWithoutToken }) =>
+  isReadableWithoutToken && !isLoopback(new URL(status.endpoints.http).hostname)
+    ? warningResult('dashboard', 'anybody who reaches the API can read status and events', 'Set `httpReads: auto`.')
+    : passedResult('dashboard', 'reading needs the token, or a login on this machine');
+
+const checkSettings: Check = ({ settings }) => {
+  const all = settings.members.flatMap(member => member.settings ?? []);
+  const matters = (name: string): boolean =>
+    all.some(each => each.name === name && (each.isPendingRestart || each.affectsResults));
+  const names = listDifferingSettings(settings).filter(matters);
+  return names.length > 0
+    ? warningResult('settings', `these differ or await a restart: ${names.join(', ')}`, 'See `understudy config diff`.')
+    : passedResult('settings', 'the members agree, and none awaits a restart');
+};
+
+const checkStatistics: Check = ({ settings }) => {
+  const preloads = settings.members.map(member =>
+    member.settings?.find(({ name }) => name === 'shared_preload_libraries'),
+  );
+  return preloads.every(setting => setting?.value.includes('pg_stat_statements'))
+    ? passedResult('statistics', 'pg_stat_statements is loaded on every member')
+    : warningResult(
+        'statistics',
+        'slow statements cannot be found afterwards',
+        'Run `understudy extension add pg_stat_statements`.',
+      );
+};
+
+const CHECKS: readonly Check[] = [
+  checkHealth,
+  checkMachines,
+  checkDurability,
+  checkBackups,
+  checkProvider,
+  checkTls,
+  checkAccessRules,
+  checkDashboard,
+  checkSettings,
+  checkStatistics,
+];
+
+export const checkProductionReadiness = (facts: ProductionFacts): readonly DoctorResult[] =>
+  CHECKS.map(check => check(facts));
