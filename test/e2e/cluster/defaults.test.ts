@@ -69,7 +69,7 @@ it('--locale chooses the locale, and one that is not installed creates nothing',
 
 it.runIf(has('postgresql-15'))("the system's PostgreSQL is used if it has the major version, and is kept", async () => {
   expect((await cluster.up('--postgres', '15', '--replicas', '1')).stderr).toMatch(
-    /using PostgreSQL 15\S* from the system/,
+    /using PostgreSQL 15\..* from the system/,
   );
   expect(await query(TEXT_SQL)).toEqual({ finds: true, folds: true, byCodePoint: true });
   expectSuccess(await cluster.command('down'));
