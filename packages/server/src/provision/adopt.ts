@@ -1,14 +1,11 @@
-// Adopts a running PostgreSQL server as a member of a multi-machine cluster: inspects it, checks for problems, and
-// applies the changes. Single-machine adoption shares the helpers in this file.
+// Adopts a running PostgreSQL server: inspects it, checks for problems, and applies the changes. The steps are the same
+// on one machine and on several; an `AdoptionStore` supplies the parts that depend on where the cluster state is kept.
 
 import { realpath } from 'node:fs/promises';
 import { userInfo } from 'node:os';
 import {
   type AdoptionCheckResult,
-  checkAdoption,
-  compareReplicaSettings,
   compareServerWithInstallation,
-  createAdoptedState,
   type InspectedServer,
   type PlannedServerSetup,
   type ServerWideSettings,
@@ -17,35 +14,27 @@ import {
 import { type ClusterState, UnderstudyError } from '@understudy/core/cluster';
 import { prepareServerSpec } from '../agent/server-spec.ts';
 import { PromisedTermFile } from '../agent/state/promise-file.ts';
-import { createDirectoryMarker, ensureTraversableDirectory, writeDirectoryMarker } from '../cluster-dir/directory.ts';
+import { ensureTraversableDirectory } from '../cluster-dir/directory.ts';
 import { lockDirectory } from '../cluster-dir/lock.ts';
-import { durabilityFromSettings } from '../cluster-dir/members.ts';
-import { type ClusterPaths, clusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
-import { type ClusterSecrets, readSecrets } from '../cluster-dir/secrets.ts';
+import { type ClusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
+import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
 import { inspectServerAndInstallation } from '../postgres/adoption/compare-server.ts';
-import { probePrimary } from '../postgres/adoption/probe-primary.ts';
-import { readServerWideSettings } from '../postgres/adoption/server-settings.ts';
 import { buildAdoptionRecord, writeSettingsForClones } from '../postgres/adoption/take-over.ts';
 import { type Connection, type Endpoint, withConnection } from '../postgres/client/connection.ts';
 import { type AdoptionRecord, writeAdoptionRecord } from '../postgres/config/adoption-record.ts';
-import { REPLICATION_ROLE } from '../postgres/config/settings.ts';
 import { readPostmasterPidFile } from '../postgres/formats/postmaster-pid.ts';
-import { type OsAccount, PostgresError, type PostgresProvider, readAdoptionRecord } from '../postgres/index.ts';
+import { type OsAccount, PostgresError, readAdoptionRecord } from '../postgres/index.ts';
 import { inspectServerForAdoption } from '../postgres/instance/adoption-inspection.ts';
 import { findPostmaster } from '../postgres/instance/postmaster.ts';
 import { canAccessDirectory } from '../postgres/os/account.ts';
-import type { ServiceSettings } from '../settings/service.ts';
-import { EventLog } from '../status/event-log.ts';
 import { EtcdError } from '../store/etcd/gateway.ts';
-import { EtcdStore } from '../store/etcd/store.ts';
 import { type AdoptionContext, adoptPrimary, adoptReplica, disableDebianAutostart } from './adoption-steps.ts';
 import { buildAgentOptions, type MemberServerConfig } from './agent-options.ts';
-import { findOrInstallPostgres } from './binaries.ts';
-import { buildMemberSpec } from './membership.ts';
+import { findOrInstallPostgres, type PostgresInstallation } from './binaries.ts';
 import { requireValidPostgresSettings } from './prepare-cluster.ts';
 
 /** Timeout of a whole adoption, including the waits for replication. */
-export const ADOPTION_TIMEOUT_MS = 300_000;
+const ADOPTION_TIMEOUT_MS = 300_000;
 
 export interface AdoptRequest {
   /**
@@ -72,216 +61,126 @@ export interface AdoptionReport {
   readonly outcome: 'adopted' | 'possible' | 'refused';
 }
 
-/**
- * Inspects a running server that Understudy does not manage yet, and makes it this machine's cluster member. Changes
- * nothing in a dry run or if a check fails. The server is not restarted and no data is copied. Calling this again
- * resumes an interrupted adoption. Throws UnderstudyError.
- */
-export async function adoptAsClusterMember(config: ServiceSettings, request: AdoptRequest): Promise<AdoptionReport> {
-  const paths = clusterPaths(config.settings.data);
-  const secrets = readSecrets(config.secretsPath);
-  const installation = await findOrInstallPostgres(config.settings);
-  await requireValidPostgresSettings(installation, config.settings, config.configPath);
-  const directory = memberDirectory(paths, config.name);
-  const existingRecord = await readAdoptionRecord(directory);
-  const dataDirectory = await resolveDataDirectoryToAdopt(request, existingRecord);
-  const endpoint = await resolveAdoptionEndpoint(dataDirectory, installation.account, config, request);
-  try {
-    return await withConnection(
-      endpoint,
-      { timeoutMs: ADOPTION_TIMEOUT_MS, applicationName: 'understudy_adopt' },
-      connection =>
-        withClusterState(config, state =>
-          new Adoption(config, request, {
-            paths,
-            secrets,
-            ...installation,
-            existingRecord,
-            dataDirectory,
-            connection,
-            endpoint,
-          }).run(state),
-        ),
-    );
-  } catch (error) {
-    throw toAdoptionError(error, endpoint);
-  }
-}
-
-interface AdoptionInputs {
+/** The place that keeps the state of the cluster which a server joins or founds. */
+export interface AdoptionStore {
   readonly paths: ClusterPaths;
-  readonly secrets: ClusterSecrets;
-  readonly provider: PostgresProvider;
-  readonly account: OsAccount | null;
-  readonly existingRecord: AdoptionRecord | null;
-  readonly dataDirectory: string;
-  readonly connection: Connection;
-  readonly endpoint: Endpoint;
+  /** The cluster's passwords. They are empty if `prepareDirectory` has yet to create them. */
+  readonly secrets: Omit<ClusterSecrets, 'token'>;
+  readonly configPath: string | null;
+  /** Returns the member's configuration for the server in this directory. Throws `adoption-refused`. */
+  readonly configure: (dataDirectory: string, isResumed: boolean) => Promise<MemberServerConfig>;
+  /** Returns null if there is no cluster yet. */
+  readonly readState: () => Promise<ClusterState | null>;
+  /** Changes nothing. */
+  readonly plan: (inputs: AdoptionInputs) => Promise<AdoptionPlan>;
 }
 
-class Adoption {
-  readonly #config: ServiceSettings;
-  readonly #request: AdoptRequest;
-  readonly #inputs: AdoptionInputs;
+/** The results of inspecting the server and the store. */
+export interface AdoptionInputs extends PostgresInstallation {
+  readonly config: MemberServerConfig;
+  readonly connection: Connection;
+  readonly state: ClusterState | null;
+  readonly inspectedServer: InspectedServer;
+  readonly serverSettings: ServerWideSettings;
+  readonly setup: PlannedServerSetup;
+  readonly record: AdoptionRecord;
+}
 
-  constructor(config: ServiceSettings, request: AdoptRequest, inputs: AdoptionInputs) {
-    this.#config = config;
-    this.#request = request;
-    this.#inputs = inputs;
-  }
+export interface AdoptionPlan extends Pick<AdoptionReport, 'findings' | 'steps'> {
+  /** Throws if the machine cannot hold the cluster. Called unless a finding refuses the adoption. */
+  readonly requireResources?: () => Promise<void>;
+  /** Writes the files of the locked cluster directory, and returns the cluster's secrets. */
+  readonly prepareDirectory: () => ClusterSecrets;
+  /** Stores the first state, with the server as the primary. */
+  readonly createCluster: () => Promise<void>;
+}
 
-  async run(state: ClusterState | null): Promise<AdoptionReport> {
-    const { name, settings } = this.#config;
-    const { connection, dataDirectory, existingRecord } = this.#inputs;
-    const { superuser, superuserRole, replication, router } = this.#inputs.secrets;
-    const credentials = { superuser, superuserRole, replication, router };
+/**
+ * Inspects a running server that Understudy does not manage yet, and makes it the member `name`. Changes nothing in a
+ * dry run or if a check fails. The server is not restarted and no data is copied. Calling this again resumes an
+ * interrupted adoption. Throws UnderstudyError.
+ */
+export async function adoptServer(store: AdoptionStore, name: string, request: AdoptRequest): Promise<AdoptionReport> {
+  const { paths, secrets } = store;
+  const existingRecord = await readAdoptionRecord(memberDirectory(paths, name));
+  const dataDirectory = await resolveDataDirectoryToAdopt(request, existingRecord);
+  const config = await store.configure(dataDirectory, existingRecord !== null);
+  const { host, memberPort: port, postgres: operatorSettings } = config.settings;
+  const installation = await findOrInstallPostgres(config.settings);
+  await requireValidPostgresSettings(installation, config.settings, store.configPath);
+  const endpoint = await resolveAdoptionEndpoint(dataDirectory, installation.account, config, request);
+  const checkAndAdopt = async (connection: Connection): Promise<AdoptionReport> => {
+    const state = await store.readState();
     const inspectedServer = await inspectServerForAdoption(connection, {
       dataDirectory,
-      credentials,
-      host: settings.host,
-      port: settings.memberPort,
-    });
-    const comparison = await compareAdoptedServer(this.#config, this.#inputs);
-    const primary = inspectedServer.replication.kind === 'replica' ? this.#findPrimary(state) : null;
-    const clusterPrimary = primary && (await probePrimary(primary));
-    const primarySettings =
-      primary && clusterPrimary?.kind === 'reachable' ? await readServerWideSettings(primary) : {};
-    const options = await buildPlannedServerSetup(this.#config, this.#inputs);
-    const findings = sortBySeverity([
-      ...checkAdoption({ server: inspectedServer, options, state, clusterPrimary }),
-      ...comparison.findings,
-      ...compareReplicaSettings(comparison.settings, primarySettings),
-    ]);
-    const report = {
-      member: name,
-      role: inspectedServer.replication.kind,
-      findings,
-      steps: describeSteps(this.#config, inspectedServer),
-    };
-    const isRefused = findings.some(({ level }) => level === 'stop');
-    if (isRefused || this.#request.mode === 'dry-run')
-      return { ...report, outcome: isRefused ? 'refused' : 'possible' };
-    const record = existingRecord ?? (await buildAdoptionRecord(inspectedServer, comparison.settings));
-    await this.#apply(inspectedServer, comparison.settings, record, state);
-    return { ...report, outcome: 'adopted' };
-  }
-
-  async #apply(
-    inspectedServer: InspectedServer,
-    serverSettings: ServerWideSettings,
-    record: AdoptionRecord,
-    state: ClusterState | null,
-  ): Promise<void> {
-    const { paths, secrets, provider, account, connection } = this.#inputs;
-    const config = this.#config;
-    for (const folder of [paths.root, paths.run, paths.log, paths.members]) ensureTraversableDirectory(folder);
-    const lock = lockDirectory(paths.lock);
-    try {
-      writeDirectoryMarker(paths, createDirectoryMarker(config.settings, provider));
-      const options = buildAgentOptions(config, { paths, secrets, provider, listenHost: config.settings.host });
-      const spec = await prepareServerSpec(options, provider, account, record);
-      await writeAdoptionRecord(account, options.directory, record);
-      await writeSettingsForClones(spec, record, serverSettings);
-      const context: AdoptionContext = {
-        config,
-        spec,
-        record,
-        inspectedServer,
-        connection,
-        onProgress: this.#request.onProgress,
-      };
-      if (inspectedServer.replication.kind === 'replica') await adoptReplica(context, state!);
-      // If the cluster already exists, this is a repeated adoption and the primary's agent may have configured
-      // synchronous replication since. Adopting the primary again would reset that configuration, and commits would no
-      // longer wait for replicas.
-      else if (!hasActiveCluster(state)) {
-        await adoptPrimary(context);
-        await this.#createCluster(state, inspectedServer.systemId, inspectedServer.replication.timeline);
-      }
-      await disableDebianAutostart(record);
-    } finally {
-      lock.release();
-    }
-  }
-
-  /** Writes the cluster's initial state into etcd. */
-  async #createCluster(expected: ClusterState | null, systemId: string, timeline: number): Promise<void> {
-    const { paths } = this.#inputs;
-    const { settings, etcd, name } = this.#config;
-    const primary = {
-      name: settings.cluster,
-      spec: buildMemberSpec(this.#config),
-      durability: durabilityFromSettings(settings),
-      systemId,
-      timeline,
-      promisedTerm: this.#promisedTerm,
-      atMs: Date.now(),
-    };
-    const next = createAdoptedState(expected, primary);
-    const store = await EtcdStore.open(etcd, () => next);
-    try {
-      if (!(await compareAndSwap(store, expected, next)))
-        throw new UnderstudyError('adoption-failed', {
-          why: 'somebody else has changed the cluster in the store meanwhile',
-        });
-    } finally {
-      await store.close();
-    }
-    const emptyState = { ...next, rule: null, proposal: null, members: {} };
-    new EventLog(paths.events).appendStateChange(
-      emptyState,
-      next,
-      `The running primary was adopted as ${name}, on timeline ${timeline}.`,
-    );
-  }
-
-  /**
-   * The highest term that this member has promised (voted in), as recorded on disk. 0 if the member has never taken
-   * part in an election.
-   */
-  get #promisedTerm(): number {
-    return new PromisedTermFile(memberDirectory(this.#inputs.paths, this.#config.name)).term;
-  }
-
-  /** Returns the endpoint of the replication role on the cluster's primary, if that is another member. */
-  #findPrimary(state: ClusterState | null): Endpoint | null {
-    const primary = state?.rule ? state.members[state.rule.primary] : undefined;
-    if (!primary || primary.id === this.#config.name) return null;
-    const { host, port } = primary;
-    return {
+      credentials: secrets,
       host,
       port,
-      user: REPLICATION_ROLE,
-      password: this.#inputs.secrets.replication,
-      tls: this.#config.machineTls,
-    };
-  }
+    });
+    const comparison = await inspectServerAndInstallation(endpoint, {
+      ...installation,
+      operatorSettings,
+      usesFiles: true,
+    });
+    const serverSettings = comparison.source.settings;
+    const setup = await buildPlannedServerSetup(config, installation, store);
+    const record = existingRecord ?? (await buildAdoptionRecord(inspectedServer, serverSettings));
+    const inputs = { ...installation, config, connection, state, inspectedServer, serverSettings, setup, record };
+    const plan = await store.plan(inputs);
+    const findings = sortBySeverity([
+      ...plan.findings,
+      ...compareServerWithInstallation({ ...comparison, method: 'adoption' }),
+    ]);
+    const report = { member: name, role: inspectedServer.replication.kind, findings, steps: plan.steps };
+    if (findings.some(({ level }) => level === 'stop')) return { ...report, outcome: 'refused' };
+    await plan.requireResources?.();
+    if (request.mode === 'dry-run') return { ...report, outcome: 'possible' };
+    await applyPlan(paths, plan, inputs, request);
+    return { ...report, outcome: 'adopted' };
+  };
+  const options = { timeoutMs: ADOPTION_TIMEOUT_MS, applicationName: 'understudy_adopt' };
+  return await withConnection(endpoint, options, checkAndAdopt).catch((error: unknown) => {
+    throw toAdoptionError(error, endpoint);
+  });
 }
 
-/** Compares the server's contents with the installation that Understudy would run it with. */
-export async function compareAdoptedServer(
-  { settings }: MemberServerConfig,
-  { provider, account, endpoint }: Pick<AdoptionInputs, 'provider' | 'account' | 'endpoint'>,
-): Promise<{ readonly findings: readonly AdoptionCheckResult[]; readonly settings: ServerWideSettings }> {
-  const options = { provider, account, operatorSettings: settings.postgres, usesFiles: true };
-  const inspection = await inspectServerAndInstallation(endpoint, options);
-  return {
-    findings: compareServerWithInstallation({ ...inspection, method: 'adoption' }),
-    settings: inspection.source.settings,
-  };
+async function applyPlan(
+  paths: ClusterPaths,
+  plan: AdoptionPlan,
+  inputs: AdoptionInputs,
+  { onProgress }: AdoptRequest,
+): Promise<void> {
+  const { config, provider, account, record, state, inspectedServer } = inputs;
+  for (const folder of [paths.root, paths.run, paths.log]) ensureTraversableDirectory(folder);
+  const lock = lockDirectory(paths.lock);
+  try {
+    const secrets = plan.prepareDirectory();
+    ensureTraversableDirectory(paths.members);
+    const options = buildAgentOptions(config, { paths, secrets, provider, listenHost: config.settings.host });
+    const spec = await prepareServerSpec(options, provider, account, record);
+    await writeAdoptionRecord(account, options.directory, record);
+    await writeSettingsForClones(spec, record, inputs.serverSettings);
+    const context: AdoptionContext = { ...inputs, spec, onProgress };
+    const isReplica = inspectedServer.replication.kind === 'replica';
+    // If the cluster already exists, this is a repeated adoption and the primary's agent may have configured
+    // synchronous replication since. Adopting the primary again would reset that configuration, and commits would no
+    // longer wait for replicas.
+    const createsCluster = !isReplica && !hasActiveCluster(state);
+    if (isReplica) await adoptReplica(context, state!);
+    if (createsCluster) await adoptPrimary(context);
+    await disableDebianAutostart(record);
+    // The state is written last, because an agent can start as soon as it exists.
+    if (createsCluster) await plan.createCluster();
+  } finally {
+    lock.release();
+  }
 }
 
 /** Describes how Understudy would run the server, for comparison with how it runs now. */
-export async function buildPlannedServerSetup(
+async function buildPlannedServerSetup(
   { name, settings, machineTls, applyDelayMs }: MemberServerConfig,
-  {
-    provider,
-    account,
-    secrets,
-    paths,
-  }: Pick<AdoptionInputs, 'provider' | 'account' | 'paths'> & {
-    readonly secrets: Pick<ClusterSecrets, 'superuserRole'>;
-  },
+  { provider, account }: PostgresInstallation,
+  { secrets, paths }: AdoptionStore,
 ): Promise<PlannedServerSetup> {
   const directory = memberDirectory(paths, name);
   return {
@@ -313,17 +212,8 @@ function hasActiveCluster(state: ClusterState | null): boolean {
   return state !== null && state.rule !== null && state.released === undefined;
 }
 
-/** Writes `next` only if the store still holds `expected`. Returns true if the store holds `next` afterwards. */
-async function compareAndSwap(store: EtcdStore, expected: ClusterState | null, next: ClusterState): Promise<boolean> {
-  const { revision, state } = await store.read();
-  if (JSON.stringify(state) === JSON.stringify(next)) return true;
-  return (
-    JSON.stringify(state) === JSON.stringify(expected) && (await store.compareAndSwap(revision, next)).kind === 'done'
-  );
-}
-
 /** Returns the real path of the running server's data directory. Throws `bad-usage` or `adoption-refused`. */
-export async function resolveDataDirectoryToAdopt(
+async function resolveDataDirectoryToAdopt(
   { dataDirectory }: AdoptRequest,
   existingRecord: AdoptionRecord | null,
 ): Promise<string> {
@@ -344,7 +234,7 @@ export async function resolveDataDirectoryToAdopt(
 }
 
 /** Returns the endpoint for logging in to the server before it has Understudy's roles. Throws `adoption-refused`. */
-export async function resolveAdoptionEndpoint(
+async function resolveAdoptionEndpoint(
   dataDirectory: string,
   account: OsAccount | null,
   { settings }: MemberServerConfig,
@@ -360,46 +250,10 @@ export async function resolveAdoptionEndpoint(
   return { host: file.socketDirectory, port: file.port, user, password: '', peerAccount: account };
 }
 
-/** Calls `use` with the store's current state, or with null if the store is empty. */
-async function withClusterState<T>(
-  { etcd }: ServiceSettings,
-  use: (state: ClusterState | null) => Promise<T>,
-): Promise<T> {
-  const store = await EtcdStore.open(etcd, null);
-  try {
-    return await use(store === null ? null : (await store.read()).state);
-  } finally {
-    await store?.close();
-  }
-}
-
-/** Describes the steps of the adoption, in order, for the user. */
-function describeSteps(
-  { name, settings }: ServiceSettings,
-  { replication, settings: { hba_file, config_file } }: InspectedServer,
-): readonly string[] {
-  const files = [
-    `Lines at the end of ${config_file} include the settings of ${name}; the file itself stays as it is.`,
-    `Lines at the top of ${hba_file} admit Understudy's own roles; existing rules are kept.`,
-    'A reload applies them. Settings that need a restart wait for `understudy restart`.',
-  ];
-  if (replication.kind === 'primary')
-    return [
-      'The Understudy roles are created, or their passwords are set.',
-      ...files,
-      `The cluster ${settings.cluster} is created in the store with ${name} as its primary, on timeline ${replication.timeline}. Commits wait for no replica yet.`,
-    ];
-  return [
-    `A slot for ${name} is created on the primary.`,
-    ...files,
-    'It streams from the primary under its new name; the slot that it used before is dropped.',
-  ];
-}
-
 /**
  * Converts an etcd or PostgreSQL error during adoption into an UnderstudyError. Other errors are returned unchanged.
  */
-export function toAdoptionError(error: unknown, { host, user }: Endpoint): unknown {
+function toAdoptionError(error: unknown, { host, user }: Endpoint): unknown {
   if (error instanceof EtcdError)
     return new UnderstudyError('store-unreachable', { why: error.message }, { cause: error });
   if (!(error instanceof PostgresError)) return error;

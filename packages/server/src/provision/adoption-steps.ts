@@ -15,11 +15,11 @@ import { memberTlsFiles, REPLICATION_ROLE } from '../postgres/config/settings.ts
 import type { ServerSpec } from '../postgres/index.ts';
 import { dropSlot, ensureSlot, listSlots } from '../postgres/instance/slots.ts';
 import { pollUntil } from '../postgres/os/wait.ts';
-import type { ServiceSettings } from '../settings/service.ts';
+import type { MemberServerConfig } from './agent-options.ts';
 
 /** The inputs of the adoption steps. */
 export interface AdoptionContext {
-  readonly config: ServiceSettings;
+  readonly config: MemberServerConfig;
   readonly spec: ServerSpec;
   readonly record: AdoptionRecord;
   readonly inspectedServer: InspectedServer;
@@ -36,12 +36,7 @@ const STREAM_TIMEOUT_MS = 60_000;
  * Prepares a running primary for its agent: creates the roles, edits the configuration files and verifies that the
  * agent can log in.
  */
-export async function adoptPrimary({
-  spec,
-  record,
-  connection,
-  onProgress,
-}: Omit<AdoptionContext, 'config' | 'inspectedServer'>): Promise<void> {
+export async function adoptPrimary({ spec, record, connection, onProgress }: AdoptionContext): Promise<void> {
   onProgress('Creating the roles.');
   await ensureManagedRoles(connection, spec.credentials);
   onProgress('Adding settings and rules, and reloading.');
