@@ -3,6 +3,7 @@ import { once } from 'node:events';
 import {
   appendFileSync,
   chmodSync,
+  existsSync,
   mkdirSync,
   mkdtempSync,
   openSync,
@@ -13,7 +14,7 @@ import {
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import pg from 'pg';
-import { afterAll, beforeAll, describe, expect, it } from 'vitest';
+import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest';
 import type { ClusterEvent } from '../../../packages/core/src/cluster/events.ts';
 import { parseLsn } from '../../../packages/core/src/cluster/lsn.ts';
 import type { StatusDocument } from '../../../packages/server/src/api/types.ts';
@@ -22,7 +23,7 @@ import { listServerProcesses } from '../../../packages/server/src/postgres/os/pr
 import { primaryOf, UNDERSTUDY_BIN } from '../../support/cluster.ts';
 import { signalAll } from '../../support/freeze.ts';
 import { auditLedger, LEDGER_TABLE, LedgerWriter } from '../../support/ledger.ts';
-import { run } from '../../support/program.ts';
+import { expectSuccess, type ProcessResult, run } from '../../support/program.ts';
 import { DEBIAN_BIN, has } from '../../support/requirements.ts';
 import { until } from '../../support/wait.ts';
 
@@ -100,6 +101,12 @@ class TwoMachines {
     const { members } = await this.#getFrom<StatusDocument>(this.#addressOf(id), '/status');
     const agent = members.find(member => member.id === id)!.agentPid!;
     signalAll([this.#services.get(id)!.pid!, agent, ...(await this.postgresPids(id))], 'SIGKILL');
+  }
+
+  /** Runs `restore` or `fork` on the member's machine. */
+  command(member: string, ...args: string[]): Promise<ProcessResult> {
+    const config = join(this.#files(this.#addressOf(member)), 'member.yaml');
+    return run(process.execPath, [UNDERSTUDY_BIN, ...args, '--config', config]);
   }
 
   async postgresPids(member: string): Promise<number[]> {
@@ -268,6 +275,64 @@ describe.runIf(isPossible)('members as services, with durability async and TLS b
     expect(archive).toMatchObject({ state: 'archiving', to: machines.archive });
     const { timeline } = primaryOf(await machines.get<StatusDocument>('/status'));
     expect(readdirSync(join(machines.archive, 'wal')).map(name => Number.parseInt(name, 16))).toContain(timeline);
+  });
+
+  const notes = async (client: pg.Client): Promise<unknown> =>
+    (await client.query('select array_agg(n order by n) as notes from notes')).rows[0].notes;
+  let beforeMistake = '';
+
+  it("`fork` on a replica's machine starts a cluster with the earlier data", async () => {
+    const client = machines.client();
+    await client.connect();
+    await client.query('create table notes as select 1 as n');
+    beforeMistake = (await client.query('select clock_timestamp()::text as now')).rows[0].now;
+    await client.query('insert into notes values (2)');
+    await client.end();
+    const { members } = await machines.whenStatus('a healthy cluster', s => s.verdict === 'healthy');
+    const into = join(machines.directory, 'fork');
+    const inFork = (...args: string[]) => run(process.execPath, [UNDERSTUDY_BIN, ...args, '--data', into]);
+    onTestFinished(async () => void (await inFork('destroy', '--yes')));
+    const { id } = members.find(({ role }) => role === 'replica')!;
+    expectSuccess(await machines.command(id, 'fork', '--at', beforeMistake, '--into', into));
+    const fork = new pg.Client((await inFork('url')).stdout.trim());
+    await fork.connect();
+    expect(await notes(fork).finally(() => fork.end())).toEqual([1]);
+  });
+
+  it('a restore is completed by a service that was down, and a member that missed it cannot take over', async () => {
+    const before = await machines.whenStatus('a healthy cluster', s => s.verdict === 'healthy');
+    const [primary, replica] = [before.primary!, before.members.find(({ role }) => role === 'replica')!.id];
+    const restore = (member: string) => machines.command(member, 'restore', '--to', beforeMistake, '--yes');
+    expect(await restore(replica)).toMatchObject({ code: 6, stderr: expect.stringContaining('is not the primary') });
+    await machines.crash(replica);
+    await machines.crash(primary);
+    expectSuccess(await restore(primary));
+    machines.startMember(replica);
+    const alone = await machines.whenStatus('an alarm', s => s.alarms.length > 0);
+    expect(alone).toMatchObject({ verdict: 'no-primary', term: before.term + 1 });
+    machines.startMember(primary);
+    await machines.whenStatus('a healthy cluster', s => s.verdict === 'healthy' && s.primary === primary);
+    const client = machines.client();
+    await client.connect();
+    expect(await notes(client).finally(() => client.end())).toEqual([1]);
+  });
+
+  it('a running cluster is restored under a connected client, keeps the previous data, and continues its archive', async () => {
+    const client = machines.client();
+    await client.connect();
+    await client.query('insert into notes values (3)');
+    await client.query('drop table notes');
+    const { primary } = await machines.whenStatus('a healthy cluster', s => s.verdict === 'healthy');
+    const result = await machines.command(primary!, 'restore', '--before', 'drop table notes', '--yes');
+    expectSuccess(result);
+    expect(existsSync(join(/before the restore is in (\S+)\. /.exec(result.stderr)![1]!, 'PG_VERSION'))).toBe(true);
+    await client.query('insert into notes values (4)');
+    expect(await notes(client)).toEqual([1, 3, 4]);
+    const now = Date.now();
+    await machines.whenStatus('all in the archive', s => s.verdict === 'healthy' && (s.archive?.newestAtMs ?? 0) > now);
+    await machines.stopMember(primary!);
+    await machines.whenStatus('another primary', s => s.primary !== primary && s.verdict !== 'no-primary');
+    expect(await notes(client).finally(() => client.end())).toEqual([1, 3, 4]);
   });
 });
 

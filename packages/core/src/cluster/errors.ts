@@ -373,6 +373,18 @@ export const ERROR_CATALOG = {
       'Nothing was changed, and the cluster goes on as it was. Make sure that its disk and the archive can be written to, then run the command again.',
     exit: 'error',
   },
+  'restore-refused': {
+    message: 'The cluster cannot be restored: {why}.',
+    action:
+      'Nothing was changed. Run the command again when the problem is solved. `understudy init --from` creates a new cluster from the archive instead.',
+    exit: 'refused',
+  },
+  'restore-undecided': {
+    message: 'etcd did not confirm the restore: {why}.',
+    action:
+      'The cluster either completes the restore by itself or goes on as it was. When etcd responds again, `understudy events` shows which.',
+    exit: 'error',
+  },
   'restore-running': {
     message: 'Another `understudy restore` is running for the cluster in {path} (process {pid}).',
     action: 'Wait until it is done, or stop it, then run the command again. Nothing was done.',

@@ -162,6 +162,11 @@ export interface ClusterState {
    */
   readonly recoveredFromTerm?: number | undefined;
   /**
+   * The timeline that the last in-place restore of a multi-machine cluster began. Data on a lower timeline takes no
+   * part in elections. See `failover/operations/restore.ts`.
+   */
+  readonly restoredTimeline?: number | undefined;
+  /**
    * Which generation of the passwords and API token in secrets.json is in use. Each rotation adds a generation. Absent
    * means 0.
    */

@@ -20,6 +20,7 @@ export { getActivePrimary, isDelayingReplay, isElectionInProgress } from './mode
 export * from './operations/move.ts';
 export { findReleaseCommandBlocker } from './operations/release.ts';
 export * from './operations/restart-view.ts';
+export * from './operations/restore.ts';
 export * from './operations/rolling-restart.ts';
 export {
   doElectionAndCommitQuorumsOverlap,

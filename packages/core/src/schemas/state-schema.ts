@@ -174,6 +174,7 @@ const schema = z.looseObject({
     .optional(),
   id: z.string().optional(),
   recoveredFromTerm: term.optional(),
+  restoredTimeline: z.number().int().positive().optional(),
   secretsGeneration: z.number().int().nonnegative().optional(),
   history: z
     .array(

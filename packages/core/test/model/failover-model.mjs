@@ -11,6 +11,9 @@
 //   every acknowledged write syncfirst=0 the winner accepts writes before its synchronous names are set oldack=1
 //   (terms=4 entries=1) writes of an older term count as acknowledged before the new rule is established (Raft, figure
 //   8)
+//
+// restore=1 adds an in-place restore, after which no primary may have the data from before it. lossy=1 allows elections
+// without a quorum, and then checks only that. oldvotes=1 lets members vote with the data from before the restore.
 
 const opt = Object.fromEntries(process.argv.slice(2).map(a => a.split('=')));
 const on = (name, byDefault) => (opt[name] ?? byDefault) === '1';
@@ -20,6 +23,9 @@ const ELECTION_QUORUM = !on('recruit', '0'),
 const SYNC_FIRST = on('syncfirst', '1'),
   OLD_ACK = on('oldack', '0'),
   TRACE = on('trace', '1');
+const RESTORE = on('restore', '0'),
+  LOSSY = on('lossy', '0'),
+  OLD_VOTES = on('oldvotes', '0');
 const MAX_TERM = +(opt.terms ?? 3),
   MAX_WRITES = +(opt.entries ?? 2),
   LIMIT = +(opt.limit ?? 3e6);
@@ -56,6 +62,8 @@ const start = {
   proposal: 1,
   acknowledged: '',
   writes: 0,
+  restored: 0, // The term that a restore began.
+  staged: -1, // The member that has yet to swap in the restored data.
 };
 const change = (s, f) => {
   const n = {
@@ -108,7 +116,9 @@ function* steps(s) {
           n.wal[i] += 'abcdef'[n.writes++];
         }),
       ];
-    if (term)
+    const hasCurrentData = OLD_VOTES || lastTerm(s.wal[i]) >= s.restored;
+    // The restore also undoes what the old primary acknowledges until its data is swapped.
+    if (term && term >= s.restored)
       for (const w of s.wal[i])
         if (isWrite(w) && !s.acknowledged.includes(w)) {
           const ofThisTerm = s.wal[i].indexOf(w) > s.wal[i].indexOf(String(term));
@@ -157,7 +167,7 @@ function* steps(s) {
           n.wal[i] = commonPrefix(s.wal[i], s.wal[leader]);
         }),
       ];
-    if (leader === i && rule.term >= s.promised[i] && !s.wal[i].includes(String(rule.term)))
+    if (leader === i && rule.term >= s.promised[i] && !s.wal[i].includes(String(rule.term)) && hasCurrentData)
       yield [
         `${i} is promoted`,
         change(s, n => {
@@ -175,6 +185,7 @@ function* steps(s) {
         }),
       ];
   }
+  if (RESTORE) yield* restoreSteps(s);
   if (s.proposal < MAX_TERM)
     yield [
       `propose term ${s.proposal + 1}`,
@@ -183,9 +194,10 @@ function* steps(s) {
       }),
     ];
   if (s.proposal > rule.term) {
-    const promised = MEMBERS.reduce((set, i) => (s.promised[i] === s.proposal ? set | bit(i) : set), 0);
+    const mayVote = i => s.promised[i] === s.proposal && (OLD_VOTES || lastTerm(s.wal[i]) >= s.restored);
+    const promised = MEMBERS.reduce((set, i) => (mayVote(i) ? set | bit(i) : set), 0);
     for (let voters = promised; voters; voters = (voters - 1) & promised) {
-      if (!hasElectionQuorum(rule, voters)) continue;
+      if (!LOSSY && !hasElectionQuorum(rule, voters)) continue;
       const winner = MEMBERS.filter(i => voters & bit(i)).reduce((best, i) =>
         better(s.wal[i], s.wal[best]) ? i : best,
       );
@@ -216,6 +228,40 @@ function* steps(s) {
       }),
     ];
   if (rule.established && leads) yield* cohortSteps(s);
+}
+
+// The store makes the primary of an established term the primary of the next one. That member then stops its server,
+// swaps its data, and starts again.
+function* restoreSteps(s) {
+  const { term, primary, established } = s.rule;
+  if (!s.restored && established && s.proposal === term && term < MAX_TERM)
+    yield [
+      `restore at ${primary}`,
+      change(s, n => {
+        n.restored = ++n.proposal;
+        n.rule = { term: n.restored, primary, cohort: 0, acks: 0, established: true, before: [] };
+        n.staged = primary;
+        n.acknowledged = '';
+      }),
+    ];
+  if (s.staged >= 0)
+    yield [
+      `${s.staged} swaps its data`,
+      change(s, n => {
+        resign(n, s.staged);
+        n.follows[s.staged] = 0;
+        n.wal[s.staged] = `1${s.restored}`;
+        n.staged = -1;
+      }),
+    ];
+  else if (term === s.restored && term >= s.promised[primary] && !s.primaryOf[primary])
+    yield [
+      `${primary} starts on the restored data`,
+      change(s, n => {
+        n.promised[primary] = n.primaryOf[primary] = term;
+        n.sync[primary] = { cohort: 0, acks: 0 };
+      }),
+    ];
 }
 
 // To grow the cohort or lower acks, change the store first. To shrink the cohort or raise acks, change PostgreSQL
@@ -287,7 +333,9 @@ function* cohortSteps(s) {
 
 const violation = s => {
   const { term, primary } = s.rule;
-  const lost = s.primaryOf[primary] === term && [...s.acknowledged].find(w => !s.wal[primary].includes(w));
+  if (s.restored && s.primaryOf[primary] === term && !s.wal[primary].includes(String(s.restored)))
+    return `primary ${primary} of term ${term} has the data from before the restore`;
+  const lost = !LOSSY && s.primaryOf[primary] === term && [...s.acknowledged].find(w => !s.wal[primary].includes(w));
   return lost ? `primary ${primary} of term ${term} lacks the acknowledged write ${lost}` : null;
 };
 
@@ -301,6 +349,7 @@ const key = s =>
     s.sync.map(x => (x ? `${x.cohort}${x.acks}` : '-')).join(''),
     s.rule.term + short(s.rule) + (s.rule.established ? 'e' : '') + s.rule.before.map(short).join(';'),
     s.proposal + s.acknowledged + s.writes,
+    `${s.restored}${s.staged}`,
   ].join('|');
 
 const from = new Map([[key(start), null]]);

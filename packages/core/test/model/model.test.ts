@@ -11,6 +11,13 @@ describe('the exhaustive model of the protocol', () => {
     );
   });
 
+  it('finds a primary with the data from before a restore when that data may vote', () => {
+    const options = ['terms=3', 'entries=0', 'restore=1', 'lossy=1', 'oldvotes=1'];
+    expect(spawnSync(process.execPath, [MODEL, ...options], { encoding: 'utf8' }).stdout).toMatch(
+      /^VIOLATION: .* from before the restore/,
+    );
+  });
+
   it('finds a lost write when the election quorum is disabled', () => {
     const { status, stdout } = spawnSync(process.execPath, [MODEL, 'terms=2', 'recruit=1'], { encoding: 'utf8' });
     expect([status, stdout]).toEqual([1, expect.stringMatching(/^VIOLATION: /)]);

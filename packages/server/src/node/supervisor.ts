@@ -1,6 +1,7 @@
 // Runs one machine of a cluster: serves the HTTP API, and keeps the agents, the proxy and the archiver running as child
 // processes. `understudy up` gives it a store in a file and all members; `understudy member` gives it etcd and one.
 
+import { existsSync } from 'node:fs';
 import { rm } from 'node:fs/promises';
 import {
   type ClusterState,
@@ -25,6 +26,7 @@ import { isWildcardAddress, loadRouterTls } from '../cluster-dir/tls.ts';
 import { OperationRunner } from '../operations/operation-runner.ts';
 import { buildArchiverOptions, selectServersToArchiveFrom } from '../provision/archive-config.ts';
 import type { PostgresInstallation } from '../provision/binaries.ts';
+import { restorePaths, swapInMemberData } from '../provision/member-data.ts';
 import { requireValidPostgresSettings } from '../provision/prepare-cluster.ts';
 import type { ReloadCause } from '../settings/reloads.ts';
 import type { TlsFiles } from '../settings/service.ts';
@@ -63,6 +65,9 @@ const RELEASE_WAIT_MS = 60_000;
 const RELEASE_POLL_MS = 50;
 /** How long the API stays up after that wait, so that it can respond to the release request. */
 const STOP_DELAY_AFTER_RELEASE_MS = 1000;
+
+/** The delay before a failed swap of restored data is tried again. */
+const SWAP_RETRY_MS = 5000;
 
 const monotonicMs = (): number => performance.now();
 
@@ -105,8 +110,8 @@ export class Supervisor {
   readonly #adoptedServer: AdoptedServer | null;
   readonly #view: ClusterView;
   readonly #members = new Map<MemberId, MemberProcess>();
-  /** Members that are being removed. Their IDs must not be reused until the removal completes. */
-  readonly #pendingRemovals = new Map<MemberId, Promise<void>>();
+  /** Members whose directory is being removed or changed. Their agents must not start until that is complete. */
+  readonly #pendingWork = new Map<MemberId, Promise<void>>();
   readonly #progress: ProgressReporter;
   readonly #startedAtMs = Date.now();
   #proxy: ProxyProcess | null = null;
@@ -306,7 +311,7 @@ export class Supervisor {
       // A released server must keep running, so only the agents are killed.
       await Promise.all([
         ...[...this.#members.values()].map(member => member.killAgentOnly()),
-        ...this.#pendingRemovals.values(),
+        ...this.#pendingWork.values(),
       ]);
       return;
     }
@@ -321,7 +326,7 @@ export class Supervisor {
         .filter(member => member !== primaryProcess)
         .map(member => member.stop(SHUTDOWN_TIMEOUT_MS)),
     );
-    await Promise.all(this.#pendingRemovals.values());
+    await Promise.all(this.#pendingWork.values());
     // A server is still running at this point if its agent was down during the shutdown, or if its agent was killed
     // after the timeout.
     await stopOrphanedServers(paths.root, SHUTDOWN_TIMEOUT_MS);
@@ -359,8 +364,11 @@ export class Supervisor {
     if (this.#stopping) return;
     for (const spec of Object.values(state.members).sort((a, b) => (a.id < b.id ? -1 : 1))) {
       if (this.#remainingMembersTimer !== null && this.#members.size > 0) break;
-      if (this.#isLocal(spec.id) && !this.#members.has(spec.id) && !this.#pendingRemovals.has(spec.id))
-        this.#startMember(spec);
+      if (!this.#isLocal(spec.id) || this.#pendingWork.has(spec.id)) continue;
+      const timeline = state.restoredTimeline;
+      if (timeline && existsSync(restorePaths(memberDirectory(this.#options.paths, spec.id), timeline).restored))
+        this.#completeRestore(spec.id, timeline);
+      else if (!this.#members.has(spec.id)) this.#startMember(spec);
     }
   }
 
@@ -385,30 +393,52 @@ export class Supervisor {
     );
   }
 
+  /** Called after the agents have removed the member from the cluster state. */
   #removeMember(id: MemberId): void {
-    const member = this.#members.get(id);
-    this.#members.delete(id);
-    const removal = this.#stopAndDelete(id, member)
-      .catch((error: Error) =>
-        this.#emit(createUnsavedEvent('decision', id, `${id} could not be removed: ${error.message}`)),
-      )
-      .finally(() => {
-        this.#pendingRemovals.delete(id);
-        this.#reconcileMembers(this.#options.store.current.state);
-      });
-    this.#pendingRemovals.set(id, removal);
+    this.#withMemberStopped(id, directory => rm(directory, { recursive: true, force: true })).catch((error: Error) =>
+      this.#emit(createUnsavedEvent('decision', id, `${id} could not be removed: ${error.message}`)),
+    );
+  }
+
+  /** Swaps in the data that `understudy restore` has put next to the member's data. */
+  #completeRestore(id: MemberId, timeline: number): void {
+    const swap = async (directory: string): Promise<void> => {
+      await swapInMemberData(this.#options.account, directory, timeline);
+      const { previous } = restorePaths(directory, timeline);
+      this.#emit(
+        createUnsavedEvent('cluster-restored', id, `${id} has the restored data. Its previous data is in ${previous}.`),
+      );
+    };
+    this.#withMemberStopped(id, swap, SWAP_RETRY_MS).catch((error: Error) =>
+      this.#emit(createUnsavedEvent('alarm', id, `${id} cannot swap in the restored data: ${error.message}`)),
+    );
   }
 
   /**
-   * Stops a member's processes and deletes its directory. Called after the agents have removed the member from the
-   * cluster state.
+   * Stops a member's processes and calls `work` with its directory. The members are then reconciled again, after a
+   * failure only once `failureDelayMs` have passed.
    */
-  async #stopAndDelete(id: MemberId, member: MemberProcess | undefined): Promise<void> {
+  #withMemberStopped(id: MemberId, work: (directory: string) => Promise<void>, failureDelayMs = 0): Promise<void> {
     const directory = memberDirectory(this.#options.paths, id);
-    await member?.stop(SHUTDOWN_TIMEOUT_MS);
-    await stopServersInDirectories([directory], SHUTDOWN_TIMEOUT_MS);
-    this.#view.removeMember(id);
-    await rm(directory, { recursive: true, force: true });
+    const member = this.#members.get(id);
+    this.#members.delete(id);
+    const stopAndWork = async (): Promise<void> => {
+      await member?.stop(SHUTDOWN_TIMEOUT_MS);
+      await stopServersInDirectories([directory], SHUTDOWN_TIMEOUT_MS);
+      this.#view.removeMember(id);
+      await work(directory);
+    };
+    const result = stopAndWork();
+    this.#pendingWork.set(
+      id,
+      result
+        .catch(() => sleep(failureDelayMs))
+        .then(() => {
+          this.#pendingWork.delete(id);
+          this.#reconcileMembers(this.#options.store.current.state);
+        }),
+    );
+    return result;
   }
 
   async #startProxy(): Promise<void> {

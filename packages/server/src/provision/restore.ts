@@ -1,15 +1,16 @@
-// In-place point-in-time restore of a single-machine cluster.
+// In-place point-in-time restore.
 //
 // `planRestore` chooses the base backup and the WAL. `stageRestore` recovers the data into a staging directory while
 // the cluster keeps running. After the user has confirmed and the cluster has stopped, `swapInRestoredData` replaces
 // the members' data and sets the previous data aside. The restored cluster continues on a timeline that has never been
-// used.
+// used. On several machines, restore-member.ts takes the place of that last step.
 
 import { copyFileSync, existsSync, readdirSync } from 'node:fs';
 import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { RecoveryTarget } from '@understudy/core/archive';
 import { type ClusterState, type Lsn, lagBytes, type Settings, UnderstudyError } from '@understudy/core/cluster';
+import { resetStateForRestore } from '@understudy/core/failover';
 import { Archive } from '../archive/archive.ts';
 import { assertIsArchiveWriter, claimArchive } from '../archive/continuity.ts';
 import type { RecoveryStopPoint } from '../archive/point-in-time-recovery.ts';
@@ -22,10 +23,10 @@ import {
   requireMatchingMajorVersion,
 } from '../cluster-dir/directory.ts';
 import { type DirectoryLock, lockDirectory } from '../cluster-dir/lock.ts';
-import { createInitialState } from '../cluster-dir/members.ts';
 import { type ClusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
 import type { ProgressListener } from '../cluster-dir/progress.ts';
 import { readSecrets } from '../cluster-dir/secrets.ts';
+import { readStateCopy } from '../cluster-dir/state-copy.ts';
 import { beginDataSwap, commitDataSwap, rollBackDataSwap } from '../cluster-dir/swap.ts';
 import { DEFAULT_SETTINGS } from '../postgres/config/settings.ts';
 import { copySettingsFiles } from '../postgres/config/settings-files.ts';
@@ -65,9 +66,11 @@ export interface StagedRestore {
  * `archive-refused` or `moment-unreachable`.
  */
 export async function planRestore(paths: ClusterPaths, target: RecoveryTarget): Promise<RestorePlan> {
-  const { state, from } = await useClusterArchive(paths, async archive =>
-    assertIsArchiveWriter(archive, await archive.readPosition(), paths.archiveSequence),
-  );
+  const { state, from } = await useClusterArchive(paths, async archive => {
+    // On several machines, the archive is written by whichever machine has the primary.
+    if (!isMemberOfMultiMachineCluster(paths))
+      await assertIsArchiveWriter(archive, await archive.readPosition(), paths.archiveSequence);
+  });
   const purpose = { kind: 'in-place', originalDirectory: primaryDataDirectory(paths, state) } as const;
   const origin = await resolveDataOrigin({ kind: 'archive', from, target, purpose });
   return { paths, state, origin: origin as RestorePlan['origin'] };
@@ -81,14 +84,18 @@ export async function claimClusterArchive(paths: ClusterPaths): Promise<void> {
   await useClusterArchive(paths, archive => claimArchive(archive, paths.archiveSequence));
 }
 
+/** Returns true if `understudy member` runs in this directory, which then has only a copy of the cluster state. */
+export function isMemberOfMultiMachineCluster(paths: ClusterPaths): boolean {
+  return !existsSync(paths.state) && readStateCopy(paths) !== null;
+}
+
 /** Calls `use` with the cluster's archive, if it exists. Returns the cluster's state and the archive's location. */
 async function useClusterArchive(
   paths: ClusterPaths,
   use: (archive: Archive) => Promise<void>,
 ): Promise<{ state: ClusterState; from: string }> {
-  if (!existsSync(paths.marker) || !existsSync(paths.state))
-    throw new UnderstudyError('no-cluster', { path: paths.root });
-  const { state } = EmbeddedStore.open(paths.state).current;
+  const state = existsSync(paths.state) ? EmbeddedStore.open(paths.state).current.state : readStateCopy(paths);
+  if (!existsSync(paths.marker) || state === null) throw new UnderstudyError('no-cluster', { path: paths.root });
   const from = state.archive?.to;
   if (!from) throw new UnderstudyError('no-archive', { path: paths.root });
   await translateArchiveErrors(from, async () => {
@@ -113,6 +120,7 @@ export async function planRestoreToLatest(paths: ClusterPaths): Promise<RestoreP
 
 export interface StageRestoreOptions {
   readonly settings: Settings;
+  readonly secretsPath: string;
   readonly progress: ProgressListener;
   readonly signal: AbortSignal;
 }
@@ -124,7 +132,7 @@ export interface StageRestoreOptions {
  */
 export async function stageRestore(
   plan: RestorePlan,
-  { settings, progress, signal }: StageRestoreOptions,
+  { settings, secretsPath, progress, signal }: StageRestoreOptions,
 ): Promise<StagedRestore> {
   const { paths, state, origin } = plan;
   const content = inspectClusterDirectory(paths);
@@ -138,7 +146,7 @@ export async function stageRestore(
   ensureTraversableDirectory(directory);
   await chownToAccount(installation.account, directory);
   const { host, port } = primaryOrFirstMember(state);
-  const credentials = readSecrets(paths.secrets);
+  const credentials = readSecrets(secretsPath);
   const spec = {
     ...installation,
     paths: memberPaths(directory),
@@ -230,13 +238,7 @@ export async function swapInRestoredData(plan: RestorePlan, { recovered, spec }:
         { id: primaryOrFirstMember(plan.state).id, directory: stagingDirectory(plan) },
         preRestoreDirectory,
       );
-      const members = Object.values(state.members);
-      await store.compareAndSwap(revision, {
-        ...createInitialState(state.name, members, state.durability),
-        systemId: recoveredSystemId,
-        archive: state.archive,
-        access: state.access,
-      });
+      await store.compareAndSwap(revision, resetStateForRestore(state, recoveredSystemId));
       await store.close();
       await commitDataSwap(paths);
       return preRestoreDirectory;
@@ -260,9 +262,14 @@ async function wrapErrorsAsRestoreFailure<T>({ root }: ClusterPaths, work: () =>
 const stagingDirectory = ({ paths, state }: RestorePlan): string =>
   join(paths.restoreStaging, primaryOrFirstMember(state).id);
 
-/** Returns the data directory whose configuration a restore or a fork takes over. */
+/**
+ * Returns the data directory whose configuration a restore or a fork takes over: the primary's, or that of this
+ * machine's member if the primary runs elsewhere.
+ */
 export function primaryDataDirectory(paths: ClusterPaths, state: ClusterState): string {
-  return memberPaths(memberDirectory(paths, primaryOrFirstMember(state).id)).dataDirectory;
+  const primary = primaryOrFirstMember(state).id;
+  const local = [primary, ...Object.keys(state.members)].find(id => existsSync(memberDirectory(paths, id)));
+  return memberPaths(memberDirectory(paths, local ?? primary)).dataDirectory;
 }
 
 /** Returns the member that receives the restored data: the primary, or the first member if there is none. */

@@ -13,6 +13,7 @@ import {
   hasForeignSystemId,
   isDiskFull,
   isMemberLive,
+  predatesRestore,
 } from '../model/view-queries.ts';
 
 /**
@@ -59,7 +60,7 @@ export function collectVotes(view: AgentView, term: number, nowMs: number): read
     .flatMap(id => {
       const report = getMemberReport(view, id);
       const vote = report === null || hasForeignSystemId(view.state, report) ? null : getVoteFromReport(report, term);
-      return vote === null
+      return vote === null || predatesRestore(view.state, vote.walEnd.timeline)
         ? []
         : [
             {

@@ -258,3 +258,8 @@ export function didTermBeginRecently(
   const ageMs = sawTermBegin ? nowMs - observed.ruleAtMs : view.wallMs - lastTermRecord.electedAtMs;
   return ageMs < view.config.flapBlockMs;
 }
+
+/** Returns true if data on this timeline is from before an in-place restore, and must never become the primary's. */
+export function predatesRestore({ restoredTimeline = 0 }: ClusterState, timeline: number): boolean {
+  return timeline < restoredTimeline;
+}

@@ -19,6 +19,7 @@ import {
   hasRepairBackoffElapsed,
   isDiskFull,
   isInFailoverCooldown,
+  predatesRestore,
 } from '../model/view-queries.ts';
 import { startSwitchoverElection } from '../operations/operator-requests.ts';
 import { planSlotTakeover } from '../replication/logical-slots.ts';
@@ -94,7 +95,8 @@ function promoteReplica(
   if (server.followsAs !== null || server.receiver !== null)
     return [createDecision({ kind: 'isolate' }, `This member leads term ${rule.term}: stop streaming.`)];
   const walEnd = getWalEndIfNoUpstream(server);
-  if (walEnd === null || !isPrimaryLeaseValid(view, rule, nowMs)) return [];
+  if (walEnd === null || predatesRestore(view.state, walEnd.timeline) || !isPrimaryLeaseValid(view, rule, nowMs))
+    return [];
   // This server has already been on the rule's timeline. Promoting it onto that timeline again would create two
   // histories with the same number, so start an election, which allocates a new timeline.
   if (walEnd.timeline >= rule.timeline)

@@ -218,5 +218,7 @@ export function createDemotedClusterState(
   const standby = { source, sinceMs: wallMs };
   if (!rule) return { ...state, standby };
   const reason = `The cluster became a standby; ${rule.primary} leads it.`;
-  return { ...buildStateWithNewStandbyLeader(state, rule.primary, 'demotion', reason, wallMs), standby, intent: null };
+  const demoted = buildStateWithNewStandbyLeader(state, rule.primary, 'demotion', reason, wallMs);
+  // The source's timelines are unrelated to an earlier restore of this cluster.
+  return { ...demoted, standby, intent: null, restoredTimeline: undefined };
 }

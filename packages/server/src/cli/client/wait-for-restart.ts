@@ -2,6 +2,7 @@
 
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { isProcessAlive } from '../../cluster-dir/lock.ts';
+import type { ClusterPaths } from '../../cluster-dir/paths.ts';
 import { createClusterStalledError, STALL_TIMEOUT_MS, StallTimeout } from '../../node/stall-timeout.ts';
 import { sleep } from '../../waiting.ts';
 import type { CommandContext } from '../context/command-context.ts';
@@ -45,4 +46,35 @@ export async function waitForRestartAndPrintConnectionInfo(
       throw createClusterStalledError(status, STALL_TIMEOUT_MS);
     await sleep(POLL_INTERVAL_MS);
   }
+}
+
+/**
+ * Waits until a multi-machine cluster takes writes in `term` or a later one, then prints its status. Replicas are not
+ * waited for, because some may be down. Aborting `signal` ends the wait. Throws `not-healthy-yet`.
+ */
+export async function waitForRestoredPrimary(
+  paths: ClusterPaths,
+  term: number,
+  { terminal }: CommandContext,
+  json: boolean,
+  signal: AbortSignal,
+): Promise<ExitCode> {
+  for (const deadlineAtMs = performance.now() + STALL_TIMEOUT_MS; !signal.aborted; await sleep(POLL_INTERVAL_MS)) {
+    const cluster = inspectLocalCluster(paths.root);
+    if (cluster.supervisorPid === null) {
+      if (!json) terminal.err("The member's service is not running. It completes the restore when it starts.\n");
+      break;
+    }
+    const status =
+      cluster.runtime &&
+      (await createLocalClient(cluster)
+        .status()
+        .catch(() => null));
+    if (status && status.term >= term && status.verdict !== 'no-primary') {
+      terminal.out(`${json ? JSON.stringify(status) : status.summary}\n`);
+      break;
+    }
+    if (performance.now() > deadlineAtMs) throw createClusterStalledError(status, STALL_TIMEOUT_MS);
+  }
+  return EXIT_CODES.ok;
 }

@@ -10,14 +10,15 @@ import type { ClusterPaths } from '../../cluster-dir/paths.ts';
 import { choosePort } from '../../cluster-dir/ports.ts';
 import { planRestore, planRestoreToLatest, primaryDataDirectory } from '../../provision/restore.ts';
 import { findLocalCluster, inspectLocalCluster } from '../client/target.ts';
-import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
+import type { CommandContext } from '../context/command-context.ts';
 import { withCommandHintsForCluster } from '../context/hint-terminal.ts';
 import { parseRecoveryTargetOption } from '../options/recovery-target.ts';
+import { loadServiceConfig, type ServiceOptions } from '../options/service.ts';
 import { reportFailure } from '../output/failure.ts';
 import { startDetached } from '../up/detached.ts';
 import { removeClusterFiles } from './destroy.ts';
 
-export interface ForkOptions extends CommonCliOptions {
+export interface ForkOptions extends ServiceOptions {
   readonly at: string;
   readonly into?: string;
 }
@@ -27,7 +28,10 @@ const FIRST_PORT = 6432;
 
 /** Creates an independent cluster with one primary and one replica from this cluster's archive. */
 export async function run(context: CommandContext, options: ForkOptions): Promise<ExitCode> {
-  const { paths } = await findLocalCluster(context, options, 'fork');
+  const { paths } =
+    options.config === undefined
+      ? await findLocalCluster(context, options, 'fork')
+      : inspectLocalCluster(loadServiceConfig(context, options, 'fork').settings.data);
   const target = parseRecoveryTargetOption(options.at, '--at', 'fork');
   const { state } = target.kind === 'newest' ? await planRestoreToLatest(paths) : await planRestore(paths, target);
   const directory = options.into === undefined ? findUnusedForkPath(paths.root) : resolve(context.cwd, options.into);

@@ -14,6 +14,7 @@ import {
 import {
   acquireRestoreLock,
   checkCanSwapInRestoredData,
+  isMemberOfMultiMachineCluster,
   planRestore,
   planRestoreToLatest,
   type RestorePlan,
@@ -24,16 +25,19 @@ import {
   swapInRestoredData,
 } from '../../provision/restore.ts';
 import { parseDropTable, stageRestoreBeforeDrop } from '../../provision/restore-before-drop.ts';
+import { commitMemberRestore, requireMemberCanRestore } from '../../provision/restore-member.ts';
 import { loadSettings } from '../../settings/load.ts';
+import type { ServiceSettings } from '../../settings/service.ts';
 import { printPlan } from '../client/run-operation.ts';
 import { stopClusterForRestore } from '../client/stop-cluster.ts';
 import { findLocalCluster, inspectLocalCluster, type LocalCluster } from '../client/target.ts';
-import { waitForRestartAndPrintConnectionInfo } from '../client/wait-for-restart.ts';
-import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
+import { waitForRestartAndPrintConnectionInfo, waitForRestoredPrimary } from '../client/wait-for-restart.ts';
+import type { CommandContext } from '../context/command-context.ts';
 import { parseRecoveryTargetOption } from '../options/recovery-target.ts';
+import { loadServiceConfig, type ServiceOptions } from '../options/service.ts';
 import { createProgressView } from '../output/progress-view.ts';
 
-export interface RestoreCommandOptions extends CommonCliOptions {
+export interface RestoreCommandOptions extends ServiceOptions {
   readonly to?: string;
   /** Restore to the moment just before this SQL statement ran. Only `drop table NAME` is supported. */
   readonly before?: string;
@@ -46,11 +50,17 @@ export interface RestoreCommandOptions extends CommonCliOptions {
  * undone and asks for confirmation. Only after that is the cluster's data replaced with the staged data.
  */
 export async function run(context: CommandContext, options: RestoreCommandOptions): Promise<ExitCode> {
-  let cluster = await findLocalCluster(context, options, 'restore');
+  const member = options.config === undefined ? null : loadServiceConfig(context, options, 'restore');
+  let cluster = member
+    ? inspectLocalCluster(member.settings.data)
+    : await findLocalCluster(context, options, 'restore');
   const { paths } = cluster;
+  if (member === null && isMemberOfMultiMachineCluster(paths))
+    throw badOption('--config', "is missing: on several machines, name the member's configuration file");
   requireNoManagedAdoptedServer(paths, 'restore');
   const { to, before } = options;
   if ((to === undefined) === (before === undefined)) throw badOption('--to', 'use either --to or --before');
+  if (member) await requireMemberCanRestore(member);
   if (to !== undefined && options.dryRun) {
     const plan = await planRestore(paths, parseRecoveryTargetOption(to, '--to', 'restore'));
     return printPlan(context, options, {
@@ -69,8 +79,9 @@ export async function run(context: CommandContext, options: RestoreCommandOption
   if (!existsSync(paths.marker)) throw new UnderstudyError('no-cluster', { path: paths.root });
   const lock = acquireRestoreLock(paths);
   const signal = context.trapInterrupts();
+  let restoredTerm: number | null = null;
   try {
-    const prepared = await prepareRestore(context, options, { paths, signal });
+    const prepared = await prepareRestore(context, options, { paths, signal, member });
     if (options.dryRun)
       return printPlan(context, options, {
         allowed: true,
@@ -82,9 +93,21 @@ export async function run(context: CommandContext, options: RestoreCommandOption
     signal.throwIfAborted();
     // Inspect the cluster again, because it may have been stopped or started while the data was being staged.
     cluster = inspectLocalCluster(paths.root);
-    await stopClusterAndSwapData(cluster, prepared, context, options);
+    const print = (text: string): void => (options.json ? undefined : context.terminal.err(`${text}\n`));
+    const { plan, staged } = prepared;
+    const { term, previousDataDirectory } = member
+      ? await commitMemberRestore(member, plan, staged)
+      : { term: null, previousDataDirectory: await stopClusterAndSwapData(cluster, prepared, print) };
+    restoredTerm = term;
+    print(
+      `The cluster is as it was at ${describeRecoveryTarget(plan.origin.target)}: ${describeRecoveredData(staged.recovered)}.`,
+    );
+    print(
+      `The data from before the restore is in ${previousDataDirectory}. Delete that directory when you no longer need it.`,
+    );
   } catch (error) {
-    throw signal.aborted
+    const isUndecided = error instanceof UnderstudyError && error.code === 'restore-undecided';
+    throw signal.aborted && !isUndecided
       ? new UnderstudyError('interrupted', { what: '`understudy restore`' }, { cause: error })
       : error;
   } finally {
@@ -92,23 +115,32 @@ export async function run(context: CommandContext, options: RestoreCommandOption
     // The supervisor waits for this lock to be released before it restarts the cluster.
     lock.release();
   }
+  if (restoredTerm !== null)
+    return await waitForRestoredPrimary(paths, restoredTerm, context, options.json ?? false, signal);
   return await waitForRestartAndPrintConnectionInfo(cluster, context, options.json ?? false, signal);
 }
 
 async function prepareRestore(
   context: CommandContext,
   { to, before, json }: RestoreCommandOptions,
-  { paths, signal }: { readonly paths: ClusterPaths; readonly signal: AbortSignal },
+  { paths, signal, member }: { paths: ClusterPaths; signal: AbortSignal; member: ServiceSettings | null },
 ): Promise<PreparedRestore> {
-  const { settings } = loadSettings({
-    flags: {},
-    env: context.env,
-    cwd: context.cwd,
-    command: 'restore',
-    configPath: null,
-  });
+  const { settings } =
+    member ??
+    loadSettings({
+      flags: {},
+      env: context.env,
+      cwd: context.cwd,
+      command: 'restore',
+      configPath: null,
+    });
   const view = createProgressView(context.terminal);
-  const stageOptions = { settings, signal, progress: (event: ProgressEvent) => (json ? undefined : view.show(event)) };
+  const stageOptions = {
+    settings,
+    secretsPath: member?.secretsPath ?? paths.secrets,
+    signal,
+    progress: (event: ProgressEvent) => (json ? undefined : view.show(event)),
+  };
   try {
     return to === undefined
       ? await prepareRestoreBeforeDrop(paths, before!, stageOptions)
@@ -137,19 +169,11 @@ async function confirmRestore(
 async function stopClusterAndSwapData(
   cluster: LocalCluster,
   { plan, staged }: PreparedRestore,
-  { terminal }: CommandContext,
-  { json }: RestoreCommandOptions,
-): Promise<void> {
-  const print = (text: string): void => (json ? undefined : terminal.err(`${text}\n`));
+  print: (text: string) => void,
+): Promise<string> {
   await checkCanSwapInRestoredData(plan, staged);
   await stopClusterForRestore(cluster, print);
-  const previousDataDirectory = await swapInRestoredData(plan, staged);
-  print(
-    `The cluster is as it was at ${describeRecoveryTarget(plan.origin.target)}: ${describeRecoveredData(staged.recovered)}.`,
-  );
-  print(
-    `The data from before the restore is in ${previousDataDirectory}. Delete that directory when you no longer need it.`,
-  );
+  return await swapInRestoredData(plan, staged);
 }
 
 const badOption = (option: string, why: string): UnderstudyError =>
@@ -201,7 +225,7 @@ function describeRestoreSteps({ origin, paths }: RestorePlan): readonly string[]
     `The base backup of ${new Date(backup.endedAtMs).toISOString()} and up to ${segments.length} later WAL files are restored in ${paths.root}. The cluster keeps running.`,
     'The command tells you what would be undone, and asks.',
     `The cluster stops, and starts again as it was at ${describeRecoveryTarget(origin.target)}. Its replicas are copied again.`,
-    `The data from before the restore is kept in ${paths.root}/kept.`,
+    `The data from before the restore is kept in ${isMemberOfMultiMachineCluster(paths) ? paths.members : paths.preRestore}.`,
   ];
 }
 

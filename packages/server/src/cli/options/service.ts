@@ -15,7 +15,7 @@ export interface ServiceOptions extends CommonCliOptions {
 export function loadServiceConfig(
   context: CommandContext,
   options: ServiceOptions,
-  command: 'member' | 'proxy' | 'adopt',
+  command: 'member' | 'proxy' | 'adopt' | 'restore' | 'fork',
 ): ServiceSettings {
   const file = options.config ?? context.env['UNDERSTUDY_CONFIG'];
   if (!file)

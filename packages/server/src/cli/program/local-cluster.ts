@@ -121,5 +121,7 @@ again. The current data is kept, and the command says where.`,
       'after',
       `${timeHelp}\n\nThe copy has the cluster's PostgreSQL version and settings, and its own ports and passwords. Its background\nworkers, scheduled jobs, subscriptions and archiving are off, so that it does not affect the cluster.`,
     );
+  restore.option('--config <file>', "on several machines: the configuration file of the primary's member");
+  fork.option('--config <file>', "on several machines: the configuration file of this machine's member");
   for (const command of [restore, fork]) hideRemoteClusterOptions(command);
 }

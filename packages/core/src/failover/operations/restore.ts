@@ -1,0 +1,79 @@
+// The cluster state after an in-place restore.
+//
+// On one machine, the data of all members is replaced at once, and the cluster bootstraps again. On several machines,
+// one compare-and-swap gives the current primary a new term on the restored data's timeline. That needs no votes: the
+// primary alone is an election quorum, and it must stop before its data can be swapped. The other members then find
+// that their WAL has diverged, and are rewound or cloned. Until then, `restoredTimeline` keeps them out of elections.
+
+import {
+  type ClusterState,
+  MAX_TERM_RECORDS,
+  type MemberId,
+  type TermRecord,
+  UnderstudyError,
+} from '../../cluster/index.ts';
+import { getHighestTerm, isElectionInProgress } from '../model/view-queries.ts';
+
+/** The fields that describe work on the replaced data. All other fields survive a restore, including unknown ones. */
+const NO_PENDING_WORK = {
+  intent: null,
+  creation: undefined,
+  restarting: undefined,
+  slotHandover: undefined,
+  crashRestart: undefined,
+} as const;
+
+/** Returns the state of a stopped single-machine cluster in which only one member has data, the restored data. */
+export function resetStateForRestore(state: ClusterState, systemId: string): ClusterState {
+  const noPrimary = { proposal: null, rule: null, history: [], paused: null, standby: undefined, released: undefined };
+  return { ...state, ...NO_PENDING_WORK, ...noPrimary, systemId };
+}
+
+/** Throws `restore-refused` or `cluster-paused` unless `member` may restore its multi-machine cluster now. */
+export function requireRestorableByMember(state: ClusterState, member: MemberId): void {
+  const { rule } = state;
+  const refusal = (why: string): UnderstudyError => new UnderstudyError('restore-refused', { why });
+  if (state.paused) throw new UnderstudyError('cluster-paused');
+  if (state.standby) throw refusal('it is a standby cluster');
+  if (state.released) throw refusal('it was released');
+  if (!rule?.established || isElectionInProgress(state)) throw refusal('an election is in progress');
+  if (rule.primary !== member)
+    throw refusal(
+      `${member} is not the primary. Run the command on the machine of ${rule.primary}, or first run \`understudy switchover --to ${member}\``,
+    );
+}
+
+/**
+ * Returns the state in which `member` is the primary of a new term, with restored data on `timeline`. Throws like
+ * `requireRestorableByMember`, also if failovers have meanwhile brought the cluster to that timeline.
+ */
+export function beginRestoredTerm(
+  state: ClusterState,
+  { member, timeline, atMs }: { readonly member: MemberId; readonly timeline: number; readonly atMs: number },
+): ClusterState {
+  requireRestorableByMember(state, member);
+  if (state.rule!.timeline >= timeline)
+    throw new UnderstudyError('restore-refused', { why: 'its primary has changed too often meanwhile' });
+  const term = getHighestTerm(state) + 1;
+  const record: TermRecord = {
+    term,
+    primary: member,
+    timeline,
+    trigger: 'operator',
+    reason: 'An operator restored the cluster to an earlier point in time.',
+    detectMs: null,
+    raisedAtMs: atMs,
+    electedAtMs: atMs,
+    promotedAtMs: atMs,
+    establishedAtMs: atMs,
+    lostBytes: 0,
+  };
+  return {
+    ...state,
+    ...NO_PENDING_WORK,
+    restoredTimeline: timeline,
+    proposal: { term, by: member, trigger: 'operator', atMs, noticedMs: 0 },
+    rule: { term, primary: member, cohort: [], acks: 0, timeline, established: true, before: [] },
+    history: [...state.history, record].slice(-MAX_TERM_RECORDS),
+  };
+}
