@@ -3,7 +3,7 @@
 
 import { formatDuration, MAX_REPLICAS, type MemberId, UnderstudyError } from '../../cluster/index.ts';
 import { type MemberMoveRequest, planMemberMoveSteps, staysSynchronousWithout } from '../operations/move.ts';
-import { findReleaseCommandBlocker } from '../operations/release.ts';
+import { findAdoptedServerReleaseBlocker, findReleaseCommandBlocker } from '../operations/release.ts';
 import { buildRollingRestartView } from '../operations/restart-view.ts';
 import {
   type OperationInputs,
@@ -103,10 +103,9 @@ export function planRelease({ state, reports, newMemberLocation, adoptedServer }
     return { member: null, steps: ['The release has begun. The command waits until it is complete.'] };
   requireNoPendingRequest(state);
   const primary = state.rule?.primary;
-  const blocker =
-    adoptedServer && adoptedServer.member !== primary
-      ? `your own server, ${adoptedServer.member}, is not the primary. Run \`understudy switchover --to ${adoptedServer.member}\` first`
-      : findReleaseCommandBlocker(state, reports);
+  const blocker = adoptedServer
+    ? findAdoptedServerReleaseBlocker(state, reports, adoptedServer.member)
+    : findReleaseCommandBlocker(state, reports);
   if (blocker !== null) throw new UnderstudyError('release-refused', { why: blocker });
   const others = Object.keys(state.members).filter(id => id !== primary);
   if (adoptedServer)

@@ -3,7 +3,7 @@
 // In the cluster state, `released.done` lists the members that have finished their part. `rule.primary` is the elected
 // primary, and `rule.established` is true once the last failover has completed.
 
-import type { ClusterState, ReleaseCommandProgress } from '../../cluster/index.ts';
+import type { ClusterState, MemberId, ReleaseCommandProgress } from '../../cluster/index.ts';
 import type { AgentDecision } from '../model/action.ts';
 import type { AgentView, LiveMemberReports } from '../model/view.ts';
 import { createDecision, createStateChangeDecision, isElectionInProgress } from '../model/view-queries.ts';
@@ -42,4 +42,19 @@ export function findReleaseCommandBlocker(state: ClusterState, reports: LiveMemb
   const unhealthy = members.find(({ isHealthy }) => !isHealthy);
   if (unhealthy !== undefined) return `${unhealthy.id} is ${unhealthy.healthProblem}; bring it back, or remove it`;
   return primary === null ? 'no primary is accepting writes' : null;
+}
+
+/**
+ * Returns why the adopted server of a single-machine cluster cannot be handed back now, or null if it can. The health
+ * of the replicas does not matter, because the release deletes them.
+ */
+export function findAdoptedServerReleaseBlocker(
+  state: ClusterState,
+  reports: LiveMemberReports,
+  id: MemberId,
+): string | null {
+  if (state.rule?.primary !== id)
+    return `your own server, ${id}, is not the primary. Run \`understudy switchover --to ${id}\` first`;
+  if (isElectionInProgress(state) || !state.rule.established) return 'an election is in progress';
+  return reports.get(id)?.server.kind === 'primary' ? null : `your own server, ${id}, is not running as the primary`;
 }

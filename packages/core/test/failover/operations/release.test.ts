@@ -1,6 +1,11 @@
 import { describe, expect, it } from 'vitest';
 import { deriveStateChangeEvents, type MemberId, type MemberReport } from '../../../src/cluster/index.ts';
-import { decideNextActions, findReleaseCommandBlocker, type LocalAgentState } from '../../../src/failover/index.ts';
+import {
+  checkOperation,
+  decideNextActions,
+  findReleaseCommandBlocker,
+  type LocalAgentState,
+} from '../../../src/failover/index.ts';
 import {
   buildState,
   buildView,
@@ -107,5 +112,28 @@ describe('findClusterReleaseBlocker', () => {
     ],
   ])('blocks the release when %s', (_what, state, reports, expected) => {
     expect(findReleaseCommandBlocker(state, byMember(reports))).toBe(expected);
+  });
+});
+
+describe('releasing the adopted server of a single-machine cluster', () => {
+  const release = (member: MemberId, reports: readonly MemberReport[]) => () =>
+    checkOperation(
+      {
+        state: buildState(),
+        reports: new Map(reports.map(each => [each.id, each])),
+        newMemberLocation: 'here',
+        adoptedServer: { member, dataDirectory: '/data' },
+        isRestartRunning: false,
+      },
+      { kind: 'release' },
+    );
+
+  it('needs no healthy replica', () => {
+    expect(release('n1', healthyReports({ n2: { kind: 'absent' } }).slice(0, 2))).not.toThrow();
+  });
+
+  it('needs that server to run as the primary', () => {
+    expect(release('n2', healthyReports())).toThrow(/switchover --to n2/);
+    expect(release('n1', healthyReports().slice(1))).toThrow(/not running as the primary/);
   });
 });
