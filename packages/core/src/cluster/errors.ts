@@ -148,6 +148,11 @@ export const ERROR_CATALOG = {
     action: 'Switch over first: `understudy switchover`.',
     exit: 'refused',
   },
+  'rebuild-refused': {
+    message: '{id} cannot be rebuilt: {why}.',
+    action: 'Nothing was touched. See `understudy status`, and run `understudy replica rebuild` again later.',
+    exit: 'refused',
+  },
   'intent-pending': {
     message: 'A {kind} is already in progress.',
     action: 'Wait until it has finished. `understudy events --follow` shows its progress.',

@@ -18,6 +18,7 @@ import type { EventKind, MemberReport, PostgresSettings, Store, UnsavedEvent } f
 import {
   type AgentDecision,
   type AgentView,
+  type AlarmCode,
   computePeerProbeTimings,
   decideNextActions,
   getLsnIfClusterIdle,
@@ -63,9 +64,6 @@ const POST_PROMOTION_WINDOW_MS = 100;
 const SUSPENDED_INTERVAL_MS = 50;
 /** The primary's agent keeps the short observation interval for this long after an action or a state change. */
 const RECENT_CHANGE_WINDOW_MS = 1000;
-
-const CORRUPT_DATA_HINT =
-  ' Its data is left as it is. If another member is the primary, rename its data directory to have it copied again.';
 
 export interface AgentDependencies {
   readonly store: Store;
@@ -325,11 +323,15 @@ export class Agent {
    */
   #recordObserveResult(failure: Error | null): void {
     if (failure !== null && failure.message !== this.#lastObserveError?.message) {
-      const isCorrupt = failure instanceof PostgresError && failure.code === 'data-directory-corrupt';
-      this.#emit(
-        'decision',
-        `The server could not be checked: ${failure.message}.${isCorrupt ? CORRUPT_DATA_HINT : ''}`,
-      );
+      const message = `The server could not be checked: ${failure.message}.`;
+      // The agent can publish no report without the control file, so the event itself carries the alarm.
+      if (failure instanceof PostgresError && failure.code === 'data-directory-corrupt')
+        this.#emit(
+          'alarm',
+          `${message} Its data is left as it is. When another member is the primary, run \`understudy replica rebuild ${this.#options.member}\`.`,
+          { code: 'data-unreadable' satisfies AlarmCode },
+        );
+      else this.#emit('decision', message);
     }
     this.#lastObserveError = failure;
   }

@@ -209,6 +209,7 @@ function toOperationRequest(
     case 'failover':
       return { kind, to: member, acceptDataLoss: acceptDataLoss === 'true' };
     case 'remove-replica':
+    case 'rebuild-replica':
       if (member === null) throw new UnderstudyError('bad-request', { why: 'member is missing' });
       return { kind, id: member };
     case 'restart':

@@ -140,6 +140,12 @@ export const API_OPERATIONS: readonly ApiOperation[] = [
     }),
   ),
   defineOperation(
+    'post /rebuild',
+    "Replace the data of a replica on this machine with a new copy of the primary's.",
+    z.strictObject({ member: memberIdSchema, timeoutMs }),
+    ({ member }, resolveMember) => ({ kind: 'rebuild-replica', id: resolveMember(member)! }),
+  ),
+  defineOperation(
     'post /restart',
     'Restart the servers with settings that wait for it, all, or one; one after the other.',
     z.strictObject({ member: memberIdSchema.nullish(), all: optionalBoolean, timeoutMs }),

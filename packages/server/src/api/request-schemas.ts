@@ -13,6 +13,7 @@ export const PLANNABLE_OPERATIONS: readonly [OperationRequest['kind'], ...Operat
   'failover',
   'add-replica',
   'remove-replica',
+  'rebuild-replica',
   'pause',
   'resume',
   'restart',
@@ -27,7 +28,7 @@ export const PLANNABLE_OPERATIONS: readonly [OperationRequest['kind'], ...Operat
 /** The query parameters of GET /plan, the dry run of an operation. */
 export interface PlanQueryParameters {
   readonly kind: OperationRequest['kind'];
-  /** The new primary for `switchover` and `failover`. Otherwise the member to remove, restart or move. */
+  /** The new primary for `switchover` and `failover`. Otherwise the member to remove, rebuild, restart or move. */
   readonly member?: string | undefined;
   readonly acceptDataLoss?: 'true' | 'false' | undefined;
   readonly all?: 'true' | 'false' | undefined;

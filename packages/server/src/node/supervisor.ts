@@ -26,7 +26,7 @@ import { isWildcardAddress, loadRouterTls } from '../cluster-dir/tls.ts';
 import { OperationRunner } from '../operations/operation-runner.ts';
 import { buildArchiverOptions, selectServersToArchiveFrom } from '../provision/archive-config.ts';
 import type { PostgresInstallation } from '../provision/binaries.ts';
-import { restorePaths, swapInMemberData } from '../provision/member-data.ts';
+import { restorePaths, setMemberDataAside, swapInMemberData } from '../provision/member-data.ts';
 import { requireValidPostgresSettings } from '../provision/prepare-cluster.ts';
 import type { ReloadCause } from '../settings/reloads.ts';
 import type { TlsFiles } from '../settings/service.ts';
@@ -130,6 +130,7 @@ export class Supervisor {
     this.#options = options;
     this.#adoptedServer = readAdoptedServerFile(paths);
     this.#view = new ClusterView(store, settings);
+    this.#stopWatchers.push(options.events.subscribe(event => this.#view.recordEvent(event)));
     this.#progress = new ProgressReporter(options.progress ?? (() => undefined));
     this.#routerReloader = new RouterSettingsReloader({
       settings,
@@ -161,6 +162,7 @@ export class Supervisor {
       reports: () => this.#view.recentReports(),
       topology: () => this.#view.topology(),
       stop: () => void this.stop(),
+      setDataAside: (id, check) => this.#setDataAside(id, check),
       watchStatements: listener => this.#proxy?.watchStatements(listener) ?? (() => undefined),
     });
   }
@@ -398,6 +400,19 @@ export class Supervisor {
     this.#withMemberStopped(id, directory => rm(directory, { recursive: true, force: true })).catch((error: Error) =>
       this.#emit(createUnsavedEvent('decision', id, `${id} could not be removed: ${error.message}`)),
     );
+  }
+
+  async #setDataAside(id: MemberId, check: () => void): Promise<void> {
+    if (this.#stopping || this.#pendingWork.has(id))
+      throw new UnderstudyError('rebuild-refused', { id, why: 'it is being stopped' });
+    await this.#withMemberStopped(id, async directory => {
+      check();
+      const { members } = this.#options.store.current.state;
+      await setMemberDataAside(
+        directory,
+        Object.values(members).every(m => m.id === id || m.host !== members[id]?.host),
+      );
+    });
   }
 
   /** Swaps in the data that `understudy restore` has put next to the member's data. */

@@ -3,7 +3,13 @@
 // machines) use this implementation.
 
 import { setTimeout } from 'node:timers/promises';
-import { type ClusterEvent, type ClusterState, type Settings, standbyClusterSlotName } from '@understudy/core/cluster';
+import {
+  type ClusterEvent,
+  type ClusterState,
+  type MemberId,
+  type Settings,
+  standbyClusterSlotName,
+} from '@understudy/core/cluster';
 import { describeLostLogicalSlots, type OperationPlan } from '@understudy/core/failover';
 import type { StatementSample, Topology } from '@understudy/core/routing';
 import { MAX_VERSION_REPORT_DELAY_MS } from '../agent/monitoring/settings-monitor.ts';
@@ -36,7 +42,13 @@ import { OperationContext, type OperationContextDeps } from './context.ts';
 import { moveMember } from './member-move.ts';
 import { PrimaryChanger } from './primary-change.ts';
 import { stopManagingAdoptedServer, stopManagingAllMembers } from './release.ts';
-import { addReplica, type MemberPlacement, removeReplica } from './replica-operations.ts';
+import {
+  addReplica,
+  type MemberPlacement,
+  rebuildReplica,
+  removeReplica,
+  type SetDataAside,
+} from './replica-operations.ts';
 import { RollingRestart } from './rolling-restart.ts';
 import { demoteToStandbyCluster, promoteStandbyCluster, waitForPromotionVerdict } from './standby-operations.ts';
 import { readStatementStatistics } from './statement-statistics.ts';
@@ -59,6 +71,9 @@ export interface OperationRunnerDeps extends OperationContextDeps {
   /** Returns the address that clients connect to. */
   readonly routerAddress: () => { readonly host: string; readonly port: number };
   readonly memberPlacement: MemberPlacement;
+  /** The one member on this machine, or null if all run here. */
+  readonly localMember: MemberId | null;
+  readonly setDataAside: SetDataAside;
   readonly topology: () => Topology;
   readonly stop: () => void;
   readonly watchStatements: (listener: (sample: StatementSample) => void) => () => void;
@@ -90,6 +105,7 @@ export class OperationRunner implements ClusterFacade {
     this.#statusSampler = new StatusSampler(deps.status);
     this.#context = new OperationContext(deps, () => ({
       newMemberLocation: deps.memberPlacement.where,
+      localMember: deps.localMember,
       adoptedServer: this.#adoptedServer,
       isRestartRunning: this.#rollingRestart.isRunning,
     }));
@@ -211,6 +227,8 @@ export class OperationRunner implements ClusterFacade {
         );
       case 'remove-replica':
         return removeReplica(this.#context, request.id, null, timeoutMs);
+      case 'rebuild-replica':
+        return rebuildReplica(this.#context, request.id, this.#deps.setDataAside, timeoutMs);
       case 'restart':
       case 'upgrade':
         return this.#rollingRestart.run(request, timeoutMs);

@@ -1,4 +1,4 @@
-// Implements `replica add` and `replica remove`.
+// Implements `replica add`, `replica rebuild` and `replica remove`.
 
 import {
   type ClusterState,
@@ -31,14 +31,34 @@ export async function addReplica(
 ): Promise<OperationResult> {
   const reservedPorts = placement.where === 'here' ? placement.reservedPorts : () => [];
   const { id, port } = await addMemberToState(context, reservedPorts, settings, options);
-  const isReady = (): boolean =>
-    context.status.members.some(m => m.id === id && m.role === 'replica' && m.state === 'running' && m.detail === null);
-  await context.waitUntil(isReady, `A running ${id}`, timeoutMs);
+  await waitUntilReplicaRuns(context, id, timeoutMs);
   return {
     message: `${id} follows ${options.follows ?? 'the primary'} on port ${port}.`,
     member: id,
     term: context.status.term,
   };
+}
+
+/** Stops a local member, calls `check`, moves the member's data away unless that throws, and starts the member. */
+export type SetDataAside = (id: MemberId, check: () => void) => Promise<void>;
+
+/** Has a member cloned again, and waits until it runs. Throws the errors of `checkOperation`, or `timed-out`. */
+export async function rebuildReplica(
+  context: OperationContext,
+  id: MemberId,
+  setDataAside: SetDataAside,
+  timeoutMs: number,
+): Promise<OperationResult> {
+  // The primary may fail while the member stops, so the check is repeated then.
+  await setDataAside(id, () => void context.check({ kind: 'rebuild-replica', id }));
+  await waitUntilReplicaRuns(context, id, timeoutMs);
+  return { message: `${id} has a new copy of the data, and runs as a replica.`, member: id, term: context.status.term };
+}
+
+function waitUntilReplicaRuns(context: OperationContext, id: MemberId, timeoutMs: number): Promise<void> {
+  const isReady = (): boolean =>
+    context.status.members.some(m => m.id === id && m.role === 'replica' && m.state === 'running' && m.detail === null);
+  return context.waitUntil(isReady, `A running ${id}`, timeoutMs);
 }
 
 /** Adds a new member to the state. If a concurrent addition takes the chosen port, retries with another one. */

@@ -1,10 +1,13 @@
 // Replaces the data directory of one member whose server is stopped.
 
 import { existsSync } from 'node:fs';
-import { rename } from 'node:fs/promises';
+import { rename, rm } from 'node:fs/promises';
+import { resolveDataDirectory } from '../postgres/config/adoption-record.ts';
 import { copySettingsFiles } from '../postgres/config/settings-files.ts';
+import { saveWalLocation } from '../postgres/datadir/wal-location.ts';
 import { memberPaths } from '../postgres/formats/layout.ts';
 import { fenceServer } from '../postgres/instance/fence.ts';
+import { moveTablespacesAside } from '../postgres/instance/tablespaces.ts';
 import type { OsAccount } from '../postgres/os/account.ts';
 import { syncDirectory } from '../postgres/os/files.ts';
 
@@ -38,4 +41,19 @@ export async function swapInMemberData(
   }
   await rename(restored, dataDirectory);
   await syncDirectory(memberDirectory);
+}
+
+/**
+ * Leaves the member without a data directory, so that its agent clones the primary. The agent deletes the previous data
+ * once the clone is verified (see agent/actions/repair.ts).
+ */
+export async function setMemberDataAside(memberDirectory: string, isOnlyMemberOnHost: boolean): Promise<void> {
+  const dataDirectory = await resolveDataDirectory(memberDirectory);
+  if (!existsSync(dataDirectory)) return;
+  const paths = { ...memberPaths(memberDirectory), dataDirectory };
+  await fenceServer(dataDirectory, FENCE_TIMEOUT_MS);
+  await saveWalLocation(paths);
+  await rm(`${dataDirectory}.replaced`, { recursive: true, force: true });
+  await moveTablespacesAside(paths, isOnlyMemberOnHost);
+  await rename(dataDirectory, `${dataDirectory}.replaced`);
 }

@@ -1,7 +1,7 @@
 // Collects the members' reports in a supervisor or member service, and derives the topology and the status document
 // from them.
 
-import type { MemberId, MemberReport, Settings } from '@understudy/core/cluster';
+import type { MemberId, MemberReport, Settings, UnsavedEvent } from '@understudy/core/cluster';
 import {
   buildTopology,
   decideUnusedReplicasWarning,
@@ -28,6 +28,8 @@ export class ClusterView {
     MemberId,
     { readonly report: MemberReport; readonly atMs: number; readonly hasAgentExited: boolean }
   >();
+  /** When each member's agent found that its data cannot be read. */
+  readonly #unreadableAtMs = new Map<MemberId, number>();
   #unusedReplicasWarning: UnusedReplicasWarning | null = null;
 
   constructor(store: StoreWithCurrentState, settings: Settings) {
@@ -38,7 +40,16 @@ export class ClusterView {
   recordReport(report: MemberReport): void {
     const atMs = monotonicMs();
     this.#latestReports.set(report.id, { report, atMs, hasAgentExited: false });
+    // The last report from before the alarm may arrive after it.
+    if (atMs - (this.#unreadableAtMs.get(report.id) ?? atMs) > this.#unreachableAfterMs)
+      this.#unreadableAtMs.delete(report.id);
     recordLagSample(this.#lagTracker, this.#store.current.state.rule, report, atMs);
+  }
+
+  /** Records the alarm of an agent that cannot publish reports. Ignores all other events. */
+  recordEvent({ kind, member, inputs }: UnsavedEvent): void {
+    if (kind === 'alarm' && member !== null && inputs['code'] === 'data-unreadable')
+      this.#unreadableAtMs.set(member, monotonicMs());
   }
 
   /** Records that the member's agent has exited, so that its last report no longer counts as current. */
@@ -49,6 +60,7 @@ export class ClusterView {
 
   removeMember(id: MemberId): void {
     this.#latestReports.delete(id);
+    this.#unreadableAtMs.delete(id);
   }
 
   reports(): ReadonlyMap<MemberId, MemberReport> {
@@ -89,6 +101,7 @@ export class ClusterView {
       : null;
     return buildStatusDocument({
       ...local,
+      unreadableMembers: [...this.#unreadableAtMs.keys()],
       state,
       unusedReplicasWarning: this.#unusedReplicasWarning?.message,
       topology: this.topology(),

@@ -43,6 +43,8 @@ export interface StatusInputs {
    * stored in the supervisor process instead of etcd.
    */
   readonly storeContact: { readonly member: MemberId; readonly sinceContactMs: number } | null;
+  /** The members whose agents have found an unreadable control file. */
+  readonly unreadableMembers?: readonly MemberId[];
 }
 
 /**

@@ -47,7 +47,7 @@ export function buildStatusDocument(inputs: StatusInputs): StatusDocument {
     ...storeAlarms(inputs),
     ...archiveAlarms(inputs),
     ...routerAlarms(inputs),
-    ...members.flatMap(({ id }) => memberAlarms(inputs, id)),
+    ...members.flatMap(member => [...unreadableDataAlarms(inputs, member), ...memberAlarms(inputs, member.id)]),
   ];
   const { outages = [] } = inputs.router;
   const ready = verdict === 'healthy' && outages.length === 0;
@@ -99,6 +99,13 @@ function buildLogicalSlotStatus({ state, reports }: StatusInputs): Pick<StatusDo
     survivesFailover: risk.lostInFailoverTo.length === 0,
   }));
   return logicalSlots.length === 0 ? {} : { logicalSlots };
+}
+
+function unreadableDataAlarms(inputs: StatusInputs, { id, state }: MemberStatus): StatusDocument['alarms'] {
+  const code: AlarmCode = 'data-unreadable';
+  return state === 'unreachable' && inputs.unreadableMembers?.includes(id)
+    ? [{ member: id, code, message: describeAlarm(code).replace('MEMBER', id) }]
+    : [];
 }
 
 function memberAlarms({ reports }: StatusInputs, member: MemberId): StatusDocument['alarms'] {

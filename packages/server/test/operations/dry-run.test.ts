@@ -66,6 +66,8 @@ function serve({ state, reports, where = 'here' }: Cluster) {
     infrastructureProbes: { certificates: () => [], etcd: async () => [] },
     settings: parsed.settings,
     routerAddress: () => ({ host: '127.0.0.1', port: 1 }),
+    localMember: null,
+    setDataAside: async () => undefined,
     memberPlacement: where === 'here' ? { where, reservedPorts: () => [] } : { where },
     status: () =>
       refreshed().status({

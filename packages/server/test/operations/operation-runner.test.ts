@@ -35,6 +35,8 @@ function operator(change: Partial<ClusterState> = {}, host = '127.0.0.1') {
     infrastructureProbes: { certificates: () => [], etcd: async () => [] },
     settings: settingsOf({ host, memberPort: 30_000 + Math.floor(Math.random() * 20_000) }),
     routerAddress: () => ({ host, port: 5432 }),
+    localMember: null,
+    setDataAside: async () => undefined,
     memberPlacement: { where: 'here', reservedPorts: () => [] },
     // Nothing listens on port 1.
     status: () =>

@@ -3,7 +3,7 @@
 
 import { formatSourceHosts, UnderstudyError } from '../../cluster/index.ts';
 import { buildRollingRestartView } from '../operations/restart-view.ts';
-import { planAddReplica, planMove, planRelease, planRemoveReplica } from './member-checks.ts';
+import { planAddReplica, planMove, planRebuildReplica, planRelease, planRemoveReplica } from './member-checks.ts';
 import type { OperationInputs, OperationPlan, OperationRequest } from './operation.ts';
 import { planFailover, planRestart, planSwitchover } from './primary-checks.ts';
 import { planDemotion, planPromotion } from './standby-checks.ts';
@@ -11,7 +11,14 @@ import { planDemotion, planPromotion } from './standby-checks.ts';
 type Kind = OperationRequest['kind'];
 
 /** A standby cluster replicates from another cluster and has no primary of its own. */
-const REFUSED_IN_STANDBY_CLUSTER: ReadonlySet<Kind> = new Set(['switchover', 'failover', 'restart', 'upgrade', 'move']);
+const REFUSED_IN_STANDBY_CLUSTER: ReadonlySet<Kind> = new Set([
+  'switchover',
+  'failover',
+  'restart',
+  'upgrade',
+  'move',
+  'rebuild-replica',
+]);
 const ALLOWED_WHILE_PAUSED: ReadonlySet<Kind> = new Set(['pause', 'resume', 'shutdown']);
 
 /** Returns what the operation would do now. Throws the `UnderstudyError` with which it is refused. */
@@ -32,6 +39,8 @@ export function checkOperation(inputs: OperationInputs, request: OperationReques
       return planAddReplica(inputs, request);
     case 'remove-replica':
       return planRemoveReplica(inputs, request.id);
+    case 'rebuild-replica':
+      return planRebuildReplica(inputs, request.id);
     case 'move':
       return planMove(inputs, request);
     case 'release':

@@ -1,7 +1,8 @@
-// Checks and describes the operations that change which servers belong to the cluster: adding, removing and moving a
-// member, and releasing all members.
+// Checks and describes the operations that change which servers belong to the cluster: adding, removing, rebuilding and
+// moving a member, and releasing all members.
 
 import { formatDuration, MAX_REPLICAS, type MemberId, UnderstudyError } from '../../cluster/index.ts';
+import { isElectionInProgress } from '../model/view-queries.ts';
 import { type MemberMoveRequest, planMemberMoveSteps, staysSynchronousWithout } from '../operations/move.ts';
 import { findAdoptedServerReleaseBlocker, findReleaseCommandBlocker } from '../operations/release.ts';
 import { buildRollingRestartView } from '../operations/restart-view.ts';
@@ -43,7 +44,7 @@ export function planAddReplica(
 
 /** Throws `unknown-member`, `adopted-server` or `remove-primary`. */
 export function planRemoveReplica(inputs: OperationInputs, id: MemberId): OperationPlan {
-  const { state, reports } = inputs;
+  const { state } = inputs;
   requireMember(state, id);
   if (id === inputs.adoptedServer?.member) requireNoAdoptedServer(inputs, 'replica remove');
   // The primary cannot be removed. In a standby cluster, however, `rule.primary` names the standby leader: the member
@@ -52,15 +53,47 @@ export function planRemoveReplica(inputs: OperationInputs, id: MemberId): Operat
   const canReplaceStandbyLeader =
     state.standby && Object.values(state.members).some(member => member.id !== id && member.lifecycle === 'member');
   if (state.rule?.primary === id && !canReplaceStandbyLeader) throw new UnderstudyError('remove-primary', { id });
-  const view = buildRollingRestartView(state, reports, { kind: 'postmasters', startedAtMs: {} });
-  const consequence = state.durability.whenAlone === 'block' ? 'WRITES WILL BLOCK' : 'WRITES WILL NOT BE PROTECTED';
   return {
     member: id,
     steps: [
       `${id} gets no more reads, and its acknowledgement no longer counts. Then it is stopped, and its data is deleted.`,
-      ...(state.standby || staysSynchronousWithout(view, id)
-        ? []
-        : [`${consequence}: too few replicas are left to acknowledge them.`]),
+      ...describeWritesWithout(inputs, id),
+    ],
+  };
+}
+
+/** Warns if too few replicas acknowledge commits while the member `id` does not. */
+function describeWritesWithout({ state, reports }: OperationInputs, id: MemberId): readonly string[] {
+  const view = buildRollingRestartView(state, reports, { kind: 'postmasters', startedAtMs: {} });
+  const consequence = state.durability.whenAlone === 'block' ? 'WRITES WILL BLOCK' : 'WRITES WILL NOT BE PROTECTED';
+  return state.standby || staysSynchronousWithout(view, id)
+    ? []
+    : [`${consequence}: too few replicas are left to acknowledge them.`];
+}
+
+/**
+ * A member's data may be replaced only while another member is the working primary of an established term, and so has
+ * every acknowledged commit (guarantee G8). Throws `unknown-member`, `adopted-server` or `rebuild-refused`.
+ */
+export function planRebuildReplica(inputs: OperationInputs, id: MemberId): OperationPlan {
+  const { state, reports, localMember } = inputs;
+  const { host } = requireMember(state, id);
+  if (id === inputs.adoptedServer?.member) requireNoAdoptedServer(inputs, 'replica rebuild');
+  const refusal = (why: string): UnderstudyError => new UnderstudyError('rebuild-refused', { id, why });
+  if (state.released) throw refusal('the cluster is being released');
+  if (state.rule?.primary === id) throw refusal('it is the primary, and no other member is known to have all its data');
+  const { primary } = buildRollingRestartView(state, reports, { kind: 'postmasters', startedAtMs: {} });
+  if (primary === null || isElectionInProgress(state))
+    throw refusal('no primary is accepting writes, so it may have the only copy of some commits');
+  if (reports.get(primary)?.findings?.some(({ code }) => code === 'primary-damaged'))
+    throw refusal(`the data of the primary, ${primary}, is damaged`);
+  if ((localMember ?? id) !== id) throw refusal(`it runs on ${host}. Send the command to the API of that machine`);
+  return {
+    member: id,
+    steps: [
+      `${id} is stopped, and all data of ${primary} is copied to it. Every file is checked.`,
+      `The previous data of ${id} is then deleted, including any WAL that no other member has.`,
+      ...describeWritesWithout(inputs, id),
     ],
   };
 }

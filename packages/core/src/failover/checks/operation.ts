@@ -12,6 +12,8 @@ export type OperationRequest =
   | { readonly kind: 'resume' }
   | { readonly kind: 'add-replica'; readonly applyDelayMs?: number | undefined; readonly follows?: MemberId | null }
   | { readonly kind: 'remove-replica'; readonly id: MemberId }
+  /** Replaces a replica's data with a new copy of the primary's. */
+  | { readonly kind: 'rebuild-replica'; readonly id: MemberId }
   | RestartRequest
   /** Replaces the member `from` with the member `to` on another machine. */
   | { readonly kind: 'move'; readonly from: MemberId; readonly to: MemberId }
@@ -45,6 +47,8 @@ export interface OperationInputs {
   readonly reports: LiveMemberReports;
   /** `here` if new members run on this machine, `elsewhere` if an operator must start them on other machines. */
   readonly newMemberLocation: 'here' | 'elsewhere';
+  /** On several machines, the member of the machine that handles the request. */
+  readonly localMember?: MemberId | null | undefined;
   /** The user's own server, if `understudy adopt` built this single-machine cluster around one. */
   readonly adoptedServer: { readonly member: MemberId; readonly dataDirectory: string } | null;
   /** True while this process runs a rolling restart. */

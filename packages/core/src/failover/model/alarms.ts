@@ -33,6 +33,7 @@ export type AlarmCode =
   | 'source-unfit'
   | 'source-silent'
   | 'standby-leader-missing'
+  | 'data-unreadable'
   | 'store-unheard'
   | 'archive-failing'
   | 'archive-refused'
@@ -190,6 +191,10 @@ export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
     sentence:
       'PostgreSQL is running, but rejects the login of its agent. The agent can neither monitor nor change the server.',
     remedy: 'Undo the change that the message names. Understudy then restores its own roles automatically.',
+  },
+  'data-unreadable': {
+    sentence: "The control file of a stopped server cannot be read. The member's data is left as it is.",
+    remedy: 'When another member is the primary, run `understudy replica rebuild MEMBER` to copy the data again.',
   },
   'replica-damaged': {
     sentence: 'Data on a replica is damaged. The replica gets no reads, and is copied again from the primary.',

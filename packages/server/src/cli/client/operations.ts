@@ -172,3 +172,15 @@ export function buildRemoveReplicaOperation({ id }: { readonly id: string }): Cl
     planQuery: { kind: 'remove-replica', member: id },
   };
 }
+
+export function buildRebuildReplicaOperation({ id }: { readonly id: string }): CliOperation {
+  return {
+    command: 'replica rebuild',
+    path: '/rebuild',
+    body: { member: id },
+    progressText: `Rebuilding ${id}: copying the primary`,
+    timeoutMs: LONG_TIMEOUT_MS,
+    confirmationPrompt: `The data of ${id} will be replaced with a copy of the primary's. Continue?`,
+    planQuery: { kind: 'rebuild-replica', member: id },
+  };
+}

@@ -6,7 +6,7 @@ import { type CommandLoader, type DefineCommand, DRY_RUN_OPTION } from './define
 
 export function addOperationCommands(program: Command, define: DefineCommand): void {
   const yesHelp = 'do not ask';
-  const replica = program.command('replica').description('Add or remove a replica.');
+  const replica = program.command('replica').description('Add, rebuild or remove a replica.');
   define(
     replica,
     'add',
@@ -17,6 +17,15 @@ export function addOperationCommands(program: Command, define: DefineCommand): v
     .option('--delay <time>', 'make a delayed replica, which applies each change this much later, e.g. 1h')
     .option(...DRY_RUN_OPTION);
   define(replica, 'remove', 'Remove a replica and its data.', createOperationLoader('buildRemoveReplicaOperation'))
+    .argument('<id>', 'the member, e.g. n3')
+    .option('--yes', yesHelp)
+    .option(...DRY_RUN_OPTION);
+  define(
+    replica,
+    'rebuild',
+    "Replace a replica's data with a new copy of the primary's.",
+    createOperationLoader('buildRebuildReplicaOperation'),
+  )
     .argument('<id>', 'the member, e.g. n3')
     .option('--yes', yesHelp)
     .option(...DRY_RUN_OPTION);
