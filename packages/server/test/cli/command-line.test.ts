@@ -171,6 +171,12 @@ describe('with a remote cluster', () => {
     expect((await understudy(['url', '--url', url])).err).toContain('The token is missing or wrong.');
   });
 
+  it('sends `demote` to the cluster of UNDERSTUDY_URL', async () => {
+    const env = { UNDERSTUDY_URL: url, UNDERSTUDY_TOKEN: 'right-token' };
+    await understudy(['demote', '--standby-of', 'host=west', '--yes'], env);
+    expect(cluster.requests.at(-1)?.request).toEqual({ kind: 'demote', standbyOf: 'host=west' });
+  });
+
   it('sends operations to the API', async () => {
     expect(await withToken('switchover', '--to', 'n3')).toEqual({
       code: 0,

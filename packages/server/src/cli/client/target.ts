@@ -47,6 +47,11 @@ function loadTargetSettings(context: CommandContext, options: CommonCliOptions, 
   return loadSettings({ flags: { data: options.data }, env: context.env, cwd: context.cwd, command, configPath: null });
 }
 
+/** Returns the API's URL from --url or UNDERSTUDY_URL, or undefined for a local cluster. --data overrides the latter. */
+export function findRemoteUrl({ env }: CommandContext, { url, data }: CommonCliOptions): string | undefined {
+  return url ?? (data === undefined ? env['UNDERSTUDY_URL'] || undefined : undefined);
+}
+
 /**
  * Returns the TLS options for connecting directly to the cluster's PostgreSQL servers, or null if no certificate
  * authority is configured. In a multi-machine cluster, the servers refuse unencrypted remote connections. Their
@@ -57,7 +62,7 @@ export async function resolvePostgresTlsOptions(
   options: CommonCliOptions,
   command: string,
 ): Promise<SourceTlsSettings | null> {
-  const isRemote = options.url !== undefined || (options.data === undefined && context.env['UNDERSTUDY_URL']);
+  const isRemote = findRemoteUrl(context, options) !== undefined;
   const caPath = options.ca ?? context.env['UNDERSTUDY_CA'];
   const runtime = isRemote ? null : (await findLocalCluster(context, options, command)).runtime;
   const rootCert = isRemote ? (caPath ? resolve(context.cwd, caPath) : null) : (runtime?.http.ca ?? null);
@@ -73,7 +78,7 @@ export async function connectToApi(
   options: CommonCliOptions,
   command: string,
 ): Promise<ApiClient> {
-  const url = options.url ?? (options.data === undefined ? context.env['UNDERSTUDY_URL'] : undefined);
+  const url = findRemoteUrl(context, options);
   if (url) {
     const ca = options.ca ?? context.env['UNDERSTUDY_CA'];
     const caCertificate = ca ? readCaCertificate(resolve(context.cwd, ca), command) : null;

@@ -3,7 +3,7 @@
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { loadSettings } from '../../settings/load.ts';
 import { type OperationCliOptions, printPlan, runOperation } from '../client/run-operation.ts';
-import { inspectLocalCluster } from '../client/target.ts';
+import { findRemoteUrl, inspectLocalCluster } from '../client/target.ts';
 import type { CommandContext } from '../context/command-context.ts';
 import { findClusterDirectory } from '../options/data-dir.ts';
 
@@ -22,7 +22,7 @@ export async function run(context: CommandContext, options: DemoteOptions): Prom
       why: 'Name the cluster to follow: --standby-of "host=…"',
       help: 'understudy demote --help',
     });
-  if (options.url === undefined) {
+  if (findRemoteUrl(context, options) === undefined) {
     const loadedSettings = loadSettings({
       flags: { data: options.data },
       env: context.env,

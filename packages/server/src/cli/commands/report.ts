@@ -5,7 +5,7 @@ import { join, resolve } from 'node:path';
 import { EXIT_CODES, type ExitCode, formatBytes } from '@understudy/core/cluster';
 import { readSecretGenerations } from '../../cluster-dir/secrets.ts';
 import { createRedactingReplacer } from '../../log/redact.ts';
-import { connectToApi, findLocalCluster } from '../client/target.ts';
+import { connectToApi, findLocalCluster, findRemoteUrl } from '../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 import { errorMessage } from '../output/failure.ts';
 import { packageVersion } from '../package-version.ts';
@@ -48,7 +48,7 @@ async function collectReport(context: CommandContext, options: ReportCommandOpti
     },
     status: await tryQuery(api => api.status()),
     events: await tryQuery(api => api.events(0, EVENTS_LIMIT)),
-    ...(options.url === undefined ? await readLocalStateAndLogs(context, options) : {}),
+    ...(findRemoteUrl(context, options) === undefined ? await readLocalStateAndLogs(context, options) : {}),
   };
 }
 
@@ -96,7 +96,7 @@ function readTextOrError(path: string): string {
 
 async function collectSecrets(context: CommandContext, options: ReportCommandOptions): Promise<readonly string[]> {
   const environmentSecrets = context.env['UNDERSTUDY_TOKEN'] ? [context.env['UNDERSTUDY_TOKEN']] : [];
-  if (options.url !== undefined) return environmentSecrets;
+  if (findRemoteUrl(context, options) !== undefined) return environmentSecrets;
   try {
     const { paths } = await findLocalCluster(context, options, 'report');
     const { newest, earlier } = readSecretGenerations(paths.secrets);

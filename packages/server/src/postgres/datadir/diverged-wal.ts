@@ -55,7 +55,7 @@ export async function saveDivergedWalFiles(spec: ServerSpec, options: SaveDiverg
   const segments: string[] = [];
   for (const name of selectDivergedWalAndHistoryFiles(names, timeline, options.forkLsn, segmentBytes))
     if (!(await isPreallocated(walDirectory, name, segmentBytes))) segments.push(name);
-  const bytes = segments.length * segmentBytes;
+  const bytes = segments.filter(name => !isTimelineHistoryFileName(name)).length * segmentBytes;
   if (bytes > options.maxBytes) {
     throw new PostgresError(
       'archive-too-large',

@@ -45,7 +45,7 @@ export class PrimaryLeadershipCheck {
       const [row] = await connection.query(LEADERSHIP_CHECK_SQL);
       return synchronousStandbysAreAllInTerm(String(row?.[1] ?? ''), term);
     } catch {
-      this.#connection = null;
+      this.end();
       return false;
     } finally {
       clearTimeout(timer);

@@ -223,6 +223,8 @@ describe.each(availableProviders())('a rewind with the %s provider', kind => {
     await next.server.fence();
     const kept = await saveDivergedWalFiles(next.spec, { forkLsn: 0n, name: 'lost', maxBytes: 1e9 });
     expect(kept.segments).toContainEqual(expect.stringMatching(/^00000002[0-9A-F]{16}$/));
+    expect(kept.segments).toContain('00000002.history');
+    expect(kept.bytes).toBe((kept.segments.length - 1) * 16 * 1024 ** 2);
     await rewindFrom(third, next);
     await expectSameContent(next, third);
   });
