@@ -367,7 +367,12 @@ export class ServerMonitor {
     const [stoppedReport, systemId] = await Promise.all([
       this.#server.observeStoppedServer(),
       this.#server.systemId().catch(() => null),
-    ]);
+    ]).catch((error: unknown) => {
+      // An earlier report of the stopped server came from the control file, and no longer holds.
+      if (error instanceof PostgresError && error.code === 'data-directory-corrupt' && this.#server.pid === null)
+        this.#report = null;
+      throw error;
+    });
     if (this.#server.pid !== null) return;
     this.#observation = null;
     this.#report = stoppedReport;
