@@ -381,7 +381,7 @@ export const ERROR_CATALOG = {
   'restore-refused': {
     message: 'The cluster cannot be restored: {why}.',
     action:
-      'Nothing was changed. Run the command again when the problem is solved. `understudy init --from` creates a new cluster from the archive instead.',
+      'Nothing was changed. Run the command again when the problem is solved. Or create a new cluster from the archive: see docs/operating/backups.md.',
     exit: 'refused',
   },
   'restore-undecided': {
