@@ -47,7 +47,7 @@ function loadTargetSettings(context: CommandContext, options: CommonCliOptions, 
   return loadSettings({ flags: { data: options.data }, env: context.env, cwd: context.cwd, command, configPath: null });
 }
 
-/** Returns the API's URL from --url or UNDERSTUDY_URL, or undefined for a local cluster. --data overrides the latter. */
+/** Returns the URL from --url or UNDERSTUDY_URL, or undefined for a local cluster. --data overrides the latter. */
 export function findRemoteUrl({ env }: CommandContext, { url, data }: CommonCliOptions): string | undefined {
   return url ?? (data === undefined ? env['UNDERSTUDY_URL'] || undefined : undefined);
 }
