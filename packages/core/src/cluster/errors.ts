@@ -248,8 +248,23 @@ export const ERROR_CATALOG = {
   'different-major': {
     message: '{member} runs PostgreSQL {running}, but PostgreSQL {installed} is installed there.',
     action:
-      'A server cannot use the data of another major version. Install PostgreSQL {running} again, then move the data into a new cluster with `understudy up --postgres N --from postgres://… --follow`.',
+      'A server cannot use the data of another major version. Install PostgreSQL {running} again, then run `understudy upgrade --postgres N` (one machine), or move the data into a new cluster with `understudy up --postgres N --from postgres://… --follow`.',
     exit: 'refused',
+  },
+  'upgrade-refused': {
+    message: 'The major upgrade is refused: {why}.',
+    action: 'Nothing was changed.',
+    exit: 'refused',
+  },
+  'upgrade-failed': {
+    message: 'The major upgrade failed: {why}.',
+    action: 'The cluster keeps its version and all its data. Remove the cause, then run the command again.',
+    exit: 'error',
+  },
+  'upgrade-unfinished': {
+    message: 'The major upgrade has not finished: {why}.',
+    action: 'No data is lost. Run `understudy up` if the cluster is not running, then run the command again.',
+    exit: 'error',
   },
   'would-lose-data': {
     message: 'No member is known to have every acknowledged write: {why}.',
@@ -391,7 +406,7 @@ export const ERROR_CATALOG = {
     exit: 'error',
   },
   'restore-running': {
-    message: 'Another `understudy restore` is running for the cluster in {path} (process {pid}).',
+    message: 'Another `understudy restore` or `understudy upgrade` is running for the cluster in {path} (process {pid}).',
     action: 'Wait until it is done, or stop it, then run the command again. Nothing was done.',
     exit: 'refused',
   },

@@ -141,6 +141,8 @@ export interface ClusterState {
   readonly slotHandover?: SlotHandover | undefined;
   /** The last crashed primary that was restarted in place. Stored before that restart. */
   readonly crashRestart?: CrashRestart | undefined;
+  /** Set to the new major version while all servers are stopped for pg_upgrade. */
+  readonly upgradingTo?: number | undefined;
   /** Set while an operator has paused automatic failover. `atMs` is when the pause began. */
   readonly paused: { readonly atMs: number } | null;
   /** Present once an operator has run `understudy release`, which takes the cluster out of Understudy's management. */
@@ -193,6 +195,8 @@ export interface ArchiveSpec {
   readonly to: string | null;
   /** Set once anything has been archived. From then on, finding nothing at `to` means that the archive was lost. */
   readonly begun?: true | undefined;
+  /** When a major upgrade or its rollback last changed the cluster's system identifier. */
+  readonly systemSinceMs?: number | undefined;
 }
 
 /**

@@ -17,6 +17,7 @@ export { ALARMS, type AlarmCode, type AlarmText, type ServerProblemAlarmCode } f
 export * from './model/observed-member.ts';
 export type * from './model/view.ts';
 export { getActivePrimary, isDelayingReplay, isElectionInProgress } from './model/view-queries.ts';
+export * from './operations/major-upgrade.ts';
 export * from './operations/move.ts';
 export { findReleaseCommandBlocker } from './operations/release.ts';
 export * from './operations/restart-view.ts';

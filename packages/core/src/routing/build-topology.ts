@@ -45,6 +45,10 @@ export function buildTopology(
   if (state.standby) return buildStandbyClusterTopology(state, state.standby, reports);
   if (!rule)
     return { term: 0, primary: { kind: 'absent', reason: 'the cluster is being created' }, replicas: [], history: [] };
+  if (state.upgradingTo !== undefined) {
+    const reason = `the cluster is being upgraded to PostgreSQL ${state.upgradingTo}`;
+    return { term: rule.term, primary: { kind: 'absent', reason }, replicas: [], history: [] };
+  }
   const report = reports.get(rule.primary);
   const primaryServer = report?.server;
   return {

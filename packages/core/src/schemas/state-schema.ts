@@ -156,6 +156,7 @@ const schema = z.looseObject({
     })
     .optional(),
   crashRestart: z.looseObject({ timeline: term, checkpointLsn: lsnText }).optional(),
+  upgradingTo: z.number().int().optional(),
   paused: z.looseObject({ atMs: z.number() }).nullable(),
   released: z.looseObject({ atMs: z.number(), done: z.array(memberId) }).optional(),
   durability: z.looseObject({
@@ -170,7 +171,7 @@ const schema = z.looseObject({
     .optional(),
   access: z.looseObject({ version: z.number().int().positive(), text: z.string().nullable() }).optional(),
   archive: z
-    .looseObject({ id: z.string().min(1), to: z.string().min(1).nullable(), begun: z.literal(true).optional() })
+    .looseObject({ id: z.string().min(1), to: z.string().min(1).nullable(), begun: z.literal(true).optional(), systemSinceMs: z.number().optional() })
     .optional(),
   id: z.string().optional(),
   recoveredFromTerm: term.optional(),

@@ -73,6 +73,8 @@ export class CatalogPoller {
   readonly #loadWaiters = new Set<() => void>();
   #wasUsedSinceLastPoll = true;
   #connection: BackendConnection | null = null;
+  /** The major version of the last server that was polled. */
+  #major: number | null = null;
   #isPolling = false;
   #pollingSinceMs = 0;
   /** Number of changes to plain tables that this router has seen, and that no finished poll has covered. */
@@ -289,6 +291,13 @@ export class CatalogPoller {
       throw new Error('nobody asks for the database any more');
     }
     this.#connection = opened;
+    // pg_upgrade gives functions and other objects new OIDs, so the copy is read again from the start.
+    const major = Number.parseInt(opened.parameters.get('server_version') ?? '0', 10);
+    if (major !== (this.#major ?? major)) {
+      this.#index = new CatalogIndex();
+      this.#invalidations += 1;
+    }
+    this.#major = major;
     this.#lastActivity = null;
     return opened;
   }

@@ -27,6 +27,7 @@ import { timelineHistoryFileName, walSegmentStart } from '@understudy/core/wal';
 import { parseTimelineHistory } from '../postgres/formats/timeline-files.ts';
 import { compressArchiveObject, decompressArchiveObject } from './compression.ts';
 import { ArchiveError, type ArchiveStorage } from './storage/storage.ts';
+import { findSystemAt, periodObjectName, storageOfSystem } from './systems.ts';
 
 /**
  * Identifies the cluster that owns an archive. This record is the first object written to an archive, and never
@@ -100,8 +101,31 @@ export class Archive {
     }
   }
 
-  /** Opens an existing archive, or returns null if the storage has none. Throws `archive-damaged`. */
-  static async openIfExists(storage: ArchiveStorage): Promise<Archive | null> {
+  /**
+   * Opens an existing archive, or returns null if the storage has none. After a major upgrade, opens the part that
+   * covers `atMs`, by default the newest (see systems.ts). Throws `archive-damaged`.
+   */
+  static async openIfExists(storage: ArchiveStorage, atMs: number = Number.POSITIVE_INFINITY): Promise<Archive | null> {
+    const first = await Archive.#open(storage);
+    const systemId = first && (await findSystemAt(storage, atMs));
+    if (systemId === null || systemId === first?.owner.systemId) return first;
+    return await Archive.#open(storageOfSystem(storage, systemId));
+  }
+
+  /**
+   * Records that the cluster has been `owner.systemId` since `sinceMs`. Does nothing if that is already recorded, or if
+   * the storage does not hold this cluster's archive.
+   */
+  static async beginSystem(storage: ArchiveStorage, owner: ArchivedClusterIdentity, sinceMs: number): Promise<void> {
+    const first = await Archive.#open(storage);
+    const name = periodObjectName(sinceMs, owner.systemId);
+    if (first?.owner.id !== owner.id || (await storage.read(name)) !== null) return;
+    if (first.owner.systemId !== owner.systemId)
+      await storageOfSystem(storage, owner.systemId).create(OWNER_FILE, toJson(owner));
+    await storage.create(name, toJson({ since: new Date(sinceMs).toISOString() }));
+  }
+
+  static async #open(storage: ArchiveStorage): Promise<Archive | null> {
     const content = await storage.read(OWNER_FILE);
     return content === null ? null : new Archive(storage, readJson<ArchivedClusterIdentity>(OWNER_FILE, content));
   }

@@ -149,7 +149,7 @@ export class Archiver {
       { timeoutMs: SERVER_TIMEOUT_MS, signal },
       queryIdentityAndWalPosition,
     );
-    const { archiveId: id, clusterName, sequenceFile } = this.#options;
+    const { archiveId: id, clusterName, sequenceFile, systemSinceMs } = this.#options;
     const owner = {
       schema: 1,
       id,
@@ -157,6 +157,7 @@ export class Archiver {
       systemId: serverWal.systemId,
       segmentBytes: serverWal.segmentBytes,
     } as const;
+    if (systemSinceMs !== undefined) await Archive.beginSystem(this.#storage, owner, systemSinceMs);
     const archive = await Archive.openOrCreate(this.#storage, owner, this.#mayCreate);
     this.#mayCreate = false;
     // Read the position again, because another machine may have continued the archive meanwhile.

@@ -26,6 +26,8 @@ export interface ArchiverOptions {
   readonly isNewArchive: boolean;
   /** The file in the cluster's directory that counts its writes to the archive. Null on several machines. */
   readonly sequenceFile: string | null;
+  /** When a major upgrade or its rollback last changed the cluster's system identifier. */
+  readonly systemSinceMs?: number | undefined;
   readonly clusterName: string;
   readonly credentials: Credentials;
   /** This machine's certificate, for connections to remote servers. */

@@ -17,13 +17,12 @@ const POLL_MS = 20;
  * that server.
  */
 export async function stopOrphanedServers(directory: string, timeoutMs = 30_000): Promise<number> {
-  const { members } = clusterPaths(directory);
-  return existsSync(members)
-    ? await stopServersInDirectories(
-        readdirSync(members).map(id => join(members, id)),
-        timeoutMs,
-      )
-    : 0;
+  const { members, upgradeStaging } = clusterPaths(directory);
+  const parents = [members, upgradeStaging].filter(parent => existsSync(parent));
+  return await stopServersInDirectories(
+    parents.flatMap(parent => readdirSync(parent).map(id => join(parent, id))),
+    timeoutMs,
+  );
 }
 
 /** Like `stopOrphanedServers`, but only for the members in the given directories. */

@@ -49,6 +49,12 @@ export interface ClusterPaths {
   readonly restoreStaging: string;
   /** Where backups are restored to verify that they are usable. */
   readonly restoreVerification: string;
+  /** Exists from the start of a major upgrade until it is confirmed or undone. */
+  readonly upgradeRecord: string;
+  /** Holds `upgradeStaging`, and later the previous version's data. */
+  readonly upgrade: string;
+  /** Where the new version's member directory is built before it replaces `members`. */
+  readonly upgradeStaging: string;
   /** The generated certificate authority and the router's certificate, with their keys. */
   readonly tls: string;
 }
@@ -75,6 +81,9 @@ export function clusterPaths(root: string): ClusterPaths {
     preRestore: join(root, 'kept'),
     restoreStaging: join(root, 'brought-back'),
     restoreVerification: join(root, 'proof'),
+    upgradeRecord: join(root, 'upgrade.json'),
+    upgrade: join(root, 'upgrade'),
+    upgradeStaging: join(root, 'upgrade', 'new-members'),
     tls: join(root, 'tls'),
   };
 }

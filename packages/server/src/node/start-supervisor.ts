@@ -3,10 +3,12 @@
 import { removeRuntimeFile } from '../cluster-dir/runtime-file.ts';
 import { listRouterCertificatePaths } from '../cluster-dir/tls.ts';
 import { buildAgentOptions } from '../provision/agent-options.ts';
+import type { PostgresInstallation } from '../provision/binaries.ts';
 import { describeRecoveredData } from '../provision/origin.ts';
 import { type PrepareClusterOptions, prepareNewOrExistingCluster } from '../provision/prepare-cluster.ts';
 import type { LoadedSettings } from '../settings/load.ts';
 import { EventLog } from '../status/event-log.ts';
+import { performRequestedUpgrade } from './major-upgrade.ts';
 import { createUnsavedEvent } from './processes/member-process.ts';
 import { Supervisor } from './supervisor.ts';
 
@@ -41,8 +43,29 @@ export async function startSupervisor(
     const message = `The cluster starts with data from an archive: ${describeRecoveredData(recoveryOutcome)}.`;
     events.append(createUnsavedEvent('cluster-restored', null, message));
   }
-  const supervisor = new Supervisor({
+  let { provider } = cluster;
+  const stopping = new AbortController();
+  let upgrading: Promise<void> = Promise.resolve();
+  const onUpgradeRequest = (): void => {
+    const report = (message: string): void => void events.append(createUnsavedEvent('decision', null, message));
+    const useInstallation = (installation: PostgresInstallation): void => {
+      provider = installation.provider;
+    };
+    const { store } = cluster;
+    upgrading = upgrading
+      .then(() =>
+        performRequestedUpgrade({ supervisor, paths, store, settings, signal: stopping.signal, useInstallation, report }),
+      )
+      .catch((error: Error) => {
+        report(`The upgrade cannot continue, and the cluster stops. Its next start resumes: ${error.message}`);
+        void supervisor.stop();
+      });
+  };
+  const supervisor: Supervisor = new Supervisor({
     ...cluster,
+    get provider() {
+      return provider;
+    },
     settings,
     configPath,
     version,
@@ -52,7 +75,7 @@ export async function startSupervisor(
     agentOptions: ({ id, host, port, applyDelayMs }) => ({
       ...buildAgentOptions(
         { name: id, settings, applyDelayMs, machineTls: null },
-        { ...cluster, listenHost: host, membersOnMachine: Object.keys(cluster.store.current.state.members).length },
+        { ...cluster, provider, listenHost: host, membersOnMachine: Object.keys(cluster.store.current.state.members).length },
       ),
       port,
       extraIdleIntervalMs: EXTRA_IDLE_INTERVAL_MS,
@@ -62,13 +85,19 @@ export async function startSupervisor(
     machineTls: null,
     apiTls: null,
     progress: options.progress,
-    beforeStop: async () => void events.append(createUnsavedEvent('cluster-stopping', null, 'The cluster is stopped.')),
+    beforeStop: async () => {
+      events.append(createUnsavedEvent('cluster-stopping', null, 'The cluster is stopped.'));
+      stopping.abort();
+      await upgrading;
+    },
     afterStop: () =>
       cluster.store.close().finally(() => {
         removeRuntimeFile(paths.runtimeFile);
         cluster.lock.release();
+        process.off('SIGUSR2', onUpgradeRequest);
       }),
   });
+  process.on('SIGUSR2', onUpgradeRequest);
   await supervisor.start();
   return supervisor;
 }

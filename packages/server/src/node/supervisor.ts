@@ -122,6 +122,9 @@ export class Supervisor {
   #api: ApiServer | null = null;
   readonly #stopWatchers: (() => void)[] = [];
   #stopping: Promise<void> | null = null;
+  /** True while no agent and no archiver may start. */
+  #isSuspended = false;
+  #onDrained: (operationId: string) => void = () => undefined;
   #remainingMembersTimer: NodeJS.Timeout | null = null;
   #resolveStopped: (code: number) => void = () => undefined;
 
@@ -151,7 +154,9 @@ export class Supervisor {
     this.operator = new OperationRunner({
       ...options,
       installation: options,
-      major: options.provider.version.major,
+      get major() {
+        return options.provider.version.major;
+      },
       directory: paths.root,
       routerAddress: () => remoteRouters?.address ?? { host: settings.host, port: ports.router },
       memberPlacement:
@@ -213,6 +218,35 @@ export class Supervisor {
   /** Tells the agents that no router has an open transaction on the primary, for this switchover or restart. */
   notifyDrained(operationId: string): void {
     for (const member of this.#members.values()) member.notifyDrained(operationId);
+    this.#onDrained(operationId);
+  }
+
+  /**
+   * Stops the agents from making decisions until they are restarted. Resolves when the router has drained the primary
+   * for this operation, or after `timeoutMs`.
+   */
+  stopDecisionsAndAwaitDrain(operationId: string, timeoutMs: number): Promise<void> {
+    for (const member of this.#members.values()) member.stopDecisions();
+    return new Promise(resolve => {
+      setTimeout(resolve, timeoutMs).unref();
+      this.#onDrained = id => (id === operationId ? resolve() : undefined);
+    });
+  }
+
+  /** Stops the servers, their agents and the archiver until `resumeServers`. The router and the API keep running. */
+  async suspendServers(): Promise<void> {
+    this.#isSuspended = true;
+    await this.#stopMembers();
+    for (const id of this.#members.keys()) this.#view.removeMember(id);
+    this.#members.clear();
+    await this.#archiver?.stop();
+    this.#archiver = null;
+  }
+
+  resumeServers(): void {
+    this.#isSuspended = false;
+    this.#reconcileMembers(this.#options.store.current.state);
+    this.#reconcileArchiver();
   }
 
   /** Passes the current secrets to the agents, the archiver and the runtime file. */
@@ -363,7 +397,7 @@ export class Supervisor {
    */
   #reconcileMembers(state: ClusterState): void {
     for (const id of this.#members.keys()) if (!state.members[id]) this.#removeMember(id);
-    if (this.#stopping) return;
+    if (this.#stopping || this.#isSuspended) return;
     for (const spec of Object.values(state.members).sort((a, b) => (a.id < b.id ? -1 : 1))) {
       if (this.#remainingMembersTimer !== null && this.#members.size > 0) break;
       if (!this.#isLocal(spec.id) || this.#pendingWork.has(spec.id)) continue;
@@ -481,7 +515,7 @@ export class Supervisor {
   #reconcileArchiver(): void {
     const { store, localMember } = this.#options;
     const { state } = store.current;
-    if (!this.#stopping) this.#archiver ??= this.#startArchiver(state);
+    if (!this.#stopping && !this.#isSuspended) this.#archiver ??= this.#startArchiver(state);
     this.#archiver?.setServers({
       ...selectServersToArchiveFrom(state, this.#view.reports(), localMember),
       ...(localMember !== null && { state }),

@@ -125,7 +125,9 @@ export class OperationRunner implements ClusterFacade {
         this.status().members.flatMap(member =>
           member.state === 'running' ? [[member.id, this.#urls.memberEndpoint(member)] as const] : [],
         ),
-      major: deps.major,
+      get major() {
+        return deps.major;
+      },
       directory: deps.directory,
       ...deps.infrastructureProbes,
     });

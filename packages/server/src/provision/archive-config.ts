@@ -79,6 +79,7 @@ export function buildArchiverOptions(
     archiveId: archive.id,
     isNewArchive: archive.begun !== true,
     sequenceFile,
+    systemSinceMs: archive.systemSinceMs,
     clusterName: name,
     credentials,
     tls,

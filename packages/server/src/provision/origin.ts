@@ -75,7 +75,8 @@ export async function resolveDataOrigin(origin: DataOrigin): Promise<ResolvedDat
   if (origin.kind === 'server') return { ...origin, server: await inspectImportSource(origin.endpoint) };
   const { from, target, purpose = { kind: 'new-cluster' } } = origin;
   return await translateArchiveErrors(from, async () => {
-    const archive = await Archive.openIfExists(await openArchiveStorage(from));
+    const atMs = target.kind === 'time' ? target.atMs : undefined;
+    const archive = await Archive.openIfExists(await openArchiveStorage(from), atMs);
     if (archive === null)
       throw new UnderstudyError('archive-unusable', { path: from, why: 'it does not contain an Understudy archive' });
     const result = await planRecoveryWaitingForWal(archive, target);

@@ -61,6 +61,7 @@ import {
   requireUsableStandbySource,
   resolveStandbySpec,
 } from './standby-source.ts';
+import { recoverInterruptedUpgrade } from './upgrade/directories.ts';
 
 /** A validated and locked cluster directory, with everything needed to run the cluster. */
 export interface PreparedCluster {
@@ -104,6 +105,7 @@ export async function prepareNewOrExistingCluster(
       path: paths.root,
       server: readFileSync(paths.copyMarker, 'utf8').trim(),
     });
+  await recoverInterruptedUpgrade(paths);
   const content = inspectClusterDirectory(paths);
   requireAdoptedServerStartable(paths);
   const isNew = content.kind === 'new';

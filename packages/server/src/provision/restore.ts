@@ -37,7 +37,7 @@ import { removeMemberDirectory } from '../postgres/instance/fence.ts';
 import { chownToAccount } from '../postgres/os/account.ts';
 import { EmbeddedStore } from '../store/embedded.ts';
 import { binarySettingsFromMarker, findOrInstallPostgres } from './binaries.ts';
-import { type ResolvedDataOrigin, resolveDataOrigin, restoreFromOrigin, translateArchiveErrors } from './origin.ts';
+import { describeRecoveryTarget, type ResolvedDataOrigin, resolveDataOrigin, restoreFromOrigin, translateArchiveErrors } from './origin.ts';
 
 /**
  * The restored data's timeline ID is this much higher than the newest existing one. The IDs in between stay free,
@@ -135,6 +135,11 @@ export async function stageRestore(
   { settings, secretsPath, progress, signal }: StageRestoreOptions,
 ): Promise<StagedRestore> {
   const { paths, state, origin } = plan;
+  if (origin.archive.owner.systemId !== state.systemId)
+    throw new UnderstudyError('moment-unreachable', {
+      moment: describeRecoveryTarget(origin.target),
+      why: `the cluster then ran PostgreSQL ${origin.major}, and a restore cannot cross a major upgrade; \`understudy fork --at\` can`,
+    });
   const content = inspectClusterDirectory(paths);
   const marker = content.kind === 'ours' ? content.marker : null;
   const installation = await findOrInstallPostgres(marker === null ? settings : binarySettingsFromMarker(marker));

@@ -77,6 +77,11 @@ export class EmbeddedStore implements Store {
     return this.#cache.watch(listener);
   }
 
+  /** Forgets the members' reports, so that agents that start later do not take them for current ones. */
+  forgetReports(): void {
+    for (const id of [...this.#cache.reportedMemberIds]) this.#cache.removeReport(id);
+  }
+
   /** Rejects further writes and removes all listeners. Another process may then take over the file. */
   close(): Promise<void> {
     this.#closed = true;

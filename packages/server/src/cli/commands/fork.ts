@@ -33,7 +33,7 @@ export async function run(context: CommandContext, options: ForkOptions): Promis
       ? await findLocalCluster(context, options, 'fork')
       : inspectLocalCluster(loadServiceConfig(context, options, 'fork').settings.data);
   const target = parseRecoveryTargetOption(options.at, '--at', 'fork');
-  const { state } = target.kind === 'newest' ? await planRestoreToLatest(paths) : await planRestore(paths, target);
+  const { state, origin } = target.kind === 'newest' ? await planRestoreToLatest(paths) : await planRestore(paths, target);
   const directory = options.into === undefined ? findUnusedForkPath(paths.root) : resolve(context.cwd, options.into);
   if (existsSync(directory) && readdirSync(directory).length > 0)
     throw new UnderstudyError('restore-into-existing', { path: directory });
@@ -60,7 +60,7 @@ export async function run(context: CommandContext, options: ForkOptions): Promis
     formatRecoveryTarget(target),
     '--fork-of',
     primaryDataDirectory(paths, state),
-    ...buildBinaryArgs(paths),
+    ...buildBinaryArgs(paths, origin.major),
   ];
   const json = options.json ?? false;
   const args = ['up', '--data', directory, '--replicas', '1', '--backups-to', 'none', ...addressArgs, ...restoreArgs];
@@ -77,11 +77,12 @@ export async function run(context: CommandContext, options: ForkOptions): Promis
   }
 }
 
-/** Returns the options of `up` that select the cluster's own PostgreSQL binaries. */
-function buildBinaryArgs(paths: ClusterPaths): readonly string[] {
+/** Returns the options of `up` that select the cluster's own binaries, unless the backup has another version. */
+function buildBinaryArgs(paths: ClusterPaths, backupMajor: number | null): readonly string[] {
   const content = inspectClusterDirectory(paths);
   if (content.kind === 'new') throw new UnderstudyError('no-cluster', { path: paths.root });
   const { provider, major, binDir } = content.marker;
+  if (backupMajor !== null && backupMajor !== major) return ['--provider', 'auto', '--postgres', String(backupMajor)];
   return ['--provider', provider, '--postgres', String(major), ...(binDir === undefined ? [] : ['--bin-dir', binDir])];
 }
 

@@ -61,9 +61,14 @@ export function addOperationCommands(program: Command, define: DefineCommand): v
   define(
     program,
     'upgrade',
-    'Restart the servers one at a time to use the minor version of PostgreSQL that is now installed.',
-    createOperationLoader('buildUpgradeOperation'),
+    'Restart the servers one at a time to use the installed minor version of PostgreSQL, or go to a new major version.',
+    () => import('../commands/upgrade.ts'),
   )
+    .option('--postgres <major>', 'upgrade in place to this major version, with pg_upgrade (one machine only)')
+    .option('--provider <name>', 'where the new major version comes from: auto, system or conda (default: auto)')
+    .option('--bin-dir <dir>', "the directory of the new major version's programs")
+    .option('--confirm', 'keep the new major version, and delete the data of the old one')
+    .option('--rollback', 'go back to the old major version; every write since the upgrade is lost')
     .option('--yes', yesHelp)
     .option(...DRY_RUN_OPTION);
   define(

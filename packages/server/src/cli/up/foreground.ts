@@ -44,7 +44,7 @@ export async function runForeground(
   await runSupervisorOnce({ loadedSettings, directory, context, options, interruptSignal });
   while (await waitForRequestedRestart(clusterPaths(directory), interruptSignal))
     await runSupervisorOnce({
-      loadedSettings: reloadSettingsOrKeepPrevious(loadedSettings, options),
+      loadedSettings: withoutBinarySettings(reloadSettingsOrKeepPrevious(loadedSettings, options)),
       directory,
       context,
       options: { ...options, origin: null },
@@ -65,6 +65,11 @@ function reloadSettingsOrKeepPrevious(
   } catch {
     return previousSettings;
   }
+}
+
+/** Leaves the choice of binaries to the cluster's directory, because a major upgrade may have changed them. */
+function withoutBinarySettings(loaded: LoadedSettings): LoadedSettings {
+  return { ...loaded, settings: { ...loaded.settings, provider: 'auto', binDir: null, postgresMajor: null } };
 }
 
 interface RunContext {

@@ -1,0 +1,35 @@
+// Divides an archive among the systems (PostgreSQL system identifiers) that a cluster has had. A major upgrade creates
+// a new system, whose WAL cannot continue the old one's. The first system's objects are at the top of the archive, and
+// those of each later one are in `systems/ID/`. An object in `periods/` says from when on a system was the cluster's.
+
+import type { ArchiveStorage } from './storage/storage.ts';
+
+const PERIOD_NAME = /^periods\/(\d+)-(\d+)$/;
+
+/** Returns the system that the cluster had at `atMs`, or null if no upgrade had happened by then. */
+export async function findSystemAt(storage: ArchiveStorage, atMs: number): Promise<string | null> {
+  const periods = (await storage.list('periods/'))
+    .flatMap(name => {
+      const [, sinceMs, systemId] = PERIOD_NAME.exec(name) ?? [];
+      return systemId === undefined ? [] : [{ sinceMs: Number(sinceMs), systemId }];
+    })
+    .filter(({ sinceMs }) => sinceMs <= atMs);
+  return periods.toSorted((a, b) => a.sinceMs - b.sinceMs).at(-1)?.systemId ?? null;
+}
+
+/** Returns the name of the object that records the start of a period. */
+export const periodObjectName = (sinceMs: number, systemId: string): string => `periods/${sinceMs}-${systemId}`;
+
+/** Returns the part of the storage that holds a later system's objects. */
+export function storageOfSystem(storage: ArchiveStorage, systemId: string): ArchiveStorage {
+  const prefix = `systems/${systemId}/`;
+  return {
+    displayName: storage.displayName,
+    flushIntervalMs: storage.flushIntervalMs,
+    read: name => storage.read(prefix + name),
+    create: (name, content) => storage.create(prefix + name, content),
+    replace: (name, content) => storage.replace(prefix + name, content),
+    remove: name => storage.remove(prefix + name),
+    list: async start => (await storage.list(prefix + start)).map(name => name.slice(prefix.length)),
+  };
+}

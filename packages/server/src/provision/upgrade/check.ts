@@ -1,0 +1,156 @@
+// The first step of a major upgrade, which runs while the cluster serves clients: finds the programs, creates the new
+// version's empty data directory, and checks that the data can be moved into it.
+
+import { existsSync } from 'node:fs';
+import { join } from 'node:path';
+import { type ClusterState, type PostgresSettings, type Settings } from '@understudy/core/cluster';
+import { listUpgradeBlockers, type UpgradeFacts } from '@understudy/core/failover';
+import { ensureTraversableDirectory, type MarkerFileContent, requireDiskSpace } from '../../cluster-dir/directory.ts';
+import { type ClusterPaths, memberDirectory } from '../../cluster-dir/paths.ts';
+import type { ProgressListener } from '../../cluster-dir/progress.ts';
+import { readSecrets } from '../../cluster-dir/secrets.ts';
+import { type Endpoint, type QueryRow, withConnection } from '../../postgres/client/connection.ts';
+import { superuserLoginWithFallbacks } from '../../postgres/client/credentials.ts';
+import {
+  copyConfigurationToTarget,
+  type DataDirectoryFormat,
+  initializeUpgradeTarget,
+  runPgUpgrade,
+} from '../../postgres/datadir/pg-upgrade.ts';
+import { memberPaths } from '../../postgres/formats/layout.ts';
+import { runSingleUser } from '../../postgres/instance/single-user.ts';
+import { chownToAccount } from '../../postgres/os/account.ts';
+import {
+  binarySettingsFromMarker,
+  describeBinariesForMarker,
+  type FoundInstallation,
+  findOrInstallPostgres,
+  listBinarySources,
+} from '../binaries.ts';
+import { buildTargetSpec, type UpgradeRecord } from './record.ts';
+
+const QUERY_TIMEOUT_MS = 600_000;
+
+export interface UpgradeRequest extends Pick<Settings, 'provider' | 'binDir'> {
+  readonly paths: ClusterPaths;
+  readonly marker: MarkerFileContent;
+  readonly state: ClusterState;
+  readonly major: number;
+  /** The settings under `postgres:` in the configuration. */
+  readonly operatorSettings: PostgresSettings;
+  /** The bootstrap superuser's password, if it is not the generated one. */
+  readonly password: string | undefined;
+  readonly progress: ProgressListener;
+  readonly signal: AbortSignal;
+}
+
+export interface CheckedUpgrade {
+  readonly record: UpgradeRecord;
+  readonly dataBytes: number;
+}
+
+/** Throws an error that says what prevents the upgrade. The caller must discard the staging directory. */
+export async function checkUpgrade(request: UpgradeRequest): Promise<CheckedUpgrade> {
+  const { paths, marker, state, major, signal } = request;
+  const member = state.rule!.primary;
+  const endpoint = primaryEndpoint(paths, state);
+  const { format, dataBytes, extensions, ...facts } = await inspectPrimary(endpoint);
+  requireDiskSpace(paths.root, Object.keys(state.members).length, dataBytes);
+  const installation = await findInstallationWithTools(request, major);
+  const old =
+    marker.provider === 'embedded'
+      ? await findInstallationWithTools({ ...request, provider: 'auto', binDir: null }, marker.major)
+      : await findOrInstallPostgres(binarySettingsFromMarker(marker));
+  const target = buildTargetSpec(paths, member, installation, request.operatorSettings);
+  ensureTraversableDirectory(target.paths.memberDirectory);
+  await chownToAccount(target.account, target.paths.memberDirectory);
+  await initializeUpgradeTarget(target, format);
+  const { values } = await runSingleUser({
+    ...installation,
+    directory: target.paths.dataDirectory,
+    databases: ['postgres'],
+    statements: ["SELECT string_agg(name, ' ') AS names FROM pg_available_extensions"],
+  });
+  const available = values.join(' ').split(' ');
+  const blockers = listUpgradeBlockers({
+    ...facts,
+    missingExtensions: extensions.filter(name => !available.includes(name)),
+  });
+  if (blockers.length > 0) throw new Error(blockers.join('; '));
+  const oldDataDirectory = memberPaths(memberDirectory(paths, member)).dataDirectory;
+  await copyConfigurationToTarget(target, oldDataDirectory);
+  const programs = { oldBinDirectory: old.provider.binDirectory, installUser: format.installUser };
+  const check = { port: endpoint.port, password: request.password ?? target.credentials.superuser };
+  await runPgUpgrade({ ...programs, target, oldDataDirectory, check, signal }).catch((error: Error) => {
+    if (!error.message.includes('password authentication failed')) throw error;
+    throw new Error(`pg_upgrade must log in as ${format.installUser}; put that role's password into PGPASSWORD`);
+  });
+  const from = { provider: marker.provider, binDir: marker.binDir, major: marker.major };
+  const to = describeBinariesForMarker(installation);
+  return { record: { step: 'check', member, from, to, ...programs }, dataBytes };
+}
+
+/** Returns the agent role's login to the primary. */
+export function primaryEndpoint(paths: ClusterPaths, { rule, members }: ClusterState): Endpoint {
+  const { host, port } = members[rule!.primary]!;
+  return { host, port, protocol: 'sql', ...superuserLoginWithFallbacks(readSecrets(paths.secrets)) };
+}
+
+/** Runs one statement, and returns its rows. */
+export async function queryRows(endpoint: Endpoint, sql: string): Promise<readonly QueryRow[]> {
+  return (await withConnection(endpoint, { timeoutMs: QUERY_TIMEOUT_MS }, server => server.query(sql)))[0] ?? [];
+}
+
+/** Returns an installation that has pg_upgrade and its helper programs. The cluster's own source is tried first. */
+async function findInstallationWithTools(
+  { provider, binDir, marker, progress }: UpgradeRequest,
+  major: number,
+): Promise<FoundInstallation> {
+  const sources = listBinarySources({ provider, binDir, postgresMajor: major })
+    .filter(source => source !== 'embedded')
+    .toSorted((a, b) => Number(b === marker.provider) - Number(a === marker.provider));
+  const problems = ['the npm build lacks them'];
+  for (const source of sources) {
+    try {
+      const found = await findOrInstallPostgres({ provider: source, binDir, postgresMajor: major }, progress);
+      const { binDirectory, version } = found.provider;
+      if (version.major === major && existsSync(join(binDirectory, 'pg_upgrade'))) return found;
+      problems.push(`${binDirectory} has ${version.major === major ? 'no pg_upgrade' : `PostgreSQL ${version.text}`}`);
+    } catch (error) {
+      problems.push((error as Error).message.replace(/\.$/, ''));
+    }
+  }
+  throw new Error(
+    `pg_upgrade needs all programs of PostgreSQL ${major} (${problems.join('; ')}). Install your system's package of that version, or micromamba`,
+  );
+}
+
+interface InspectedPrimary extends Omit<UpgradeFacts, 'missingExtensions'> {
+  readonly format: DataDirectoryFormat;
+  readonly dataBytes: number;
+  readonly extensions: readonly string[];
+}
+
+const FORMAT_SQL = `SELECT json_build_object('installUser', pg_get_userbyid(10),
+    'hasChecksums', current_setting('data_checksums')::bool,
+    'walSegmentMb', pg_size_bytes(current_setting('wal_segment_size')) / 1048576,
+    'encoding', pg_encoding_to_char(encoding), 'collate', datcollate, 'ctype', datctype) AS format,
+    (SELECT sum(pg_database_size(oid)) FROM pg_database) AS bytes
+  FROM pg_database WHERE datname = 'template0'`;
+
+async function inspectPrimary(endpoint: Endpoint): Promise<InspectedPrimary> {
+  const list = async (sql: string, at: Endpoint = endpoint): Promise<string[]> =>
+    (await queryRows(at, sql)).map(row => Object.values(row)[0]!);
+  const extensions = new Set<string>();
+  for (const database of await list('SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2'))
+    for (const name of await list('SELECT extname FROM pg_extension', { ...endpoint, database })) extensions.add(name);
+  const [row] = await queryRows(endpoint, FORMAT_SQL);
+  return {
+    format: JSON.parse(row!['format']!) as DataDirectoryFormat,
+    dataBytes: Number(row!['bytes']),
+    extensions: [...extensions],
+    logicalSlots: await list("SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical'"),
+    subscriptions: await list('SELECT subname FROM pg_subscription'),
+    tablespaces: await list("SELECT spcname FROM pg_tablespace WHERE spcname NOT IN ('pg_default', 'pg_global')"),
+  };
+}

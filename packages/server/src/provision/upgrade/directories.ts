@@ -1,0 +1,107 @@
+// The changes that a major upgrade makes to a cluster's directory: swap, roll back and discard. Each can be repeated
+// after a crash at any point.
+
+import { existsSync, readdirSync, renameSync, rmSync } from 'node:fs';
+import { rm } from 'node:fs/promises';
+import { dirname, join } from 'node:path';
+import { type ClusterState, stringifyWithLsns } from '@understudy/core/cluster';
+import { buildRolledBackState, buildUpgradedState, decideUpgradeRecovery } from '@understudy/core/failover';
+import {
+  ensureTraversableDirectory,
+  inspectClusterDirectory,
+  writeDirectoryMarker,
+} from '../../cluster-dir/directory.ts';
+import { lockDirectory } from '../../cluster-dir/lock.ts';
+import { stopOrphanedServers } from '../../cluster-dir/orphans.ts';
+import type { ClusterPaths } from '../../cluster-dir/paths.ts';
+import { memberPaths } from '../../postgres/formats/layout.ts';
+import { killLeftoverServer, removeMemberDirectory } from '../../postgres/instance/fence.ts';
+import { syncDirectory } from '../../postgres/os/files.ts';
+import { writeFileDurably } from '../../store/durable-file.ts';
+import { EmbeddedStore, readStateFile } from '../../store/embedded.ts';
+import { type RecordedBinaries, readUpgradeRecord, type UpgradeRecord, writeUpgradeRecord } from './record.ts';
+
+const previousMembers = ({ upgrade }: ClusterPaths): string => join(upgrade, 'previous-members');
+const previousState = ({ upgrade }: ClusterPaths): string => join(upgrade, 'previous-state.json');
+
+/** Returns where a rollback keeps the new version's data. */
+export const rolledBackDirectory = ({ preRestore }: ClusterPaths, { to, rolledBackAtMs }: UpgradeRecord): string =>
+  join(preRestore, `postgres-${to.major}-${rolledBackAtMs}`);
+
+/** Completes or undoes an interrupted upgrade, so that the cluster can start. Throws `already-running`. */
+export async function recoverInterruptedUpgrade(paths: ClusterPaths): Promise<void> {
+  if (!existsSync(paths.upgradeRecord)) return;
+  const lock = lockDirectory(paths.lock);
+  try {
+    const store = EmbeddedStore.open(paths.state);
+    await recoverUpgrade(paths, store, readUpgradeRecord(paths)!).finally(() => store.close());
+  } finally {
+    lock.release();
+  }
+}
+
+/** Performs what `decideUpgradeRecovery` asks for. The caller must hold the cluster directory's lock. */
+export async function recoverUpgrade(paths: ClusterPaths, store: EmbeddedStore, record: UpgradeRecord): Promise<void> {
+  const recovery = decideUpgradeRecovery(record.step);
+  if (recovery === 'none') return;
+  if (recovery === 'swap') return await swapInUpgradedData(paths, store, record);
+  if (recovery !== 'discard') await stopAllServers(paths);
+  if (recovery === 'roll-back') await swapInPreviousData(paths, store, record);
+  const { upgradingTo, ...state } = store.current.state;
+  if (upgradingTo !== undefined) await replaceState(store, state);
+  await discardUpgradeData(paths);
+  // A failure stays recorded until the waiting command has read it.
+  if (record.failure === undefined) rmSync(paths.upgradeRecord);
+}
+
+/** Deletes the staging directory and the data that was kept for a rollback. */
+export async function discardUpgradeData({ upgrade, upgradeStaging }: ClusterPaths): Promise<void> {
+  if (existsSync(upgradeStaging))
+    for (const id of readdirSync(upgradeStaging)) await removeMemberDirectory(join(upgradeStaging, id));
+  await rm(upgrade, { recursive: true, force: true });
+}
+
+async function stopAllServers(paths: ClusterPaths): Promise<void> {
+  await stopOrphanedServers(paths.root);
+  if (!existsSync(paths.members)) return;
+  for (const id of readdirSync(paths.members))
+    await killLeftoverServer(memberPaths(join(paths.members, id)).dataDirectory);
+}
+
+async function swapInUpgradedData(paths: ClusterPaths, store: EmbeddedStore, record: UpgradeRecord): Promise<void> {
+  const data = record.data!;
+  if (existsSync(paths.upgradeStaging)) await replaceMembers(paths, paths.upgradeStaging, previousMembers(paths));
+  recordBinaries(paths, record.to);
+  if (store.current.state.systemId !== data.systemId) {
+    writeFileDurably(previousState(paths), stringifyWithLsns(store.current));
+    await replaceState(store, buildUpgradedState(store.current.state, data));
+  }
+  writeUpgradeRecord(paths, { ...record, step: 'analyze' });
+}
+
+async function swapInPreviousData(paths: ClusterPaths, store: EmbeddedStore, record: UpgradeRecord): Promise<void> {
+  if (existsSync(previousMembers(paths)))
+    await replaceMembers(paths, previousMembers(paths), rolledBackDirectory(paths, record));
+  recordBinaries(paths, record.from);
+  // The saved state is deleted only after it has been put back.
+  if (!existsSync(previousState(paths))) return;
+  const saved = readStateFile(previousState(paths)).state;
+  await replaceState(store, buildRolledBackState(saved, store.current.state, record.rolledBackAtMs!));
+}
+
+async function replaceMembers({ members, root }: ClusterPaths, replacement: string, keepAt: string): Promise<void> {
+  ensureTraversableDirectory(dirname(keepAt));
+  if (!existsSync(keepAt)) renameSync(members, keepAt);
+  renameSync(replacement, members);
+  for (const directory of [dirname(keepAt), dirname(replacement), root]) await syncDirectory(directory);
+}
+
+function recordBinaries(paths: ClusterPaths, binaries: RecordedBinaries): void {
+  const content = inspectClusterDirectory(paths);
+  if (content.kind === 'ours') writeDirectoryMarker(paths, { ...content.marker, binDir: undefined, ...binaries });
+}
+
+/** `state` must be derived from `store.current` without an await in between, so that the write cannot conflict. */
+export async function replaceState(store: EmbeddedStore, state: ClusterState): Promise<void> {
+  await store.compareAndSwap(store.current.revision, state);
+}

@@ -1,0 +1,66 @@
+// The record of a major upgrade, from which the command and the supervisor learn its current step.
+
+import { existsSync, readFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { type MemberId, type PostgresSettings, UnderstudyError } from '@understudy/core/cluster';
+import type { UpgradedData, UpgradeStep } from '@understudy/core/failover';
+import type { MarkerFileContent } from '../../cluster-dir/directory.ts';
+import type { ClusterPaths } from '../../cluster-dir/paths.ts';
+import { readSecrets } from '../../cluster-dir/secrets.ts';
+import { DEFAULT_SETTINGS } from '../../postgres/config/settings.ts';
+import type { ServerSpec } from '../../postgres/config/spec.ts';
+import { memberPaths } from '../../postgres/formats/layout.ts';
+import { writeFileDurably } from '../../store/durable-file.ts';
+import type { PostgresInstallation } from '../binaries.ts';
+
+export type RecordedBinaries = Pick<MarkerFileContent, 'provider' | 'binDir' | 'major'>;
+
+export interface UpgradeRecord {
+  readonly step: UpgradeStep;
+  /** The primary, whose data is converted. */
+  readonly member: MemberId;
+  readonly from: RecordedBinaries;
+  readonly to: RecordedBinaries;
+  /** The old version's programs for pg_upgrade. They are not the cluster's own if those came from npm. */
+  readonly oldBinDirectory: string;
+  readonly installUser: string;
+  /** Set from the step `swap` on. */
+  readonly data?: UpgradedData;
+  /** Set in the step `roll-back`. */
+  readonly rolledBackAtMs?: number;
+  /** Why the supervisor gave up. */
+  readonly failure?: string;
+}
+
+/** Returns null if no upgrade is in progress or unconfirmed. Throws `state-corrupt`. */
+export function readUpgradeRecord({ upgradeRecord: path }: ClusterPaths): UpgradeRecord | null {
+  if (!existsSync(path)) return null;
+  try {
+    return JSON.parse(readFileSync(path, 'utf8')) as UpgradeRecord;
+  } catch (error) {
+    throw new UnderstudyError('state-corrupt', { path, why: (error as Error).message }, { cause: error });
+  }
+}
+
+/** Writes the record durably, and returns it. */
+export function writeUpgradeRecord({ upgradeRecord }: ClusterPaths, record: UpgradeRecord): UpgradeRecord {
+  writeFileDurably(upgradeRecord, `${JSON.stringify(record, null, 2)}\n`);
+  return record;
+}
+
+/** Describes the new version's server in the staging directory. */
+export function buildTargetSpec(
+  paths: ClusterPaths,
+  member: MemberId,
+  { provider, account }: PostgresInstallation,
+  operatorSettings: PostgresSettings,
+): ServerSpec {
+  return {
+    provider,
+    account,
+    paths: memberPaths(join(paths.upgradeStaging, member)),
+    // pg_upgrade chooses the port, and the agent writes the real settings at the first start.
+    settings: { ...DEFAULT_SETTINGS, operatorSettings, port: 5432 },
+    credentials: readSecrets(paths.secrets),
+  };
+}

@@ -1,0 +1,163 @@
+// `understudy upgrade --postgres` on real servers: under load, with refusals, with a rollback, and killed in each step.
+
+import { existsSync, readFileSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { setImmediate as nextTurn } from 'node:timers/promises';
+import { UPGRADE_STEPS, type UpgradeStep } from '@understudy/core/failover';
+import pg from 'pg';
+import { afterEach, describe, expect, it } from 'vitest';
+import { TestCluster } from '../../support/cluster.ts';
+import { expectSuccess } from '../../support/program.ts';
+import { has } from '../../support/requirements.ts';
+import { until } from '../../support/wait.ts';
+
+const TIMEOUT_MS = 400_000;
+const UPGRADE = ['upgrade', '--postgres', '18', '--yes'];
+
+let cluster: TestCluster;
+afterEach(() => cluster.destroy());
+
+async function start(...options: string[]): Promise<void> {
+  cluster = await TestCluster.prepare();
+  const archive = ['--backups-to', join(cluster.parent, 'archive')];
+  expectSuccess(await cluster.up('--postgres', '17', '--replicas', '1', ...archive, ...options));
+  await query('CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (0)');
+}
+
+async function query(sql: string, url: string = cluster.url): Promise<unknown> {
+  const client = new pg.Client({ connectionString: url });
+  await client.connect();
+  const { rows = [] } = await client.query({ text: sql, rowMode: 'array' }).finally(() => client.end());
+  return rows[0]?.[0];
+}
+
+const VERSION_AND_ROWS = "SELECT current_setting('server_version_num')::int / 10000 || ' ' || count(*) FROM t";
+
+function readStep(): UpgradeStep | null {
+  const path = join(cluster.data, 'upgrade.json');
+  return existsSync(path) ? (JSON.parse(readFileSync(path, 'utf8')) as { step: UpgradeStep }).step : null;
+}
+
+/** Returns a moment after the newest base backup and all commits so far, once the archive covers it. */
+async function awaitRestorableMoment(): Promise<string> {
+  await cluster.waitForStatus('a base backup', ({ archive }) => (archive?.backups ?? 0) > 0);
+  const atMs = Date.now() + 1;
+  await cluster.waitForStatus('archived WAL', ({ archive }) => (archive?.newestAtMs ?? 0) > atMs);
+  return new Date(atMs).toISOString();
+}
+
+async function queryFork(at: string): Promise<unknown> {
+  const fork = await TestCluster.prepare();
+  try {
+    expectSuccess(await cluster.command('fork', '--at', at, '--into', fork.data));
+    return await query(VERSION_AND_ROWS, (await fork.command('url')).stdout.trim());
+  } finally {
+    await fork.destroy();
+  }
+}
+
+describe.runIf(has('micromamba'))('a major upgrade', { timeout: TIMEOUT_MS }, () => {
+  it('keeps clients, rows, settings and the archive, and can be rolled back', async () => {
+    await start('--provider', 'conda');
+    expectSuccess(await cluster.command('config', 'set', 'work_mem', '7MB'));
+    const before = await awaitRestorableMoment();
+    const writer = cluster.client();
+    await writer.connect();
+    let [rows, isWriting] = [1, true];
+    const writing = (async () => {
+      for (; isWriting; rows++) {
+        await writer.query('INSERT INTO t VALUES ($1)', [rows]);
+        expect((await writer.query('SELECT max(id) FROM t')).rows).toEqual([{ max: rows }]);
+      }
+    })();
+    const upgrading = cluster.command(...UPGRADE).finally(() => {
+      isWriting = false;
+    });
+    expectSuccess((await Promise.all([upgrading, writing]))[0]);
+    await until('a read on the new replica', async () => {
+      await writer.query('SELECT max(id) FROM t');
+      return JSON.stringify((await writer.query('SHOW understudy.last_route')).rows).includes('n2') || null;
+    });
+    await writer.end();
+    expect(await query(VERSION_AND_ROWS)).toBe(`18 ${rows}`);
+    expect(await query('SHOW work_mem')).toBe('7MB');
+    expect((await cluster.waitUntilHealthy()).durability.protected).toBe(true);
+    const after = await awaitRestorableMoment();
+    expect(await queryFork(before)).toBe('17 1');
+    expect((await cluster.command('restore', '--to', before, '--yes')).stderr).toContain('major upgrade');
+    await query('DELETE FROM t');
+    expectSuccess(await cluster.command('restore', '--to', after, '--yes'));
+    expect(await query(VERSION_AND_ROWS)).toBe(`18 ${rows}`);
+
+    await query('INSERT INTO t VALUES (-1)');
+    expectSuccess(await cluster.command('upgrade', '--rollback', '--yes'));
+    expect(await query('SELECT min(id) FROM t')).toBe(0);
+    await query('DELETE FROM t WHERE id > 1');
+    expect(await queryFork(await awaitRestorableMoment())).toBe('17 2');
+    expect(await queryFork(after)).toBe(`18 ${rows}`);
+  });
+
+  it('refuses without changing anything, and keeps the old version if pg_upgrade fails later', async () => {
+    await start('--provider', 'conda');
+    const { members } = await cluster.status();
+    for (const [sql, undo, message] of [
+      ['CREATE TABLE r (p regproc)', 'DROP TABLE r', 'public.r.p'],
+      ["SELECT pg_create_logical_replication_slot('s', 'pgoutput')", "SELECT pg_drop_replication_slot('s')", 'slots: s'],
+    ] as const) {
+      await query(sql);
+      expect(await cluster.command(...UPGRADE)).toMatchObject({ code: 6, stderr: expect.stringContaining(message) });
+      await query(undo);
+    }
+    expect((await cluster.command('upgrade', '--rollback', '--yes')).code).toBe(6);
+    expectSuccess(await cluster.command(...UPGRADE, '--dry-run'));
+    expect([readStep(), existsSync(join(cluster.data, 'upgrade'))]).toEqual([null, false]);
+    const pids = (list: typeof members): unknown => list.map(({ postmasterPid }) => postmasterPid);
+    expect(pids((await cluster.status()).members)).toEqual(pids(members));
+
+    // PostgreSQL 18 has no such column. The check does not notice that; restoring the schema does.
+    await query('CREATE VIEW v AS SELECT wal_write FROM pg_stat_wal');
+    expect(await cluster.command(...UPGRADE)).toMatchObject({ code: 1, stderr: expect.stringContaining('wal_write') });
+    await cluster.waitUntilHealthy();
+    expect(await query(VERSION_AND_ROWS)).toBe('17 1');
+  });
+
+  it('takes the programs from elsewhere for the npm build, and keeps whenAlone: block', async () => {
+    cluster = await TestCluster.prepare();
+    writeFileSync(join(cluster.parent, 'understudy.yaml'), 'whenAlone: block\n');
+    expectSuccess(await cluster.up('--provider', 'embedded', '--postgres', '17', '--replicas', '1'));
+    await query('CREATE TABLE t AS SELECT 1');
+    expectSuccess(await cluster.command(...UPGRADE));
+    expectSuccess(await cluster.command('upgrade', '--confirm', '--yes'));
+    expect(await query(VERSION_AND_ROWS)).toBe('18 1');
+    expect(existsSync(join(cluster.data, 'upgrade'))).toBe(false);
+  });
+
+  it('resumes or rolls back after the supervisor is killed in any step', async () => {
+    await start('--provider', 'conda');
+    let rows = 1;
+    for (const step of ['check', 'hold', 'stop', 'convert', 'swap', 'analyze'] as const) {
+      const { supervisorPid } = await cluster.waitUntilHealthy();
+      await query(`INSERT INTO t VALUES (${rows++})`);
+      let hasEnded = false;
+      const upgrading = cluster.command(...UPGRADE).finally(() => {
+        hasEnded = true;
+      });
+      // A short step may be missed. The kill then hits a later one, and the record says which.
+      const index = (name: UpgradeStep | null): number => (UPGRADE_STEPS as readonly unknown[]).indexOf(name);
+      const hasPgUpgradeBegun = (): boolean =>
+        step !== 'convert' || existsSync(join(cluster.data, 'upgrade/new-members/n1/data/postmaster.pid'));
+      const isDue = (at = index(readStep())): boolean => at > index(step) || (at === index(step) && hasPgUpgradeBegun());
+      while (!hasEnded && !isDue()) await nextTurn();
+      process.kill(supervisorPid!, 'SIGKILL');
+      const { stderr } = await upgrading;
+      expect(index(readStep()), stderr).toBeGreaterThanOrEqual(index(step));
+      const isCommitted = index(readStep()) >= index('swap');
+      expectSuccess(await cluster.up());
+      expect(await query(VERSION_AND_ROWS), step).toBe(`${isCommitted ? 18 : 17} ${rows}`);
+      if (!isCommitted) continue;
+      expectSuccess(await cluster.command(...UPGRADE));
+      expectSuccess(await cluster.command('upgrade', '--rollback', '--yes'));
+      expect(await query(VERSION_AND_ROWS)).toBe(`17 ${rows}`);
+    }
+  });
+});
