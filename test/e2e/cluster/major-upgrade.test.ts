@@ -102,7 +102,11 @@ describe.runIf(has('micromamba'))('a major upgrade', { timeout: TIMEOUT_MS }, ()
     const { members } = await cluster.status();
     for (const [sql, undo, message] of [
       ['CREATE TABLE r (p regproc)', 'DROP TABLE r', 'public.r.p'],
-      ["SELECT pg_create_logical_replication_slot('s', 'pgoutput')", "SELECT pg_drop_replication_slot('s')", 'slots: s'],
+      [
+        "SELECT pg_create_logical_replication_slot('s', 'pgoutput')",
+        "SELECT pg_drop_replication_slot('s')",
+        'slots: s',
+      ],
     ] as const) {
       await query(sql);
       expect(await cluster.command(...UPGRADE)).toMatchObject({ code: 6, stderr: expect.stringContaining(message) });
@@ -125,10 +129,18 @@ describe.runIf(has('micromamba'))('a major upgrade', { timeout: TIMEOUT_MS }, ()
     cluster = await TestCluster.prepare();
     writeFileSync(join(cluster.parent, 'understudy.yaml'), 'whenAlone: block\n');
     expectSuccess(await cluster.up('--provider', 'embedded', '--postgres', '17', '--replicas', '1'));
-    await query('CREATE TABLE t AS SELECT 1');
-    expectSuccess(await cluster.command(...UPGRADE));
+    await query("CREATE TABLE t (id int); SELECT lo_from_bytea(7, 'kept')");
+    // conda-forge's releases may be older than npm's. The check must then refuse, instead of pg_upgrade failing later.
+    const { code, stderr } = await cluster.command(...UPGRADE);
+    if (code !== 0) {
+      expect([code, stderr]).toEqual([6, expect.stringContaining('later minor release')]);
+      await query('DROP TABLE t');
+      expectSuccess(await cluster.command(...UPGRADE));
+    }
     expectSuccess(await cluster.command('upgrade', '--confirm', '--yes'));
-    expect(await query(VERSION_AND_ROWS)).toBe('18 1');
+    expect(await query("SELECT current_setting('server_version') || encode(lo_get(7), 'escape')")).toMatch(
+      /^18.*kept$/,
+    );
     expect(existsSync(join(cluster.data, 'upgrade'))).toBe(false);
   });
 
@@ -146,7 +158,8 @@ describe.runIf(has('micromamba'))('a major upgrade', { timeout: TIMEOUT_MS }, ()
       const index = (name: UpgradeStep | null): number => (UPGRADE_STEPS as readonly unknown[]).indexOf(name);
       const hasPgUpgradeBegun = (): boolean =>
         step !== 'convert' || existsSync(join(cluster.data, 'upgrade/new-members/n1/data/postmaster.pid'));
-      const isDue = (at = index(readStep())): boolean => at > index(step) || (at === index(step) && hasPgUpgradeBegun());
+      const isDue = (at = index(readStep())): boolean =>
+        at > index(step) || (at === index(step) && hasPgUpgradeBegun());
       while (!hasEnded && !isDue()) await nextTurn();
       process.kill(supervisorPid!, 'SIGKILL');
       const { stderr } = await upgrading;

@@ -406,7 +406,8 @@ export const ERROR_CATALOG = {
     exit: 'error',
   },
   'restore-running': {
-    message: 'Another `understudy restore` or `understudy upgrade` is running for the cluster in {path} (process {pid}).',
+    message:
+      'Another `understudy restore` or `understudy upgrade` is running for the cluster in {path} (process {pid}).',
     action: 'Wait until it is done, or stop it, then run the command again. Nothing was done.',
     exit: 'refused',
   },

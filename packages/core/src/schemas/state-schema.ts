@@ -171,7 +171,12 @@ const schema = z.looseObject({
     .optional(),
   access: z.looseObject({ version: z.number().int().positive(), text: z.string().nullable() }).optional(),
   archive: z
-    .looseObject({ id: z.string().min(1), to: z.string().min(1).nullable(), begun: z.literal(true).optional(), systemSinceMs: z.number().optional() })
+    .looseObject({
+      id: z.string().min(1),
+      to: z.string().min(1).nullable(),
+      begun: z.literal(true).optional(),
+      systemSinceMs: z.number().optional(),
+    })
     .optional(),
   id: z.string().optional(),
   recoveredFromTerm: term.optional(),

@@ -54,7 +54,15 @@ export async function startSupervisor(
     const { store } = cluster;
     upgrading = upgrading
       .then(() =>
-        performRequestedUpgrade({ supervisor, paths, store, settings, signal: stopping.signal, useInstallation, report }),
+        performRequestedUpgrade({
+          supervisor,
+          paths,
+          store,
+          settings,
+          signal: stopping.signal,
+          useInstallation,
+          report,
+        }),
       )
       .catch((error: Error) => {
         report(`The upgrade cannot continue, and the cluster stops. Its next start resumes: ${error.message}`);
@@ -75,7 +83,12 @@ export async function startSupervisor(
     agentOptions: ({ id, host, port, applyDelayMs }) => ({
       ...buildAgentOptions(
         { name: id, settings, applyDelayMs, machineTls: null },
-        { ...cluster, provider, listenHost: host, membersOnMachine: Object.keys(cluster.store.current.state.members).length },
+        {
+          ...cluster,
+          provider,
+          listenHost: host,
+          membersOnMachine: Object.keys(cluster.store.current.state.members).length,
+        },
       ),
       port,
       extraIdleIntervalMs: EXTRA_IDLE_INTERVAL_MS,

@@ -37,7 +37,13 @@ import { removeMemberDirectory } from '../postgres/instance/fence.ts';
 import { chownToAccount } from '../postgres/os/account.ts';
 import { EmbeddedStore } from '../store/embedded.ts';
 import { binarySettingsFromMarker, findOrInstallPostgres } from './binaries.ts';
-import { describeRecoveryTarget, type ResolvedDataOrigin, resolveDataOrigin, restoreFromOrigin, translateArchiveErrors } from './origin.ts';
+import {
+  describeRecoveryTarget,
+  type ResolvedDataOrigin,
+  resolveDataOrigin,
+  restoreFromOrigin,
+  translateArchiveErrors,
+} from './origin.ts';
 
 /**
  * The restored data's timeline ID is this much higher than the newest existing one. The IDs in between stay free,

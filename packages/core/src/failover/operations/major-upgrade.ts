@@ -51,12 +51,18 @@ export interface UpgradeFacts {
   readonly tablespaces: readonly string[];
   /** Extensions that a database uses and the new installation lacks. */
   readonly missingExtensions: readonly string[];
+  /**
+   * Column options that the old server has added by itself, and that the new one does not know. PostgreSQL 17.12 adds
+   * `pg_attver`, which 18.6 rejects.
+   */
+  readonly unknownColumnOptions: readonly string[];
 }
 
 /** Returns one phrase for each reason against the upgrade. */
 export function listUpgradeBlockers(facts: UpgradeFacts): readonly string[] {
   const reasons: readonly (readonly [readonly string[], string])[] = [
     [facts.missingExtensions, 'install these extensions for the new version, or drop them'],
+    [facts.unknownColumnOptions, 'install a later minor release of the new version, which knows these column options'],
     [facts.logicalSlots, 'let the consumers of these logical slots finish, and drop the slots'],
     [facts.subscriptions, 'drop these subscriptions, and create them again afterwards'],
     [facts.tablespaces, 'move the data out of these tablespaces, and drop them'],

@@ -98,7 +98,19 @@ export function removeClusterFiles(paths: ClusterPaths): readonly string[] {
     `${path}.1`,
     `${path}.new`,
   ]);
-  for (const path of [members, preRestore, restoreStaging, restoreVerification, upgrade, upgradeRecord, tls, run, log, ...files, marker])
+  for (const path of [
+    members,
+    preRestore,
+    restoreStaging,
+    restoreVerification,
+    upgrade,
+    upgradeRecord,
+    tls,
+    run,
+    log,
+    ...files,
+    marker,
+  ])
     rmSync(path, { recursive: true, force: true });
   const remainingFiles = readdirSync(paths.root);
   if (remainingFiles.length === 0) removeEmptyDirectory(paths.root);

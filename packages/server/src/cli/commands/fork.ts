@@ -33,7 +33,8 @@ export async function run(context: CommandContext, options: ForkOptions): Promis
       ? await findLocalCluster(context, options, 'fork')
       : inspectLocalCluster(loadServiceConfig(context, options, 'fork').settings.data);
   const target = parseRecoveryTargetOption(options.at, '--at', 'fork');
-  const { state, origin } = target.kind === 'newest' ? await planRestoreToLatest(paths) : await planRestore(paths, target);
+  const { state, origin } =
+    target.kind === 'newest' ? await planRestoreToLatest(paths) : await planRestore(paths, target);
   const directory = options.into === undefined ? findUnusedForkPath(paths.root) : resolve(context.cwd, options.into);
   if (existsSync(directory) && readdirSync(directory).length > 0)
     throw new UnderstudyError('restore-into-existing', { path: directory });

@@ -165,7 +165,9 @@ function describeUpgrade({ paths }: Invocation, { record, dataBytes }: CheckedUp
     ...(Object.keys(members).length > 1
       ? [`The replicas are copied again. Until the first one is ready, ${untilFirstReplica}.`]
       : []),
-    ...(archive?.to ? ['The archive continues. Moments after the upgrade can be restored from its next backup on.'] : []),
+    ...(archive?.to
+      ? ['The archive continues. Moments after the upgrade can be restored from its next backup on.']
+      : []),
     `The data of PostgreSQL ${record.from.major} is kept until \`understudy upgrade --confirm\`.`,
   ];
 }

@@ -152,13 +152,21 @@ function runUntilParentExits(
   });
 }
 
+const UNHELPFUL_LINE = /^$|^-+$| ok$|^Performing |^Failure, exiting|must re-initdb|^new cluster before continuing/;
+
 /** Leaves out the checks that passed, and adds the reports that the output refers to, since those will be deleted. */
 async function describeFailure(output: string, { account, paths }: ServerSpec): Promise<string> {
-  const lines = output.split('\n').filter(line => !/^$|^-+$| ok$|^Performing |^Failure, exiting/.test(line.trim()));
+  const lines = output.split('\n').filter(line => !UNHELPFUL_LINE.test(line.trim()));
   const files = new Set([...output.matchAll(/pg_upgrade_output\.d\/\S+\.(?:txt|log)/g)].map(match => match[0]));
   for (const file of files) {
-    const args = ['-n', '12', join(paths.dataDirectory, file)];
-    lines.push((await runCommand(account, 'tail', args, { timeoutMs: INITDB_TIMEOUT_MS })).stdout.trim());
+    const args = [
+      '-E',
+      '-m',
+      '20',
+      file.endsWith('.log') ? 'ERROR|FATAL|error:' : '.',
+      join(paths.dataDirectory, file),
+    ];
+    lines.push((await runCommand(account, 'grep', args, { timeoutMs: INITDB_TIMEOUT_MS })).stdout.trim());
   }
   return lines.join('\n');
 }
@@ -173,7 +181,12 @@ export async function switchUpgradedTimeline(target: ServerSpec, timeline: numbe
   await reservePromotionTimeline(account, directory, 1, timeline);
   await writeFileAtomically(account, join(directory, 'recovery.signal'), '');
   // Archive recovery in single-user mode fails if hot standby is on.
-  const settings = ['restore_command=exit 1', 'recovery_target_timeline=current', 'archive_mode=off', 'hot_standby=off'];
+  const settings = [
+    'restore_command=exit 1',
+    'recovery_target_timeline=current',
+    'archive_mode=off',
+    'hot_standby=off',
+  ];
   await runSingleUser({ account, provider, directory, statements: [], settings });
   const control = await readControlFile(directory);
   if (control.timeline !== timeline) throw new Error(`the new data is on timeline ${control.timeline}`);

@@ -30,6 +30,11 @@ import {
 import { buildTargetSpec, type UpgradeRecord } from './record.ts';
 
 const QUERY_TIMEOUT_MS = 600_000;
+/** A server that adds such options also has them on its system views, so an empty data directory shows them. */
+const AUTOMATIC_COLUMN_OPTIONS_SQL = `SELECT DISTINCT option_name FROM pg_attribute, pg_options_to_table(attoptions)
+  WHERE starts_with(option_name, 'pg_')`;
+/** FirstNormalObjectId in transam.h. */
+const FIRST_USER_OID = 16_384;
 
 export interface UpgradeRequest extends Pick<Settings, 'provider' | 'binDir'> {
   readonly paths: ClusterPaths;
@@ -54,7 +59,7 @@ export async function checkUpgrade(request: UpgradeRequest): Promise<CheckedUpgr
   const { paths, marker, state, major, signal } = request;
   const member = state.rule!.primary;
   const endpoint = primaryEndpoint(paths, state);
-  const { format, dataBytes, extensions, ...facts } = await inspectPrimary(endpoint);
+  const { format, dataBytes, extensions, columnOptions, ...facts } = await inspectPrimary(endpoint);
   requireDiskSpace(paths.root, Object.keys(state.members).length, dataBytes);
   const installation = await findInstallationWithTools(request, major);
   const old =
@@ -69,12 +74,13 @@ export async function checkUpgrade(request: UpgradeRequest): Promise<CheckedUpgr
     ...installation,
     directory: target.paths.dataDirectory,
     databases: ['postgres'],
-    statements: ["SELECT string_agg(name, ' ') AS names FROM pg_available_extensions"],
+    statements: ["SELECT string_agg(name, ' ') AS names FROM pg_available_extensions", AUTOMATIC_COLUMN_OPTIONS_SQL],
   });
   const available = values.join(' ').split(' ');
   const blockers = listUpgradeBlockers({
     ...facts,
     missingExtensions: extensions.filter(name => !available.includes(name)),
+    unknownColumnOptions: columnOptions.filter(name => !available.includes(name)),
   });
   if (blockers.length > 0) throw new Error(blockers.join('; '));
   const oldDataDirectory = memberPaths(memberDirectory(paths, member)).dataDirectory;
@@ -125,10 +131,11 @@ async function findInstallationWithTools(
   );
 }
 
-interface InspectedPrimary extends Omit<UpgradeFacts, 'missingExtensions'> {
+interface InspectedPrimary extends Omit<UpgradeFacts, 'missingExtensions' | 'unknownColumnOptions'> {
   readonly format: DataDirectoryFormat;
   readonly dataBytes: number;
   readonly extensions: readonly string[];
+  readonly columnOptions: readonly string[];
 }
 
 const FORMAT_SQL = `SELECT json_build_object('installUser', pg_get_userbyid(10),
@@ -141,14 +148,19 @@ const FORMAT_SQL = `SELECT json_build_object('installUser', pg_get_userbyid(10),
 async function inspectPrimary(endpoint: Endpoint): Promise<InspectedPrimary> {
   const list = async (sql: string, at: Endpoint = endpoint): Promise<string[]> =>
     (await queryRows(at, sql)).map(row => Object.values(row)[0]!);
-  const extensions = new Set<string>();
-  for (const database of await list('SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2'))
-    for (const name of await list('SELECT extname FROM pg_extension', { ...endpoint, database })) extensions.add(name);
+  const [extensions, columnOptions] = [new Set<string>(), new Set<string>()];
+  for (const database of await list('SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2')) {
+    const at = { ...endpoint, database };
+    for (const name of await list('SELECT extname FROM pg_extension', at)) extensions.add(name);
+    for (const name of await list(`${AUTOMATIC_COLUMN_OPTIONS_SQL} AND attrelid >= ${FIRST_USER_OID}`, at))
+      columnOptions.add(name);
+  }
   const [row] = await queryRows(endpoint, FORMAT_SQL);
   return {
     format: JSON.parse(row!['format']!) as DataDirectoryFormat,
     dataBytes: Number(row!['bytes']),
     extensions: [...extensions],
+    columnOptions: [...columnOptions],
     logicalSlots: await list("SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical'"),
     subscriptions: await list('SELECT subname FROM pg_subscription'),
     tablespaces: await list("SELECT spcname FROM pg_tablespace WHERE spcname NOT IN ('pg_default', 'pg_global')"),

@@ -1,0 +1,58 @@
+// The swap and the rollback of a major upgrade reach the same result from every point at which they can be interrupted.
+
+import { mkdirSync, mkdtempSync, readdirSync, renameSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { afterEach, expect, it } from 'vitest';
+import { inspectClusterDirectory, writeDirectoryMarker } from '../../src/cluster-dir/directory.ts';
+import { createInitialState, createMemberSpec } from '../../src/cluster-dir/members.ts';
+import { type ClusterPaths, clusterPaths } from '../../src/cluster-dir/paths.ts';
+import { recoverInterruptedUpgrade, rolledBackDirectory } from '../../src/provision/upgrade/directories.ts';
+import { readUpgradeRecord, type UpgradeRecord, writeUpgradeRecord } from '../../src/provision/upgrade/record.ts';
+import { EmbeddedStore, readStateFile } from '../../src/store/embedded.ts';
+
+const SWAP: UpgradeRecord = {
+  step: 'swap',
+  member: 'n1',
+  from: { provider: 'system', binDir: '/17', major: 17 },
+  to: { provider: 'conda', major: 18 },
+  oldBinDirectory: '/17',
+  installUser: 'postgres',
+  data: { member: 'n1', major: 18, systemId: '18', timeline: 2, atMs: 1 },
+};
+const ROLLBACK: UpgradeRecord = { ...SWAP, step: 'roll-back', rolledBackAtMs: 2 };
+
+let paths: ClusterPaths;
+afterEach(() => rmSync(paths.root, { recursive: true }));
+
+function describeCluster(): unknown[] {
+  const content = inspectClusterDirectory(paths);
+  const { systemId, upgradingTo } = readStateFile(paths.state).state;
+  const { major, binDir } = content.kind === 'ours' ? content.marker : { major: 0, binDir: '' };
+  return [readdirSync(paths.members), major, binDir, systemId, upgradingTo, readUpgradeRecord(paths)?.step];
+}
+
+it.each([0, 1, 2, 'all'] as const)('finishes a swap and a rollback after %s of their renames', async done => {
+  paths = clusterPaths(mkdtempSync(join(tmpdir(), 'upgrade-')));
+  for (const path of [paths.run, paths.preRestore, join(paths.members, 'old'), join(paths.upgradeStaging, 'new')])
+    mkdirSync(path, { recursive: true });
+  writeDirectoryMarker(paths, { schema: 1, cluster: 'main', createdAtMs: 0, port: 1, httpPort: 2, ...SWAP.from });
+  const durability = { mode: 'quorum', acks: 1, whenAlone: 'continue', acksFrom: 'any-zone', maxLossBytes: 0 } as const;
+  const state = createInitialState('main', [createMemberSpec('n1', '127.0.0.1', 3)], durability);
+  EmbeddedStore.create(paths.state, { ...state, systemId: '17', upgradingTo: 18 });
+  const interruptAndRecover = async (record: UpgradeRecord, replacement: string, keepAt: string): Promise<void> => {
+    writeUpgradeRecord(paths, record);
+    if (done === 'all') await recoverInterruptedUpgrade(paths);
+    if (done === 1 || done === 2) renameSync(paths.members, keepAt);
+    if (done === 2) renameSync(replacement, paths.members);
+    writeUpgradeRecord(paths, record);
+    await recoverInterruptedUpgrade(paths);
+  };
+  const previous = join(paths.upgrade, 'previous-members');
+
+  await interruptAndRecover(SWAP, paths.upgradeStaging, previous);
+  expect(describeCluster()).toEqual([['new'], 18, undefined, '18', undefined, 'analyze']);
+  await interruptAndRecover(ROLLBACK, previous, rolledBackDirectory(paths, ROLLBACK));
+  expect(describeCluster()).toEqual([['old'], 17, '/17', '17', undefined, undefined]);
+  expect(readdirSync(rolledBackDirectory(paths, ROLLBACK))).toEqual(['new']);
+});
