@@ -206,10 +206,9 @@ async function awaitUpgrade(invocation: Invocation): Promise<ExitCode> {
   const script = join(memberDirectory(paths, record.member), 'update_extensions.sql');
   if (existsSync(script)) print(`Some extensions have newer versions. ${script} updates them.`);
   print('If your configuration or start command names the old version (postgresMajor, binDir), change it now.');
-  return finish(
-    invocation,
-    `The cluster runs PostgreSQL ${record.to.major}. \`understudy upgrade --confirm\` deletes the old data. \`understudy upgrade --rollback\` goes back to it, and loses every write since the upgrade.`,
-  );
+  print('`understudy upgrade --confirm` deletes the old data.');
+  print('`understudy upgrade --rollback` goes back to it, and loses every write since the upgrade.');
+  return finish(invocation, `The cluster runs PostgreSQL ${record.to.major}.`);
 }
 
 /** Repeats `attempt` until it has a result. Throws if the supervisor exits or the user interrupts the command. */
