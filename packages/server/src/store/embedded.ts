@@ -79,7 +79,7 @@ export class EmbeddedStore implements Store {
 
   /** Forgets the members' reports, so that agents that start later do not take them for current ones. */
   forgetReports(): void {
-    for (const id of [...this.#cache.reportedMemberIds]) this.#cache.removeReport(id);
+    for (const id of this.#cache.reportedMemberIds) this.#cache.removeReport(id);
   }
 
   /** Rejects further writes and removes all listeners. Another process may then take over the file. */

@@ -64,7 +64,9 @@ export async function copyConfigurationToTarget(target: ServerSpec, oldDataDirec
   const args = ['-C', 'port', '-D', dataDirectory];
   const { exitCode, stderr } = await runCommand(account, provider.postgres, args, { timeoutMs: INITDB_TIMEOUT_MS });
   if (exitCode === 0) return;
-  const messages = [...stderr.matchAll(/(?:LOG|FATAL): {2}(.*)/g)].map(match => match[1]).join('; ');
+  const messages = [...stderr.matchAll(/(?:LOG|FATAL): {2}(?!skipping missing)(.*)/g)]
+    .map(match => match[1])
+    .join('; ');
   const reason = (messages || stderr.trim()).replaceAll(`${dataDirectory}/`, '');
   throw new Error(`PostgreSQL ${provider.version.major} rejects the settings: ${reason}`);
 }
