@@ -196,7 +196,8 @@ export class Archive {
       // Never accept less WAL than the original listing had.
       const content =
         (currentParts.at(-1)?.endLsn ?? 0n) >= endLsn ? await this.#assembleSegment(startLsn, currentParts) : null;
-      if (content !== null) return content;
+      // Never return more either: a restore that found no commit after its target replays all that it gets.
+      if (content !== null) return content.fill(0, Number(endLsn - startLsn));
       if (attempt === MAX_LISTING_ATTEMPTS)
         throw new ArchiveError('archive-missing', `${parts.at(-1)!.name} is missing in ${this.storage.displayName}`);
       const listed = await this.listWal(timeline);

@@ -20,7 +20,7 @@ describe('an archive that is written to while it is read', () => {
   });
   afterAll(() => rmSync(directory, { recursive: true, force: true }));
 
-  it('finds a segment after its listed parts were merged', async () => {
+  it('finds a segment after its listed parts were merged, and returns only the WAL that was listed', async () => {
     const content = randomBytes(SEGMENT);
     const writer = new WalArchiveWriter(archive, { timeline: 1, lsn: 0n, parts: [] });
     const write = async (from: number, to: number): Promise<void> => {
@@ -35,9 +35,10 @@ describe('an archive that is written to while it is read', () => {
     expect(sorted.parts).toHaveLength(2);
     await write(1500, 4000);
     expect(await archive.listWal(1)).toHaveLength(1);
-    expect((await archive.readSegment(sorted)).subarray(0, 4000).equals(content.subarray(0, 4000))).toBe(true);
+    const listed = Buffer.concat([content.subarray(0, 1500)], SEGMENT);
+    expect((await archive.readSegment(sorted)).equals(listed)).toBe(true);
     await write(4000, SEGMENT);
-    expect((await archive.readSegment(sorted)).equals(content)).toBe(true);
+    expect((await archive.readSegment(sorted)).equals(listed)).toBe(true);
     expect(writer.archivedLsn).toBe(BigInt(SEGMENT));
   });
 
