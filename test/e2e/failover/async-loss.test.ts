@@ -1,4 +1,4 @@
-import { readdirSync, readFileSync, renameSync, rmSync } from 'node:fs';
+import { readdirSync, readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import type { ClusterEvent } from '../../../packages/core/src/cluster/events.ts';
@@ -96,8 +96,8 @@ describe('durability async', () => {
       s => s.members.find(m => m.id === id)?.state === 'unreachable',
     );
     const checks = (await matchingEvents()).filter(e => e.message.includes('could not be checked'));
-    expect(checks.map(e => e.message)).toEqual([expect.stringMatching(/rename its data directory/)]);
-    renameSync(data, `${data}.damaged`);
+    expect(checks.map(e => e.message)).toEqual([expect.stringContaining(`understudy replica rebuild ${id}`)]);
+    expect(await cluster.command('replica', 'rebuild', id, '--yes')).toMatchObject({ code: 0 });
     await cluster.waitUntilHealthy();
   });
 });
