@@ -224,7 +224,8 @@ describe.each(availableProviders())('a rewind with the %s provider', kind => {
     const kept = await saveDivergedWalFiles(next.spec, { forkLsn: 0n, name: 'lost', maxBytes: 1e9 });
     expect(kept.segments).toContainEqual(expect.stringMatching(/^00000002[0-9A-F]{16}$/));
     expect(kept.segments).toContain('00000002.history');
-    expect(kept.bytes).toBe((kept.segments.length - 1) * 16 * 1024 ** 2);
+    const [segment] = await sql(third, `SELECT setting::int AS bytes FROM pg_settings WHERE name = 'wal_segment_size'`);
+    expect(kept.bytes).toBe((kept.segments.length - 1) * Number(segment?.['bytes']));
     await rewindFrom(third, next);
     await expectSameContent(next, third);
   });
