@@ -19,8 +19,8 @@ const LAYERS = {
   'server/src':
     'cli node operations provision machine settings status cluster-dir tour telemetry api agent proxy archive postgres store certificates log',
   'server/src/agent': 'actions maintenance monitoring state',
-  'server/src/cli': 'program commands up doctor client options output context',
-  'server/src/postgres': 'import adoption rewind datadir instance config formats client install os',
+  'server/src/cli': 'program commands up doctor sql client options output context',
+  'server/src/postgres': 'import adoption rewind datadir instance script config formats client install os',
 };
 
 const forbid = (name, from, to) => ({ name, severity: 'error', from: { path: from }, to });

@@ -8,6 +8,7 @@ const APPS = 'test/apps/apps.test.ts';
 /** Files that take long or download other software. Every guarantee must keep a test outside this list. */
 const SLOW = [
   'test/e2e/cluster/access*.test.ts',
+  'test/e2e/development/*.test.ts',
   'packages/core/test/sim/{many-seeds,mutations}.test.ts',
   'packages/router/test/integration/cursors/buffered-cursors.test.ts',
   'packages/router/test/integration/commit-bound.test.ts',

@@ -21,6 +21,8 @@ export function setup(): () => Promise<void> {
   chmodSync(directory, 0o1777);
   chmodSync(templates, 0o711);
   process.env['TMPDIR'] = directory;
+  // The tests' clusters stay out of the account's registry of clusters.
+  process.env['XDG_STATE_HOME'] = join(directory, 'state');
   process.env['TEST_TEMPLATES'] = templates;
   const removeOrphanedSegments = trackSharedMemory();
 

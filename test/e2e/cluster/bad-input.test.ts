@@ -33,7 +33,7 @@ describe('bad input gets a clear error and changes nothing', () => {
   });
 
   it.each([
-    ['--replicas', '0'],
+    ['--replicas', '16'],
     ['--replicas', '99'],
     ['--replicas', 'two'],
     ['--port', '70000'],

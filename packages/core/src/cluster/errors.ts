@@ -195,9 +195,13 @@ export const ERROR_CATALOG = {
   },
   'copy-unfinished': {
     message: 'In {path} a new cluster was being made from {server}, and that was interrupted.',
-    action:
-      'Run the same `understudy up --from …` again: it begins anew. Or delete what is there with `understudy destroy`.',
+    action: 'Run the same `understudy up …` again: it begins anew. Or delete what is there with `understudy destroy`.',
     exit: 'refused',
+  },
+  'init-failed': {
+    message: 'The cluster was not created, because {file} failed at line {line}: {why}',
+    action: 'Correct the file and run the same command again. All files then run from the start.',
+    exit: 'error',
   },
   'switch-refused': {
     message: '{server} {why}.',

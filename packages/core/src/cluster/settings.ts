@@ -5,8 +5,8 @@ import type { LogLevel } from './event-levels.ts';
 import type { FailoverConfig, FailoverProfile } from './failover-config.ts';
 import type { PostgresSettings } from './postgres-settings.ts';
 
-/** The allowed range for the number of replicas that `understudy up` creates. Failover needs at least one replica. */
-export const MIN_REPLICAS = 1;
+/** The allowed range for the number of replicas that `understudy up` creates. Without a replica there is no failover. */
+export const MIN_REPLICAS = 0;
 export const MAX_REPLICAS = 15;
 
 /** The consistency levels, which define how fresh a read must be. See docs/glossary.md. */
@@ -129,7 +129,15 @@ export interface Settings {
   /** Whether reading from the HTTP API needs the token. */
   readonly httpReads: 'auto' | 'open' | 'token';
   readonly memberPort: number;
+  /** The directory of the router's Unix socket, or null for none. */
+  readonly socketDir: string | null;
   readonly replicas: number;
+  /** The application's role, password and database in a new cluster. Null selects the default. */
+  readonly user: string | null;
+  readonly password: string | null;
+  readonly database: string | null;
+  /** The SQL file, or the directory of SQL files, that a new cluster runs once. */
+  readonly init: string | null;
   readonly provider: 'auto' | 'embedded' | 'system' | 'conda';
   /** Major version of PostgreSQL for a new cluster, or null for the provider's default. */
   readonly postgresMajor: number | null;

@@ -52,7 +52,14 @@ function formatActualValue(input: unknown): string {
   return typeof input === 'string' || typeof input === 'number' ? `, not ${JSON.stringify(input).slice(0, 40)}` : '';
 }
 
-const port = integerBetween(1, 65_535);
+const port = integerBetween(0, 65_535);
+/** The name of a role or database. PostgreSQL would shorten a longer one. */
+const objectName = z
+  .string('must be a name')
+  .regex(/^\w[\w.-]{0,62}$/, 'must be at most 63 letters, digits, _, - and .')
+  .refine(name => !/^(pg_|understudy_|template[01]$|public$|none$)/.test(name), 'is a reserved name')
+  .nullable()
+  .default(null);
 const host = z.string('must be a host name or an address').min(1, 'must not be empty').max(253, 'is too long');
 const path = z.string('must be a path').min(1, 'must not be empty');
 const milliseconds = integerBetween(0, 3_600_000);
@@ -354,11 +361,13 @@ const schema = z.strictObject({
     .describe('Name of the cluster.'),
   data: path.default('./understudy-data').describe('Directory that holds the whole cluster.'),
   host: host.default('127.0.0.1').describe('Address on which the router listens.'),
-  port: port.default(5432).describe('Port of the router. If the default port is in use, the next free one is taken.'),
+  port: port
+    .default(5432)
+    .describe('Port of the router. If the default port is in use, the next free one is taken. 0: any free port.'),
   httpHost: host.default('127.0.0.1').describe('Address on which the HTTP API listens.'),
   httpPort: port
     .default(8008)
-    .describe('Port of the HTTP API. If the default port is in use, the next free one is taken.'),
+    .describe('Port of the HTTP API. If the default port is in use, the next free one is taken. 0: any free port.'),
   httpReads: oneOf(['auto', 'open', 'token'])
     .default('auto')
     .describe(
@@ -366,8 +375,30 @@ const schema = z.strictObject({
     ),
   memberPort: port
     .default(5433)
-    .describe('First port for the PostgreSQL servers. Each member takes the next free one.'),
-  replicas: integerBetween(MIN_REPLICAS, MAX_REPLICAS).default(2).describe('How many replicas a new cluster has.'),
+    .describe('First port for the PostgreSQL servers. Each member takes the next free one. 0: any free ports.'),
+  socketDir: path
+    .nullable()
+    .default(null)
+    .describe('Directory in which the router also listens on a Unix socket, such as /tmp.'),
+  replicas: integerBetween(MIN_REPLICAS, MAX_REPLICAS)
+    .default(2)
+    .describe('How many replicas a new cluster has. With 0 there is no failover.'),
+  user: objectName.describe(
+    "The application's role in a new cluster, a superuser. null: postgres. Also POSTGRES_USER.",
+  ),
+  password: z
+    .string('must be text, in quotes if it looks like a number')
+    .regex(/^[^\p{Cc}]{1,1000}$/u, 'must be 1 to 1000 characters on one line')
+    .nullable()
+    .default(null)
+    .describe('Password of that role. null: a generated one. Also POSTGRES_PASSWORD.'),
+  database: objectName.describe(
+    "The application's database in a new cluster. null: the role's name. Also POSTGRES_DB.",
+  ),
+  init: path
+    .nullable()
+    .default(null)
+    .describe('Directory of .sql and .sql.gz files, or one such file, that a new cluster runs once in that database.'),
   provider: oneOf(['auto', 'embedded', 'system', 'conda'])
     .default('auto')
     .describe(
@@ -474,7 +505,9 @@ function findSettingsConflict(settings: Settings): SettingsResult | null {
     ok: false,
     issues: [{ kind: 'bad-value', key, message }],
   });
-  if (settings.acks > settings.replicas) {
+  if (settings.replicas === 0 && settings.whenAlone === 'block')
+    return issue('whenAlone', 'cannot be block in a cluster without replicas');
+  if (settings.acks > Math.max(1, settings.replicas)) {
     return issue('acks', `must not be more than the number of replicas (${settings.replicas})`);
   }
   const { cert, key, mode, clientCa } = settings.tls;
@@ -482,6 +515,8 @@ function findSettingsConflict(settings: Settings): SettingsResult | null {
     return issue(cert === null ? 'tls.cert' : 'tls.key', 'is missing: certificate and key go together');
   if (mode === 'off' && (cert !== null || clientCa !== null))
     return issue('tls.mode', 'cannot be off if there is a certificate');
+  if (settings.socketDir !== null && (mode === 'require' || clientCa !== null))
+    return issue('socketDir', 'cannot be used if clients need TLS, which a Unix socket does not have');
   const { fetchBackup, fetchWal } = settings.repository;
   if ((fetchBackup === null) !== (fetchWal === null))
     return issue(

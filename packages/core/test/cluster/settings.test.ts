@@ -21,10 +21,10 @@ describe('parseSettings', () => {
   });
 
   it.each([
-    [{ replicas: 0 }, 'replicas', 'must be a whole number from 1 to 15, not 0'],
-    [{ replicas: 99 }, 'replicas', 'must be a whole number from 1 to 15, not 99'],
-    [{ port: '54x2' }, 'port', 'must be a whole number from 1 to 65535, not "54x2"'],
-    [{ port: 1.5 }, 'port', 'must be a whole number from 1 to 65535, not 1.5'],
+    [{ replicas: -1 }, 'replicas', 'must be a whole number from 0 to 15, not -1'],
+    [{ replicas: 99 }, 'replicas', 'must be a whole number from 0 to 15, not 99'],
+    [{ port: '54x2' }, 'port', 'must be a whole number from 0 to 65535, not "54x2"'],
+    [{ port: 1.5 }, 'port', 'must be a whole number from 0 to 65535, not 1.5'],
     [{ durability: 'quorm' }, 'durability', 'must be one of quorum, async, not "quorm" (did you mean quorum?)'],
     [{ maxLossBytes: '16 elephants' }, 'maxLossBytes', 'must be a size such as 16MB'],
     [{ failover: { leaseMs: -1 } }, 'failover.leaseMs', 'must be a whole number from 1 to 86400000, not -1'],

@@ -63,6 +63,7 @@ const WARNING_TITLES: Readonly<Record<ResourceWarning['code'], string>> = {
   'etcd-fills': 'etcd is almost full.',
   'backup-old': 'No recent base backup.',
   'replicas-unused': 'The replicas get almost no reads.',
+  'settings-not-applied': 'The configuration file is not in effect.',
 };
 
 function resourceWarningNotice({ code, member, message }: ResourceWarning): HealthNotice {

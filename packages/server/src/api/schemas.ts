@@ -111,6 +111,7 @@ export const statusResponseSchema: z.ZodType<types.StatusDocument> = z.strictObj
     cohort: z.array(memberIdSchema),
     protected: z.boolean(),
   }),
+  settingsWarning: z.string().optional(),
   endpoints: z.strictObject({ router: z.string(), http: z.string() }),
   members: z.array(member),
   router: z.strictObject({
@@ -336,6 +337,7 @@ export const resourceUsageResponseSchema: z.ZodType<types.ResourceUsageResponse>
         'etcd-fills',
         'backup-old',
         'replicas-unused',
+        'settings-not-applied',
       ]),
       member: memberIdSchema.nullable(),
       message: z.string(),

@@ -35,6 +35,8 @@ export interface StatusDocument {
     /** True if a commit that is acknowledged now survives the loss of the primary. */
     readonly protected: boolean;
   };
+  /** Present while the configuration file has settings that are invalid or not in effect. */
+  readonly settingsWarning?: string | undefined;
   readonly endpoints: { readonly router: string; readonly http: string };
   readonly members: readonly MemberStatus[];
   readonly router: RouterStatus;
@@ -86,7 +88,8 @@ export interface ResourceWarning {
     | 'etcd-node-down'
     | 'etcd-fills'
     | 'backup-old'
-    | 'replicas-unused';
+    | 'replicas-unused'
+    | 'settings-not-applied';
   /** Null if the warning does not concern a single member. */
   readonly member: MemberId | null;
   readonly message: string;

@@ -53,7 +53,7 @@ function countSessions({ sessions }: ServerStatistics): number {
  */
 export function findResourceWarnings(
   usage: ClusterResourceUsage,
-  { archive, reads }: Pick<StatusDocument, 'archive' | 'reads'>,
+  { archive, reads, settingsWarning }: Pick<StatusDocument, 'archive' | 'reads' | 'settingsWarning'>,
   nowMs: number,
 ): readonly ResourceWarning[] {
   const { disk, members, certificates, etcd } = usage;
@@ -91,6 +91,7 @@ export function findResourceWarnings(
       `The last base backup is ${formatDays(nowMs - backupAtMs)} old. \`understudy events\` says why.`,
     );
   if (reads?.warning !== undefined) warn('replicas-unused', null, reads.warning);
+  if (settingsWarning !== undefined) warn('settings-not-applied', null, settingsWarning);
   return warnings;
 }
 

@@ -7,6 +7,7 @@ import { type Settings, UnderstudyError } from '@understudy/core/cluster';
 import * as z from 'zod';
 import type { PostgresProvider } from '../postgres/install/provider.ts';
 import { writeFileDurably } from '../store/durable-file.ts';
+import { ensureIgnoredByGit, GIT_IGNORE_FILE } from './git-ignore.ts';
 import type { ClusterPaths } from './paths.ts';
 
 /** The content of the marker file, whose presence identifies a directory as Understudy's. */
@@ -57,9 +58,8 @@ export function inspectClusterDirectory(paths: ClusterPaths): ClusterDirectorySt
   } catch (error) {
     throw new UnderstudyError('not-our-directory', { path: paths.root }, { cause: error });
   }
-  // `log` and `run` are created before the lock is taken and the marker is written, so a directory that has only these
-  // two is still new.
-  if (entries.every(name => name === 'log' || name === 'run')) return { kind: 'new' };
+  // These are created before the marker is written, so a directory that has nothing else is still new.
+  if (entries.every(name => ['log', 'run', GIT_IGNORE_FILE].includes(name))) return { kind: 'new' };
   if (entries.includes('PG_VERSION')) throw new UnderstudyError('plain-data-directory', { path: paths.root });
   if (!existsSync(paths.marker)) throw new UnderstudyError('not-our-directory', { path: paths.root });
   return { kind: 'ours', marker: readMarker(paths.marker) };
@@ -108,6 +108,7 @@ export function ensureTraversableDirectory(path: string): void {
 }
 
 export function writeDirectoryMarker(paths: ClusterPaths, marker: MarkerFileContent): void {
+  ensureIgnoredByGit(paths.root);
   writeFileDurably(paths.marker, `${JSON.stringify(marker, null, 2)}\n`, 0o644);
 }
 

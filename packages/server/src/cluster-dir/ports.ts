@@ -1,14 +1,20 @@
 // Chooses free TCP ports for the router, the API and the members.
 
+import { randomInt } from 'node:crypto';
 import { createServer } from 'node:net';
 import { UnderstudyError } from '@understudy/core/cluster';
 
 /** How many ports above the requested one are tried. */
 const MAX_PORT_SEARCH = 200;
+/**
+ * The search for port 0 begins at a random port in this range. The range is below the system's ephemeral ports, because
+ * an outgoing connection could take one of those before the server listens.
+ */
+const ANY_PORT_RANGE = [15_000, 32_000] as const;
 
 /**
  * A requested port. If the user chose the port (`explicit`), it must be free. Otherwise the next free port may be used
- * instead.
+ * instead. Port 0 stands for any free port.
  */
 export interface PortRequest {
   readonly port: number;
@@ -42,6 +48,8 @@ export async function choosePort(
   request: PortRequest,
   reservedPorts: ReadonlySet<number>,
 ): Promise<number> {
+  if (request.port === 0)
+    return await choosePort(host, { ...request, port: randomInt(...ANY_PORT_RANGE), explicit: false }, reservedPorts);
   if (request.explicit) {
     if (reservedPorts.has(request.port) || !(await canListen(host, request.port, request.flag))) {
       throw new UnderstudyError('port-taken', { port: request.port, host, flag: request.flag });

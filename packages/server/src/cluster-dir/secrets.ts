@@ -2,7 +2,7 @@
 
 import { randomBytes } from 'node:crypto';
 import { existsSync, readFileSync } from 'node:fs';
-import { type ClusterState, UnderstudyError } from '@understudy/core/cluster';
+import { type ClusterState, type Settings, UnderstudyError } from '@understudy/core/cluster';
 import * as z from 'zod';
 import { DEFAULT_SUPERUSER } from '../postgres/client/credentials.ts';
 import { writeFileDurably } from '../store/durable-file.ts';
@@ -17,6 +17,15 @@ export interface ClusterSecrets {
   readonly replication: string;
   readonly router: string;
   readonly token: string;
+  /** Present if the cluster was created with the settings `user`, `password`, `database` or `init`. */
+  readonly application?: ApplicationLogin | undefined;
+}
+
+/** The login in the URLs that Understudy shows. */
+export interface ApplicationLogin {
+  readonly user: string;
+  readonly password: string;
+  readonly database: string;
 }
 
 /** Matches role names that need no quoting in SQL, pg_hba.conf or a URL. */
@@ -39,6 +48,7 @@ const generationSchema = z.strictObject({
   replication: z.string().min(1),
   router: z.string().min(1),
   token: z.string().min(1),
+  application: z.strictObject({ user: z.string(), password: z.string(), database: z.string() }).optional(),
 });
 const secretsFileSchema = generationSchema.extend({
   generation: z.number().int().nonnegative().default(0),
@@ -50,6 +60,25 @@ function generatePassword(): string {
   return randomBytes(18).toString('base64url').replaceAll('-', 'x').replaceAll('_', 'y');
 }
 
+/** Returns the passwords of a new cluster with the application's login. The defaults are those of Docker's image. */
+export function generatePasswordsWithLogin(settings: Settings): Omit<ClusterSecrets, 'token'> {
+  const user = settings.user ?? DEFAULT_SUPERUSER;
+  const password = settings.password ?? generatePassword();
+  return {
+    superuser: user === DEFAULT_SUPERUSER ? password : generatePassword(),
+    superuserRole: DEFAULT_SUPERUSER,
+    replication: generatePassword(),
+    router: generatePassword(),
+    application: { user, password, database: settings.database ?? user },
+  };
+}
+
+/** Returns the application's login, which by default is the superuser's. */
+export function selectApplicationLogin({ application, superuserRole, superuser }: ClusterSecrets): ApplicationLogin {
+  if (application !== undefined && application.user !== superuserRole) return application;
+  return { user: superuserRole, password: superuser, database: application?.database ?? 'postgres' };
+}
+
 /**
  * Creates the secrets file. If the cluster is created from another cluster's data, its roles already have passwords,
  * which the caller passes as `existingPasswords`. The API token is always newly generated.
@@ -59,7 +88,7 @@ export function createSecrets(
   superuserRole: string = DEFAULT_SUPERUSER,
   existingPasswords: Omit<ClusterSecrets, 'token'> | null = null,
 ): ClusterSecrets {
-  const passwords = existingPasswords ?? {
+  const passwords: Omit<ClusterSecrets, 'token'> = existingPasswords ?? {
     superuser: generatePassword(),
     superuserRole,
     replication: generatePassword(),
@@ -71,6 +100,7 @@ export function createSecrets(
     replication: passwords.replication,
     router: passwords.router,
     token: generatePassword(),
+    ...(passwords.application && { application: passwords.application }),
   };
   writeFileDurably(path, `${JSON.stringify(secrets, null, 2)}\n`, 0o600);
   return secrets;

@@ -12,6 +12,8 @@ export interface PostgresSettingsReloaderDeps {
 
 /** Tracks the PostgreSQL settings of this machine's servers and reloads them. */
 export class PostgresSettingsReloader {
+  /** Why the last reload failed, or null. */
+  problem: string | null = null;
   readonly #deps: PostgresSettingsReloaderDeps;
   #current: PostgresSettings;
   #reloadQueue: Promise<void> = Promise.resolve();
@@ -28,12 +30,14 @@ export class PostgresSettingsReloader {
   /** Sends changed settings to the agents. Reloads run one at a time, and invalid settings are reported as an event. */
   reload(readSettings: () => Settings): Promise<void> {
     this.#reloadQueue = this.#reloadQueue
-      .then(() => this.#applyIfChanged(readSettings()))
-      .catch((error: Error) =>
-        this.#deps.onEvent(
-          createUnsavedEvent('decision', null, `PostgreSQL keeps its previous settings: ${error.message}`),
-        ),
-      );
+      .then(async () => {
+        await this.#applyIfChanged(readSettings());
+        this.problem = null;
+      })
+      .catch((error: Error) => {
+        this.problem = `PostgreSQL keeps its previous settings: ${error.message}`;
+        this.#deps.onEvent(createUnsavedEvent('decision', null, this.problem));
+      });
     return this.#reloadQueue;
   }
 

@@ -21,6 +21,7 @@ export function buildProxyOptions(
     ...DEFAULT_PROXY_OPTIONS,
     host: settings.host,
     port,
+    socketDirectory: settings.socketDir,
     tls,
     serverTls,
     router: { user: ROUTER_ROLE, password: routerPassword, database: AGENT_DATABASE, otherDatabases: ['postgres'] },

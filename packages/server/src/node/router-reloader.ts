@@ -25,6 +25,8 @@ export interface RouterSettingsReloaderOptions {
 
 /** Tracks the settings of a running router and reloads them. */
 export class RouterSettingsReloader {
+  /** Why the last reload failed, or null. */
+  problem: string | null = null;
   readonly #options: RouterSettingsReloaderOptions;
   #settings: Settings;
   #reloadQueue: Promise<void> = Promise.resolve();
@@ -40,12 +42,14 @@ export class RouterSettingsReloader {
    */
   reload(proxy: ProxyProcess, readSettings: () => Settings, cause: ReloadCause): Promise<void> {
     this.#reloadQueue = this.#reloadQueue
-      .then(() => this.#reload(proxy, readSettings(), cause))
-      .catch((error: Error) =>
-        this.#options.onEvent(
-          createUnsavedEvent('router-warning', null, `The router keeps its previous settings: ${error.message}`),
-        ),
-      );
+      .then(async () => {
+        await this.#reload(proxy, readSettings(), cause);
+        this.problem = null;
+      })
+      .catch((error: Error) => {
+        this.problem = `The router keeps its previous settings: ${error.message}`;
+        this.#options.onEvent(createUnsavedEvent('router-warning', null, this.problem));
+      });
     return this.#reloadQueue;
   }
 

@@ -26,8 +26,11 @@ import { isWildcardAddress, loadRouterTls } from '../cluster-dir/tls.ts';
 import { OperationRunner } from '../operations/operation-runner.ts';
 import { buildArchiverOptions, selectServersToArchiveFrom } from '../provision/archive-config.ts';
 import type { PostgresInstallation } from '../provision/binaries.ts';
+import { claimMemberPort } from '../provision/cluster-ports.ts';
 import { restorePaths, setMemberDataAside, swapInMemberData } from '../provision/member-data.ts';
 import { requireValidPostgresSettings } from '../provision/prepare-cluster.ts';
+import { describeUnappliedSettings } from '../settings/changes.ts';
+import { DEFAULT_CONFIG_FILE } from '../settings/file.ts';
 import type { ReloadCause } from '../settings/reloads.ts';
 import type { TlsFiles } from '../settings/service.ts';
 import { ClusterView } from '../status/cluster-view.ts';
@@ -119,6 +122,7 @@ export class Supervisor {
   #archiver: ArchiverProcess | null = null;
   readonly #routerReloader: RouterSettingsReloader;
   readonly #postgresReloader: PostgresSettingsReloader;
+  #settingsWarning: string | null = null;
   #api: ApiServer | null = null;
   readonly #stopWatchers: (() => void)[] = [];
   #stopping: Promise<void> | null = null;
@@ -161,7 +165,7 @@ export class Supervisor {
       routerAddress: () => remoteRouters?.address ?? { host: settings.host, port: ports.router },
       memberPlacement:
         options.localMember === null
-          ? { where: 'here', reservedPorts: () => [ports.router, ports.http] }
+          ? { where: 'here', claimPort: used => claimMemberPort(settings, paths, [ports.router, ports.http, ...used]) }
           : { where: 'elsewhere' },
       status: () => this.status(),
       reports: () => this.#view.recentReports(),
@@ -197,7 +201,7 @@ export class Supervisor {
 
   status(): StatusDocument {
     const { remoteRouters, apiTls, ports, paths, storeContact } = this.#options;
-    return this.#view.status({
+    const status = this.#view.status({
       agentPids: new Map([...this.#members].flatMap(([id, { pid }]) => (pid === null ? [] : [[id, pid] as const]))),
       router: remoteRouters?.status ?? this.#proxy?.status() ?? STARTING_ROUTER_STATUS,
       endpoints: {
@@ -208,6 +212,7 @@ export class Supervisor {
       archive: this.#archiver?.status ?? null,
       storeContact: storeContact?.() ?? null,
     });
+    return this.#settingsWarning === null ? status : { ...status, settingsWarning: this.#settingsWarning };
   }
 
   /** True once `understudy release` has handed a server on this machine back to the user. */
@@ -266,8 +271,17 @@ export class Supervisor {
    * events. No client is disconnected.
    */
   async reload(readSettings: () => Settings, cause: ReloadCause): Promise<void> {
-    await this.#postgresReloader.reload(readSettings);
+    const { settings, configPath } = this.#options;
+    let latest = settings;
+    await this.#postgresReloader.reload(() => {
+      latest = readSettings();
+      return latest;
+    });
     if (this.#proxy !== null) await this.#routerReloader.reload(this.#proxy, readSettings, cause);
+    this.#settingsWarning =
+      this.#postgresReloader.problem ??
+      this.#routerReloader.problem ??
+      describeUnappliedSettings(settings, latest, configPath ?? DEFAULT_CONFIG_FILE);
   }
 
   /**

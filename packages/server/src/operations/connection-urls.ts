@@ -5,7 +5,7 @@ import { UnderstudyError } from '@understudy/core/cluster';
 import type { ConnectionUrlRole } from '../api/facade.ts';
 import type { MemberStatus, StatusDocument } from '../api/types.ts';
 import { formatHostPort } from '../cluster-dir/ports.ts';
-import type { ClusterSecrets } from '../cluster-dir/secrets.ts';
+import { type ClusterSecrets, selectApplicationLogin } from '../cluster-dir/secrets.ts';
 import { type Endpoint, withConnection } from '../postgres/client/connection.ts';
 import { AGENT_DATABASE, deriveAgentLogin, superuserLoginWithFallbacks } from '../postgres/client/credentials.ts';
 import type { TlsFilePaths } from '../postgres/client/tls-files.ts';
@@ -33,17 +33,17 @@ export class ConnectionUrls {
   }
 
   /**
-   * Returns a URL that logs in as superuser with the generated password. `role` selects the router, the primary or a
+   * Returns a URL that has the application's login. `role` selects the router, the primary or a
    * replica without an apply delay. Throws `no-such-role` if no such member is running.
    */
-  superuserUrl(role: 'router' | 'primary' | 'replica'): string {
-    const secrets = this.#deps.secrets();
+  applicationUrl(role: 'router' | 'primary' | 'replica'): string {
+    const { user, password, database } = selectApplicationLogin(this.#deps.secrets());
     const address = role === 'router' ? this.#deps.routerAddress() : this.#findMember(role);
-    return `postgres://${secrets.superuserRole}:${encodeURIComponent(secrets.superuser)}@${formatHostPort(address.host, address.port)}/postgres`;
+    return `postgres://${user}:${encodeURIComponent(password)}@${formatHostPort(address.host, address.port)}/${database}`;
   }
 
   /**
-   * Like `superuserUrl`, but omits the password if a DBA has changed it. If `role` is `agent`, returns instead the URL
+   * Like `applicationUrl`, but omits the password if a DBA has changed it. If `role` is `agent`, returns instead the URL
    * with which the agent logs in to the primary. Throws `no-such-role`.
    */
   async verifiedUrl(role: ConnectionUrlRole): Promise<string> {
@@ -52,8 +52,8 @@ export class ConnectionUrls {
       const { host, port } = this.#findMember('primary');
       return `postgres://${user}:${password}@${formatHostPort(host, port)}/${AGENT_DATABASE}`;
     }
-    const url = this.superuserUrl(role);
-    return (await this.#isSuperuserPasswordUnchanged()) ? url : url.replace(/^(postgres:\/\/[^:]*):[^@]*@/, '$1@');
+    const url = this.applicationUrl(role);
+    return (await this.#isPasswordUnchanged()) ? url : url.replace(/^(postgres:\/\/[^:]*):[^@]*@/, '$1@');
   }
 
   /** Returns the address and the superuser login of the primary, or null if no primary is running. */
@@ -74,16 +74,16 @@ export class ConnectionUrls {
   }
 
   /**
-   * Returns true if the superuser role still has the password that Understudy generated. Also returns true if the
+   * Returns true if the application's role still has the password that Understudy knows. Also returns true if the
    * primary cannot be queried.
    */
-  async #isSuperuserPasswordUnchanged(): Promise<boolean> {
-    const { superuserRole, superuser } = this.#deps.secrets();
+  async #isPasswordUnchanged(): Promise<boolean> {
+    const { user, password } = selectApplicationLogin(this.#deps.secrets());
     const primary = this.primaryEndpoint();
     if (primary === null) return true;
-    const sql = `SELECT rolpassword AS secret FROM pg_catalog.pg_authid WHERE rolname = '${superuserRole}'`;
+    const sql = `SELECT rolpassword AS secret FROM pg_catalog.pg_authid WHERE rolname = '${user}'`;
     return await withConnection(primary, { timeoutMs: QUERY_TIMEOUT_MS }, connection => connection.query(sql)).then(
-      ([rows]) => passwordMatchesVerifier(rows?.[0]?.['secret'] ?? '', superuser),
+      ([rows]) => passwordMatchesVerifier(rows?.[0]?.['secret'] ?? '', password),
       () => true,
     );
   }

@@ -188,7 +188,7 @@ export class OperationRunner implements ClusterFacade {
   }
 
   url(role: 'router' | 'primary' | 'replica'): string {
-    return this.#urls.superuserUrl(role);
+    return this.#urls.applicationUrl(role);
   }
 
   verifiedUrl(role: ConnectionUrlRole): Promise<string> {

@@ -10,15 +10,14 @@ import {
 import { reassignCascadingReplicas } from '@understudy/core/failover';
 import type { OperationResult } from '../api/facade.ts';
 import { type AddMemberOptions, createMemberSpec, nextMemberId } from '../cluster-dir/members.ts';
-import { choosePort } from '../cluster-dir/ports.ts';
 import { MAX_STATE_UPDATE_ATTEMPTS, type OperationContext } from './context.ts';
 
 /**
- * Where new members run. With `here` they run on this machine and must not use any of `reservedPorts`. With `elsewhere`
+ * Where new members run. With `here` they run on this machine and get their port from `claimPort`, which avoids `usedPorts`. With `elsewhere`
  * they run on other machines, where an operator must start them.
  */
 export type MemberPlacement =
-  | { readonly where: 'here'; readonly reservedPorts: () => readonly number[] }
+  | { readonly where: 'here'; readonly claimPort: (usedPorts: readonly number[]) => Promise<number> }
   | { readonly where: 'elsewhere' };
 
 /** Adds a member and waits until it runs as a replica. Throws the errors of `checkOperation`, or `timed-out`. */
@@ -29,8 +28,7 @@ export async function addReplica(
   options: AddMemberOptions,
   timeoutMs: number,
 ): Promise<OperationResult> {
-  const reservedPorts = placement.where === 'here' ? placement.reservedPorts : () => [];
-  const { id, port } = await addMemberToState(context, reservedPorts, settings, options);
+  const { id, port } = await addMemberToState(context, placement, settings, options);
   await waitUntilReplicaRuns(context, id, timeoutMs);
   return {
     message: `${id} follows ${options.follows ?? 'the primary'} on port ${port}.`,
@@ -64,18 +62,13 @@ function waitUntilReplicaRuns(context: OperationContext, id: MemberId, timeoutMs
 /** Adds a new member to the state. If a concurrent addition takes the chosen port, retries with another one. */
 async function addMemberToState(
   context: OperationContext,
-  reservedPorts: () => readonly number[],
+  placement: MemberPlacement,
   settings: Settings,
   options: AddMemberOptions,
 ): Promise<MemberSpec> {
   const usedPorts = (state: ClusterState): readonly number[] => Object.values(state.members).map(m => m.port);
   for (let attempt = 0; attempt < MAX_STATE_UPDATE_ATTEMPTS; attempt++) {
-    const unavailablePorts = new Set([...reservedPorts(), ...usedPorts(context.state)]);
-    const port = await choosePort(
-      settings.host,
-      { port: settings.memberPort, explicit: false, flag: 'memberPort' },
-      unavailablePorts,
-    );
+    const port = placement.where === 'here' ? await placement.claimPort(usedPorts(context.state)) : settings.memberPort;
     let addedMember: MemberSpec | null = null;
     await context.updateState(state => {
       context.check({ kind: 'add-replica', ...options }, state);

@@ -28,7 +28,8 @@ import {
   type AdoptRequest,
   adoptServer,
 } from './adopt.ts';
-import { chooseClusterPorts, createSingleMachineState } from './prepare-cluster.ts';
+import { chooseClusterPorts } from './cluster-ports.ts';
+import { createSingleMachineState } from './prepare-cluster.ts';
 
 const ADOPTED_MEMBER_ID = 'n1';
 /**

@@ -12,7 +12,6 @@ import {
   hasClusterData,
   hasMemberDataDirectory,
   inspectClusterDirectory,
-  type MarkerFileContent,
   requireDiskSpace,
   requireMatchingMajorVersion,
   writeDirectoryMarker,
@@ -23,8 +22,15 @@ import { createInitialState, createMemberSpec, durabilityFromSettings } from '..
 import { type ClusterPaths, clusterPaths, memberDirectory } from '../cluster-dir/paths.ts';
 import { choosePort } from '../cluster-dir/ports.ts';
 import type { ProgressListener } from '../cluster-dir/progress.ts';
+import type { ClusterPorts } from '../cluster-dir/registry.ts';
 import { clearRestartRequest } from '../cluster-dir/restart-request.ts';
-import { type ClusterSecrets, createSecrets, readSecrets } from '../cluster-dir/secrets.ts';
+import {
+  type ClusterSecrets,
+  createSecrets,
+  generatePasswordsWithLogin,
+  readSecrets,
+  selectApplicationLogin,
+} from '../cluster-dir/secrets.ts';
 import { rollBackDataSwap } from '../cluster-dir/swap.ts';
 import { DEFAULT_SUPERUSER } from '../postgres/client/credentials.ts';
 import { DEFAULT_SETTINGS } from '../postgres/config/settings.ts';
@@ -46,7 +52,9 @@ import {
   type PostgresInstallation,
   withRecordedBinaries,
 } from './binaries.ts';
+import { chooseClusterPorts, claimClusterPorts, withMemberPorts } from './cluster-ports.ts';
 import { planImport } from './import-checks.ts';
+import { createInitialDatabase, listInitFiles, wantsInitialDatabase } from './initial-database.ts';
 import {
   type DataOrigin,
   formatDataOrigin,
@@ -100,7 +108,9 @@ export async function prepareNewOrExistingCluster(
   const paths = clusterPaths(directory);
   if (origin !== null && hasClusterData(paths))
     throw new UnderstudyError('restore-into-existing', { path: paths.root });
-  if (origin === null && existsSync(paths.copyMarker) && !existsSync(paths.state))
+  const createsDatabase = !existsSync(paths.state) && isInitializedHere(loadedSettings.settings, origin);
+  if (createsDatabase) listInitFiles(loadedSettings.settings.init);
+  if (origin === null && !createsDatabase && existsSync(paths.copyMarker) && !existsSync(paths.state))
     throw new UnderstudyError('copy-unfinished', {
       path: paths.root,
       server: readFileSync(paths.copyMarker, 'utf8').trim(),
@@ -168,6 +178,11 @@ export async function prepareNewOrExistingCluster(
   }
 }
 
+/** True if a new cluster's data is created before its agents start, with the application's database in it. */
+function isInitializedHere(settings: Settings, origin: object | null): boolean {
+  return origin === null && settings.standby.of === null && wantsInitialDatabase(settings);
+}
+
 async function createOrResumeCluster(
   loadedSettings: LoadedSettings,
   paths: ClusterPaths,
@@ -187,11 +202,14 @@ async function createOrResumeCluster(
   const existing = isNewCluster
     ? null
     : { store: EmbeddedStore.open(paths.state), secrets: readSecrets(paths.secrets) };
-  const ports = await chooseClusterPorts(loadedSettings, directoryMarker);
+  const previous = { marker: directoryMarker, state: existing?.store.current.state ?? null };
+  const ports = await claimClusterPorts(loadedSettings, paths, previous, progress);
   // Copying the initial data from the origin may be interrupted. A later start without an origin would then silently
   // create an empty cluster. The file `paths.copyMarker` makes such a start fail instead. It is removed once the copy
   // is complete.
   if (isNewCluster && origin !== null) writeFileDurably(paths.copyMarker, `${formatDataOrigin(origin)}\n`);
+  const createsDatabase = isNewCluster && isInitializedHere(settings, origin);
+  if (createsDatabase) writeFileDurably(paths.copyMarker, `${settings.init ?? 'a chosen user and database'}\n`);
   writeDirectoryMarker(paths, {
     schema: 1,
     cluster: directoryMarker?.cluster ?? settings.cluster,
@@ -202,23 +220,36 @@ async function createOrResumeCluster(
   });
   ensureTraversableDirectory(paths.members);
   if (existing) {
-    await applySettingsToState(existing.store, loadedSettings, paths.root);
+    await applySettingsToState(existing.store, loadedSettings, paths.root, ports);
     return { ...existing, ports, isNewCluster, recoveryOutcome: null };
   }
-  const secrets = createSecrets(paths.secrets, DEFAULT_SUPERUSER, readStandbySourceAndSecrets(settings).secrets);
+  const passwords = createsDatabase
+    ? generatePasswordsWithLogin(settings)
+    : readStandbySourceAndSecrets(settings).secrets;
+  const secrets = createSecrets(paths.secrets, DEFAULT_SUPERUSER, passwords);
   const state = {
     ...(await createSingleMachineState(settings, ports)),
     ...initialStandbyClusterState(settings),
     archive: resolveArchiveSpec(undefined, loadedSettings.settings),
   };
-  if (origin === null) {
+  if (origin === null && !createsDatabase) {
     const creation = state.standby ? undefined : { initdb: true, members: Object.keys(state.members).length };
     const store = EmbeddedStore.create(paths.state, { ...state, creation });
     return { store, secrets, ports, isNewCluster, recoveryOutcome: null };
   }
   const spec = await prepareFirstMember(state, settings, { paths, secrets, provider, account });
   const context = { progress, minTimeline: null, paths, ...(signal && { signal }) };
-  const recoveryOutcome = await restoreFromOrigin(spec, origin, context);
+  if (createsDatabase) {
+    try {
+      await createInitialDatabase(spec, selectApplicationLogin(secrets), listInitFiles(settings.init), context);
+    } catch (error) {
+      await removeMemberDirectories(paths);
+      for (const path of [paths.members, paths.secrets, paths.marker, paths.copyMarker])
+        rmSync(path, { recursive: true, force: true });
+      throw error;
+    }
+  }
+  const recoveryOutcome = origin && (await restoreFromOrigin(spec, origin, context));
   const { systemId } = await readControlFile(spec.paths.dataDirectory);
   const store = EmbeddedStore.create(paths.state, { ...state, systemId });
   rmSync(paths.copyMarker, { force: true });
@@ -281,49 +312,29 @@ export async function requireValidPostgresSettings(
     refuse('jsonlog needs PostgreSQL 15 or later');
 }
 
-/**
- * Chooses the ports of the router and the HTTP API. An explicitly configured port must be free, or `port-taken` is
- * thrown. Any other port is the first free one, counting up from the port of the previous run, or from the default on
- * the first run.
- */
-export async function chooseClusterPorts(
-  { settings, sources }: LoadedSettings,
-  marker: MarkerFileContent | null,
-): Promise<PreparedCluster['ports']> {
-  const portRequest = (key: 'port' | 'httpPort', previousPort: number | undefined, flag: string) => {
-    const explicit = sources.has(key);
-    return { port: explicit ? settings[key] : (previousPort ?? settings[key]), explicit, flag };
-  };
-  const router = await choosePort(settings.host, portRequest('port', marker?.port, '--port'), new Set());
-  const http = await choosePort(
-    settings.httpHost,
-    portRequest('httpPort', marker?.httpPort, '--http-port'),
-    new Set([router]),
-  );
-  return { router, http };
-}
-
-/** Builds the state of a new single-machine cluster, with a free port for each member. */
+/** Builds the state of a new single-machine cluster, with a free port for each member that has none yet. */
 export async function createSingleMachineState(
   settings: Settings,
-  ports: PreparedCluster['ports'],
+  ports: PreparedCluster['ports'] & Partial<ClusterPorts>,
 ): Promise<ClusterState> {
   const reservedPorts = new Set([ports.router, ports.http]);
   const members: MemberSpec[] = [];
   for (let i = 1; i <= settings.replicas + 1; i++) {
-    const port = await choosePort(
-      settings.host,
-      { port: settings.memberPort, explicit: false, flag: 'memberPort' },
-      reservedPorts,
-    );
+    const request = { port: settings.memberPort, explicit: false, flag: '--member-port' };
+    const port = ports.members?.[i - 1] ?? (await choosePort(settings.host, request, reservedPorts));
     reservedPorts.add(port);
     members.push(createMemberSpec(`n${i}`, settings.host, port));
   }
   return createInitialState(settings.cluster, members, durabilityFromSettings(settings));
 }
 
-/** Applies explicitly given durability, archive and standby settings to an existing cluster's state. */
-async function applySettingsToState(store: EmbeddedStore, loadedSettings: LoadedSettings, path: string): Promise<void> {
+/** Applies explicitly given durability, archive and standby settings, and the ports, to an existing cluster's state. */
+async function applySettingsToState(
+  store: EmbeddedStore,
+  loadedSettings: LoadedSettings,
+  path: string,
+  ports: ClusterPorts,
+): Promise<void> {
   const { settings, sources } = loadedSettings;
   const { revision, state } = store.current;
   const standby = resolveStandbySpec(state, settings, sources.get('standby.of'), path);
@@ -337,6 +348,11 @@ async function applySettingsToState(store: EmbeddedStore, loadedSettings: Loaded
   };
   const archive = resolveArchiveSpec(state.archive, settings);
   if (archive?.to !== state.archive?.to) await assertArchiveNotOwnedByOtherCluster(archive);
-  const next = { ...state, durability, ...(archive ? { archive } : {}), ...(standby ? { standby } : {}) };
+  const next = {
+    ...withMemberPorts(state, ports),
+    durability,
+    ...(archive ? { archive } : {}),
+    ...(standby ? { standby } : {}),
+  };
   if (JSON.stringify(next) !== JSON.stringify(state)) await store.compareAndSwap(revision, next);
 }

@@ -23,6 +23,8 @@ export interface ProxyOptions extends RouterOptions {
   /** The address and port to listen on. Port 0 picks a free one. */
   readonly host: string;
   readonly port: number;
+  /** The directory of an additional Unix socket, or null for none. */
+  readonly socketDirectory: string | null;
   /** Number of threads that serve clients, or null for the default (see {@link resolveWorkerCount}). */
   readonly workers: number | null;
   /** Where the SCRAM verifiers for client logins come from. */
@@ -55,6 +57,7 @@ export const DEFAULT_PROXY_OPTIONS: Omit<ProxyOptions, 'router'> = {
   ...DEFAULT_ROUTER_OPTIONS,
   host: '127.0.0.1',
   port: 5432,
+  socketDirectory: null,
   workers: null,
   secrets: { kind: 'function' },
   tls: null,

@@ -32,6 +32,7 @@ import { ScramVerifierStore } from './auth/verifier-store.ts';
 import { ClientRegistry, type ConnectedClient } from './client-registry.ts';
 import type { ProxyOptions } from './options.ts';
 import type { ProxyStats } from './proxy-stats.ts';
+import { listenOnUnixSocket } from './unix-listener.ts';
 import { WorkerPeerHandler } from './workers/peer-handler.ts';
 import { createSingleWorkerContext, type WorkerContext } from './workers/worker-context.ts';
 
@@ -55,6 +56,7 @@ export class ProxyServer {
   readonly #worker: WorkerContext;
   readonly #clients: ClientRegistry;
   readonly #sockets = new Set<Socket>();
+  #unixServer: Server | null = null;
   #components: {
     readonly server: Server;
     readonly router: Router;
@@ -132,6 +134,13 @@ export class ProxyServer {
       server.once('error', reject);
       server.listen({ ...listenTarget, backlog: 1024 }, () => resolve());
     });
+    const { socketDirectory } = this.#options;
+    if (socketDirectory !== null && this.#worker.workerIndex === 0)
+      this.#unixServer = await listenOnUnixSocket(
+        socketDirectory,
+        this.#address(server).port,
+        socket => void this.#serve(socket),
+      );
     await router.start();
     return this.#address(server);
   }
@@ -157,6 +166,7 @@ export class ProxyServer {
    */
   async drain(timeoutMs: number): Promise<void> {
     this.#components?.server.close();
+    this.#unixServer?.close();
     const deadlineAtMs = performance.now() + timeoutMs;
     while (this.#clients.size > 0 && performance.now() < deadlineAtMs) {
       this.#clients.endIdle(shutdownError());
@@ -169,6 +179,7 @@ export class ProxyServer {
     const components = this.#components;
     if (components === null) return;
     this.#components = null;
+    this.#unixServer?.close();
     const closed = new Promise<void>(resolve => components.server.close(() => resolve()));
     this.#clients.endIdle(shutdownError());
     this.#clients.endAll(shutdownDuringRequestError());

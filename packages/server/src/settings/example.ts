@@ -10,9 +10,9 @@ type ConfigKind = 'up' | 'member' | 'proxy';
  * respectively.
  */
 const UNUSED_BY_MEMBER =
-  /^(port|replicas|consistency|logLevel|logFormat|routing\.|proxy\.|tls\.|standby\.secrets$|cluster$|data$|host$)/;
+  /^(port|socketDir|replicas|user|password|database|init$|consistency|logLevel|logFormat|routing\.|proxy\.|tls\.|standby\.secrets$|cluster$|data$|host$)/;
 const UNUSED_BY_PROXY =
-  /^(httpHost|httpPort|memberPort|replicas|provider|binDir|durability|acks|whenAlone|maxLossBytes|standby\.|logLevel|logFormat|cluster$|data$|host$)/;
+  /^(httpHost|httpPort|memberPort|replicas|user|password|database|init$|provider|binDir|durability|acks|whenAlone|maxLossBytes|standby\.|logLevel|logFormat|cluster$|data$|host$)/;
 
 const API_TLS_EXAMPLE = `# The API as HTTPS, with the certificate of machineTls; off: plain HTTP.
 httpTls: machine

@@ -34,8 +34,7 @@ export interface LoadedSettings {
  * Loads the settings. Flags override the environment, which overrides the file, which overrides the defaults. Throws
  * `bad-option`, `unknown-key` or `bad-config`.
  */
-export function loadSettings(input: SettingsInput): LoadedSettings {
-  const file = readConfigFile(input.cwd, input.configPath ?? (input.env['UNDERSTUDY_CONFIG'] || null));
+export function loadSettings(input: SettingsInput, file: ConfigFile | null = readSettingsFile(input)): LoadedSettings {
   const merged: Record<string, unknown> = structuredClone(file?.content ?? {});
   const sources = new Map<string, SettingSource>();
   recordFileKeys(merged, '', sources);
@@ -46,6 +45,11 @@ export function loadSettings(input: SettingsInput): LoadedSettings {
   const result = parseSettings(merged);
   if (!result.ok) throw toSettingsError(result.issues[0]!, sources, file, input.command);
   return { settings: result.settings, sources, configPath: file?.path ?? null };
+}
+
+/** Reads the file that the flag or the environment names, or else the default file if it exists. Throws `bad-config`. */
+export function readSettingsFile({ cwd, configPath, env }: SettingsInput): ConfigFile | null {
+  return readConfigFile(cwd, configPath ?? (env['UNDERSTUDY_CONFIG'] || null));
 }
 
 function recordFileKeys(

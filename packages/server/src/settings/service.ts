@@ -153,6 +153,11 @@ export function loadServiceSettings(
     (Object.hasOwn(serviceKeysSchema.shape, key) ? serviceKeys : commonKeys)[key] = value;
   for (const [key, value] of settingsFromEnvironment(env)) setKey(commonKeys, key, value);
   const settings = parseCommonSettings(commonKeys, file);
+  const onlyForUp =
+    (['user', 'password', 'database', 'init'] as const).find(key => settings[key] !== null) ??
+    (['port', 'httpPort', 'memberPort'] as const).filter(key => settings[key] === 0).map(key => `${key}: 0`)[0];
+  if (onlyForUp !== undefined)
+    throw new UnderstudyError('bad-config', { path: file, why: `${onlyForUp} works only with \`understudy up\`` });
   const parsed = serviceKeysSchema.safeParse(serviceKeys);
   if (!parsed.success) {
     const issue = parsed.error.issues[0]!;

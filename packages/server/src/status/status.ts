@@ -212,6 +212,7 @@ function formatSummary(
 function describeDurability(state: ClusterState): string {
   const acks = state.rule?.acks ?? 0;
   if (acks > 0) return `every commit is on ${acks + 1} servers before it is acknowledged`;
+  if (Object.keys(state.members).length === 1) return 'WRITES ARE NOT PROTECTED: there is no replica, and no failover';
   return state.durability.mode === 'async'
     ? 'commits are acknowledged before replicas have them (async)'
     : 'WRITES ARE NOT PROTECTED: commits do not wait for a replica';

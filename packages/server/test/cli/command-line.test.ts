@@ -45,13 +45,13 @@ describe('usage errors', () => {
     [['replica', 'remove'], "error: missing required argument 'id'.", 'understudy replica --help'],
     [['events', '--limit', 'x'], 'It must be a whole number from 1 to 2000.', 'understudy events --help'],
     [
-      ['up', '--replicas', '0'],
-      'error: --replicas: must be a whole number from 1 to 15, not 0.',
+      ['up', '--replicas', '16'],
+      'error: --replicas: must be a whole number from 0 to 15, not 16.',
       'understudy up --help',
     ],
     [
       ['up', '--replicas', '99'],
-      'error: --replicas: must be a whole number from 1 to 15, not 99.',
+      'error: --replicas: must be a whole number from 0 to 15, not 99.',
       'understudy up --help',
     ],
     [
@@ -61,7 +61,7 @@ describe('usage errors', () => {
     ],
     [
       ['up', '--port', '70000'],
-      'error: --port: must be a whole number from 1 to 65535, not 70000.',
+      'error: --port: must be a whole number from 0 to 65535, not 70000.',
       'understudy up --help',
     ],
     [

@@ -2,7 +2,6 @@ import { describe, expect, it } from 'vitest';
 import { printConnectionInstructions } from '../../src/cli/client/connection-info.ts';
 import { readSseMessages } from '../../src/cli/client/sse.ts';
 import { completionScript, listCompletionEntries, SHELLS } from '../../src/cli/commands/completion.ts';
-import { parsePsqlArguments } from '../../src/cli/commands/psql-fallback.ts';
 import type { CommandContext } from '../../src/cli/context/command-context.ts';
 import { formatCommand } from '../../src/cli/context/command-hints.ts';
 import { withCommandHintsForCluster, withRewrittenCommandHints } from '../../src/cli/context/hint-terminal.ts';
@@ -133,19 +132,6 @@ describe('the final output of up', () => {
   it('is the status document as JSON', () => {
     expect(JSON.parse(print(new RecordedTerminal(), true))).toEqual(status());
   });
-});
-
-describe('the psql fallback', () => {
-  it.each([
-    [['-c', 'select 1'], { statements: ['select 1'], tuplesOnly: false }],
-    [['-Atc', 'select 1'], { statements: ['select 1'], tuplesOnly: true }],
-    [['-At', '-c', 'select 1', '--command=select 2'], { statements: ['select 1', 'select 2'], tuplesOnly: true }],
-    [['-X', '-qc', 'select 1'], { statements: ['select 1'], tuplesOnly: false }],
-    [[], null],
-    [['-c'], null],
-    [['-f', 'file.sql'], null],
-    [['-c', '\\dt'], null],
-  ])('understands %j', (args, expected) => expect(parsePsqlArguments(args)).toEqual(expected));
 });
 
 describe('completion', () => {

@@ -68,7 +68,7 @@ function serve({ state, reports, where = 'here' }: Cluster) {
     routerAddress: () => ({ host: '127.0.0.1', port: 1 }),
     localMember: null,
     setDataAside: async () => undefined,
-    memberPlacement: where === 'here' ? { where, reservedPorts: () => [] } : { where },
+    memberPlacement: where === 'here' ? { where, claimPort: async used => Math.max(...used) + 1 } : { where },
     status: () =>
       refreshed().status({
         agentPids: new Map(),

@@ -37,7 +37,7 @@ function operator(change: Partial<ClusterState> = {}, host = '127.0.0.1') {
     routerAddress: () => ({ host, port: 5432 }),
     localMember: null,
     setDataAside: async () => undefined,
-    memberPlacement: { where: 'here', reservedPorts: () => [] },
+    memberPlacement: { where: 'here', claimPort: async used => Math.max(...used) + 1 },
     // Nothing listens on port 1.
     status: () =>
       status({

@@ -68,8 +68,8 @@ describe('loadSettings', () => {
   });
 
   it('names the flag, the variable or the key of a bad value', () => {
-    expect(errorOf({ flags: { replicas: '0' } }).message).toBe(
-      '--replicas: must be a whole number from 1 to 15, not 0.',
+    expect(errorOf({ flags: { replicas: '16' } }).message).toBe(
+      '--replicas: must be a whole number from 0 to 15, not 16.',
     );
     expect(errorOf({ env: { UNDERSTUDY_HTTP_PORT: 'x' } }).message).toContain('UNDERSTUDY_HTTP_PORT: must be');
     const inFile = errorOf({ cwd: directoryWith('durability: sync\n') });

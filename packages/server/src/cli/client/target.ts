@@ -5,9 +5,9 @@ import { resolve } from 'node:path';
 import { type SourceTlsSettings, UnderstudyError } from '@understudy/core/cluster';
 import { findLockHolderPid } from '../../cluster-dir/lock.ts';
 import { type ClusterPaths, clusterPaths } from '../../cluster-dir/paths.ts';
+import { listRegisteredClusters } from '../../cluster-dir/registry.ts';
 import { type RuntimeFileContents, readRuntimeFile } from '../../cluster-dir/runtime-file.ts';
-import type { LoadedSettings } from '../../settings/load.ts';
-import { loadSettings } from '../../settings/load.ts';
+import { type LoadedSettings, loadSettings, readSettingsFile, type SettingsInput } from '../../settings/load.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 import { findClusterDirectory } from '../options/data-dir.ts';
 import { ApiClient } from './api-client.ts';
@@ -33,18 +33,44 @@ export function inspectLocalCluster(directory: string): LocalCluster {
 
 /**
  * Inspects the cluster directory that is set by --data, the environment or the configuration file. If none of them sets
- * a directory, inspects the default one.
+ * a directory, inspects the default one. A file that was changed or broken after `up` does not hide the cluster that was
+ * started from the working directory, except from `destroy` and `restore`, which must not guess.
  */
 export async function findLocalCluster(
   context: CommandContext,
   options: CommonCliOptions,
   command: string,
 ): Promise<LocalCluster> {
-  return inspectLocalCluster(await findClusterDirectory(loadTargetSettings(context, options, command), context.cwd));
+  const input = { flags: { data: options.data }, env: context.env, cwd: context.cwd, command, configPath: null };
+  const mayGuess = command !== 'destroy' && command !== 'restore';
+  let loadedSettings: LoadedSettings;
+  let isFileBroken = false;
+  try {
+    loadedSettings = loadSettings(input);
+  } catch (error) {
+    if (!mayGuess && options.data === undefined) throw error;
+    loadedSettings = loadLocationSettings(input);
+    isFileBroken = true;
+    if (!options.json) context.terminal.err(`warning: ${(error as Error).message}\n`);
+  }
+  const cluster = inspectLocalCluster(await findClusterDirectory(loadedSettings, context.cwd));
+  if (!mayGuess || cluster.supervisorPid !== null || (loadedSettings.sources.get('data') ?? 'file') !== 'file')
+    return cluster;
+  if (!isFileBroken && existsSync(cluster.paths.marker)) return cluster;
+  const startedHere = listRegisteredClusters().filter(({ project }) => project === context.cwd);
+  const running = startedHere.map(({ directory }) => inspectLocalCluster(directory));
+  return running.find(({ supervisorPid }) => supervisorPid !== null) ?? cluster;
 }
 
-function loadTargetSettings(context: CommandContext, options: CommonCliOptions, command: string): LoadedSettings {
-  return loadSettings({ flags: { data: options.data }, env: context.env, cwd: context.cwd, command, configPath: null });
+/** Takes from a broken file only the keys that locate the cluster, if they can be read. */
+function loadLocationSettings(input: SettingsInput): LoadedSettings {
+  try {
+    const { path, content } = readSettingsFile(input)!;
+    const entries = Object.entries(content).filter(([key]) => key === 'data' || key === 'cluster');
+    return loadSettings(input, { path, content: Object.fromEntries(entries) });
+  } catch {
+    return loadSettings(input, null);
+  }
 }
 
 /** Returns the URL from --url or UNDERSTUDY_URL, or undefined for a local cluster. --data overrides the latter. */

@@ -5,6 +5,7 @@ import { join } from 'node:path';
 import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { requireNoManagedAdoptedServer } from '../../cluster-dir/adopted-server.ts';
 import { inspectClusterDirectory } from '../../cluster-dir/directory.ts';
+import { removeGitIgnoreFile } from '../../cluster-dir/git-ignore.ts';
 import type { ClusterPaths } from '../../cluster-dir/paths.ts';
 import { errnoOf } from '../../postgres/os/errors.ts';
 import { printPlan } from '../client/run-operation.ts';
@@ -112,6 +113,7 @@ export function removeClusterFiles(paths: ClusterPaths): readonly string[] {
     marker,
   ])
     rmSync(path, { recursive: true, force: true });
+  removeGitIgnoreFile(paths.root);
   const remainingFiles = readdirSync(paths.root);
   if (remainingFiles.length === 0) removeEmptyDirectory(paths.root);
   return remainingFiles.slice(0, MAX_LISTED_FILES).map(name => join(paths.root, name));

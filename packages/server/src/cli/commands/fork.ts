@@ -8,6 +8,7 @@ import { type ExitCode, UnderstudyError } from '@understudy/core/cluster';
 import { inspectClusterDirectory } from '../../cluster-dir/directory.ts';
 import type { ClusterPaths } from '../../cluster-dir/paths.ts';
 import { choosePort } from '../../cluster-dir/ports.ts';
+import { listPortsOfOtherClusters } from '../../cluster-dir/registry.ts';
 import { planRestore, planRestoreToLatest, primaryDataDirectory } from '../../provision/restore.ts';
 import { findLocalCluster, inspectLocalCluster } from '../client/target.ts';
 import type { CommandContext } from '../context/command-context.ts';
@@ -38,7 +39,7 @@ export async function run(context: CommandContext, options: ForkOptions): Promis
   const directory = options.into === undefined ? findUnusedForkPath(paths.root) : resolve(context.cwd, options.into);
   if (existsSync(directory) && readdirSync(directory).length > 0)
     throw new UnderstudyError('restore-into-existing', { path: directory });
-  const usedPorts = new Set<number>();
+  const usedPorts = new Set(listPortsOfOtherClusters(directory));
   const nextPort = async (): Promise<string> => {
     const chosen = await choosePort(HOST, { port: FIRST_PORT, explicit: false, flag: '--port' }, usedPorts);
     usedPorts.add(chosen);

@@ -1,65 +1,37 @@
-// `understudy psql`: runs psql against the router or a member, with a fallback for machines that have no psql.
+// `understudy psql`: runs psql against the router or a member, or the built-in SQL client if there is no psql.
 
-import { spawn } from 'node:child_process';
-import { existsSync, readdirSync } from 'node:fs';
-import { delimiter, join } from 'node:path';
-import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
-import type { SqlConnectionTarget } from '../client/api-client.ts';
-import { connectToApi } from '../client/target.ts';
+import type { ExitCode } from '@understudy/core/cluster';
+import { inspectClusterDirectory } from '../../cluster-dir/directory.ts';
+import type { ApiClient, SqlConnectionTarget } from '../client/api-client.ts';
+import { parseConnectionUrl, runConnectedProgram } from '../client/run-program.ts';
+import { connectToApi, createLocalClient, findLocalCluster, findRemoteUrl } from '../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
+import { findPsql } from '../sql/find-psql.ts';
 
 export interface PsqlOptions extends CommonCliOptions {
   readonly role: SqlConnectionTarget;
+  readonly builtIn?: boolean;
   readonly args: readonly string[];
 }
 
-/** Directories in which Debian and Homebrew install the binaries of each major version. */
-const VERSIONED_DIRECTORIES = ['/usr/lib/postgresql', '/opt/homebrew/opt', '/usr/local/opt'];
-
+/** Returns psql's exit code: 0 success, 1 fatal error, 2 connection lost, 3 script failed. */
 export async function run(context: CommandContext, options: PsqlOptions): Promise<ExitCode> {
-  const url = new URL(await (await connectToApi(context, options, 'psql')).connectionUrl(options.role));
-  const program = findPsql(context.env);
-  if (program === null)
-    return await (await import('./psql-fallback.ts')).runWithoutPsql(url.href, options.args, context.terminal);
-  // Leave Ctrl-C to psql, which uses it to cancel a statement.
-  context.trapInterrupts();
-  const child = spawn(program, [...options.args], {
-    stdio: 'inherit',
-    env: { ...context.env, ...connectionEnvironment(url) },
-  });
-  return await new Promise<ExitCode>((resolve, reject) => {
-    child.once('error', error =>
-      reject(new UnderstudyError('missing-program', { program, hint: error.message }, { cause: error })),
-    );
-    // Pass on psql's exit code: 0 success, 1 fatal error, 2 connection lost, 3 script failed.
-    child.once('exit', code => resolve((code ?? EXIT_CODES.error) as ExitCode));
-  });
+  const cluster = findRemoteUrl(context, options) ? null : await findLocalCluster(context, options, 'psql');
+  const api = cluster ? createLocalClient(cluster) : await connectToApi(context, options, 'psql');
+  const url = await api.connectionUrl(options.role);
+  const directory = cluster && inspectClusterDirectory(cluster.paths);
+  const marker = directory?.kind === 'ours' ? directory.marker : null;
+  const major = marker?.major ?? (await fetchServerMajor(api));
+  const psql = options.builtIn ? null : await findPsql(marker, major, context.env['PATH'] ?? '');
+  if (psql === null) {
+    const { runSqlClient } = await import('../sql/client.ts');
+    return (await runSqlClient(parseConnectionUrl(url), options.args, context.cwd)) as ExitCode;
+  }
+  if (psql.major < major && context.terminal.errIsTty)
+    context.terminal.err(`psql ${psql.major} is older than PostgreSQL ${major}, so commands such as \\l may fail.\n`);
+  return await runConnectedProgram(context, url, [psql.path, ...options.args]);
 }
 
-/**
- * Returns the connection parameters as libpq environment variables. They are not passed as arguments, because every
- * account on the machine can read a process's arguments. Flags given to psql take precedence over these variables.
- */
-function connectionEnvironment(url: URL): Readonly<Record<string, string>> {
-  return {
-    PGHOST: url.hostname.replaceAll(/[[\]]/g, ''),
-    PGPORT: url.port || '5432',
-    PGUSER: decodeURIComponent(url.username),
-    // Without a password in the URL, psql uses the caller's PGPASSWORD or ~/.pgpass, or prompts.
-    ...(url.password === '' ? {} : { PGPASSWORD: decodeURIComponent(url.password) }),
-    PGDATABASE: decodeURIComponent(url.pathname.slice(1)) || 'postgres',
-  };
-}
-
-/** Looks for psql on PATH, then in the usual installation directories. Returns null if there is none. */
-function findPsql(env: CommandContext['env']): string | null {
-  const name = process.platform === 'win32' ? 'psql.exe' : 'psql';
-  const installed = VERSIONED_DIRECTORIES.filter(existsSync).flatMap(parent =>
-    readdirSync(parent)
-      .sort()
-      .reverse()
-      .map(version => join(parent, version, 'bin')),
-  );
-  const directories = [...(env['PATH'] ?? '').split(delimiter).filter(Boolean), ...installed];
-  return directories.map(directory => join(directory, name)).find(existsSync) ?? null;
+async function fetchServerMajor(api: ApiClient): Promise<number> {
+  return Math.max(0, ...(await api.status()).members.map(({ version = '0' }) => Number.parseInt(version, 10)));
 }

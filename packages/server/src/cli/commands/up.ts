@@ -12,12 +12,17 @@ import { chooseNewClusterDirectory } from '../options/data-dir.ts';
 import { parseRecoveryTargetOption, resolveArchiveUrlOrPath } from '../options/recovery-target.ts';
 import { isServerUrl, parseServerUrl } from '../options/server-url.ts';
 import { loadUpSettings, type UpOptions } from '../options/up.ts';
+import { listInitialDatabaseNotices } from '../up/initial-database-notices.ts';
 
 /**
  * Starts the cluster in this process or in a detached one, first creating the cluster if it does not exist. A cluster
- * that is already running is not restarted.
+ * that is already running is not restarted. `args` is the command line from which `options` came.
  */
-export async function run(context: CommandContext, options: UpOptions): Promise<ExitCode> {
+export async function run(
+  context: CommandContext,
+  options: UpOptions,
+  args: readonly string[] = process.argv.slice(2),
+): Promise<ExitCode> {
   if (options.url !== undefined)
     throw new UnderstudyError('bad-option', {
       option: '--url',
@@ -36,6 +41,9 @@ export async function run(context: CommandContext, options: UpOptions): Promise<
     // was already restored during the first run, so ignore the restore options.
     origin = null;
   }
+  if (!options.background)
+    for (const notice of listInitialDatabaseNotices(loadedSettings, clusterPaths(path), origin !== null, context.env))
+      context.terminal.err(`${notice}\n`);
   if (options.claimArchive && !options.background)
     await (await import('../../provision/restore.ts')).claimClusterArchive(clusterPaths(path));
   const existing = inspectLocalCluster(path);
@@ -50,7 +58,7 @@ export async function run(context: CommandContext, options: UpOptions): Promise<
   }
   if (options.detach) {
     const { startDetached } = await import('../up/detached.ts');
-    return await startDetached(path, context, json, buildSupervisorArgs(options, origin)).catch(
+    return await startDetached(path, context, json, buildSupervisorArgs(args, options, origin)).catch(
       async (error: unknown) => {
         // Another process started the cluster first, so treat the cluster as already running. This can happen when a
         // killed supervisor is restarted automatically at the same moment.
@@ -77,8 +85,12 @@ export async function run(context: CommandContext, options: UpOptions): Promise<
  * Builds the detached supervisor's command line. A relative time such as `10m-ago` is replaced by an absolute time,
  * because the supervisor parses its arguments later, and again after each restart.
  */
-function buildSupervisorArgs(options: UpOptions, origin: DataOrigin | null): readonly string[] {
-  const args = movePasswordToEnvironment(process.argv.slice(2), options);
+function buildSupervisorArgs(
+  ownArgs: readonly string[],
+  options: UpOptions,
+  origin: DataOrigin | null,
+): readonly string[] {
+  const args = movePasswordFlagToEnvironment(movePasswordToEnvironment(ownArgs, options), options);
   const { at } = options;
   if (at === undefined || origin?.kind !== 'archive') return args;
   const absoluteTarget = formatRecoveryTarget(origin.target);
@@ -94,6 +106,13 @@ function movePasswordToEnvironment(args: readonly string[], { from }: UpOptions)
   const { password } = parseServerUrl(from, process.env['PGPASSWORD']);
   if (password !== '') process.env['PGPASSWORD'] = password;
   return args.map(arg => arg.replace(from, removeUrlPassword(from)));
+}
+
+/** Does the same for --password, with UNDERSTUDY_PASSWORD. */
+function movePasswordFlagToEnvironment(args: readonly string[], { password }: UpOptions): readonly string[] {
+  if (password === undefined) return args;
+  process.env['UNDERSTUDY_PASSWORD'] = password;
+  return args.filter((arg, i) => !/^--password(=|$)/.test(arg) && args[i - 1] !== '--password');
 }
 
 /**

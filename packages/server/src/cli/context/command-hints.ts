@@ -37,7 +37,7 @@ export function findDataFlagValue(argv: readonly string[]): string | null {
 }
 
 /** Commands that do not operate on a cluster directory. */
-const COMMANDS_WITHOUT_DATA_FLAG = /^(init|member|proxy|machine|config|completion|backup (list|verify))\b/;
+const COMMANDS_WITHOUT_DATA_FLAG = /^(init|list|member|proxy|machine|config|completion|backup (list|verify))\b/;
 
 /**
  * Formats a command as the user would type it: `status --watch` becomes `npx understudy status --data ./west --watch`.

@@ -2,10 +2,17 @@
 
 import { type LoadedSettings, loadSettings } from '../../settings/load.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
+import { withDockerVariables } from './docker-variables.ts';
 
 export interface UpOptions extends CommonCliOptions {
   readonly port?: string;
   readonly httpPort?: string;
+  readonly memberPort?: string;
+  readonly socketDir?: string;
+  readonly user?: string;
+  readonly password?: string;
+  readonly database?: string;
+  readonly init?: string;
   readonly host?: string;
   readonly httpHost?: string;
   readonly replicas?: string;
@@ -48,6 +55,12 @@ export function loadUpSettings(context: CommandContext, options: UpOptions): Loa
       data,
       port,
       httpPort,
+      memberPort: options.memberPort,
+      socketDir: options.socketDir,
+      user: options.user,
+      password: options.password,
+      database: options.database,
+      init: options.init,
       host,
       httpHost,
       replicas,
@@ -67,7 +80,7 @@ export function loadUpSettings(context: CommandContext, options: UpOptions): Loa
       'tls.key': options.tlsKey,
       'tls.clientCa': options.tlsClientCa,
     },
-    env: context.env,
+    env: withDockerVariables(context),
     cwd: context.cwd,
     command: 'up',
     configPath: options.config ?? null,

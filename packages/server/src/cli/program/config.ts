@@ -45,6 +45,6 @@ export function addExtensionCommands(program: Command, define: DefineCommand): v
     () => import('../commands/extension/add.ts'),
   )
     .argument('<name>', 'as in CREATE EXTENSION, such as vector')
-    .option('--database <name>', 'the database to create it in', 'postgres')
+    .option('--database <name>', 'the database to create it in (default: that of `understudy url`)')
     .option(...DRY_RUN_OPTION);
 }

@@ -23,12 +23,13 @@ export function addInspectionCommands(program: Command, define: DefineCommand): 
   define(
     program,
     'psql',
-    'Open psql on the router. Arguments after -- go to psql.',
+    'Open psql on the router, or a built-in client if there is no psql. Arguments after -- go to psql.',
     () => import('../commands/psql.ts'),
   )
     .addOption(
       new Option('--role <role>', 'who to connect to').choices(['router', 'primary', 'replica']).default('router'),
     )
+    .option('--built-in', 'use the built-in client even if there is a psql')
     .argument('[args...]', "psql's own arguments")
     .allowUnknownOption();
   define(program, 'events', 'Show the events of the cluster, oldest first.', () => import('../commands/events.ts'))
@@ -67,8 +68,8 @@ export function addInspectionCommands(program: Command, define: DefineCommand): 
     () => import('../commands/explain.ts'),
   )
     .argument('<sql>', 'the statement')
-    .option('--database <name>', 'database of the statement (default: postgres)')
-    .option('--role <name>', 'role that sends the statement (default: postgres)');
+    .option('--database <name>', 'database of the statement (default: that of `understudy url`)')
+    .option('--role <name>', 'role that sends the statement (default: that of `understudy url`)');
 }
 
 export function addUtilityCommands(program: Command, define: DefineCommand): void {

@@ -2,14 +2,22 @@
 
 import { CONSISTENCY_LEVELS, MAX_REPLICAS, MIN_REPLICAS, TLS_MODES } from '@understudy/core/cluster';
 import { type Command, Option } from 'commander';
-import { type DefineCommand, DRY_RUN_OPTION, hideRemoteClusterOptions } from './define.ts';
+import { type DefineCommand, DRY_RUN_OPTION, hideClusterSelectionOptions, hideRemoteClusterOptions } from './define.ts';
 
-/** Adds `up`, `switch`, `down` and `destroy`. */
-
-export function addLifecycleCommands(program: Command, define: DefineCommand): void {
-  const up = define(program, 'up', 'Create a cluster, or start the existing one.', () => import('../commands/up.ts'))
+/** Adds the flags that `up` and `run` share. */
+function addSettingOptions(command: Command): Command {
+  return command
     .option('--port <port>', 'port of the router (default: 5432, or the next free one)')
     .option('--http-port <port>', 'port of the HTTP API and the dashboard (default: 8008, or the next free one)')
+    .option('--member-port <port>', 'first port of the PostgreSQL servers (default: 5433)')
+    .option('--socket-dir <dir>', 'directory in which the router also listens on a Unix socket')
+    .option('--user <name>', "the application's role in a new cluster (default: POSTGRES_USER, or postgres)")
+    .option('--password <password>', 'its password (default: POSTGRES_PASSWORD, or a generated one)')
+    .option(
+      '--database <name>',
+      "the application's database in a new cluster (default: POSTGRES_DB, or the role's name)",
+    )
+    .option('--init <dir>', 'directory of .sql and .sql.gz files, or one file, that a new cluster runs once')
     .option('--host <address>', 'address on which the router listens (default: 127.0.0.1)')
     .option('--http-host <address>', 'address on which the HTTP API listens (default: 127.0.0.1)')
     .option('--replicas <count>', `number of replicas, ${MIN_REPLICAS} to ${MAX_REPLICAS} (default: 2)`)
@@ -33,7 +41,14 @@ export function addLifecycleCommands(program: Command, define: DefineCommand): v
       '--tls-client-ca <file>',
       'certificate authorities in PEM format; clients must have a certificate from one of them',
     )
-    .option('--config <file>', 'configuration file (default: understudy.yaml, if there is one)')
+    .option('--config <file>', 'configuration file (default: understudy.yaml, if there is one)');
+}
+
+/** Adds `up`, `run`, `list`, `switch`, `down` and `destroy`. */
+export function addLifecycleCommands(program: Command, define: DefineCommand): void {
+  const up = addSettingOptions(
+    define(program, 'up', 'Create a cluster, or start the existing one.', () => import('../commands/up.ts')),
+  )
     .option(
       '--standby-of <conninfo>',
       'create a standby cluster that follows this cluster, e.g. "host=10.1.0.1,10.1.0.2 port=5433"',
@@ -58,6 +73,17 @@ export function addLifecycleCommands(program: Command, define: DefineCommand): v
     .option('--detach', 'return when the cluster is healthy, and leave it running')
     .addOption(new Option('--background').hideHelp());
   hideRemoteClusterOptions(up);
+  addSettingOptions(
+    define(
+      program,
+      'run',
+      'Run a command with DATABASE_URL set. A cluster that is not running is started, and stopped afterwards.',
+      () => import('../commands/run.ts'),
+    ),
+  ).argument('<command...>', 'the command and its arguments, after --');
+  hideClusterSelectionOptions(
+    define(program, 'list', 'Show your clusters on this machine.', () => import('../commands/list.ts')),
+  );
   hideRemoteClusterOptions(
     define(
       program,

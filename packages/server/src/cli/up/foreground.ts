@@ -1,13 +1,16 @@
 // Runs the supervisor in the current process, for plain `up` and for the background process of `up --detach`.
 
-import type { Settings } from '@understudy/core/cluster';
+import { resolve } from 'node:path';
+import { EXIT_CODES, type Settings } from '@understudy/core/cluster';
 import { removeUrlPassword } from '../../api/redact.ts';
 import { clusterPaths } from '../../cluster-dir/paths.ts';
 import { type ProgressListener } from '../../cluster-dir/progress.ts';
 import { waitForRequestedRestart } from '../../cluster-dir/restart-request.ts';
+import { endClusterProcesses, whenDirectoryDeleted } from '../../node/deleted-directory.ts';
 import { startSupervisor } from '../../node/start-supervisor.ts';
 import { type Supervisor } from '../../node/supervisor.ts';
 import { type DataOrigin } from '../../provision/origin.ts';
+import { DEFAULT_CONFIG_FILE } from '../../settings/file.ts';
 import type { LoadedSettings } from '../../settings/load.ts';
 import { reloadOnSignalOrFileChange } from '../../settings/reloads.ts';
 import { readTraceSettings } from '../../telemetry/settings.ts';
@@ -107,9 +110,14 @@ async function runSupervisorOnce({
     };
     if (interruptSignal.aborted) stopSupervisor();
     else interruptSignal.addEventListener('abort', stopSupervisor, { once: true, signal: runEnded.signal });
+    void whenDirectoryDeleted(clusterPaths(directory), runEnded.signal).then(() => {
+      terminal.err(`${directory} was deleted, so the cluster ends.\n`);
+      // After any other exit code, a detached supervisor might be restarted and create a new cluster.
+      return endClusterProcesses(supervisor.status(), options.isDetachedChild ? EXIT_CODES.ok : EXIT_CODES.error);
+    });
     const stopTracing = await startTracingIfEnabled(supervisor, loadedSettings.settings, context);
     reloadOnSignalOrFileChange(
-      loadedSettings.configPath,
+      loadedSettings.configPath ?? resolve(context.cwd, DEFAULT_CONFIG_FILE),
       runEnded.signal,
       cause => void supervisor.reload(() => options.reloadSettings().settings, cause),
     );

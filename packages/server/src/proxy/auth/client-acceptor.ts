@@ -107,12 +107,18 @@ export class ClientAcceptor {
     this.#pendingLogins.add(socket);
     const timer = setTimeout(() => socket.destroy(), this.#options.loginTimeoutMs);
     try {
-      const peer = { host: normalizeAddress(socket.remoteAddress ?? ''), port: socket.remotePort ?? 0 };
-      const header = this.#options.trustedProxies.some(network => isInNetwork(peer.host, network))
-        ? await readProxyHeader(socket)
-        : { source: null, unreadBytes: Buffer.alloc(0) };
+      // A client of the Unix socket counts as one from the loopback address. As in PostgreSQL, it is not offered TLS.
+      const isUnix = !socket.destroyed && socket.localAddress === undefined;
+      const peer = {
+        host: isUnix ? '127.0.0.1' : normalizeAddress(socket.remoteAddress ?? ''),
+        port: socket.remotePort ?? 0,
+      };
+      const header =
+        !isUnix && this.#options.trustedProxies.some(network => isInNetwork(peer.host, network))
+          ? await readProxyHeader(socket)
+          : { source: null, unreadBytes: Buffer.alloc(0) };
       if (header === null) return CLOSED;
-      const handshake = await performHandshake(socket, this.#tls, header.unreadBytes);
+      const handshake = await performHandshake(socket, isUnix ? null : this.#tls, header.unreadBytes);
       if (handshake.kind !== 'startup') return toAcceptResult(handshake);
       return await this.#login(handshake, header.source ?? peer);
     } catch (error) {

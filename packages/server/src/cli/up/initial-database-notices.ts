@@ -1,0 +1,39 @@
+// Tells the user when `user`, `password`, `database` and `init` have no effect, because they only apply to a new, empty
+// cluster.
+
+import { existsSync } from 'node:fs';
+import { UnderstudyError } from '@understudy/core/cluster';
+import type { ClusterPaths } from '../../cluster-dir/paths.ts';
+import { readSecrets, selectApplicationLogin } from '../../cluster-dir/secrets.ts';
+import { type LoadedSettings, toFlagName } from '../../settings/load.ts';
+import type { CommandContext } from '../context/command-context.ts';
+import { IGNORED_DOCKER_VARIABLES } from '../options/docker-variables.ts';
+
+const LOGIN_KEYS = ['user', 'password', 'database'] as const;
+
+/**
+ * Returns the sentences to print. Throws `bad-option` if one of the flags is combined with data from elsewhere
+ * (`hasOrigin`, or a standby cluster).
+ */
+export function listInitialDatabaseNotices(
+  { settings, sources }: LoadedSettings,
+  paths: ClusterPaths,
+  hasOrigin: boolean,
+  env: CommandContext['env'],
+): readonly string[] {
+  if (existsSync(paths.state)) {
+    const given = LOGIN_KEYS.filter(key => settings[key] !== null);
+    const differing = given.filter(key => settings[key] !== selectApplicationLogin(readSecrets(paths.secrets))[key]);
+    return [
+      ...differing.map(key => `The cluster exists and keeps its ${key}: the given one applies only to a new cluster.`),
+      ...(settings.init === null ? [] : [`The cluster exists, so the SQL in ${settings.init} is not run.`]),
+    ];
+  }
+  if (!hasOrigin && settings.standby.of === null)
+    return IGNORED_DOCKER_VARIABLES.filter(name => env[name]).map(name => `${name} is not supported and is ignored.`);
+  const given = [...LOGIN_KEYS, 'init' as const].filter(key => settings[key] !== null);
+  const flag = given.find(key => sources.get(key) === 'flag');
+  const why = 'a copy has the roles and databases of its source';
+  if (flag !== undefined) throw new UnderstudyError('bad-option', { option: toFlagName(flag), why, command: 'up' });
+  return given.length === 0 ? [] : [`The settings ${given.join(', ')} are not used, because ${why}.`];
+}

@@ -1,0 +1,65 @@
+// Ends a single-machine cluster whose directory was deleted, for example by `git clean`. Its processes would otherwise
+// keep their ports, and no command could find them.
+
+import { readFileSync, watch } from 'node:fs';
+import type { StatusDocument } from '../api/types.ts';
+import { readAdoptedServerFile } from '../cluster-dir/adopted-server.ts';
+import { findLockHolderPid } from '../cluster-dir/lock.ts';
+import type { ClusterPaths } from '../cluster-dir/paths.ts';
+import { errnoOf } from '../postgres/os/errors.ts';
+import { findProcess } from '../postgres/os/processes.ts';
+
+/** The file system's notifications are faster, but they are not available everywhere. */
+const POLL_INTERVAL_MS = 5000;
+
+/**
+ * Resolves when the directory is gone or belongs to a new cluster. Never resolves after `signal` is aborted, or for a
+ * cluster around an adopted server, whose data is elsewhere.
+ */
+export function whenDirectoryDeleted(paths: ClusterPaths, signal: AbortSignal): Promise<void> {
+  const readCreationTime = (): unknown =>
+    (JSON.parse(readFileSync(paths.marker, 'utf8')) as { createdAtMs?: number }).createdAtMs;
+  return new Promise(resolve => {
+    if (readAdoptedServerFile(paths) !== null) return;
+    const createdAtMs = readCreationTime();
+    // One missing file or a read error must not end a cluster, so both the marker and the lock must be lost.
+    const hasLostMarker = (): boolean => {
+      try {
+        return readCreationTime() !== createdAtMs;
+      } catch (error) {
+        return errnoOf(error) === 'ENOENT';
+      }
+    };
+    const check = (): void => {
+      if (hasLostMarker() && findLockHolderPid(paths.lock) !== process.pid) resolve();
+    };
+    const timer = setInterval(check, POLL_INTERVAL_MS).unref();
+    signal.addEventListener('abort', () => clearInterval(timer), { once: true });
+    try {
+      watch(paths.root, { persistent: false, signal }, check).on('error', () => undefined);
+    } catch {
+      // The timer remains.
+    }
+  });
+}
+
+/**
+ * Ends the servers and this process, and with it the child processes. A regular stop would write to the directory,
+ * which may hold another cluster by now. A server whose PID is not known yet ends itself within a minute, when it misses
+ * its postmaster.pid (RecheckDataDirLockFile in miscinit.c).
+ */
+export async function endClusterProcesses({ members }: StatusDocument, exitCode: number): Promise<never> {
+  const servers = await Promise.all(members.map(({ postmasterPid: pid }) => (pid === null ? null : findProcess(pid))));
+  // The agents go first, because they would restart their servers.
+  for (const { agentPid } of members) if (agentPid !== null) sendSignal(agentPid, 'SIGKILL');
+  for (const server of servers) if (server?.command === 'postgres') sendSignal(server.pid, 'SIGQUIT');
+  process.exit(exitCode);
+}
+
+function sendSignal(pid: number, signal: NodeJS.Signals): void {
+  try {
+    process.kill(pid, signal);
+  } catch {
+    // The process has exited.
+  }
+}

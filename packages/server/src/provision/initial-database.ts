@@ -1,0 +1,112 @@
+// Creates a new cluster's first data directory with the application's role and database, and runs the SQL files of the
+// setting `init` in it. This happens before the cluster has a state, so no client sees a half-initialized database.
+
+import { createReadStream, readdirSync, statSync } from 'node:fs';
+import { basename, join, resolve } from 'node:path';
+import { pipeline, type Readable } from 'node:stream';
+import { createGunzip } from 'node:zlib';
+import { type Settings, UnderstudyError } from '@understudy/core/cluster';
+import pg from 'pg';
+import type { ProgressListener } from '../cluster-dir/progress.ts';
+import type { ApplicationLogin } from '../cluster-dir/secrets.ts';
+import { toUserError } from '../cluster-dir/user-errors.ts';
+import { withConnection } from '../postgres/client/connection.ts';
+import type { ServerSpec } from '../postgres/config/spec.ts';
+import { initializeDataDirectory } from '../postgres/datadir/initdb.ts';
+import { withLocalServer } from '../postgres/import/local-server.ts';
+import { createScramVerifier } from '../postgres/instance/managed-roles.ts';
+import { syncTree } from '../postgres/os/files.ts';
+import type { ScriptLogin } from '../postgres/script/connection.ts';
+import { ScriptInput } from '../postgres/script/input.ts';
+import { formatScriptFailure, ScriptSession } from '../postgres/script/session.ts';
+
+const PROGRESS_INTERVAL_MS = 5000;
+
+/** True if the settings ask for more than the default role and an empty default database. */
+export function wantsInitialDatabase({ user, password, database, init }: Settings): boolean {
+  return [user, password, database, init].some(value => value !== null);
+}
+
+/** Returns the files to run, in the order of their names. `init` is a directory or one file. Throws `bad-option`. */
+export function listInitFiles(init: string | null): readonly string[] {
+  if (init === null) return [];
+  try {
+    const path = resolve(init);
+    if (!statSync(path).isDirectory()) return [path];
+    const names = readdirSync(path).filter(name => !name.startsWith('.'));
+    // Docker's image would run these, so skipping them would silently leave the database incomplete.
+    const unsupported = names.find(name => /\.(sh|sql\.(xz|zst))$/.test(name));
+    if (unsupported !== undefined) throw new Error(`${unsupported} cannot be run, only .sql and .sql.gz files`);
+    const sqlNames = names.filter(name => /\.sql(\.gz)?$/.test(name)).sort();
+    if (sqlNames.length === 0) throw new Error(`${path} has no .sql or .sql.gz file`);
+    return sqlNames.map(name => join(path, name));
+  } catch (error) {
+    throw new UnderstudyError('bad-option', { option: '--init', why: (error as Error).message, command: 'up' });
+  }
+}
+
+/** Leaves the member's server shut down and its files synced. Throws `init-failed` or another UnderstudyError. */
+export async function createInitialDatabase(
+  spec: ServerSpec,
+  login: ApplicationLogin,
+  files: readonly string[],
+  { progress, signal = new AbortController().signal }: { progress: ProgressListener; signal?: AbortSignal },
+): Promise<void> {
+  const runStep = async (message: string, work: () => Promise<unknown>): Promise<void> => {
+    const report = (state: 'begin' | 'progress' | 'done'): void =>
+      progress({ kind: 'step', step: 'initdb', state, message });
+    report('begin');
+    const timer = setInterval(() => report('progress'), PROGRESS_INTERVAL_MS);
+    await work().finally(() => clearInterval(timer));
+    report('done');
+  };
+  const [user, database] = [pg.escapeIdentifier(login.user), pg.escapeIdentifier(login.database)];
+  const statements = [
+    ...(login.user === spec.credentials.superuserRole
+      ? []
+      : [`CREATE ROLE ${user} SUPERUSER LOGIN PASSWORD '${createScramVerifier(login.password)}'`]),
+    ...(login.database === 'postgres' ? [] : [`CREATE DATABASE ${database} OWNER ${user}`]),
+  ];
+  try {
+    await runStep(`creating the database ${login.database}`, () => initializeDataDirectory({ ...spec, signal }));
+    await withLocalServer(spec, [], signal, async (endpoint, stopSignal) => {
+      await withConnection({ ...endpoint, protocol: 'sql' }, { timeoutMs: null, signal: stopSignal }, async server => {
+        for (const statement of statements) await server.query(statement);
+      });
+      for (const file of files)
+        await runStep(`running ${basename(file)}`, () =>
+          runInitFile(file, { host: endpoint.host, port: endpoint.port, ...login }, stopSignal),
+        );
+    });
+    await syncTree(spec.paths.dataDirectory);
+    signal.throwIfAborted();
+  } catch (error) {
+    throw error instanceof UnderstudyError ? error : toUserError(error, {});
+  }
+}
+
+/** Each file gets a session of its own, because a dump changes settings such as search_path. */
+async function runInitFile(file: string, login: ScriptLogin, signal: AbortSignal): Promise<void> {
+  signal.throwIfAborted();
+  const source = createReadStream(file, { signal });
+  const stream: Readable = file.endsWith('.gz') ? pipeline(source, createGunzip(), () => undefined) : source;
+  // The reader gets the stream's error, even if it occurs before the first read.
+  stream.on('error', () => undefined);
+  const input = new ScriptInput(stream);
+  let session: ScriptSession | undefined;
+  const close = (): void => session?.connection.close();
+  signal.addEventListener('abort', close);
+  try {
+    session = await ScriptSession.open(login, { onResult() {}, onCopyData() {}, onNotice() {} });
+    await session.runScript(input, error => {
+      throw error;
+    });
+    if (session.connection.isInTransaction) throw new Error('the file ends in a transaction that is not committed');
+  } catch (error) {
+    throw new UnderstudyError('init-failed', { file, line: input.lineNumber, why: formatScriptFailure(error) });
+  } finally {
+    signal.removeEventListener('abort', close);
+    close();
+    stream.destroy();
+  }
+}

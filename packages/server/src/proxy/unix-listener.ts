@@ -1,0 +1,33 @@
+// The router's Unix socket, which has the name that PostgreSQL's clients expect for the router's port.
+
+import { once } from 'node:events';
+import { mkdirSync, rmSync } from 'node:fs';
+import { connect, createServer, type Server, type Socket } from 'node:net';
+import { resolve } from 'node:path';
+import { socketPath } from '../postgres/client/unix-socket.ts';
+
+/** Like PostgreSQL's, the socket is open to all accounts that may enter the directory. Rejects if it is in use. */
+export async function listenOnUnixSocket(
+  directory: string,
+  port: number,
+  onConnection: (socket: Socket) => void,
+): Promise<Server> {
+  const path = socketPath(resolve(directory), port);
+  if (path === null) throw new Error(`the path ${resolve(directory)} is too long for a Unix socket`);
+  mkdirSync(directory, { recursive: true });
+  if (await isLeftOver(path)) rmSync(path, { force: true });
+  const server = createServer({ pauseOnConnect: true }, onConnection);
+  await once(server.listen({ path, backlog: 1024, readableAll: true, writableAll: true }), 'listening');
+  return server;
+}
+
+/** A router that was killed leaves a socket file on which nobody listens. */
+async function isLeftOver(path: string): Promise<boolean> {
+  const probe = connect(path);
+  return await once(probe, 'connect')
+    .then(
+      () => false,
+      (error: NodeJS.ErrnoException) => error.code === 'ECONNREFUSED',
+    )
+    .finally(() => probe.destroy());
+}
