@@ -25,8 +25,8 @@ test('secrets are read back, readable by their owner only, whatever the umask is
 test('each secret is long, unique and URL-safe', () => {
   const path = join(testDirectory(), 'secrets.json');
   const generated = (): readonly string[] => {
-    const { superuserRole: _, ...secrets } = createSecrets(path);
-    return Object.values(secrets);
+    const { superuser, replication, router, token } = createSecrets(path);
+    return [superuser, replication, router, token];
   };
   const all = [...generated(), ...generated()];
   expect(new Set(all).size).toBe(8);

@@ -50,7 +50,7 @@ export function renderStatus(status: StatusDocument, { columns, colors, warnings
     colors.dim(titles),
     ...rows,
     '',
-    ...renderReads(status.reads, columns, colors),
+    ...(status.members.length > 1 ? renderReads(status.reads, columns, colors) : []),
     ...termDurabilityAndTrafficLines(status, columns),
     ...endpointAndStorageRows(status).map(([name, location]) => `${colors.dim(name.padEnd(10))}${location}`),
   ];
