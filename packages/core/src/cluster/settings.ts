@@ -5,7 +5,9 @@ import type { LogLevel } from './event-levels.ts';
 import type { FailoverConfig, FailoverProfile } from './failover-config.ts';
 import type { PostgresSettings } from './postgres-settings.ts';
 
-/** The allowed range for the number of replicas that `understudy up` creates. Without a replica there is no failover. */
+/**
+ * The allowed range for the number of replicas that `understudy up` creates. Without a replica there is no failover.
+ */
 export const MIN_REPLICAS = 0;
 export const MAX_REPLICAS = 15;
 

@@ -54,8 +54,8 @@ export function listRegisteredClusters(): readonly RegisteredCluster[] {
 /** Returns the ports of all other clusters, except those that the cluster in `directory` has registered as well. */
 export function listPortsOfOtherClusters(directory: string): ReadonlySet<number> {
   const [clusters, realPath] = [listRegisteredClusters(), toRealPath(directory)];
-  const ownPorts = clusters.filter(cluster => cluster.directory === realPath).flatMap(listPorts);
-  return new Set(clusters.flatMap(listPorts).filter(port => !ownPorts.includes(port)));
+  const ownPorts = new Set(clusters.filter(cluster => cluster.directory === realPath).flatMap(listPorts));
+  return new Set(clusters.flatMap(listPorts).filter(port => !ownPorts.has(port)));
 }
 
 /**

@@ -45,8 +45,8 @@ export function whenDirectoryDeleted(paths: ClusterPaths, signal: AbortSignal): 
 
 /**
  * Ends the servers and this process, and with it the child processes. A regular stop would write to the directory,
- * which may hold another cluster by now. A server whose PID is not known yet ends itself within a minute, when it misses
- * its postmaster.pid (RecheckDataDirLockFile in miscinit.c).
+ * which may hold another cluster by now. A server whose PID is not known yet ends itself within a minute, when it
+ * misses its postmaster.pid (RecheckDataDirLockFile in miscinit.c).
  */
 export async function endClusterProcesses({ members }: StatusDocument, exitCode: number): Promise<never> {
   const servers = await Promise.all(members.map(({ postmasterPid: pid }) => (pid === null ? null : findProcess(pid))));

@@ -43,8 +43,8 @@ export class ConnectionUrls {
   }
 
   /**
-   * Like `applicationUrl`, but omits the password if a DBA has changed it. If `role` is `agent`, returns instead the URL
-   * with which the agent logs in to the primary. Throws `no-such-role`.
+   * Like `applicationUrl`, but omits the password if a DBA has changed it. If `role` is `agent`, returns instead the
+   * URL with which the agent logs in to the primary. Throws `no-such-role`.
    */
   async verifiedUrl(role: ConnectionUrlRole): Promise<string> {
     if (role === 'agent') {

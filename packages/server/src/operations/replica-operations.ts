@@ -13,8 +13,8 @@ import { type AddMemberOptions, createMemberSpec, nextMemberId } from '../cluste
 import { MAX_STATE_UPDATE_ATTEMPTS, type OperationContext } from './context.ts';
 
 /**
- * Where new members run. With `here` they run on this machine and get their port from `claimPort`, which avoids `usedPorts`. With `elsewhere`
- * they run on other machines, where an operator must start them.
+ * Where new members run. With `here` they run on this machine and get their port from `claimPort`, which avoids
+ * `usedPorts`. With `elsewhere` they run on other machines, where an operator must start them.
  */
 export type MemberPlacement =
   | { readonly where: 'here'; readonly claimPort: (usedPorts: readonly number[]) => Promise<number> }

@@ -86,8 +86,8 @@ async function canKeepPort(
 
 /**
  * Chooses the ports of the router and the HTTP API. An explicitly configured port must be free and not one of
- * `memberPorts`, or `port-taken` is thrown. Any other port is the first free one outside `foreignPorts`, counting up from
- * the port of the previous run, or from the default on the first run.
+ * `memberPorts`, or `port-taken` is thrown. Any other port is the first free one outside `foreignPorts`, counting up
+ * from the port of the previous run, or from the default on the first run.
  */
 export async function chooseClusterPorts(
   { settings, sources }: LoadedSettings,

@@ -40,14 +40,16 @@ function flatten(settings: Settings): ReadonlyMap<string, unknown> {
 }
 
 /** The settings that only the creation of a cluster reads. */
-const CREATION_KEYS: readonly string[] = ['replicas', 'user', 'password', 'database', 'init', 'locale'];
+const CREATION_KEYS: ReadonlySet<string> = new Set(['replicas', 'user', 'password', 'database', 'init', 'locale']);
 
-/** Names the settings in `file` that a process which started with `running` does not use. Returns null if there is none. */
+/**
+ * Names the settings in `file` that a process which started with `running` does not use. Returns null if there is none.
+ */
 export function describeUnappliedSettings(running: Settings, current: Settings, file: string): string | null {
   const { needRestart } = diffSettings(running, current);
   const groups = [
-    ['a new start of Understudy', needRestart.filter(key => !CREATION_KEYS.includes(key))],
-    ['a new cluster', needRestart.filter(key => CREATION_KEYS.includes(key))],
+    ['a new start of Understudy', needRestart.filter(key => !CREATION_KEYS.has(key))],
+    ['a new cluster', needRestart.filter(key => CREATION_KEYS.has(key))],
   ] as const;
   const parts = groups.flatMap(([need, keys]) =>
     keys.length === 0 ? [] : [`only ${need} applies ${keys.join(', ')}`],

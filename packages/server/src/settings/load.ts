@@ -47,7 +47,9 @@ export function loadSettings(input: SettingsInput, file: ConfigFile | null = rea
   return { settings: result.settings, sources, configPath: file?.path ?? null };
 }
 
-/** Reads the file that the flag or the environment names, or else the default file if it exists. Throws `bad-config`. */
+/**
+ * Reads the file that the flag or the environment names, or else the default file if it exists. Throws `bad-config`.
+ */
 export function readSettingsFile({ cwd, configPath, env }: SettingsInput): ConfigFile | null {
   return readConfigFile(cwd, configPath ?? (env['UNDERSTUDY_CONFIG'] || null));
 }

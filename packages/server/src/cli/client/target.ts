@@ -33,8 +33,8 @@ export function inspectLocalCluster(directory: string): LocalCluster {
 
 /**
  * Inspects the cluster directory that is set by --data, the environment or the configuration file. If none of them sets
- * a directory, inspects the default one. A file that was changed or broken after `up` does not hide the cluster that was
- * started from the working directory, except from `destroy` and `restore`, which must not guess.
+ * a directory, inspects the default one. A file that was changed or broken after `up` does not hide the cluster that
+ * was started from the working directory, except from `destroy` and `restore`, which must not guess.
  */
 export async function findLocalCluster(
   context: CommandContext,
