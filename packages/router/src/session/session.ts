@@ -344,14 +344,12 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
   #dispatchHead(): boolean {
     const { queue } = this.#components;
     const request = queue.head ?? queueReplayTrigger(this.#components);
-    // Start no new request while the client is not reading its responses.
-    if (
-      request === undefined ||
-      this.#multiplexedReader.isInFlight ||
-      this.#sharedReader.isWaiting ||
-      (request.progress.sentMessageCount === 0 && this.#socket.writableNeedDrain)
-    )
+    if (request === undefined || this.#multiplexedReader.isInFlight || this.#sharedReader.isWaiting) return false;
+    // Start no new request while the client is not reading its responses. Other clients must not wait for that.
+    if (request.progress.sentMessageCount === 0 && this.#socket.writableNeedDrain) {
+      if (request === this.#sharedReader.leadingRequest) this.#sharedReader.abandon();
       return false;
+    }
     if (request.messages.length === 0 || (request.progress.sentMessageCount === 0 && this.#mustYieldConnection()))
       return false;
     const { lostConnectionCount } = this.#outcomeHandler;

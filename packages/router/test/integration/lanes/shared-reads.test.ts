@@ -1,7 +1,9 @@
+import { Socket } from 'node:net';
+import { Duplex } from 'node:stream';
 import { setImmediate } from 'node:timers/promises';
 import { frontend } from '@understudy/wire';
 import pg from 'pg';
-import { afterAll, afterEach, beforeAll, expect, test, vi } from 'vitest';
+import { afterAll, afterEach, beforeAll, expect, onTestFinished, test, vi } from 'vitest';
 import { Crowd } from '../../../../../test/consistency/crowd.ts';
 import { WorkloadStats } from '../../../../../test/consistency/tally.ts';
 import { CREDENTIALS, eventually } from '../../../../../test/support/postgres-fixture.ts';
@@ -15,6 +17,7 @@ import {
 } from '../../../../../test/support/proxy-fixture.ts';
 import { formatWireMessage, WireClient } from '../../../../../test/support/wire-client.ts';
 import { type SharedRead, SharedReads } from '../../../src/lanes/shared-reads.ts';
+import { SharedReader } from '../../../src/session/shared-read.ts';
 
 const CLIENT_COUNT = 8;
 const SLOW = '(SELECT count(*) FROM generate_series(1, 50000))';
@@ -147,6 +150,36 @@ test.each(['leader', 'follower'] as const)('a cancel fails only the read of its 
   await locker.query('ROLLBACK');
   for (const reader of readers) expect((await reader.untilReady()).map(({ type }) => type).join('')).toBe('TDCZ');
   await Promise.all([cancelled!, ...readers].map(reader => reader.end()));
+});
+
+test('a leader whose client has stopped reading does not hold up its followers', async () => {
+  // The router's socket to the first leader with followers reports a full buffer.
+  let slowPort: number | undefined;
+  let fullSocket: Socket | undefined;
+  const { lead } = SharedReader.prototype;
+  vi.spyOn(SharedReader.prototype, 'lead').mockImplementation(function (this: SharedReader, read) {
+    if (read.followers.length > 0) slowPort ??= Number(read.request.messages[0]!.statement!.clientName);
+    lead.call(this, read);
+  });
+  Object.defineProperty(Socket.prototype, 'writableNeedDrain', {
+    configurable: true,
+    get(this: Socket): boolean {
+      if (slowPort !== undefined && this.remotePort === slowPort) fullSocket = this;
+      return this === fullSocket || Reflect.get(Duplex.prototype, 'writableNeedDrain', this);
+    },
+  });
+  let finishedCount = 0;
+  const reading = clients.map(async client => {
+    const name = String((client.connection.stream as Socket).localPort);
+    while (slowPort === undefined) await client.query({ name, text: `SELECT 8, ${SLOW}` });
+    finishedCount += 1;
+  });
+  onTestFinished(async () => {
+    Reflect.deleteProperty(Socket.prototype, 'writableNeedDrain');
+    fullSocket?.emit('drain');
+    await Promise.all(reading);
+  });
+  await eventually(async () => finishedCount === CLIENT_COUNT - 1, 'the other clients have their answers');
 });
 
 /** Runs the consistency checker's crowd until `isDone`, and returns what it has found. */
