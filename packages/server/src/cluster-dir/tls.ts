@@ -1,5 +1,6 @@
 // Loads or generates the TLS certificate that the router presents to clients.
 
+import { X509Certificate } from 'node:crypto';
 import { chmodSync, existsSync, mkdirSync, readFileSync } from 'node:fs';
 import { hostname, networkInterfaces } from 'node:os';
 import { join } from 'node:path';
@@ -64,6 +65,19 @@ export async function loadRouterTls(
 /** Returns the paths of the certificates that `loadRouterTls` uses. The files might not exist if TLS is off. */
 export function listRouterCertificatePaths({ tls }: Settings, directory: string): readonly string[] {
   return [tls.cert ?? join(directory, 'server.crt'), ...(tls.clientCa === null ? [] : [tls.clientCa])];
+}
+
+/** True if an authority in the PEM text `pem` is in `otherPem` too, or was issued by an authority in `otherPem`. */
+export function hasOverlappingAuthority(pem: string, otherPem: string): boolean {
+  const others = parseCertificates(otherPem);
+  return parseCertificates(pem).some(own =>
+    others.some(({ publicKey }) => own.publicKey.equals(publicKey) || own.verify(publicKey)),
+  );
+}
+
+function parseCertificates(pem: string): readonly X509Certificate[] {
+  const blocks = pem.match(/-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g) ?? [];
+  return blocks.map(block => new X509Certificate(block));
 }
 
 function readPem(path: string): string {

@@ -1,14 +1,15 @@
 // Maps the cluster's settings to the options of the proxy.
 
-import type { Settings } from '@understudy/core/cluster';
+import { type Settings, UnderstudyError } from '@understudy/core/cluster';
 import type { BackendTlsCredentials } from '@understudy/router';
+import { hasOverlappingAuthority } from '../cluster-dir/tls.ts';
 import { AGENT_DATABASE, ROUTER_ROLE } from '../postgres/client/credentials.ts';
 import type { ClientTlsOptions } from '../proxy/auth/client-tls.ts';
 import { DEFAULT_PROXY_OPTIONS, type ProxyOptions } from '../proxy/options.ts';
 
 /**
  * Builds the proxy's options. `tls` applies to client connections, and `serverTls` to connections to the servers. Null
- * means that those connections are not encrypted.
+ * means that those connections are not encrypted. Throws `bad-config`.
  */
 export function buildProxyOptions(
   settings: Settings,
@@ -17,6 +18,12 @@ export function buildProxyOptions(
   tls: ClientTlsOptions | null,
   serverTls: BackendTlsCredentials | null,
 ): ProxyOptions {
+  // Members admit a machine's certificate without a password where an access rule has the method `cert`.
+  if (tls?.clientCa && serverTls && hasOverlappingAuthority(tls.clientCa, serverTls.ca))
+    throw new UnderstudyError('bad-config', {
+      path: 'of the router',
+      why: 'tls.clientCa must be independent of the authority in machineTls, because the members would accept the certificate of a client as that of a router',
+    });
   return {
     ...DEFAULT_PROXY_OPTIONS,
     host: settings.host,

@@ -5,7 +5,9 @@ import { join } from 'node:path';
 import type { Settings } from '@understudy/core/cluster';
 import { parseSettings } from '@understudy/core/schemas';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
+import { createCertificateAuthority } from '../../src/certificates/authority.ts';
 import { loadRouterTls } from '../../src/cluster-dir/tls.ts';
+import { buildProxyOptions } from '../../src/node/proxy-options.ts';
 
 describe("the router's certificate", () => {
   let directory: string;
@@ -46,6 +48,16 @@ describe("the router's certificate", () => {
     const renamed = await material({ host: '192.0.2.7', tls: { mode: 'on' } });
     expect(new X509Certificate(renamed?.cert ?? '').verify(authority.publicKey)).toBe(true);
     expect(new X509Certificate(renamed?.cert ?? '').checkIP('192.0.2.7')).toBe('192.0.2.7');
+  });
+
+  test("the clients' authority must be independent of the machines' authority", async () => {
+    const tls = (await material({ tls: { mode: 'on' } }))!;
+    const machineTls = { ca: readFileSync(file('ca.crt'), 'utf8'), cert: tls.cert, key: tls.key };
+    const build = (clientCa: string) => () => buildProxyOptions(settings({}), 1, '', { ...tls, clientCa }, machineTls);
+    const { cert: independent } = await createCertificateAuthority('clients', Date.now());
+    expect(build(independent)).not.toThrow();
+    for (const clientCa of [machineTls.ca, `${independent}\n${machineTls.ca}`, tls.cert])
+      expect(build(clientCa)).toThrow('tls.clientCa must be independent');
   });
 
   test('can be configured, and invalid combinations are rejected before startup', async () => {
