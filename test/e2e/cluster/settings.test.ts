@@ -1,4 +1,4 @@
-import { appendFileSync } from 'node:fs';
+import { appendFileSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
@@ -59,6 +59,7 @@ describe("the cluster's PostgreSQL settings", () => {
     [['set', 'work_mem', 'plenty'], 'invalid value for parameter "work_mem"'],
     [['set', 'wrok_mem', '1MB'], 'unrecognized configuration parameter'],
     [['unset', 'wrok_mem'], 'unrecognized configuration parameter'],
+    [['set', 'app.price$', '1'], 'is not the name of a PostgreSQL setting'],
     [['set', 'fsync', 'off'], 'set by Understudy itself'],
     [['set', 'shared_preload_libraries', 'plpgsql, missing'], 'the library missing is not installed on n1'],
   ])('refuse %j', async (args, message) => {
@@ -66,6 +67,19 @@ describe("the cluster's PostgreSQL settings", () => {
     const { code, stderr } = await config(...args);
     expect([code, stderr.replace(/\s+/g, ' ')]).toEqual([2, expect.stringContaining(message)]);
     expect((await config('get')).stdout).toBe(before);
+  });
+
+  it.each([
+    ['work_mem = = 1', 'syntax error'],
+    ['wrok_mem = 1', 'unrecognized configuration parameter'],
+  ])('refuse a change that a member would ignore because of the line %j', async (line, error) => {
+    const file = fileOf('n2', 'user.conf');
+    const text = readFileSync(file, 'utf8');
+    appendFileSync(file, `${line}\n`);
+    const { code, stderr } = await config('set', 'work_mem', '8MB');
+    writeFileSync(file, text);
+    expect(code).toBe(2);
+    expect(stderr.replace(/\s+/g, ' ')).toMatch(new RegExp(`n2 cannot reload .*: ${error} in line .*user.conf`));
   });
 
   it('G14: a replica that would answer differently gets no reads and raises an alarm', async () => {

@@ -84,8 +84,11 @@ export function isManagedSetting(name: string): boolean {
   return Object.hasOwn(MANAGED_SETTINGS, name);
 }
 
-/** Matches a setting's name. The optional part after the dot is for the settings of extensions. */
-const SETTING_NAME_PATTERN = /^[a-z_][a-z0-9_$]{0,62}(\.[a-z_][a-z0-9_$]{0,62})?$/;
+/**
+ * Matches the names that a configuration file can hold (guc-file.l), which are fewer than SET accepts. The optional part
+ * after the dot is for the settings of extensions.
+ */
+const SETTING_NAME_PATTERN = /^[a-z_][a-z0-9_]{0,62}(\.[a-z_][a-z0-9_]{0,62})?$/;
 /** The maximum number of entries in the `postgres:` section. */
 export const MAX_POSTGRES_SETTING_COUNT = 200;
 const MAX_VALUE_LENGTH = 1000;

@@ -96,6 +96,9 @@ export class ClusterSettingsController implements SettingsController {
       const problem = await this.#query(member, async connection => {
         const [missing] = await findMissingLibraries(connection, libraries);
         if (missing !== undefined) return `the library ${missing} is not installed on ${member.id}`;
+        // A reset is always allowed, because it may be the repair.
+        const fileError = Object.keys(values).length > 0 ? await findFileError(connection) : null;
+        if (fileError !== null) return `${member.id} cannot reload its settings until this is repaired: ${fileError}`;
         return (await findUnknownName(connection, newResets)) ?? (await findInvalidValue(connection, values));
       });
       refuse(problem);
@@ -114,6 +117,13 @@ export class ClusterSettingsController implements SettingsController {
 
 function withoutResets(changes: SettingChanges): PostgresSettings {
   return Object.fromEntries(Object.entries(changes).filter((entry): entry is [string, string] => entry[1] !== null));
+}
+
+/** Returns an error for which a reload ignores all configuration files (ProcessConfigFileInternal in guc.c). */
+async function findFileError(connection: Connection): Promise<string | null> {
+  const [rows] = await connection.query(`SELECT format('%s in line %s of %s', error, sourceline, sourcefile) AS message
+    FROM pg_file_settings WHERE error = 'syntax error' OR error LIKE 'unrecognized configuration parameter%'`);
+  return rows?.[0]?.['message'] ?? null;
 }
 
 async function findUnknownName(connection: Connection, names: readonly string[]): Promise<string | null> {
