@@ -2,6 +2,7 @@
 
 import type { ResourceUsageResponse, SettingsResponse, StatusDocument } from '../../api/types.ts';
 import { isLoopback } from '../../cluster-dir/tls.ts';
+import { pluralize } from '../output/plural.ts';
 import { listDifferingSettings } from '../output/settings-view.ts';
 import { type DoctorResult, failedResult, passedResult, warningResult } from './check.ts';
 
@@ -31,7 +32,7 @@ const checkHealth: Check = ({ status, usage }) => {
 const checkMachines: Check = ({ status, usage }) => {
   const machines = new Set(status.members.map(({ host }) => (isLoopback(host) ? 'localhost' : host))).size;
   const etcdNodes = usage?.etcd.filter(({ role }) => role !== 'none').length ?? 0;
-  const message = `${status.members.length} members on ${machines} ${machines === 1 ? 'machine' : 'machines'}, ${etcdNodes} working etcd nodes`;
+  const message = `${pluralize(status.members.length, 'member')} on ${pluralize(machines, 'machine')}, ${pluralize(etcdNodes, 'working etcd node')}`;
   if (machines >= 3 && etcdNodes >= 3) return passedResult('machines', message);
   const action = 'Use three machines, each with a member and an etcd node: see `understudy init --help`.';
   return (machines === 1 || etcdNodes < 3 ? failedResult : warningResult)('machines', message, action);

@@ -2,6 +2,7 @@
 
 import type { ReadStatus } from '../../api/types.ts';
 import type { Colors } from '../context/terminal.ts';
+import { pluralize } from './plural.ts';
 import { wrapText } from './table.ts';
 
 const MAX_REASONS_SHOWN = 3;
@@ -20,7 +21,7 @@ export function renderReads(reads: ReadStatus | undefined, columns: number, colo
     reads.inWriteTransactions === 0 ? '' : `, not counting ${reads.inWriteTransactions} in write transactions`;
   return [
     ...wrapText(
-      `Replicas answered ${percent(reads.onReplicas)} of ${total} reads in the last minute${others}.`,
+      `Replicas answered ${percent(reads.onReplicas)} of ${pluralize(total, 'read')} in the last minute${others}.`,
       columns,
     ),
     ...reads.reasons.slice(0, MAX_REASONS_SHOWN).flatMap(({ reads: count, description, advice, example }) => {

@@ -4,6 +4,7 @@ import type { ArchiveStatus } from '@understudy/core/archive';
 import { EXIT_CODES, type ExitCode, formatBytes, formatDuration } from '@understudy/core/cluster';
 import type { MemberStatus, ResourceWarning, StatusDocument } from '../../api/types.ts';
 import type { Colors } from '../context/terminal.ts';
+import { pluralize } from './plural.ts';
 import { renderReads } from './reads-view.ts';
 import { formatTable, type TableColumn, wrapText } from './table.ts';
 
@@ -243,9 +244,9 @@ function termDurabilityAndTrafficLines(
       ? standbySummaryItems(standby)
       : [formatDurability(durability), durability.protected ? 'protected' : 'NOT PROTECTED']),
     ...(paused ? ['PAUSED'] : []),
-    `${router.clients} clients`,
-    `${reads} reads`,
-    `${router.writes} writes`,
+    pluralize(router.clients, 'client'),
+    pluralize(reads, 'read'),
+    pluralize(router.writes, 'write'),
     `${router.held} held`,
   ];
   const nonBreakingText = items.map(part => part.replaceAll(' ', '\u00a0')).join(' · ');
