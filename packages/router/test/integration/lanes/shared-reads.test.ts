@@ -183,10 +183,14 @@ test('a leader whose client has stopped reading does not hold up its followers',
 });
 
 /** Runs the consistency checker's crowd until `isDone`, and returns what it has found. */
-async function runCrowd(table: string, isDone: (stats: WorkloadStats) => boolean): Promise<WorkloadStats> {
+async function runCrowd(
+  table: string,
+  isDone: (stats: WorkloadStats) => boolean,
+  countedRows = 30_000,
+): Promise<WorkloadStats> {
   const stats = new WorkloadStats();
   const config = { host: '127.0.0.1', port: fixture.port, user: 'postgres', password: CREDENTIALS.superuser };
-  const crowd = new Crowd(table, () => new pg.Client(config), stats, 30_000);
+  const crowd = new Crowd(table, () => new pg.Client(config), stats, countedRows);
   await crowd.prepare();
   const deadlineMs = performance.now() + 60_000;
   await crowd.run(() => isDone(stats) || performance.now() > deadlineMs);
@@ -215,7 +219,8 @@ test('the checker detects a read that joins an execution that has started', asyn
       leader.followers = [...leader.followers, read];
     return outcome;
   });
-  await runCrowd('late', ({ anomalies }) => anomalies.counts.strong.stale > 0);
+  // A commit must begin and end while a read runs, so the reads are long.
+  await runCrowd('late', ({ anomalies }) => anomalies.counts.strong.stale > 0, 300_000);
 });
 
 test('the checker detects a group that ignores the role', async () => {
