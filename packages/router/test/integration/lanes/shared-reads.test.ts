@@ -155,7 +155,7 @@ test.each(['leader', 'follower'] as const)('a cancel fails only the read of its 
 test('a leader whose client has stopped reading does not hold up its followers', async () => {
   // The router's socket to the first leader with followers reports a full buffer.
   let slowPort: number | undefined;
-  let fullSocket: Socket | undefined;
+  const fullSockets = new Set<Socket>();
   const { lead } = SharedReader.prototype;
   vi.spyOn(SharedReader.prototype, 'lead').mockImplementation(function (this: SharedReader, read) {
     if (read.followers.length > 0) slowPort ??= Number(read.request.messages[0]!.statement!.clientName);
@@ -164,8 +164,8 @@ test('a leader whose client has stopped reading does not hold up its followers',
   Object.defineProperty(Socket.prototype, 'writableNeedDrain', {
     configurable: true,
     get(this: Socket): boolean {
-      if (slowPort !== undefined && this.remotePort === slowPort) fullSocket = this;
-      return this === fullSocket || Reflect.get(Duplex.prototype, 'writableNeedDrain', this);
+      if (slowPort !== undefined && this.remotePort === slowPort) fullSockets.add(this);
+      return fullSockets.has(this) || Reflect.get(Duplex.prototype, 'writableNeedDrain', this);
     },
   });
   let finishedCount = 0;
@@ -176,7 +176,7 @@ test('a leader whose client has stopped reading does not hold up its followers',
   });
   onTestFinished(async () => {
     Reflect.deleteProperty(Socket.prototype, 'writableNeedDrain');
-    fullSocket?.emit('drain');
+    for (const socket of fullSockets) socket.emit('drain');
     await Promise.all(reading);
   });
   await eventually(async () => finishedCount === CLIENT_COUNT - 1, 'the other clients have their answers');
