@@ -85,8 +85,8 @@ export function isManagedSetting(name: string): boolean {
 }
 
 /**
- * Matches the names that a configuration file can hold (guc-file.l), which are fewer than SET accepts. The optional part
- * after the dot is for the settings of extensions.
+ * Matches the names that a configuration file can hold (guc-file.l), which are fewer than SET accepts. The optional
+ * part after the dot is for the settings of extensions.
  */
 const SETTING_NAME_PATTERN = /^[a-z_][a-z0-9_]{0,62}(\.[a-z_][a-z0-9_]{0,62})?$/;
 /** The maximum number of entries in the `postgres:` section. */
