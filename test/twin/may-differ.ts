@@ -362,6 +362,13 @@ export const MAY_DIFFER: readonly AllowedDifference[] = [
     allows: null,
   },
   {
+    what: 'A `NO SCROLL` cursor `WITH HOLD` after a function has changed the session',
+    how: 'If a function changes `TimeZone` or a similar setting inside a transaction, the rows keep their earlier text until that transaction ends. The cursor stays open after a `CLOSE ALL` in a function, or in a query string that later fails.',
+    why: 'The [router holds the rows](pooling.md#cursors-that-the-router-holds), and does not see these changes.',
+    isSilent: true,
+    allows: null,
+  },
+  {
     what: 'Describe of a prepared `FETCH`',
     how: 'It may answer that there are no columns where a server gives an error.',
     why: 'The statement may have to be prepared again on another connection.',
