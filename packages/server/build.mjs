@@ -1,6 +1,6 @@
 // Bundles each program, which makes it start faster and use less memory (docs/internals/memory.md). The compiled
 // modules are kept: tests load them, and they run when there is no bundle.
-import { readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { copyFileSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { buildSync } from 'esbuild';
@@ -8,7 +8,7 @@ import { buildSync } from 'esbuild';
 const dist = join(dirname(fileURLToPath(import.meta.url)), 'dist');
 const bundle = join(dist, 'bundle');
 /** The programs that the command starts as processes or threads. */
-const PROGRAMS = ['agent/main', 'proxy/main', 'archive/main', 'proxy/workers/thread'];
+const PROGRAMS = ['agent/main', 'proxy/main', 'archive/main', 'proxy/workers/thread', 'testing/guardian'];
 /**
  * Understudy's own code and the libraries that every process needs. Other libraries are loaded from node_modules on
  * demand.
@@ -53,7 +53,7 @@ ${NAVIGATOR}`,
 // module evaluates all its lazy exports, such as the root certificates of node:tls.
 buildSync({
   ...COMMON,
-  entryPoints: entryPoints(PROGRAMS),
+  entryPoints: entryPoints([...PROGRAMS, 'testing/index']),
   format: 'cjs',
   define: { ...COMMON.define, 'import.meta.url': 'bundleUrl' },
   banner: {
@@ -62,6 +62,8 @@ ${NAVIGATOR}`,
   },
 });
 writeFileSync(join(bundle, 'package.json'), '{ "type": "commonjs" }\n');
+// The bundle of the testing API serves `require`, and needs declarations in that format.
+copyFileSync(join(dist, 'testing/index.d.ts'), join(bundle, 'testing-index.d.ts'));
 
 function entryPoints(programs) {
   return Object.fromEntries(programs.map(program => [program.replaceAll('/', '-'), join(dist, `${program}.js`)]));

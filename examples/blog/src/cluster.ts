@@ -15,6 +15,7 @@ export interface Member {
   readonly postmasterPid: number | null;
   /** The WAL position written (primary) or replayed (replica), in PostgreSQL's text form. Null while it is unknown. */
   readonly replayLsn: string | null;
+  readonly simulatedLagMs?: number;
 }
 
 function parseLsn(lsn: string | null): bigint {
@@ -28,7 +29,6 @@ export class BlogCluster {
   #api = '';
   /** Connection string for the in-process client, which discovers the servers through the cluster's HTTP API. */
   clientUrl = '';
-  password = '';
 
   constructor(data: string) {
     this.#data = data;
@@ -38,7 +38,6 @@ export class BlogCluster {
     const status = JSON.parse(await this.run('up', '--detach', '--json', '--replicas', String(replicas)));
     this.#api = status.endpoints.http;
     const router = new URL((await this.run('url')).trim());
-    this.password = decodeURIComponent(router.password);
     this.clientUrl = `understudy://${router.username}:${router.password}@${new URL(status.endpoints.http).host}${router.pathname}`;
   }
 
@@ -59,6 +58,11 @@ export class BlogCluster {
 
   async addReplica(): Promise<void> {
     await this.run('replica', 'add');
+  }
+
+  /** Makes the replicas replay each commit late, as if they were busy or far away, until the next failover. */
+  async setLag(ms: number): Promise<void> {
+    await this.run('test', 'lag', `${ms}ms`);
   }
 
   /** Simulates a crash by killing the primary's postmaster. Returns the member's name. */

@@ -4,7 +4,6 @@
 import { readFileSync } from 'node:fs';
 import type { Hono } from 'hono';
 import type { BlogCluster, Member } from './cluster.ts';
-import { delayReplay } from './replay-delay.ts';
 import { BlogSite } from './site.ts';
 import { quantile } from './stats.ts';
 import { TrafficGenerator } from './traffic.ts';
@@ -44,7 +43,6 @@ export class Lab {
   readonly #traffic: TrafficGenerator;
   readonly #log: (line: string) => void;
   #level: 'strong' | 'eventual' = 'strong';
-  #replayDelay: { readonly ended: AbortController; readonly done: Promise<void> } | null = null;
   #multiplier = 1;
   #sharedReadCount = 0;
   #members: readonly Member[] = [];
@@ -156,7 +154,7 @@ export class Lab {
       p50Ms: quantile(this.#latenciesMs, 0.5),
       p99Ms: quantile(this.#latenciesMs, 0.99),
       eventual: this.#level === 'eventual',
-      late: this.#replayDelay !== null,
+      late: this.#isLate,
       busy: this.#busy,
     };
   }
@@ -213,18 +211,18 @@ export class Lab {
     this.#addNote(level === 'strong' ? 'Reads are always fresh again' : 'Reads take any replica, fresh or not');
   }
 
+  get #isLate(): boolean {
+    return this.#members.some(member => member.simulatedLagMs !== undefined);
+  }
+
   async #setReplayDelay(isDelayed: boolean): Promise<void> {
-    if (isDelayed === (this.#replayDelay !== null)) return;
-    if (this.#replayDelay === null) {
-      const ended = new AbortController();
-      this.#replayDelay = { ended, done: delayReplay(this.#cluster, ended.signal).catch(() => undefined) };
-      this.#addNote('Replicas are 0.25 s late');
-      return;
+    if (isDelayed === this.#isLate) return;
+    try {
+      await this.#cluster.setLag(isDelayed ? 250 : 0);
+      this.#members = await this.#cluster.members();
+      this.#addNote(isDelayed ? 'Replicas are 0.25 s late' : 'Replicas are in time again');
+    } catch (error) {
+      this.#addNote((error as Error).message);
     }
-    const { ended, done } = this.#replayDelay;
-    this.#replayDelay = null;
-    ended.abort();
-    await done;
-    this.#addNote('Replicas are in time again');
   }
 }

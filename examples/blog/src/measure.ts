@@ -11,7 +11,6 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { parseArgs } from 'node:util';
 import { BlogCluster } from './cluster.ts';
-import { delayReplay } from './replay-delay.ts';
 import { BlogSite } from './site.ts';
 import { formatReadsPerServer, quantile } from './stats.ts';
 import type { TrafficPlan } from './traffic.ts';
@@ -70,12 +69,6 @@ async function measureFailover(cluster: BlogCluster, site: BlogSite): Promise<vo
   );
 }
 
-async function delayReplayFor(cluster: BlogCluster, forMs: number): Promise<void> {
-  const ended = new AbortController();
-  setTimeout(() => ended.abort(), forMs);
-  await delayReplay(cluster, ended.signal);
-}
-
 async function measureFreshness(cluster: BlogCluster): Promise<void> {
   log(
     '\nThe author who publishes and looks (replicas replay late for 200 ms, again and again; every other request is a write)',
@@ -88,7 +81,11 @@ async function measureFreshness(cluster: BlogCluster): Promise<void> {
   for (const [consistency, cookies] of configurations) {
     const site = new BlogSite(cluster.clientUrl, consistency);
     const plan = { visitors: 8, thinkMs: 20, readsPerWrite: 1, cookies };
-    const { stats, before, after, seconds } = await site.run(plan, () => delayReplayFor(cluster, SECONDS * 1000));
+    const { stats, before, after, seconds } = await site.run(plan, async () => {
+      await cluster.setLag(250);
+      await sleep(SECONDS * 1000);
+      await cluster.setLag(0);
+    });
     const { stale, writes, latenciesMs } = stats;
     log(
       `${consistency}, ${cookies ? 'with the cookie' : 'without a cookie'}: ${stale} of ${writes} not seen by their authors; ` +

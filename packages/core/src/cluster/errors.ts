@@ -315,6 +315,16 @@ export const ERROR_CATALOG = {
       'Send the token of the data directory: `Authorization: Bearer TOKEN`; commands find it by --data or in UNDERSTUDY_TOKEN. It is in secrets.json.',
     exit: 'error',
   },
+  'test-action-failed': {
+    message: 'The fault, snapshot or reset was not completed: {why}.',
+    action: 'Remove the cause, and try again. `understudy status` shows the members.',
+    exit: 'error',
+  },
+  'no-snapshot': {
+    message: 'The database {database} has no snapshot to return to. Nothing was changed.',
+    action: 'Run `understudy test snapshot` while the database has the contents that each test should begin with.',
+    exit: 'refused',
+  },
   'bad-request': { message: 'The request is not valid: {why}.', action: 'See /openapi.json.', exit: 'usage' },
   'no-such-path': { message: 'There is nothing at {path}.', action: 'See /openapi.json.', exit: 'usage' },
   'cross-site': {

@@ -39,6 +39,8 @@ export interface MemberSpec {
   readonly readWeight: number;
   /** A `leaving` member is removed from the set of synchronous standbys and then stopped permanently. */
   readonly lifecycle: 'member' | 'leaving';
+  /** Replication lag that a test has asked for in this term. See simulated-lag.ts. */
+  readonly simulatedLag?: { readonly term: number; readonly delayMs: number } | undefined;
 }
 
 /** The maximum apply delay, one week. A delayed replica keeps all WAL that it has not replayed yet on its disk. */

@@ -111,6 +111,9 @@ const schema = z.looseObject({
         zone: z.string().nullable(),
         readWeight: z.number().min(0).max(1000),
         lifecycle: z.enum(['member', 'leaving']),
+        simulatedLag: z
+          .looseObject({ term: z.number().int(), delayMs: z.number().int().min(1).max(MAX_APPLY_DELAY_MS) })
+          .optional(),
       }),
     )
     .refine(

@@ -33,6 +33,7 @@ import { AccessRulesSync } from './maintenance/access-sync.ts';
 import { LogAndSlotHousekeeping } from './maintenance/housekeeping.ts';
 import { isOnlyMemberOnHost, ServerMaintenance } from './maintenance/maintenance.ts';
 import { ClusterSettingsSync } from './maintenance/settings-sync.ts';
+import { SimulatedLagSync } from './maintenance/simulated-lag-sync.ts';
 import type { AgentOptions } from './messages.ts';
 import { IdleModeDetector } from './monitoring/idle-mode.ts';
 import { PeerReachabilityProbe } from './monitoring/peer-probe.ts';
@@ -98,6 +99,7 @@ export class Agent {
   readonly #settingsMonitor: SettingsMonitor;
   readonly #settingsSync: ClusterSettingsSync;
   readonly #accessSync: AccessRulesSync;
+  readonly #lagSync: SimulatedLagSync;
   readonly #peerProbe: PeerReachabilityProbe;
   readonly #sourceMonitor: SourceClusterMonitor;
   readonly #storeClient: AgentStoreClient;
@@ -137,6 +139,9 @@ export class Agent {
       onError: error => emit('decision', `The cluster's settings could not be applied: ${error.message}`),
     });
     this.#accessSync = new AccessRulesSync(deps.server, () => this.#wakeup.notify());
+    this.#lagSync = new SimulatedLagSync(deps.server, error =>
+      this.#emit('decision', `The simulated lag could not be changed: ${error.message}`),
+    );
     this.#peerProbe = new PeerReachabilityProbe(options.failover, () => this.#wakeup.notify());
     this.#sourceMonitor = new SourceClusterMonitor(
       options.member,
@@ -364,6 +369,7 @@ export class Agent {
     this.#updateIdleMode(now);
     this.#storeClient.publishReport(report, now, this.#extraIdleWaitMs());
     if (this.#storeClient.state) this.#accessSync.sync(this.#storeClient.state, report);
+    if (this.#storeClient.state) this.#lagSync.sync(this.#storeClient.state, report);
     const settingsProposal = this.#storeClient.state && this.#settingsSync.sync(this.#storeClient.state, report);
     if (report.server.kind === 'primary' || report.server.kind === 'replica')
       this.#settingsMonitor

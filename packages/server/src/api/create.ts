@@ -18,6 +18,7 @@ import { eventsQuerySchema, type PlanQueryParameters, planQuerySchema } from './
 import { isBearerToken, isLoopback, rejectCrossSiteRequests, rejectDnsRebinding, requireToken } from './security.ts';
 import { addSettingsRoutes } from './settings.ts';
 import { createStatementSampleStream } from './statements.ts';
+import { addTestingRoutes } from './testing.ts';
 import { addTopologyRoute } from './topology.ts';
 import { addTourRoutes } from './tour.ts';
 import type { OperationPlanResponse, StatusDocument } from './types.ts';
@@ -64,6 +65,7 @@ export function createApi(facade: ClusterFacade, options: ApiOptions): Hono {
   addSettingsRoutes(app, facade);
   addExtensionRoutes(app, facade);
   addAccessRoutes(app, facade);
+  addTestingRoutes(app, facade);
   addTourRoutes(app, facade);
   addDashboardRoutes(app, facade, options.dashboardDirectory, guardedPaths.length > 0);
   return app;

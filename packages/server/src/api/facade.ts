@@ -71,6 +71,7 @@ export interface ClusterFacade {
   readonly settings: SettingsController;
   readonly access: AccessController;
   readonly extensions: ExtensionsController;
+  readonly testing: TestingController;
   /** The bearer token that operations require. */
   readonly token: string;
   /**
@@ -113,6 +114,17 @@ export interface SettingsController {
   read(): Promise<SettingsResponse>;
   /** Waits up to `timeoutMs` until every running server has reloaded. Throws `bad-setting` and `timed-out`. */
   change(changes: SettingChanges, isDryRun: boolean, timeoutMs: number): Promise<OperationResult>;
+}
+
+/** A fault or another step of an application's test. Without `member`, a lag applies to all replicas. */
+export type TestAction =
+  | { readonly kind: 'lag'; readonly delayMs: number; readonly member?: MemberId | undefined }
+  | { readonly kind: 'switchover'; readonly member?: MemberId | undefined }
+  | { readonly kind: 'kill-primary' | 'snapshot' | 'reset' };
+
+export interface TestingController {
+  /** Resolves when the action's effect is complete. `timeoutMs` limits each wait. Throws `UnderstudyError`. */
+  perform(action: TestAction, timeoutMs: number): Promise<OperationResult>;
 }
 
 export interface AddExtensionRequest {

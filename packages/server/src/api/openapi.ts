@@ -8,6 +8,7 @@ import { API_OPERATIONS } from './operations.ts';
 import { PLANNABLE_OPERATIONS } from './request-schemas.ts';
 import * as schemas from './schemas.ts';
 import { settingsChangeSchema } from './settings.ts';
+import { testActionSchema } from './testing.ts';
 
 type Json = Readonly<Record<string, unknown>>;
 
@@ -252,6 +253,14 @@ function operationPaths(): Json {
         summary: 'Replace the access rules of all routers and members.',
         security,
         requestBody: { required: true, content: { 'application/json': { schema: jsonSchema(accessChangeSchema) } } },
+        responses: { 200: jsonResponse('OperationResult', 'Done.'), default: ERROR_RESPONSE },
+      },
+    },
+    '/test': {
+      post: {
+        summary: "Inject a fault, or save or restore a snapshot of the application's database.",
+        security,
+        requestBody: { required: true, content: { 'application/json': { schema: jsonSchema(testActionSchema) } } },
         responses: { 200: jsonResponse('OperationResult', 'Done.'), default: ERROR_RESPONSE },
       },
     },

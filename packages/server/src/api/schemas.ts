@@ -87,6 +87,7 @@ const member = z.strictObject({
   installedVersion: z.string().optional(),
   pendingRestart: z.array(z.string()).optional(),
   applyDelayMs: applyDelayMsSchema.optional(),
+  simulatedLagMs: applyDelayMsSchema.optional(),
   cascade: z.strictObject({ upstream: memberIdSchema, from: memberIdSchema.nullable() }).optional(),
   standbyLeader: z.literal(true).optional(),
   inCohort: z.boolean(),

@@ -154,6 +154,8 @@ export interface MemberStatus {
   readonly pendingRestart?: readonly string[] | undefined;
   /** The configured apply delay. Present only for a delayed replica. */
   readonly applyDelayMs?: number | undefined;
+  /** Present while a test makes this replica replay each commit this many milliseconds late. */
+  readonly simulatedLagMs?: number | undefined;
   /**
    * Present only for a cascading replica. `upstream` is the member that the replica is configured to stream from.
    * `from` is the member that it streams from now, or null if it is not streaming.

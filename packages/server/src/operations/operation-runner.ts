@@ -52,6 +52,7 @@ import {
 import { RollingRestart } from './rolling-restart.ts';
 import { demoteToStandbyCluster, promoteStandbyCluster, waitForPromotionVerdict } from './standby-operations.ts';
 import { readStatementStatistics } from './statement-statistics.ts';
+import { TestActionRunner } from './test-actions.ts';
 
 export interface OperationRunnerDeps extends OperationContextDeps {
   readonly secrets: () => ClusterSecrets;
@@ -88,6 +89,7 @@ export class OperationRunner implements ClusterFacade {
   readonly settings: ClusterSettingsController;
   readonly access: ClusterAccessController;
   readonly extensions: ExtensionsController;
+  readonly testing: TestActionRunner;
   readonly #adoptedServer: AdoptedServer | null;
   readonly #paths: ClusterPaths;
   readonly #deps: OperationRunnerDeps;
@@ -147,6 +149,13 @@ export class OperationRunner implements ClusterFacade {
       statementStatistics: (order, limit) =>
         readStatementStatistics(this.status().members, member => this.#urls.memberEndpoint(member), order, limit),
     };
+    this.testing = new TestActionRunner({
+      context: this.#context,
+      urls: this.#urls,
+      facade: this,
+      major: () => deps.major,
+      isLocal: deps.memberPlacement.where === 'here' && this.#adoptedServer === null,
+    });
     this.tour = new Tour(this, deps.memberPlacement.where);
   }
 

@@ -8,6 +8,7 @@ import {
   type ClusterState,
   formatDuration,
   formatLsn,
+  getSimulatedLagMs,
   type Lsn,
   lagBytes,
   type MemberId,
@@ -224,6 +225,7 @@ function buildMemberStatus(inputs: StatusInputs, spec: MemberSpec, primaryId: Me
   const isUnreachable =
     !latest || latest.hasAgentExited || latest.ageMs > inputs.unreachableAfterMs + (latest.report.restMs ?? 0);
   const lag = computeLag(inputs, spec.id, server);
+  const simulatedLagMs = getSimulatedLagMs(inputs.state, spec.id);
   const stages = isUnreachable || server?.kind !== 'replica' ? null : computeLagStages(inputs, spec.id);
   return {
     id: spec.id,
@@ -244,6 +246,7 @@ function buildMemberStatus(inputs: StatusInputs, spec: MemberSpec, primaryId: Me
     ...(server?.kind === 'replica' && server.replayPaused ? { replayPaused: true as const } : {}),
     ...buildVersionAndPendingRestart(latest?.report),
     ...(spec.applyDelayMs > 0 ? { applyDelayMs: spec.applyDelayMs } : {}),
+    ...(simulatedLagMs > 0 ? { simulatedLagMs } : {}),
     ...(spec.follows !== null && spec.id !== primaryId && !inputs.state.standby
       ? { cascade: { upstream: spec.follows, from: isUnreachable ? null : findUpstreamMember(inputs, server) } }
       : {}),

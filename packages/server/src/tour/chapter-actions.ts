@@ -1,7 +1,7 @@
 // The actions of the tour's chapters. Each action runs an experiment on the live cluster and reports its measurements.
 // The chapters' texts are in chapter-texts.ts.
 
-import { formatBytes, parseLsn, UnderstudyError } from '@understudy/core/cluster';
+import { formatBytes, UnderstudyError } from '@understudy/core/cluster';
 import pg from 'pg';
 import { computePhaseDurations } from '../api/metrics/failover-metrics.ts';
 import type { RouterStatus } from '../api/types.ts';
@@ -120,6 +120,7 @@ async function runAddReplicaChapter(context: ChapterContext): Promise<void> {
 
 async function runLagChapter({ facade, report }: ChapterContext): Promise<void> {
   const replica = requireReplicas(facade.status(), 1).at(-1)!;
+  let delayEndedAtMs = 0;
   await withReplayDelay(facade, replica.id, async () => {
     const lagging = await withClient(facade.url('router'), async client => {
       const insertCommentsSql = `insert into ${TOUR_SCHEMA_NAME}.comments(post, words) select 1, repeat('x', 500) from generate_series`;
@@ -137,13 +138,13 @@ async function runLagChapter({ facade, report }: ChapterContext): Promise<void> 
     report(`${replica.id} is behind`, `${formatBytes(lagging.lagBytes ?? 0)}, ${Math.round(lagging.lagMs ?? 0)} ms`);
     report('received', `${lagging.receiveLsn}: it is on its disk`);
     report('replayed', `${lagging.replayLsn}: this is what a read there sees`);
+    delayEndedAtMs = performance.now();
   });
-  const startedAt = performance.now();
   await waitFor(`${replica.id} caught up`, RECOVERY_TIMEOUT_MS, () => {
     const member = facade.status().members.find(memberStatus => memberStatus.id === replica.id);
     return member && member.lagBytes !== null && member.lagBytes < 100_000 ? member : null;
   });
-  report('caught up', `${formatElapsed(performance.now() - startedAt)} after the delay was taken away`);
+  report('caught up', `${formatElapsed(performance.now() - delayEndedAtMs)} after the delay was taken away`);
 }
 
 async function runStaleReadChapter({ facade, report }: ChapterContext): Promise<void> {
@@ -156,12 +157,6 @@ async function runStaleReadChapter({ facade, report }: ChapterContext): Promise<
     const read = async (): Promise<string> =>
       (await client.query<{ title: string }>(selectTitleSql)).rows[0]?.title ?? '';
     await write(oldTitle);
-    const { rows } = await client.query<{ lsn: string }>('select pg_current_wal_insert_lsn() as lsn');
-    const writeLsn = parseLsn(rows[0]?.lsn ?? '0/0');
-    await waitFor(`${replica.id} with the draft`, RECOVERY_TIMEOUT_MS, () => {
-      const replayed = facade.status().members.find(memberStatus => memberStatus.id === replica.id)?.replayLsn;
-      return replayed && parseLsn(replayed) >= writeLsn ? replayed : null;
-    });
     await withReplayDelay(facade, replica.id, async () => {
       await write(newTitle);
       // Query the delayed replica directly, because the router might send all of the reads below to other servers.

@@ -152,6 +152,10 @@ export class FakeClusterFacade implements ClusterFacade {
     change: async () => ({ message: 'Changed.', member: null, term: 1 }),
   };
 
+  readonly testing: ClusterFacade['testing'] = {
+    perform: async ({ kind }) => ({ message: kind, member: null, term: null }),
+  };
+
   readonly access: ClusterFacade['access'] = {
     read: () => null,
     replace: async () => ({ message: 'Changed.', member: null, term: 1 }),

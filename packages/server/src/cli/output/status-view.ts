@@ -1,7 +1,7 @@
 // Renders the status document as text for `understudy status`.
 
 import type { ArchiveStatus } from '@understudy/core/archive';
-import { EXIT_CODES, type ExitCode, formatBytes, formatDuration } from '@understudy/core/cluster';
+import { EXIT_CODES, type ExitCode, formatBytes, formatDuration, PAUSED_LAG_MS } from '@understudy/core/cluster';
 import type { MemberStatus, ResourceWarning, StatusDocument } from '../../api/types.ts';
 import type { Colors } from '../context/terminal.ts';
 import { pluralize } from './plural.ts';
@@ -199,8 +199,15 @@ function lagText(
   return value === null || member.id === status.primary ? '-' : format(value);
 }
 
-function stateText({ state, detail, applyDelayMs, cascade }: MemberStatus): string {
-  const delay = applyDelayMs === undefined ? '' : `, ${formatDuration(applyDelayMs)} delayed`;
+function describeDelay({ applyDelayMs, simulatedLagMs }: MemberStatus): string {
+  if (simulatedLagMs === PAUSED_LAG_MS) return ', replay paused by a test';
+  if (simulatedLagMs !== undefined) return `, ${formatDuration(simulatedLagMs)} of lag set by a test`;
+  return applyDelayMs === undefined ? '' : `, ${formatDuration(applyDelayMs)} delayed`;
+}
+
+function stateText(member: MemberStatus): string {
+  const { state, detail, cascade } = member;
+  const delay = describeDelay(member);
   const upstreamNote =
     cascade?.from != null && cascade.from !== cascade.upstream
       ? `, from ${cascade.from} instead of ${cascade.upstream}`

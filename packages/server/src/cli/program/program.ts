@@ -11,6 +11,7 @@ import { addInspectionCommands, addUtilityCommands } from './inspection.ts';
 import { addLifecycleCommands, addRestoreCommands } from './local-cluster.ts';
 import { addMultiMachineCommands } from './machines.ts';
 import { addOperationCommands } from './operations.ts';
+import { addTestCommands } from './testing.ts';
 
 /** Receives the exit code of the command that ran. */
 export type ExitCodeListener = (code: ExitCode) => void;
@@ -43,6 +44,7 @@ export function createProgram(context: CommandContext, onExit: ExitCodeListener,
   addAccessCommands(program, define);
   addMultiMachineCommands(program, define);
   addBackupCommands(program, define);
+  addTestCommands(program, define);
   addUtilityCommands(program, define);
   return program;
 }

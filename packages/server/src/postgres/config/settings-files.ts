@@ -205,6 +205,18 @@ export async function writeManagedConfigWithoutFsync(inputs: ManagedConfigInputs
   replaceFileWithoutFsync(account, managedConfigPath(dataDirectory), renderManagedConfig(inputs));
 }
 
+/**
+ * Sets recovery_min_apply_delay in understudy.conf, and returns true if that changed the file. This function is
+ * synchronous, so that it cannot undo a concurrent change of the replication settings.
+ */
+export function replaceApplyDelay(account: OsAccount | null, dataDirectory: string, delayMs: number): boolean {
+  const path = managedConfigPath(dataDirectory);
+  const text = readIfExists(path);
+  const changed = text.replace(/^(recovery_min_apply_delay = ')\d+/m, (_, prefix: string) => `${prefix}${delayMs}`);
+  if (changed !== text) replaceFileWithoutFsync(account, path, changed);
+  return changed !== text;
+}
+
 /** Makes the changes of writeManagedConfigWithoutFsync durable. */
 export async function fsyncManagedConfig(dataDirectory: string): Promise<void> {
   await syncFile(managedConfigPath(dataDirectory));

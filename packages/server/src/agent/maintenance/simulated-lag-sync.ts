@@ -1,0 +1,34 @@
+// Applies the replication lag that a test has asked for, as recovery_min_apply_delay of the local replica.
+
+import { type ClusterState, getAppliedLagMs, type MemberReport } from '@understudy/core/cluster';
+import { replaceApplyDelay } from '../../postgres/config/settings-files.ts';
+import type { PostgresServer } from '../../postgres/index.ts';
+
+export class SimulatedLagSync {
+  readonly #server: PostgresServer;
+  readonly #onError: (error: Error) => void;
+  /** The lag in the server's file, or null if unknown, because a previous agent may have left one. */
+  #lagMs: number | null = null;
+  #lastErrorMessage: string | null = null;
+
+  constructor(server: PostgresServer, onError: (error: Error) => void) {
+    this.#server = server;
+    this.#onError = onError;
+  }
+
+  /** Call this in every iteration of the agent's loop. Every other write of the file, as at a start, removes the lag. */
+  sync(state: ClusterState, { id, server, operation }: MemberReport): void {
+    if (server.kind !== 'replica' || operation !== null || state.released !== undefined) return;
+    const lagMs = getAppliedLagMs(state, id, server.receiver?.streaming === true);
+    if ((lagMs === 0 && this.#lagMs === 0) || this.#server.pid === null) return;
+    const { account, paths, settings } = this.#server.spec;
+    try {
+      if (replaceApplyDelay(account, paths.dataDirectory, lagMs || settings.applyDelayMs)) this.#server.reload();
+      this.#lagMs = lagMs;
+      this.#lastErrorMessage = null;
+    } catch (error) {
+      if ((error as Error).message !== this.#lastErrorMessage) this.#onError(error as Error);
+      this.#lastErrorMessage = (error as Error).message;
+    }
+  }
+}

@@ -1,0 +1,116 @@
+// Saves the application's database as a template database, and replaces it with a copy of that. The statements go
+// through the router, which then closes its pooled connections to the database.
+
+import { UnderstudyError } from '@understudy/core/cluster';
+import pg from 'pg';
+import { poll } from '../waiting.ts';
+
+const SNAPSHOT = 'understudy_snapshot';
+/** The previous snapshot is kept until the next one is complete. */
+const NEXT_SNAPSHOT = 'understudy_next_snapshot';
+/** CREATE DATABASE has the option OID since PostgreSQL 15. */
+const MIN_MAJOR_WITH_OID = 15;
+const POLL_MS = 5;
+
+const quote = pg.escapeIdentifier;
+
+export interface SnapshotTarget {
+  /** The router's URL, with the application's database and a superuser. */
+  readonly url: string;
+  readonly major: number;
+  readonly timeoutMs: number;
+}
+
+/** Replaces the snapshot. Throws `test-action-failed`, for example if a transaction is open in the database. */
+export async function saveSnapshot(target: SnapshotTarget): Promise<void> {
+  await withClient(target, 'template1', async client => {
+    await client.query(`DROP DATABASE IF EXISTS ${NEXT_SNAPSHOT}`);
+    await copyDatabase(client, databaseOf(target), NEXT_SNAPSHOT, 'ALLOW_CONNECTIONS false');
+    if ((await findOid(client, SNAPSHOT)) !== null) await client.query(`DROP DATABASE ${SNAPSHOT}`);
+    await client.query(`ALTER DATABASE ${NEXT_SNAPSHOT} RENAME TO ${SNAPSHOT}`);
+  });
+}
+
+/** Throws `no-snapshot` or `test-action-failed`. After a failure, another call completes the work. */
+export async function restoreSnapshot(target: SnapshotTarget): Promise<void> {
+  const name = databaseOf(target);
+  await withClient(target, 'template1', async client => {
+    if ((await findOid(client, SNAPSHOT)) === null) throw new UnderstudyError('no-snapshot', { database: name });
+    // The router ends an idle client whose database has another OID than at its login.
+    const oid = target.major >= MIN_MAJOR_WITH_OID ? await findOid(client, name) : null;
+    // The OID of the database `postgres` is in the range that is reserved for the system.
+    await client.query('SET allow_system_table_mods = on');
+    await client.query(`DROP DATABASE IF EXISTS ${quote(name)} WITH (FORCE)`);
+    await copyDatabase(client, SNAPSHOT, name, oid === null ? '' : `OID ${oid}`);
+  });
+}
+
+/**
+ * Makes the router read the database's catalog again, as it does after any committed DO block. Until it has, reads go
+ * to the primary. Returns true once a replica has answered a read, or false after `waitMs`.
+ */
+export async function refreshRouterCatalog(target: SnapshotTarget, waitMs: number): Promise<boolean> {
+  return await withClient(target, databaseOf(target), async client => {
+    await client.query('DO $$ BEGIN END $$');
+    await client.query("SET understudy.consistency = 'eventual'");
+    const probe = async (): Promise<true | null> =>
+      (await client.query<{ standby: boolean }>('SELECT pg_is_in_recovery() AS standby')).rows[0]?.standby || null;
+    return (await poll(probe, waitMs, POLL_MS)) ?? false;
+  });
+}
+
+const databaseOf = ({ url }: SnapshotTarget): string => decodeURIComponent(new URL(url).pathname.slice(1));
+
+async function findOid(client: pg.Client, name: string): Promise<number | null> {
+  const { rows } = await client.query<{ oid: number }>('SELECT oid FROM pg_database WHERE datname = $1', [name]);
+  return rows[0]?.oid ?? null;
+}
+
+/** The owner, and the statements that give database $2 the privileges of database $1. */
+const OWNER_AND_GRANTS_SQL = `SELECT datdba::regrole::text AS owner, CASE WHEN datacl IS NOT NULL THEN
+    format('REVOKE ALL ON DATABASE %I FROM PUBLIC, %s', $2::text, datdba::regrole) || ARRAY(
+      SELECT format('GRANT %s ON DATABASE %I TO %s%s', privilege_type, $2::text,
+        CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END,
+        CASE WHEN is_grantable THEN ' WITH GRANT OPTION' END)
+      FROM aclexplode(datacl)) END AS grants
+  FROM pg_database WHERE datname = $1`;
+/** ALTER DATABASE … SET would need each value parsed, because it quotes lists such as search_path again. */
+const COPY_SETTINGS_SQL = `INSERT INTO pg_db_role_setting (setdatabase, setrole, setconfig)
+  SELECT copy.oid, setrole, setconfig FROM pg_db_role_setting, pg_database source, pg_database copy
+  WHERE setdatabase = source.oid AND source.datname = $1 AND copy.datname = $2`;
+
+/** CREATE DATABASE copies neither the template's owner, nor its privileges, nor its settings. */
+async function copyDatabase(client: pg.Client, from: string, to: string, options: string): Promise<void> {
+  const { rows } = await client.query<{ owner: string; grants: string[] | null }>(OWNER_AND_GRANTS_SQL, [from, to]);
+  if (rows[0] === undefined) throw new Error(`the database ${from} does not exist`);
+  await client.query(`CREATE DATABASE ${quote(to)} TEMPLATE ${quote(from)} OWNER ${rows[0].owner} ${options}`);
+  await client.query(COPY_SETTINGS_SQL, [from, to]);
+  if (rows[0].grants !== null) await client.query(rows[0].grants.join('; '));
+}
+
+async function withClient<T>(
+  { url, timeoutMs }: SnapshotTarget,
+  database: string,
+  use: (client: pg.Client) => Promise<T>,
+): Promise<T> {
+  const client = new pg.Client({
+    connectionString: Object.assign(new URL(url), { pathname: `/${database}` }).href,
+    // These override the defaults that a test may have given the role.
+    options: '-c understudy.consistency=strong -c statement_timeout=0 -c default_transaction_read_only=off',
+    connectionTimeoutMillis: timeoutMs,
+    query_timeout: timeoutMs,
+  });
+  // A broken connection also rejects the running query.
+  client.on('error', () => undefined);
+  try {
+    await client.connect();
+    return await use(client);
+  } catch (error) {
+    if (error instanceof UnderstudyError) throw error;
+    const { message, detail } = error as pg.DatabaseError;
+    const why = detail === undefined ? message : `${message} (${detail.replace(/\.$/, '')})`;
+    throw new UnderstudyError('test-action-failed', { why }, { cause: error });
+  } finally {
+    await client.end().catch(() => undefined);
+  }
+}

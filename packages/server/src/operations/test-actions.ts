@@ -1,0 +1,186 @@
+// Injects faults and resets the database, for tests of applications. Each action resolves only when its effect is
+// complete, so that a test needs no waits of its own.
+
+import {
+  formatDuration,
+  getSimulatedLagMs,
+  type MemberId,
+  PAUSED_LAG_MS,
+  UnderstudyError,
+  withSimulatedLag,
+} from '@understudy/core/cluster';
+import type { ClusterFacade, OperationResult, TestAction, TestingController } from '../api/facade.ts';
+import type { MemberStatus } from '../api/types.ts';
+import { withConnection } from '../postgres/client/connection.ts';
+import { findProcess } from '../postgres/os/processes.ts';
+import { poll } from '../waiting.ts';
+import type { ConnectionUrls } from './connection-urls.ts';
+import type { OperationContext } from './context.ts';
+import { refreshRouterCatalog, restoreSnapshot, type SnapshotTarget, saveSnapshot } from './database-snapshot.ts';
+
+const POLL_MS = 5;
+/** The router's settings may keep all reads on the primary, so this wait does not end in an error. */
+const REPLICA_READS_WAIT_MS = 5000;
+
+interface TestActionDeps {
+  readonly context: OperationContext;
+  readonly urls: ConnectionUrls;
+  readonly facade: Pick<ClusterFacade, 'perform' | 'url'>;
+  readonly major: () => number;
+  /** True if `understudy up` has created all members, on this machine. */
+  readonly isLocal: boolean;
+}
+
+const failure = (why: string): UnderstudyError => new UnderstudyError('test-action-failed', { why });
+
+export class TestActionRunner implements TestingController {
+  readonly #deps: TestActionDeps;
+  #isCopyingDatabase = false;
+
+  constructor(deps: TestActionDeps) {
+    this.#deps = deps;
+  }
+
+  async perform(action: TestAction, timeoutMs: number): Promise<OperationResult> {
+    const { context, facade, isLocal } = this.#deps;
+    if (!isLocal && action.kind !== 'lag') throw failure('it needs a cluster that `understudy up` has created');
+    switch (action.kind) {
+      case 'lag':
+        return await this.#setLag(this.#selectReplicas(action.member), action.delayMs, timeoutMs);
+      case 'kill-primary':
+        return await this.#killPrimary(timeoutMs);
+      case 'switchover': {
+        const result = await facade.perform({ kind: 'switchover', to: action.member ?? null }, timeoutMs);
+        await this.#waitUntilReady(timeoutMs);
+        return result;
+      }
+      case 'snapshot':
+        await this.#copyDatabase(saveSnapshot, timeoutMs);
+        return context.buildResult('The snapshot of the database is saved.');
+      case 'reset':
+        await this.#copyDatabase(target => this.#reset(target), timeoutMs);
+        return context.buildResult('The database is back at its snapshot, and no replica has simulated lag.');
+      default:
+        return action satisfies never;
+    }
+  }
+
+  /** Delayed replicas keep their configured delay. */
+  get #replicas(): readonly MemberStatus[] {
+    const { members } = this.#deps.context.status;
+    return members.filter(({ role, applyDelayMs }) => role === 'replica' && applyDelayMs === undefined);
+  }
+
+  #selectReplicas(member: MemberId | undefined): readonly MemberStatus[] {
+    const replicas = this.#replicas.filter(({ id }) => id === (member ?? id));
+    if (replicas.length > 0) return replicas;
+    throw failure(
+      member === undefined ? 'no replica is running' : `${member} is not a running replica without a delay`,
+    );
+  }
+
+  async #setLag(replicas: readonly MemberStatus[], delayMs: number, timeoutMs: number): Promise<OperationResult> {
+    const { context } = this.#deps;
+    const ids = replicas.map(({ id }) => id);
+    const change =
+      delayMs === 0
+        ? 'is off'
+        : delayMs === PAUSED_LAG_MS
+          ? 'is unlimited: no further commit is replayed'
+          : `is ${formatDuration(delayMs)}`;
+    const message = `The simulated replication lag of ${ids.join(', ')} ${change}.`;
+    // The delay would also hold back earlier commits, such as the one that created the test's tables.
+    const current = replicas.filter(({ id }) => getSimulatedLagMs(context.state, id) === 0);
+    if (delayMs > 0) await this.#waitForReplay(current, timeoutMs);
+    await context.updateState(state => withSimulatedLag(state, ids, delayMs), message);
+    const isApplied = `setting = '${delayMs}' FROM pg_settings WHERE name = 'recovery_min_apply_delay'`;
+    await this.#waitOnServers(replicas, isApplied, 'The change of the lag', timeoutMs);
+    if (delayMs === 0) await this.#waitForReplay(replicas, timeoutMs);
+    // The test's next read is meant for a replica.
+    else if (this.#deps.isLocal && !(await refreshRouterCatalog(this.#target(timeoutMs), REPLICA_READS_WAIT_MS)))
+      return context.buildResult(`${message} But the router sends no reads to the replicas.`);
+    return context.buildResult(message);
+  }
+
+  async #killPrimary(timeoutMs: number): Promise<OperationResult> {
+    const { context } = this.#deps;
+    if (context.state.paused) throw failure('the cluster is paused, so no failover would follow');
+    const findPrimary = (): MemberStatus | undefined => context.status.members.find(({ role }) => role === 'primary');
+    const { id, postmasterPid: pid } = findPrimary() ?? {};
+    if (!pid || (await findProcess(pid))?.command !== 'postgres') throw failure('no primary is running');
+    process.kill(pid, 'SIGKILL');
+    await context.waitUntil(() => (findPrimary()?.postmasterPid ?? pid) !== pid, 'The failover', timeoutMs);
+    await this.#waitUntilReady(timeoutMs);
+    const { primary, term } = context.status;
+    const outcome = primary === id ? 'It was restarted, without a failover' : `${primary} was promoted`;
+    return { message: `The primary ${id} was killed. ${outcome}.`, member: primary, term };
+  }
+
+  async #reset(target: SnapshotTarget): Promise<void> {
+    const { context } = this.#deps;
+    await restoreSnapshot(target);
+    await context.updateState(
+      state => withSimulatedLag(state, Object.keys(state.members), 0),
+      'A reset has ended the simulated replication lag.',
+    );
+    await this.#waitOnServers(
+      this.#replicas,
+      "current_setting('recovery_min_apply_delay') = '0'",
+      'The end of the lag',
+      target.timeoutMs,
+    );
+    await this.#waitForReplay(this.#replicas, target.timeoutMs);
+    await refreshRouterCatalog(target, this.#replicas.length > 0 ? REPLICA_READS_WAIT_MS : 0);
+  }
+
+  async #copyDatabase(copy: (target: SnapshotTarget) => Promise<void>, timeoutMs: number): Promise<void> {
+    if (this.#isCopyingDatabase) throw failure('another snapshot or reset is running');
+    this.#isCopyingDatabase = true;
+    try {
+      await copy(this.#target(timeoutMs));
+    } finally {
+      this.#isCopyingDatabase = false;
+    }
+  }
+
+  #target(timeoutMs: number): SnapshotTarget {
+    return { url: this.#deps.facade.url('router'), major: this.#deps.major(), timeoutMs };
+  }
+
+  #waitUntilReady(timeoutMs: number): Promise<void> {
+    const { context } = this.#deps;
+    return context.waitUntil(() => context.status.ready, 'The return of all members', timeoutMs);
+  }
+
+  /** Waits until the replicas have replayed everything that is committed now. */
+  async #waitForReplay(replicas: readonly MemberStatus[], timeoutMs: number): Promise<void> {
+    if (replicas.length === 0) return;
+    const primary = this.#deps.urls.primaryEndpoint();
+    if (primary === null) throw failure('no primary is running');
+    const [rows] = await withConnection(primary, { timeoutMs }, connection =>
+      connection.query('SELECT pg_current_wal_flush_lsn() AS lsn'),
+    ).catch((error: Error) => Promise.reject(failure(`the primary does not answer: ${error.message}`)));
+    await this.#waitOnServers(replicas, `pg_last_wal_replay_lsn() >= '${rows?.[0]?.['lsn']}'`, 'Replay', timeoutMs);
+  }
+
+  /** Waits until `SELECT condition` is true on each server. Throws `timed-out`, or `test-action-failed`. */
+  async #waitOnServers(
+    servers: readonly MemberStatus[],
+    condition: string,
+    what: string,
+    timeoutMs: number,
+  ): Promise<void> {
+    const waitOn = async (server: MemberStatus): Promise<void> => {
+      const result = await withConnection(this.#deps.urls.memberEndpoint(server), { timeoutMs }, connection =>
+        poll(
+          async () => Object.values((await connection.query(`SELECT ${condition}`))[0]?.[0] ?? {})[0] === 't' || null,
+          timeoutMs,
+          POLL_MS,
+        ),
+      ).catch((error: Error) => Promise.reject(failure(`${what} on ${server.id} was not confirmed: ${error.message}`)));
+      if (result === null)
+        throw new UnderstudyError('timed-out', { what: `${what} on ${server.id}`, limitMs: timeoutMs });
+    };
+    await Promise.all(servers.map(waitOn));
+  }
+}

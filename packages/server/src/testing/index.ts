@@ -1,0 +1,162 @@
+/// <reference lib="esnext.disposable" preserve="true" />
+// `pg-understudy/testing`: a temporary cluster for an application's tests (docs/testing.md). The exported types import
+// nothing, so that build.mjs can publish one declaration file for both module formats.
+
+import { fileURLToPath } from 'node:url';
+import { PAUSED_LAG_MS, UnderstudyError } from '@understudy/core/cluster';
+import type { OperationResult, TestAction } from '../api/facade.ts';
+import { ApiClient } from '../cli/client/api-client.ts';
+import { type ClusterProcess, startClusterProcess } from './cluster-process.ts';
+
+export type Consistency = 'strong' | 'session' | 'bounded' | 'eventual';
+
+export interface ClusterOptions {
+  /** The number of replicas, 0 to 15. Default: 2. */
+  readonly replicas?: number | undefined;
+  /** The application's role, a superuser. Default: `postgres`. */
+  readonly user?: string | undefined;
+  /** Default: a generated one. */
+  readonly password?: string | undefined;
+  /** Default: the role's name. */
+  readonly database?: string | undefined;
+  /** A `.sql` or `.sql.gz` file, or a directory of them, to run in the new database. `reset()` keeps their effects. */
+  readonly init?: string | { readonly href: string } | undefined;
+  /** The consistency of sessions that choose none. Default: `strong`. */
+  readonly consistency?: Consistency | undefined;
+  /** Any other settings, as in understudy.yaml, such as `{ durability: 'async', postgres: { work_mem: '8MB' } }`. */
+  readonly settings?: Readonly<Record<string, unknown>> | undefined;
+}
+
+export interface ClusterMember {
+  /** Such as `n1`. */
+  readonly id: string;
+  /** `none` while the server is down or starting. */
+  readonly role: 'primary' | 'replica' | 'none';
+  /** Connects to this server directly, without the router. */
+  readonly url: string;
+}
+
+/**
+ * A running cluster. Each method resolves when its effect is complete, and gives up after two minutes. It rejects with
+ * an Error whose `code` is listed in docs/errors.md.
+ */
+export interface TestCluster extends AsyncDisposable {
+  /** The router's URL, with role, password and database. It stays valid through failovers and resets. */
+  readonly url: string;
+  /** The dashboard's URL, with its token. */
+  readonly dashboardUrl: string;
+  /** The cluster's directory, which has the logs, for `understudy … --data`. */
+  readonly directory: string;
+  /** Returns `url` with this consistency for its sessions. */
+  urlWith(consistency: Consistency): string;
+  members(): Promise<readonly ClusterMember[]>;
+  /**
+   * Makes all replicas, or the named one, replay each further commit `ms` milliseconds late. Writes do not get slower.
+   * The lag lasts until `setLag(0)`, `resumeReplication()`, `reset()`, a failover or a switchover.
+   */
+  setLag(ms: number, replica?: string): Promise<void>;
+  /** Like `setLag` without a limit: the replicas have all earlier commits, and replay no later one. */
+  pauseReplication(replica?: string): Promise<void>;
+  /** Ends the pause or the lag, and waits until the replicas have caught up. */
+  resumeReplication(replica?: string): Promise<void>;
+  /** Kills the primary with SIGKILL. Resolves with the new primary's ID, once the old one is back as a replica. */
+  killPrimary(): Promise<string>;
+  /** Makes a replica the primary, as planned. Resolves with its ID, once the old primary is back as a replica. */
+  switchover(to?: string): Promise<string>;
+  /** Resolves with the new replica's ID. */
+  addReplica(): Promise<string>;
+  /** Makes the present contents of the database the state that `reset()` returns to, for example after migrations. */
+  snapshot(): Promise<void>;
+  /**
+   * Returns the database to its state after `init` or the last `snapshot()`, on all members, and ends any lag or pause.
+   * Idle connections to `url` stay usable. Roles, other databases and the members stay as they are.
+   */
+  reset(): Promise<void>;
+  /** Stops the cluster and deletes its data. That also happens when this process ends, however it ends. */
+  stop(): Promise<void>;
+}
+
+const TIMEOUT_MS = 120_000;
+const OPTION_NAMES = ['replicas', 'user', 'password', 'database', 'init', 'consistency', 'settings'];
+/** A busy CI machine must not cause a failover, and a test may ask for one failover right after another. */
+const FAILOVER_DEFAULTS = {
+  leaseMs: 4000,
+  hangTimeoutMs: 10_000,
+  streamVetoMs: 4000,
+  electionTimeoutMs: 6000,
+  flapBlockMs: 1,
+};
+
+/**
+ * Starts a primary, its replicas and a router on free ports, in a temporary directory. The project's understudy.yaml
+ * is not read. Rejects if an option is invalid or an `init` file fails.
+ */
+export async function startCluster(options: ClusterOptions = {}): Promise<TestCluster> {
+  const running = await startClusterProcess(toSettings(options));
+  try {
+    const api = new ApiClient(running.apiUrl, running.token);
+    const cluster = createHandle(running, api, await api.connectionUrl('router'));
+    await cluster.snapshot();
+    return cluster;
+  } catch (error) {
+    await running.stop();
+    throw error;
+  }
+}
+
+function toSettings(options: ClusterOptions): Record<string, unknown> {
+  const unknown = Object.keys(options).find(name => !OPTION_NAMES.includes(name));
+  if (unknown !== undefined)
+    throw new TypeError(`startCluster has no option "${unknown}". Its options are ${OPTION_NAMES.join(', ')}.`);
+  const { settings = {}, init, ...rest } = options;
+  const named = { ...rest, init: typeof init === 'object' ? fileURLToPath(init.href) : init };
+  return {
+    port: 0,
+    httpPort: 0,
+    memberPort: 0,
+    ...settings,
+    ...Object.fromEntries(Object.entries(named).filter(([, value]) => value !== undefined)),
+    failover: { ...FAILOVER_DEFAULTS, ...(settings['failover'] as object) },
+  };
+}
+
+function createHandle(running: ClusterProcess, api: ApiClient, url: string): TestCluster {
+  let stopping: Promise<void> | null = null;
+  const stop = (): Promise<void> => (stopping ??= running.stop());
+  const call = async <T>(request: () => Promise<T>): Promise<T> => {
+    if (stopping !== null) throw Object.assign(new Error('The cluster was stopped.'), { code: 'not-running' });
+    return await request();
+  };
+  const post = (path: string, body: object): Promise<OperationResult> =>
+    call(() => api.performOperation('POST', path, { ...body }, TIMEOUT_MS));
+  const perform = (action: TestAction): Promise<OperationResult> => post('/test', action);
+  const setLag = async (delayMs: number, member?: string): Promise<void> => {
+    if (!Number.isInteger(delayMs) || delayMs < 0 || delayMs > PAUSED_LAG_MS)
+      throw new UnderstudyError('bad-request', {
+        why: `the lag must be a whole number of milliseconds from 0 to ${PAUSED_LAG_MS}, not ${delayMs}`,
+      });
+    await perform({ kind: 'lag', delayMs, member });
+  };
+  return {
+    url,
+    dashboardUrl: `${running.apiUrl}/#token=${running.token}`,
+    directory: running.directory,
+    urlWith: consistency => `${url}?options=${encodeURIComponent(`-c understudy.consistency=${consistency}`)}`,
+    members: async () =>
+      (await call(() => api.status())).members.map(({ id, role, port }) => ({
+        id,
+        role,
+        url: Object.assign(new URL(url), { port: String(port) }).href,
+      })),
+    setLag,
+    pauseReplication: replica => setLag(PAUSED_LAG_MS, replica),
+    resumeReplication: replica => setLag(0, replica),
+    killPrimary: async () => (await perform({ kind: 'kill-primary' })).member!,
+    switchover: async member => (await perform({ kind: 'switchover', member })).member!,
+    addReplica: async () => (await post('/replicas', {})).member!,
+    snapshot: async () => void (await perform({ kind: 'snapshot' })),
+    reset: async () => void (await perform({ kind: 'reset' })),
+    stop,
+    [Symbol.asyncDispose]: stop,
+  };
+}
