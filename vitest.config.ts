@@ -32,6 +32,7 @@ const SLOW = [
   'test/e2e/adoption/{adopt,adopt-patroni,adopt-settings,copy-server,release}.test.ts',
   'test/e2e/cluster/{broken-replica,defaults,extensions,lost-store,major-upgrade,member-services,minor-upgrade,postgres-providers,published-packages,restart,settings,topologies}.test.ts',
   'test/e2e/disaster-recovery/{backup,copies,point-in-time-restore,restore-machines,standby,standby-machines}.test.ts',
+  'test/e2e/testing/*.test.ts',
   'test/e2e/docs/{blog-example,tutorial}.test.ts',
   'test/e2e/failover/{durability,logical-replication}.test.ts',
   'test/e2e/proxy/{external-servers,socket-activation}.test.ts',

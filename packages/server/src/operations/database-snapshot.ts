@@ -11,6 +11,8 @@ const NEXT_SNAPSHOT = 'understudy_next_snapshot';
 /** CREATE DATABASE has the option OID since PostgreSQL 15. */
 const MIN_MAJOR_WITH_OID = 15;
 const POLL_MS = 5;
+/** The router assumes that a DO block may have changed anything. */
+const INVALIDATE_CATALOG_SQL = 'DO $$ BEGIN END $$';
 
 const quote = pg.escapeIdentifier;
 
@@ -31,10 +33,13 @@ export async function saveSnapshot(target: SnapshotTarget): Promise<void> {
   });
 }
 
-/** Throws `no-snapshot` or `test-action-failed`. After a failure, another call completes the work. */
-export async function restoreSnapshot(target: SnapshotTarget): Promise<void> {
+/**
+ * Returns the WAL position at which the database is complete. Throws `no-snapshot` or `test-action-failed`. After a
+ * failure, another call completes the work.
+ */
+export async function restoreSnapshot(target: SnapshotTarget): Promise<string> {
   const name = databaseOf(target);
-  await withClient(target, 'template1', async client => {
+  return await withClient(target, 'template1', async client => {
     if ((await findOid(client, SNAPSHOT)) === null) throw new UnderstudyError('no-snapshot', { database: name });
     // The router ends an idle client whose database has another OID than at its login.
     const oid = target.major >= MIN_MAJOR_WITH_OID ? await findOid(client, name) : null;
@@ -42,16 +47,22 @@ export async function restoreSnapshot(target: SnapshotTarget): Promise<void> {
     await client.query('SET allow_system_table_mods = on');
     await client.query(`DROP DATABASE IF EXISTS ${quote(name)} WITH (FORCE)`);
     await copyDatabase(client, SNAPSHOT, name, oid === null ? '' : `OID ${oid}`);
+    return (await client.query<{ lsn: string }>('SELECT pg_current_wal_flush_lsn() AS lsn')).rows[0]!.lsn;
   });
 }
 
+/** Makes the router discard its copy of the database's catalog. */
+export async function invalidateRouterCatalog(target: SnapshotTarget): Promise<void> {
+  await withClient(target, databaseOf(target), client => client.query(INVALIDATE_CATALOG_SQL));
+}
+
 /**
- * Makes the router read the database's catalog again, as it does after any committed DO block. Until it has, reads go
- * to the primary. Returns true once a replica has answered a read, or false after `waitMs`.
+ * Makes the router read the database's catalog now, because reads go to the primary while it does. Returns true once a
+ * replica has answered a read, or false after `waitMs`.
  */
 export async function refreshRouterCatalog(target: SnapshotTarget, waitMs: number): Promise<boolean> {
   return await withClient(target, databaseOf(target), async client => {
-    await client.query('DO $$ BEGIN END $$');
+    await client.query(INVALIDATE_CATALOG_SQL);
     await client.query("SET understudy.consistency = 'eventual'");
     const probe = async (): Promise<true | null> =>
       (await client.query<{ standby: boolean }>('SELECT pg_is_in_recovery() AS standby')).rows[0]?.standby || null;

@@ -16,7 +16,13 @@ import { findProcess } from '../postgres/os/processes.ts';
 import { poll } from '../waiting.ts';
 import type { ConnectionUrls } from './connection-urls.ts';
 import type { OperationContext } from './context.ts';
-import { refreshRouterCatalog, restoreSnapshot, type SnapshotTarget, saveSnapshot } from './database-snapshot.ts';
+import {
+  invalidateRouterCatalog,
+  refreshRouterCatalog,
+  restoreSnapshot,
+  type SnapshotTarget,
+  saveSnapshot,
+} from './database-snapshot.ts';
 
 const POLL_MS = 5;
 /** The router's settings may keep all reads on the primary, so this wait does not end in an error. */
@@ -32,6 +38,8 @@ interface TestActionDeps {
 }
 
 const failure = (why: string): UnderstudyError => new UnderstudyError('test-action-failed', { why });
+const hasLag = (ms: number): string => `current_setting('recovery_min_apply_delay')::interval = '${ms} ms'`;
+const hasReplayed = (lsn: string): string => `pg_last_wal_replay_lsn() >= '${lsn}'`;
 
 export class TestActionRunner implements TestingController {
   readonly #deps: TestActionDeps;
@@ -93,13 +101,12 @@ export class TestActionRunner implements TestingController {
     const current = replicas.filter(({ id }) => getSimulatedLagMs(context.state, id) === 0);
     if (delayMs > 0) await this.#waitForReplay(current, timeoutMs);
     await context.updateState(state => withSimulatedLag(state, ids, delayMs), message);
-    const isApplied = `setting = '${delayMs}' FROM pg_settings WHERE name = 'recovery_min_apply_delay'`;
-    await this.#waitOnServers(replicas, isApplied, 'The change of the lag', timeoutMs);
+    await this.#waitOnServers(replicas, hasLag(delayMs), 'The change of the lag', timeoutMs);
     if (delayMs === 0) await this.#waitForReplay(replicas, timeoutMs);
+    if (delayMs === 0 || !this.#deps.isLocal) return context.buildResult(message);
     // The test's next read is meant for a replica.
-    else if (this.#deps.isLocal && !(await refreshRouterCatalog(this.#target(timeoutMs), REPLICA_READS_WAIT_MS)))
-      return context.buildResult(`${message} But the router sends no reads to the replicas.`);
-    return context.buildResult(message);
+    const usesReplicas = await refreshRouterCatalog(this.#target(timeoutMs), REPLICA_READS_WAIT_MS);
+    return context.buildResult(usesReplicas ? message : `${message} But the router sends no reads to the replicas.`);
   }
 
   async #killPrimary(timeoutMs: number): Promise<OperationResult> {
@@ -118,19 +125,16 @@ export class TestActionRunner implements TestingController {
 
   async #reset(target: SnapshotTarget): Promise<void> {
     const { context } = this.#deps;
-    await restoreSnapshot(target);
+    const lsn = await restoreSnapshot(target);
     await context.updateState(
       state => withSimulatedLag(state, Object.keys(state.members), 0),
       'A reset has ended the simulated replication lag.',
     );
-    await this.#waitOnServers(
-      this.#replicas,
-      "current_setting('recovery_min_apply_delay') = '0'",
-      'The end of the lag',
-      target.timeoutMs,
-    );
-    await this.#waitForReplay(this.#replicas, target.timeoutMs);
-    await refreshRouterCatalog(target, this.#replicas.length > 0 ? REPLICA_READS_WAIT_MS : 0);
+    const isCurrent = `${hasLag(0)} AND ${hasReplayed(lsn)}`;
+    await Promise.all([
+      this.#waitOnServers(this.#replicas, isCurrent, 'The reset', target.timeoutMs),
+      invalidateRouterCatalog(target),
+    ]);
   }
 
   async #copyDatabase(copy: (target: SnapshotTarget) => Promise<void>, timeoutMs: number): Promise<void> {
@@ -160,7 +164,7 @@ export class TestActionRunner implements TestingController {
     const [rows] = await withConnection(primary, { timeoutMs }, connection =>
       connection.query('SELECT pg_current_wal_flush_lsn() AS lsn'),
     ).catch((error: Error) => Promise.reject(failure(`the primary does not answer: ${error.message}`)));
-    await this.#waitOnServers(replicas, `pg_last_wal_replay_lsn() >= '${rows?.[0]?.['lsn']}'`, 'Replay', timeoutMs);
+    await this.#waitOnServers(replicas, hasReplayed(rows![0]!['lsn']!), 'Replay', timeoutMs);
   }
 
   /** Waits until `SELECT condition` is true on each server. Throws `timed-out`, or `test-action-failed`. */
