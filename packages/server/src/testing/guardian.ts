@@ -52,7 +52,9 @@ function start({ settings }: GuardianRequest): void {
   });
   supervisor.on('error', replyWithError);
   supervisor.on('close', (code, signal) =>
-    replyWithError(new Error(output.trim().replace(/^error: /, '') || `\`understudy up\` ended with ${signal ?? code}`)),
+    replyWithError(
+      new Error(output.trim().replace(/^error: /, '') || `\`understudy up\` ended with ${signal ?? code}`),
+    ),
   );
 }
 
