@@ -1,21 +1,19 @@
 import { afterAll, beforeAll, expect, it } from 'vitest';
 import { BlogSite } from '../../../examples/blog/src/site.ts';
-import { primaryOf, TestCluster } from '../../support/cluster.ts';
-import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
+import { startCluster, type TestCluster } from '../../../packages/server/src/testing/index.ts';
 import { until } from '../../support/wait.ts';
-
-useRelaxedTimeouts();
 
 let cluster: TestCluster;
 
 beforeAll(async () => {
-  cluster = await TestCluster.start();
+  cluster = await startCluster();
 });
-afterAll(() => cluster.destroy());
+afterAll(() => cluster.stop());
 
 it('the primary dies under blog traffic: no reader sees an error, and authors retry at most once and see their own posts', async () => {
   const { username, password, pathname } = new URL(cluster.url);
-  const blog = new BlogSite(`understudy://${username}:${password}@127.0.0.1:${cluster.httpPort}${pathname}`, 'strong');
+  const { host } = new URL(cluster.dashboardUrl);
+  const blog = new BlogSite(`understudy://${username}:${password}@${host}${pathname}`, 'strong');
   await blog.prepare();
   const traffic = blog.createTraffic({ visitors: 20, thinkMs: 10, readsPerWrite: 5, cookies: true });
   traffic.start();
@@ -25,9 +23,7 @@ it('the primary dies under blog traffic: no reader sees an error, and authors re
     return until(`${more} reads`, () => (reads() >= wanted ? true : null));
   };
   await waitForMoreReads(500);
-  const before = await cluster.status();
-  process.kill(primaryOf(before).postmasterPid!, 'SIGKILL');
-  await cluster.waitForStatus('another term', ({ term }) => term > before.term);
+  expect(await cluster.killPrimary()).not.toBe('n1');
   await waitForMoreReads(500);
   await traffic.stop();
   const { reads, writes, failedReads, failedWrites, stale, retriedWrites, maxRetriesPerAuthor } = traffic.takeStats();

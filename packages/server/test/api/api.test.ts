@@ -588,6 +588,7 @@ describe('the OpenAPI document', () => {
           '/demote': { standbyOf: 'host=a' },
           '/extensions': { name: 'vector' },
           '/access': { rules: null },
+          '/test': { kind: 'snapshot' },
           '/rebuild': { member: 'n2' },
           '/settings': { changes: { jit: 'off' } },
         };
