@@ -20,7 +20,6 @@ export * from './replication-slot.ts';
 export * from './rule.ts';
 export * from './server-report.ts';
 export * from './settings.ts';
-export { getAppliedLagMs, getSimulatedLagMs, PAUSED_LAG_MS, withSimulatedLag } from './simulated-lag.ts';
 export * from './standby.ts';
 export * from './state.ts';
 export { deriveStateChangeEvents, type StateChangeCause } from './state-change-events.ts';

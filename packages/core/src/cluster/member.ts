@@ -39,7 +39,7 @@ export interface MemberSpec {
   readonly readWeight: number;
   /** A `leaving` member is removed from the set of synchronous standbys and then stopped permanently. */
   readonly lifecycle: 'member' | 'leaving';
-  /** Replication lag that a test has asked for in this term. See simulated-lag.ts. */
+  /** Replication lag that a test has asked for in this term. See failover/replication/simulated-lag.ts. */
   readonly simulatedLag?: { readonly term: number; readonly delayMs: number } | undefined;
 }
 

@@ -36,6 +36,7 @@ export {
   isUsableSlotCopy,
   type LogicalSlotRisk,
 } from './replication/logical-slots.ts';
+export { getAppliedLagMs, getSimulatedLagMs, PAUSED_LAG_MS, withSimulatedLag } from './replication/simulated-lag.ts';
 export * from './replication/slot-maintenance.ts';
 export { ARCHIVE_SLOT, MANAGED_SLOT_PREFIX, memberSlotName } from './replication/slots.ts';
 export { formatSynchronousStandbyNames, parseSyncQuorum, type SyncQuorum } from './replication/synchronous-names.ts';

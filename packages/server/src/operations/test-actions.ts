@@ -1,14 +1,8 @@
 // Injects faults and resets the database, for tests of applications. Each action resolves only when its effect is
 // complete, so that a test needs no waits of its own.
 
-import {
-  formatDuration,
-  getSimulatedLagMs,
-  type MemberId,
-  PAUSED_LAG_MS,
-  UnderstudyError,
-  withSimulatedLag,
-} from '@understudy/core/cluster';
+import { formatDuration, type MemberId, UnderstudyError } from '@understudy/core/cluster';
+import { getSimulatedLagMs, PAUSED_LAG_MS, withSimulatedLag } from '@understudy/core/failover';
 import type { ClusterFacade, OperationResult, TestAction, TestingController } from '../api/facade.ts';
 import type { MemberStatus } from '../api/types.ts';
 import { withConnection } from '../postgres/client/connection.ts';

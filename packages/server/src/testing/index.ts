@@ -3,7 +3,8 @@
 // nothing, so that build.mjs can publish one declaration file for both module formats.
 
 import { fileURLToPath } from 'node:url';
-import { PAUSED_LAG_MS, UnderstudyError } from '@understudy/core/cluster';
+import { UnderstudyError } from '@understudy/core/cluster';
+import { PAUSED_LAG_MS } from '@understudy/core/failover';
 import type { OperationResult, TestAction } from '../api/facade.ts';
 import { ApiClient } from '../cli/client/api-client.ts';
 import { type ClusterProcess, startClusterProcess } from './cluster-process.ts';

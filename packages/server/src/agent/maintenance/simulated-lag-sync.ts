@@ -1,6 +1,7 @@
 // Applies the replication lag that a test has asked for, as recovery_min_apply_delay of the local replica.
 
-import { type ClusterState, getAppliedLagMs, type MemberReport } from '@understudy/core/cluster';
+import type { ClusterState, MemberReport } from '@understudy/core/cluster';
+import { getAppliedLagMs } from '@understudy/core/failover';
 import { replaceApplyDelay } from '../../postgres/config/settings-files.ts';
 import type { PostgresServer } from '../../postgres/index.ts';
 
@@ -16,7 +17,7 @@ export class SimulatedLagSync {
     this.#onError = onError;
   }
 
-  /** Call this in every iteration of the agent's loop. Every other write of the file, as at a start, removes the lag. */
+  /** Call this in every iteration of the agent's loop. Any other write of understudy.conf removes the lag. */
   sync(state: ClusterState, { id, server, operation }: MemberReport): void {
     if (server.kind !== 'replica' || operation !== null || state.released !== undefined) return;
     const lagMs = getAppliedLagMs(state, id, server.receiver?.streaming === true);

@@ -1,13 +1,7 @@
 // `understudy test`: the faults and the reset of `pg-understudy/testing`, for tests in other languages.
 
-import {
-  EXIT_CODES,
-  type ExitCode,
-  formatDuration,
-  PAUSED_LAG_MS,
-  parseDuration,
-  UnderstudyError,
-} from '@understudy/core/cluster';
+import { EXIT_CODES, type ExitCode, formatDuration, parseDuration, UnderstudyError } from '@understudy/core/cluster';
+import { PAUSED_LAG_MS } from '@understudy/core/failover';
 import type { TestAction } from '../../api/facade.ts';
 import { connectToApi } from '../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';

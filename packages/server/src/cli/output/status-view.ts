@@ -1,7 +1,8 @@
 // Renders the status document as text for `understudy status`.
 
 import type { ArchiveStatus } from '@understudy/core/archive';
-import { EXIT_CODES, type ExitCode, formatBytes, formatDuration, PAUSED_LAG_MS } from '@understudy/core/cluster';
+import { EXIT_CODES, type ExitCode, formatBytes, formatDuration } from '@understudy/core/cluster';
+import { PAUSED_LAG_MS } from '@understudy/core/failover';
 import type { MemberStatus, ResourceWarning, StatusDocument } from '../../api/types.ts';
 import type { Colors } from '../context/terminal.ts';
 import { pluralize } from './plural.ts';

@@ -1,8 +1,8 @@
 // Replication lag that a test has asked for. Unlike on a delayed replica, routing and failover know nothing of it, so
 // that they treat the replica like one that is really behind.
 
-import { MAX_APPLY_DELAY_MS, type MemberId } from './member.ts';
-import type { ClusterState } from './state.ts';
+import { MAX_APPLY_DELAY_MS, type MemberId } from '../../cluster/member.ts';
+import type { ClusterState } from '../../cluster/state.ts';
 
 /** The lag that stands for paused replication. A replica on which pg_wal_replay_pause() was called gets no reads. */
 export const PAUSED_LAG_MS: number = MAX_APPLY_DELAY_MS;

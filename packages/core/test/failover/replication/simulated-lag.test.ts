@@ -1,5 +1,6 @@
 import { expect, test } from 'vitest';
-import { type ClusterState, getAppliedLagMs, getSimulatedLagMs, withSimulatedLag } from '../../src/cluster/index.ts';
+import type { ClusterState } from '../../../src/cluster/index.ts';
+import { getAppliedLagMs, getSimulatedLagMs, withSimulatedLag } from '../../../src/failover/index.ts';
 
 const idle = {
   members: { n1: { id: 'n1' }, n2: { id: 'n2' }, n3: { id: 'n3' } },
