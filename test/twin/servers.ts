@@ -216,10 +216,9 @@ export class TwinServers {
     const settings = { postgres: POSTGRES, routing, failover };
     writeFileSync(join(this.#directory, 'understudy.yaml'), stringify(settings));
     const { router, http } = this.#ports;
-    if ((await this.#healthy()) === null)
-      expectSuccess(
-        await this.#command('up', '--detach', '--json', '--port', String(router), '--http-port', String(http)),
-      );
+    // The plain server runs the npm build, and the two sides must report the same version.
+    const options = ['--provider', 'embedded', '--port', String(router), '--http-port', String(http)];
+    if ((await this.#healthy()) === null) expectSuccess(await this.#command('up', '--detach', '--json', ...options));
     this.#password = decodeURIComponent(new URL((await this.#command('url')).stdout.trim()).password);
     const status = await until('a healthy cluster', () => this.#healthy(), 60_000);
     for (const member of status.members) {
