@@ -37,7 +37,7 @@ const PROGRAMS = {
   },
   docs: {
     reference: ['scripts/make-reference.ts', 'regenerates the reference pages from the catalogues'],
-    screenshot: ['scripts/screenshot.ts', "takes the README's screenshot"],
+    screenshot: ['scripts/screenshot.ts', 'takes the screenshots of the README and the tutorial'],
   },
 };
 const DEFAULTS = { bench: 'workloads' };

@@ -1,36 +1,31 @@
 // Takes screenshots of the dashboard.
 //
-// `npm run docs -- screenshot` takes the README's image, shortly after a cluster under load loses its primary.
+// `npm run docs -- screenshot [--to DIR]` takes the images of the docs, wide and narrow: a cluster under load shortly
+// after it lost its primary, and a chapter of the tour.
 // `npm run docs -- screenshot --all DIR` takes images for review: an idle cluster, a failover, a frozen replica and a
 // full disk (needs root), each wide and narrow, light and dark.
 import { closeSync, mkdirSync, openSync, readFileSync, rmSync, writeSync } from 'node:fs';
 import { join } from 'node:path';
 import { parseArgs } from 'node:util';
-import type { Browser } from 'playwright-core';
-import { launch, openPage } from '../test/browser/browser.ts';
+import type { Browser, Page } from 'playwright-core';
+import { launch, openPage, SCREEN_SIZES } from '../test/browser/browser.ts';
 import { canMount, mountDisks } from '../test/chaos/disks.ts';
 import { primaryOf, TestCluster } from '../test/support/cluster.ts';
 import { freeze } from '../test/support/freeze.ts';
 
-const README_IMAGE = 'docs/images/dashboard-failover.png';
-const README_PAGE_OPTIONS = { width: 1280, scheme: 'light' } as const;
-const SIZES = [
-  { width: 1440, height: 900 },
-  { width: 390, height: 844 },
-];
 /** Long enough for the charts to fill before the fault, and for the failed member to rejoin after it. */
-const BEFORE_MS = 40_000;
-const AFTER_MS = 9000;
+const BEFORE_MS = 25_000;
+const AFTER_MS = 6000;
 /** Time allowed for the page to render on a busy machine. */
 const RENDER_MS = 6000;
 
 const pause = (ms: number): Promise<void> => new Promise(resolve => setTimeout(resolve, ms));
-const { values } = parseArgs({ options: { all: { type: 'string' } } });
+const { values } = parseArgs({ options: { all: { type: 'string' }, to: { type: 'string', default: 'docs/images' } } });
 
 const cluster = await TestCluster.start('--replicas', '2');
 const browser = await launch();
 try {
-  if (values.all === undefined) await captureReadmeImage();
+  if (values.all === undefined) await captureDocsImages(values.to);
   else await captureAll(values.all, browser);
 } finally {
   await browser.close();
@@ -42,21 +37,43 @@ function dashboardUrl(): string {
   return `http://127.0.0.1:${cluster.httpPort}/#token=${token}`;
 }
 
-async function captureReadmeImage(): Promise<void> {
+/** Both sizes are open at once, so that they show the same failover. */
+async function captureDocsImages(directory: string): Promise<void> {
+  const pages: Page[] = [];
+  for (const size of SCREEN_SIZES) {
+    const { page } = await openPage(browser, dashboardUrl(), { width: size.width, scheme: 'light' });
+    await page.setViewportSize(size);
+    // Without a GPU, the animations would use the CPU cores that the cluster needs.
+    await page.emulateMedia({ reducedMotion: 'reduce' });
+    pages.push(page);
+  }
+  const [wide, narrow] = pages as [Page, Page];
+  const take = async (name: string): Promise<void> => {
+    await wide.screenshot({ path: join(directory, `dashboard-${name}.png`) });
+    await narrow.screenshot({ path: join(directory, `dashboard-${name}-narrow.png`) });
+  };
   await withTraffic(async () => {
-    const { page } = await openPage(browser, dashboardUrl(), README_PAGE_OPTIONS);
     await pause(BEFORE_MS);
-    process.kill(primaryOf(await cluster.waitUntilHealthy()).postmasterPid!, 'SIGKILL');
+    process.stdout.write((await cluster.command('test', 'kill-primary')).stdout);
     await pause(AFTER_MS);
-    mkdirSync('docs/images', { recursive: true });
-    await page.screenshot({ path: README_IMAGE });
+    await narrow.evaluate('document.querySelector(".elections").scrollIntoView({ block: "end" }); scrollBy(0, 12)');
+    await take('failover');
   });
+  for (const page of pages) {
+    await page.getByRole('button', { name: 'Guided tour' }).click();
+    await page.getByRole('button', { name: 'Adding a replica' }).click();
+  }
+  await wide.locator('[data-play]').click();
+  for (const page of pages) await page.locator('.conclusion').waitFor();
+  await pause(RENDER_MS);
+  await wide.mouse.move(0, 0);
+  await take('tour');
 }
 
 async function captureAll(directory: string, on: Browser): Promise<void> {
   mkdirSync(directory, { recursive: true });
   const take = async (name: string): Promise<void> => {
-    for (const { width, height } of SIZES) {
+    for (const { width, height } of SCREEN_SIZES) {
       for (const scheme of ['light', 'dark'] as const) {
         const { page } = await openPage(on, dashboardUrl(), { width, scheme });
         await page.setViewportSize({ width, height });

@@ -1,6 +1,6 @@
 // Splits an Understudy failover into phases, using the timestamps in the cluster's term history.
 
-import type { TermRecord } from '../../packages/core/src/cluster/state.ts';
+import { computeFailoverTiming, type TermRecord } from '../../packages/core/src/cluster/index.ts';
 import type { FailoverPhases } from './contender.ts';
 
 /**
@@ -12,12 +12,12 @@ export function computeFailoverPhases(
   faultAtMs: number,
   writableAtMs: number,
 ): FailoverPhases {
-  if (!last || last.promotedAtMs === null || last.establishedAtMs === null || last.raisedAtMs < faultAtMs) return {};
+  if (!last || last.raisedAtMs < faultAtMs) return {};
+  const { startedAtMs, phases, totalMs } = computeFailoverTiming(last);
+  if (totalMs === null) return {};
   return {
-    notice: last.raisedAtMs - faultAtMs,
-    'recruit, choose': last.electedAtMs - last.raisedAtMs,
-    promote: last.promotedAtMs - last.electedAtMs,
-    establish: last.establishedAtMs - last.promotedAtMs,
-    'routers, first write': writableAtMs - last.establishedAtMs,
+    'until the first sign': startedAtMs - faultAtMs,
+    ...Object.fromEntries(phases.map(({ name, ms }) => [name, ms])),
+    'routers, first write': writableAtMs - startedAtMs - totalMs,
   };
 }

@@ -28,6 +28,12 @@ export const APPEARANCES: readonly Appearance[] = [1600, 360].flatMap(width =>
   (['light', 'dark'] as const).map(scheme => ({ width, scheme })),
 );
 
+/** A laptop and a phone, as in the screenshots of the docs. */
+export const SCREEN_SIZES = [
+  { width: 1440, height: 900 },
+  { width: 390, height: 844 },
+] as const;
+
 export function launch(): Promise<Browser> {
   const [executablePath] = findPrograms('chromium');
   if (executablePath === undefined) throw new Error('chromium is not on PATH');

@@ -65,8 +65,15 @@ describe.runIf(has('chromium'))('the dashboard', () => {
       `the page showed the new primary ${Math.round(performance.now() - knownAt)} ms after the API\n`,
     );
     const failover = page.locator('.election').first();
-    for (const phase of ['Detect', 'Recruit', 'Promote'])
-      await failover.locator('.phases li', { hasText: phase }).first().waitFor();
+    await failover.locator('.phases li', { hasText: 'catch-up' }).waitFor();
+    // The page, the events and the metrics show the same phases and times.
+    const phases = await failover.locator('.phases li').allInnerTexts();
+    const timing = `${await failover.locator('.total').innerText()} (${phases.join(', ')})`;
+    expect(timing).toMatch(/^\d+ ms \(detection \d+ ms, election \d+ ms, promotion \d+ ms, catch-up \d+ ms\)$/);
+    await page.locator('.event', { hasText: timing }).first().waitFor();
+    const metrics = await (await fetch(`http://127.0.0.1:${dashboard.cluster.httpPort}/metrics`)).text();
+    const measured = [...metrics.matchAll(/^understudy_last_failover_phase_seconds\{phase="(.+)"\} (.+)$/gm)];
+    expect(measured.map(([, name, seconds]) => `${name} ${Math.round(Number(seconds) * 1000)} ms`)).toEqual(phases);
     await screenshot(page, 'failover');
     expect(pageErrors).toEqual([]);
     await page.close();

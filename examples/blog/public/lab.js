@@ -106,17 +106,20 @@ function point(x, value, max, height, count) {
 function drawAnswers(servers, writes, total, stale, { eventual, late }) {
   const primary = servers.find(({ role }) => role === 'primary');
   const replicas = servers.filter(({ role }) => role === 'replica');
-  const share = total === 0 ? 0 : Math.round((replicas.reduce((sum, { reads }) => sum + reads, 0) / total) * 100);
+  const onReplicas = replicas.reduce((sum, { reads }) => sum + reads, 0);
+  const share = total === 0 ? 0 : Math.round((onReplicas / total) * 100);
   byId('answer-where').textContent = primary
     ? `All ${round(writes)} writes a second go to ${primary.id}, the primary. ${share} % of the reads are answered by replicas.`
     : 'There is no primary at the moment. Writes wait for the next one, and replicas go on with the reads.';
-  const each = replicas.length === 0 ? 0 : total / replicas.length;
+  const each = replicas.length === 0 ? 0 : onReplicas / replicas.length;
   byId('answer-double').textContent =
-    `A replica. Now ${replicas.length} of them answer about ${round(each)} reads a second each; with one more it would be ${round(total / (replicas.length + 1))}. ` +
+    `A replica. Now ${replicas.length} of them answer about ${round(each)} reads a second each; with one more it would be ${round(onReplicas / (replicas.length + 1))}. ` +
     'The writes stay where they are: each replica has to repeat all of them.';
-  byId('answer-stale').textContent = eventual
-    ? `The read went to a replica that did not have the letter yet. That has happened ${stale} times in the last minute${late ? '' : '. It happens more often when replicas are late'}.`
-    : 'The read went to a replica that did not have the letter yet. Here it does not happen: a read waits for a replica that is fresh enough, or goes to the primary. Tick both boxes to see it happen.';
+  const advice = eventual
+    ? `Reads now take any replica${late ? '.' : ', and it is more likely when replicas are late.'}`
+    : 'Reads now wait for a replica that has the letter, or go to the primary. Tick both boxes to allow it.';
+  byId('answer-stale').textContent =
+    `The read went to a replica that had not replayed the letter yet. Cases in the last minute: ${stale}. ${advice}`;
 }
 
 for (const button of document.querySelectorAll('[data-do]'))

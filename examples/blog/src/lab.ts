@@ -3,7 +3,8 @@
 
 import { readFileSync } from 'node:fs';
 import type { Hono } from 'hono';
-import type { BlogCluster, Member } from './cluster.ts';
+import type { TestCluster } from 'pg-understudy/testing';
+import { clientUrl, describeLastFailover, fetchMembers, type Member } from './cluster.ts';
 import { BlogSite } from './site.ts';
 import { quantile } from './stats.ts';
 import { TrafficGenerator } from './traffic.ts';
@@ -38,7 +39,7 @@ interface Note {
 
 /** The blog under adjustable traffic, with statistics for each server. */
 export class Lab {
-  readonly #cluster: BlogCluster;
+  readonly #cluster: TestCluster;
   readonly #sites: Readonly<Record<'strong' | 'eventual', BlogSite>>;
   readonly #traffic: TrafficGenerator;
   readonly #log: (line: string) => void;
@@ -52,11 +53,11 @@ export class Lab {
   #timer: NodeJS.Timeout | null = null;
   #busy: string | null = null;
 
-  constructor(cluster: BlogCluster, log: (line: string) => void) {
+  constructor(cluster: TestCluster, log: (line: string) => void) {
     this.#cluster = cluster;
     this.#log = log;
     const [strong, eventual] = (['strong', 'eventual'] as const).map(
-      level => new BlogSite(cluster.clientUrl, level, FRESH_WAIT_MS),
+      level => new BlogSite(clientUrl(cluster), level, FRESH_WAIT_MS),
     );
     this.#sites = { strong: strong!, eventual: eventual! };
     const plan = { visitors: VISITORS, thinkMs: 100, readsPerWrite: 100, cookies: false };
@@ -80,7 +81,7 @@ export class Lab {
       );
       before = now;
       this.#recordSample(reads, seconds);
-      void this.#cluster.members().then(
+      void fetchMembers(this.#cluster).then(
         members => (this.#members = members),
         () => undefined,
       );
@@ -89,7 +90,6 @@ export class Lab {
 
   async stop(): Promise<void> {
     if (this.#timer) clearInterval(this.#timer);
-    await this.#setReplayDelay(false);
     await this.#traffic.stop();
     await Promise.all(Object.values(this.#sites).map(site => site.close()));
   }
@@ -108,14 +108,17 @@ export class Lab {
   }
 
   addReplica(): void {
-    this.#runOperation('A replica is being copied…', async () => {
-      await this.#cluster.addReplica();
-      return 'One more replica takes reads';
-    });
+    this.#runOperation(
+      'A replica is being copied…',
+      async () => `${await this.#cluster.addReplica()} was added as a replica`,
+    );
   }
 
   killPrimary(): void {
-    this.#runOperation('The primary is killed…', async () => `${await this.#cluster.killPrimary()} was killed`);
+    this.#runOperation('The primary is killed…', async () => {
+      await this.#cluster.killPrimary();
+      return await describeLastFailover(this.#cluster);
+    });
   }
 
   /** Call this before the first request, because Hono accepts no routes after that. */
@@ -219,7 +222,7 @@ export class Lab {
     if (isDelayed === this.#isLate) return;
     try {
       await this.#cluster.setLag(isDelayed ? 250 : 0);
-      this.#members = await this.#cluster.members();
+      this.#members = await fetchMembers(this.#cluster);
       this.#addNote(isDelayed ? 'Replicas are 0.25 s late' : 'Replicas are in time again');
     } catch (error) {
       this.#addNote((error as Error).message);

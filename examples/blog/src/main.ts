@@ -1,19 +1,18 @@
 // Starts a cluster, the blog and simulated visitors, and prints statistics every second. The page /lab shows them as
-// charts.
+// charts. The cluster is temporary.
 //
-//     npm run blog -- [--data ./blog-data] [--port 3000] [--seconds N]
+//     npm run blog -- [--port 3000] [--seconds N]
 //
 // Keys in a terminal: v doubles the visitors, c halves them, r adds a replica, k kills the primary, q quits. With
 // `--seconds` it quits by itself.
 
 import { parseArgs } from 'node:util';
 import { serve } from '@hono/node-server';
-import { BlogCluster } from './cluster.ts';
+import { startCluster } from 'pg-understudy/testing';
 import { Lab } from './lab.ts';
 
 const { values } = parseArgs({
   options: {
-    data: { type: 'string', default: './blog-data' },
     port: { type: 'string', default: '3000' },
     seconds: { type: 'string' },
   },
@@ -22,20 +21,19 @@ const { values } = parseArgs({
 const log = (line: string): void => void process.stdout.write(`${line}\n`);
 
 async function main(): Promise<void> {
-  const cluster = new BlogCluster(values.data);
   log('Starting the cluster…');
-  await cluster.up(2);
+  const cluster = await startCluster();
   const lab = new Lab(cluster, log);
   lab.registerRoutes(lab.app);
   await lab.start();
   const server = serve({ fetch: lab.app.fetch, port: Number(values.port), hostname: '127.0.0.1' });
   log(
-    `\n  the blog with its lab  http://127.0.0.1:${values.port}/lab\n  the blog alone         http://127.0.0.1:${values.port}\n`,
+    `\n  the blog with its lab  http://127.0.0.1:${values.port}/lab\n  the blog alone         http://127.0.0.1:${values.port}\n  the dashboard          ${cluster.dashboardUrl}\n`,
   );
   await waitForQuit(lab);
   await lab.stop();
   server.close();
-  await cluster.down();
+  await cluster.stop();
 }
 
 /** Resolves on a signal, on the quit key, or when `--seconds` has passed. */

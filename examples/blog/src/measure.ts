@@ -5,12 +5,10 @@
 // All servers share one machine, so this shows the load on each, not their combined capacity. For that, see `npm run
 // bench -- scaling`, which gives each server a fixed share of a core.
 
-import { chmodSync, mkdtempSync, rmSync } from 'node:fs';
-import { tmpdir } from 'node:os';
-import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { parseArgs } from 'node:util';
-import { BlogCluster } from './cluster.ts';
+import { startCluster, type TestCluster } from 'pg-understudy/testing';
+import { clientUrl, describeLastFailover, fetchMembers } from './cluster.ts';
 import { BlogSite } from './site.ts';
 import { formatReadsPerServer, quantile } from './stats.ts';
 import type { TrafficPlan } from './traffic.ts';
@@ -23,12 +21,25 @@ const log = (line: string): void => void process.stdout.write(`${line}\n`);
 
 const ms = (latencies: readonly number[], share: number): string => `${quantile(latencies, share).toFixed(1)} ms`;
 
+async function findPrimary(cluster: TestCluster): Promise<string | undefined> {
+  return (await cluster.members()).find(({ role }) => role === 'primary')?.id;
+}
+
+/** Returns the WAL position that each member has written (primary) or replayed (replica), in bytes. */
+async function fetchWalPositions(cluster: TestCluster): Promise<ReadonlyMap<string, bigint>> {
+  const parseLsn = (lsn: string | null): bigint => {
+    const [high = '0', low = '0'] = lsn?.split('/') ?? [];
+    return (BigInt(`0x${high}`) << 32n) | BigInt(`0x${low}`);
+  };
+  return new Map((await fetchMembers(cluster)).map(({ id, replayLsn }) => [id, parseLsn(replayLsn)]));
+}
+
 /** Runs one traffic plan, and prints the visitors' results and each server's load. */
-async function measure(cluster: BlogCluster, site: BlogSite, name: string, plan: TrafficPlan): Promise<void> {
-  const wal = await cluster.walPositions();
+async function measure(cluster: TestCluster, site: BlogSite, name: string, plan: TrafficPlan): Promise<void> {
+  const wal = await fetchWalPositions(cluster);
   const start = performance.now();
   const { stats, before, after, seconds } = await site.run(plan, () => sleep(SECONDS * 1000));
-  const written = await cluster.walPositions();
+  const written = await fetchWalPositions(cluster);
   const walSeconds = (performance.now() - start) / 1000;
   const { reads, writes, stale, latenciesMs } = stats;
   log(
@@ -38,12 +49,12 @@ async function measure(cluster: BlogCluster, site: BlogSite, name: string, plan:
   const kilobytes = [...written].map(
     ([id, at]) => `${id} ${(Number(at - (wal.get(id) ?? at)) / 1024 / walSeconds).toFixed(1)}`,
   );
-  log(`    kB/s of WAL written (${await cluster.primary()}) or replayed: ${kilobytes.join('  ')}`);
+  log(`    kB/s of WAL written (${await findPrimary(cluster)}) or replayed: ${kilobytes.join('  ')}`);
 }
 
-async function measureDoubledTraffic(cluster: BlogCluster, site: BlogSite): Promise<void> {
+async function measureDoubledTraffic(cluster: TestCluster, site: BlogSite): Promise<void> {
   log(
-    `\nWhere writes and reads go, and what a replica more helps when traffic doubles (a hundred reads for a write; ${await cluster.primary()} is the primary)`,
+    `\nWhere writes and reads go, and what a replica more helps when traffic doubles (a hundred reads for a write; ${await findPrimary(cluster)} is the primary)`,
   );
   const viral = { ...NORMAL_TRAFFIC, visitors: NORMAL_TRAFFIC.visitors * 2 };
   await measure(cluster, site, '1 replica, 40 visitors', NORMAL_TRAFFIC);
@@ -54,7 +65,7 @@ async function measureDoubledTraffic(cluster: BlogCluster, site: BlogSite): Prom
   await measure(cluster, site, '2 replicas, 80 visitors', viral);
 }
 
-async function measureFailover(cluster: BlogCluster, site: BlogSite): Promise<void> {
+async function measureFailover(cluster: TestCluster, site: BlogSite): Promise<void> {
   log('\nThe primary is killed under traffic (40 visitors, a request every 100 ms each, one write for 20 reads)');
   const plan = { visitors: 40, thinkMs: 100, readsPerWrite: 20, cookies: true };
   const { stats } = await site.run(plan, async () => {
@@ -67,19 +78,18 @@ async function measureFailover(cluster: BlogCluster, site: BlogSite): Promise<vo
   log(
     `${reads} pages, ${failedReads} failed, the longest took ${longest.toFixed(0)} ms; ${writes} writes, ${retriedWrites} of them made once more, ${failedWrites} in vain; stale ${stale}`,
   );
+  log(await describeLastFailover(cluster));
 }
 
-async function measureFreshness(cluster: BlogCluster): Promise<void> {
-  log(
-    '\nThe author who publishes and looks (replicas replay late for 200 ms, again and again; every other request is a write)',
-  );
+async function measureFreshness(cluster: TestCluster): Promise<void> {
+  log('\nThe author who publishes and looks (replicas replay each commit 250 ms late; every other request is a write)');
   const configurations = [
     ['eventual', true],
     ['session', true],
     ['strong', false],
   ] as const;
   for (const [consistency, cookies] of configurations) {
-    const site = new BlogSite(cluster.clientUrl, consistency);
+    const site = new BlogSite(clientUrl(cluster), consistency);
     const plan = { visitors: 8, thinkMs: 20, readsPerWrite: 1, cookies };
     const { stats, before, after, seconds } = await site.run(plan, async () => {
       await cluster.setLag(250);
@@ -96,24 +106,14 @@ async function measureFreshness(cluster: BlogCluster): Promise<void> {
 }
 
 async function main(): Promise<void> {
-  const directory = mkdtempSync(join(tmpdir(), 'understudy-blog-'));
-  chmodSync(directory, 0o755);
-  const cluster = new BlogCluster(join(directory, 'data'));
-  for (const signal of ['SIGINT', 'SIGTERM'] as const) {
-    process.once(signal, () => void cluster.down().finally(() => process.exit(1)));
-  }
-  try {
-    await cluster.up(1);
-    const site = new BlogSite(cluster.clientUrl, 'strong');
-    await site.prepare();
-    await measureDoubledTraffic(cluster, site);
-    await measureFreshness(cluster);
-    await measureFailover(cluster, site);
-    await site.close();
-  } finally {
-    await cluster.down();
-    rmSync(directory, { recursive: true, force: true });
-  }
+  const cluster = await startCluster({ replicas: 1 });
+  const site = new BlogSite(clientUrl(cluster), 'strong');
+  await site.prepare();
+  await measureDoubledTraffic(cluster, site);
+  await measureFreshness(cluster);
+  await measureFailover(cluster, site);
+  await site.close();
+  await cluster.stop();
 }
 
 main().catch((error: Error) => {

@@ -68,6 +68,7 @@ export class FakeCluster implements ClusterFacade {
   held = 0;
   lsn = 0x3_0040_0060n;
   alarms: { member: MemberId; code: string; message: string }[] = [];
+  readonly history: TermRecord[] = [];
   readonly #now: () => number;
   readonly #events: ClusterEvent[] = [];
   readonly #listeners = new Set<(event: ClusterEvent) => void>();
@@ -78,6 +79,8 @@ export class FakeCluster implements ClusterFacade {
     this.#now = now;
     for (const id of ['n1', 'n2', 'n3']) this.members.set(id, healthyReplica());
     this.makePrimary('n1', 2);
+    this.recordTerm(1, 'n1', 'bootstrap', 'The cluster was created.', 7_400_000);
+    this.recordTerm(2, 'n2', 'switchover', 'An operator asked for n2.', 4_100_000);
   }
 
   /** Makes a member the primary of the current term, and the other running members its replicas. */
@@ -181,10 +184,6 @@ export class FakeCluster implements ClusterFacade {
   }
 
   state(): ClusterState {
-    const history = [
-      this.#record(1, 'n1', 'bootstrap', 'The cluster was created.', 7_400_000),
-      this.#record(2, 'n2', 'switchover', 'An operator asked for n2.', 4_100_000),
-    ];
     return {
       schema: 1,
       name: 'main',
@@ -195,7 +194,7 @@ export class FakeCluster implements ClusterFacade {
       intent: null,
       paused: null,
       durability: { mode: 'quorum', acks: 1, whenAlone: 'continue', acksFrom: 'any-zone', maxLossBytes: 0 },
-      history,
+      history: this.history,
     };
   }
 
@@ -229,7 +228,8 @@ export class FakeCluster implements ClusterFacade {
     return 'postgres://app:secret@127.0.0.1:5432/postgres';
   }
 
-  #record(term: number, primary: MemberId, trigger: TermRecord['trigger'], reason: string, agoMs: number): TermRecord {
+  /** Adds a completed change of primary, which began `agoMs` ago, to the history. */
+  recordTerm(term: number, primary: MemberId, trigger: TermRecord['trigger'], reason: string, agoMs: number): void {
     const raisedAtMs = this.#now() - agoMs;
     const times = {
       raisedAtMs,
@@ -237,7 +237,7 @@ export class FakeCluster implements ClusterFacade {
       promotedAtMs: raisedAtMs + 171,
       establishedAtMs: raisedAtMs + 204,
     };
-    return {
+    this.history.push({
       term,
       primary,
       timeline: term,
@@ -246,7 +246,7 @@ export class FakeCluster implements ClusterFacade {
       detectMs: trigger === 'bootstrap' ? null : 0,
       ...times,
       lostBytes: 0,
-    };
+    });
   }
 
   #memberStatus(id: MemberId, member: FakeMember, index: number): MemberStatus {

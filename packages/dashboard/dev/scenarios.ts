@@ -183,6 +183,7 @@ function emitFailover(cluster: FakeCluster, lost: MemberId, winner: MemberId, ag
     cluster.emit('server-exited', `PostgreSQL of ${lost} ended: signal SIGKILL.`, { member: lost, agoMs: agoMs + 318 });
   cluster.term = oldTerm + 1;
   const at = (beforeMs: number): number => agoMs + beforeMs;
+  cluster.recordTerm(cluster.term, winner, 'primary-exited', `PostgreSQL on ${lost} has exited.`, at(281));
   cluster.emit('term-raised', `${winner} raised term ${cluster.term}: ${lost}'s PostgreSQL has exited.`, {
     member: winner,
     agoMs: at(281),

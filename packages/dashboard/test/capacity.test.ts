@@ -32,9 +32,22 @@ test('the worst member is shown', () => {
     member('n2', { sessions: 90, longestTransactionMs: 90_000, blocked: 2 }),
     member('n3', { sessions: 95, sessionsLimit: 1000 }),
   ];
-  expect(textOf('Connections', { members })).toBe('90 of 100 on n2');
+  expect(textOf('Connections', { members })).toBe('90 of 100 used on n2');
   expect(textOf('Longest transaction', { members })).toBe('1 min 30 s on n2');
   expect(textOf('Waiting for a lock', { members })).toBe('2 sessions');
+});
+
+test('each bar is as full as its label says', () => {
+  const disk = { freeBytes: 10 * 1024 ** 3, sizeBytes: 100 * 1024 ** 3 };
+  const members = [member('n1', { sessions: 25, transactionIdAge: 2 ** 30 })];
+  const bars = summarizeResources({ warnings: [], disk, members, certificates: [], etcd: [] }, 0).flatMap(
+    ({ text, usedFraction }) => (usedFraction === null ? [] : [[text, usedFraction]]),
+  );
+  expect(bars).toEqual([
+    ['90 GB of 100 GB used', 0.9],
+    ['25 of 100 used on n1', 0.25],
+    ['50 % used', 0.5],
+  ]);
 });
 
 test('resources that the cluster does not have are omitted', () => {

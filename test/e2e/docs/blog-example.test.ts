@@ -1,4 +1,5 @@
 import { afterAll, beforeAll, expect, it } from 'vitest';
+import { clientUrl } from '../../../examples/blog/src/cluster.ts';
 import { BlogSite } from '../../../examples/blog/src/site.ts';
 import { startCluster, type TestCluster } from '../../../packages/server/src/testing/index.ts';
 import { until } from '../../support/wait.ts';
@@ -11,9 +12,7 @@ beforeAll(async () => {
 afterAll(() => cluster.stop());
 
 it('the primary dies under blog traffic: no reader sees an error, and authors retry at most once and see their own posts', async () => {
-  const { username, password, pathname } = new URL(cluster.url);
-  const { host } = new URL(cluster.dashboardUrl);
-  const blog = new BlogSite(`understudy://${username}:${password}@${host}${pathname}`, 'strong');
+  const blog = new BlogSite(clientUrl(cluster), 'strong');
   await blog.prepare();
   const traffic = blog.createTraffic({ visitors: 20, thinkMs: 10, readsPerWrite: 5, cookies: true });
   traffic.start();

@@ -11,6 +11,7 @@ export * from './events.ts';
 export * from './extensions.ts';
 export * from './failover-config.ts';
 export * from './glossary.ts';
+export * from './history/failover-timing.ts';
 export * from './lsn.ts';
 export * from './managed-roles.ts';
 export * from './member.ts';

@@ -8,6 +8,7 @@
 // - `released` is set once `understudy release` has begun to take the cluster out of Understudy's management.
 
 import type { UnsavedEvent } from './events.ts';
+import { appendFailoverTiming } from './history/failover-timing.ts';
 import type { MemberId } from './member.ts';
 import type { QuorumRule } from './rule.ts';
 import type { ClusterState } from './state.ts';
@@ -70,7 +71,11 @@ export function deriveStateChangeEvents(
   const newlyLostBytes = getNewlyLostBytes(oldState, newState);
   if (newlyLostBytes > 0)
     emit('data-lost', newState.rule?.primary ?? null, newState.rule?.term ?? null, { lostBytes: newlyLostBytes });
-  return events;
+  return events.map(event =>
+    event.kind === 'primary-established'
+      ? { ...event, message: appendFailoverTiming(event.message, newState.history, event.term) }
+      : event,
+  );
 }
 
 type EmitEvent = (

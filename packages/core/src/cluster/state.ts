@@ -87,7 +87,7 @@ export interface TermRecord {
   readonly timeline: number;
   readonly trigger: ElectionTrigger;
   readonly reason: string;
-  /** How long it took to detect the failure, or null if no time was recorded. */
+  /** How long it took to detect the failure, or to shut down for a switchover. Null if no time was recorded. */
   readonly detectMs: number | null;
   /** When the term was proposed. */
   readonly raisedAtMs: number;

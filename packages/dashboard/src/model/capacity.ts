@@ -7,7 +7,7 @@ import { formatBytes, formatDuration } from './format.ts';
 export interface ResourceSummary {
   readonly name: string;
   readonly text: string;
-  /** The used fraction from 0 to 1, or null if the resource has no fixed limit. */
+  /** The used fraction that `text` states, from 0 to 1, or null if the resource has no fixed limit. */
   readonly usedFraction: number | null;
 }
 
@@ -27,16 +27,14 @@ export function summarizeResources(
   const resources: ResourceSummary[] = [];
   const add = (name: string, text: string, usedFraction: number | null = null): void =>
     void resources.push({ name, text, usedFraction });
-  if (disk)
-    add(
-      'Disk',
-      `${formatBytes(disk.freeBytes)} free of ${formatBytes(disk.sizeBytes)}`,
-      1 - disk.freeBytes / disk.sizeBytes,
-    );
+  if (disk) {
+    const usedBytes = disk.sizeBytes - disk.freeBytes;
+    add('Disk', `${formatBytes(usedBytes)} of ${formatBytes(disk.sizeBytes)} used`, usedBytes / disk.sizeBytes);
+  }
   const busiest = maxBy(members, ({ sessions, sessionsLimit }) => sessions / sessionsLimit);
   if (busiest) {
     const { id, sessions, sessionsLimit } = busiest;
-    add('Connections', `${sessions} of ${sessionsLimit} on ${id}`, sessions / sessionsLimit);
+    add('Connections', `${sessions} of ${sessionsLimit} used on ${id}`, sessions / sessionsLimit);
   }
   const oldestXidMember = maxBy(members, ({ transactionIdAge }) => transactionIdAge);
   if (oldestXidMember) {

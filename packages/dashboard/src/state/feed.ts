@@ -1,7 +1,7 @@
 // Keeps the dashboard's state up to date by polling the status and reading the event stream.
 
 import { batch } from '@preact/signals';
-import type { ClusterEvent, EventKind } from '@understudy/core/cluster';
+import type { ClusterEvent } from '@understudy/core/cluster';
 import {
   ApiError,
   fetchResourceUsage,
@@ -10,6 +10,7 @@ import {
   fetchTermHistory,
   streamEvents,
 } from '../api/client.ts';
+import { isChangeComplete } from '../model/elections.ts';
 import { appendEvents } from '../model/events.ts';
 import { appendSample, prependPastSamples } from '../model/samples.ts';
 import * as store from './store.ts';
@@ -28,14 +29,6 @@ const RECONNECT_MS = { min: 250, max: 4000 } as const;
 const RESOURCE_POLL_MS = 15_000;
 const RESOURCE_RETRY_MS = 2000;
 
-/** Events after which the history of terms (one record per elected primary) must be fetched again. */
-const HISTORY_CHANGING_EVENTS: ReadonlySet<EventKind> = new Set([
-  'primary-elected',
-  'primary-promoted',
-  'primary-established',
-  'cluster-created',
-]);
-
 /** Keeps the state up to date for as long as the page is open. */
 export function startLiveUpdates(): void {
   const poller = new StatusPoller();
@@ -43,9 +36,7 @@ export function startLiveUpdates(): void {
   void streamEventsWithReconnect(incoming => {
     store.clusterEvents.value = appendEvents(store.clusterEvents.value, incoming);
     poller.pollSoon();
-    if (incoming.some(event => HISTORY_CHANGING_EVENTS.has(event.kind))) void refreshHistory();
   });
-  void refreshHistory();
   void loadPastSamples();
   void pollResourceUsage();
   document.addEventListener('visibilitychange', () => poller.pollSoon());
@@ -88,13 +79,14 @@ async function refreshStatus(): Promise<void> {
   const requestedAtMs = Date.now();
   try {
     const next = await fetchStatus();
-    if (isWaitingForToken) for (const load of [refreshHistory, loadPastSamples]) void load();
+    if (isWaitingForToken) void loadPastSamples();
     isWaitingForToken = false;
     batch(() => {
       store.clusterStatus.value = next;
       store.chartSamples.value = appendSample(store.chartSamples.value, next, (requestedAtMs + Date.now()) / 2);
       if (store.connectionState.value.kind !== 'live') store.connectionState.value = { kind: 'live' };
     });
+    await refreshHistory(next.term);
   } catch (error) {
     markDisconnected(error);
     if (!(error instanceof ApiError && error.code === 'bad-token')) return;
@@ -116,10 +108,12 @@ function markDisconnected(error: unknown): void {
 }
 
 /**
- * Fetches the history of terms. Failures are ignored, because the history only adds elections that are no longer in the
- * event log.
+ * Fetches the history of terms if it lacks the end of the current term's election. The status poller calls this, so a
+ * failed request is repeated, and responses cannot overtake each other.
  */
-async function refreshHistory(): Promise<void> {
+async function refreshHistory(term: number): Promise<void> {
+  const newest = store.termHistory.value.at(-1);
+  if (newest?.term === term && isChangeComplete(newest)) return;
   const response = await fetchTermHistory().catch(() => null);
   if (response) store.termHistory.value = response.terms;
 }

@@ -2,8 +2,8 @@
 // read them.
 
 import { computed, type ReadonlySignal, type Signal, signal } from '@preact/signals';
-import type { ClusterEvent, TermRecord } from '@understudy/core/cluster';
-import type { ResourceUsageResponse, StatusDocument } from '../../../server/src/api/types.ts';
+import type { ClusterEvent } from '@understudy/core/cluster';
+import type { ResourceUsageResponse, StatusDocument, TimedTermRecord } from '../../../server/src/api/types.ts';
 import type { DashboardOperation } from '../api/operation.ts';
 import { buildElections, type Election } from '../model/elections.ts';
 import type { EventFilter } from '../model/events.ts';
@@ -28,7 +28,7 @@ export const connectionState: Signal<ConnectionState> = signal<ConnectionState>(
 export const chartSamples: Signal<readonly ChartSample[]> = signal<readonly ChartSample[]>([]);
 export const clusterEvents: Signal<readonly ClusterEvent[]> = signal<readonly ClusterEvent[]>([]);
 /** One record per term (a numbered period with one primary), oldest first. */
-export const termHistory: Signal<readonly TermRecord[]> = signal<readonly TermRecord[]>([]);
+export const termHistory: Signal<readonly TimedTermRecord[]> = signal<readonly TimedTermRecord[]>([]);
 export const apiToken: Signal<string | null> = signal(null);
 export const activeDialog: Signal<DialogState> = signal<DialogState>({ kind: 'none' });
 export const eventFilter: Signal<EventFilter> = signal<EventFilter>({ group: 'all', text: '' });

@@ -2,6 +2,7 @@
 
 import type { JSX } from 'preact';
 import { activeDialog, clusterStatus } from '../state/store.ts';
+import { tourStatus } from '../state/tour.ts';
 import { CapacityPanel } from './capacity.tsx';
 import { LagChart, TrafficChart } from './charts.tsx';
 import { ConfirmDialog } from './confirm-dialog.tsx';
@@ -39,27 +40,30 @@ export function ActiveDialog(): JSX.Element | null {
   }
 }
 
-/** With up to this many members, the topology diagram fits beside the column that holds the events panel. */
+/** With up to this many members, the topology diagram fits beside the events panel or the tour. */
 const MAX_MEMBERS_SIDE_BY_SIDE = 4;
 
 export function App(): JSX.Element {
+  const hasManyMembers = (clusterStatus.value?.members.length ?? 0) > MAX_MEMBERS_SIDE_BY_SIDE;
   return (
     <>
       <PageHeader />
-      <div class="wide">
+      <div
+        class={`overview ${tourStatus.value === null ? 'without-tour' : 'with-tour'}${hasManyMembers ? ' many' : ''}`}
+      >
         <TourPanel />
+        <main>
+          <HealthBanner />
+          <TopologyPanel />
+          <LagChart />
+          <TrafficChart />
+          <div class="beside">
+            <ElectionsPanel />
+            <CapacityPanel />
+            <EventsPanel />
+          </div>
+        </main>
       </div>
-      <main class={(clusterStatus.value?.members.length ?? 0) > MAX_MEMBERS_SIDE_BY_SIDE ? 'many' : undefined}>
-        <HealthBanner />
-        <TopologyPanel />
-        <LagChart />
-        <TrafficChart />
-        <div class="beside">
-          <ElectionsPanel />
-          <CapacityPanel />
-          <EventsPanel />
-        </div>
-      </main>
       <div class="wide">
         <ReadsPanel />
         <StatementsPanel />

@@ -13,7 +13,7 @@ export function CapacityPanel(): JSX.Element {
   return (
     <section class="panel room" aria-labelledby="room-title">
       <header class="panel-head">
-        <h2 id="room-title">Room left</h2>
+        <h2 id="room-title">Resource usage</h2>
       </header>
       <dl class="supplies">
         {resources.map(({ name, text, usedFraction }) => (
@@ -22,7 +22,7 @@ export function CapacityPanel(): JSX.Element {
             <dd>{text}</dd>
             {usedFraction !== null && (
               <dd class="gauge" aria-hidden="true">
-                <i style={{ width: `${Math.min(100, Math.max(1, usedFraction * 100))}%` }} />
+                <i style={{ width: `${Math.min(100, usedFraction * 100)}%` }} />
               </dd>
             )}
           </div>

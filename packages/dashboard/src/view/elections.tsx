@@ -1,18 +1,17 @@
 // The panel that lists recent changes of primary.
 
+import type { FailoverPhaseName } from '@understudy/core/cluster';
 import type { JSX } from 'preact';
-import { type Election, type ElectionPhase, type ElectionPhaseName, electionDurationMs } from '../model/elections.ts';
-import { formatBytes, formatDuration, formatTimeOfDay } from '../model/format.ts';
+import { type Election, electionDurationMs } from '../model/elections.ts';
+import { formatBytes, formatTimeOfDay } from '../model/format.ts';
 import { elections } from '../state/store.ts';
 
-/** The label and description of each phase. */
-const PHASE_LABELS: Readonly<Record<ElectionPhaseName, readonly [label: string, meaning: string]>> = {
-  detect: ['Detect', 'from the first sign of trouble until an election starts'],
-  recruit: ['Recruit', 'members promise to take no more WAL from the old primary'],
-  choose: ['Choose', 'the most advanced of them is elected'],
-  promote: ['Promote', 'it opens a new timeline'],
-  establish: ['Establish', 'enough replicas have flushed the promotion point'],
-  switch: ['Switch', 'the router sends writes there'],
+const PHASE_DESCRIPTIONS: Readonly<Record<FailoverPhaseName, string>> = {
+  detection: 'From the first sign of the failure until the election starts',
+  shutdown: 'Open transactions end, and the old primary shuts down',
+  election: 'The replicas stop streaming, and the one with the most WAL is chosen',
+  promotion: 'The chosen replica finishes recovery and starts a new timeline',
+  'catch-up': 'The synchronous standbys catch up with the new primary; then writes resume',
 };
 
 const MAX_SHOWN = 8;
@@ -46,25 +45,19 @@ interface ElectionEntryProps {
 }
 
 function ElectionEntry({ election, longestMs, isNewest }: ElectionEntryProps): JSX.Element {
-  const totalMs = electionDurationMs(election);
   return (
     <li class={`election outcome-${election.outcome}`}>
       <div class="election-head">
-        <h3>
-          {electionTitle(election)} <span class="term">term {election.term}</span>
-        </h3>
+        <h3 title={`Term ${election.term}`}>{electionTitle(election)}</h3>
         <strong class="total">
-          {election.cause === 'first'
-            ? ''
-            : election.outcome === 'complete'
-              ? formatDuration(totalMs)
-              : election.outcome.replace('-', ' ')}
+          {election.totalMs !== null && `${election.totalMs} ms`}
+          {election.outcome !== 'complete' && election.outcome.replace('-', ' ')}
         </strong>
         <time dateTime={new Date(election.startedAtMs).toISOString()}>
           {formatTimeOfDay(election.startedAtMs, 'milliseconds')}
         </time>
       </div>
-      {election.cause !== 'first' && <Phases election={election} longestMs={longestMs} isNewest={isNewest} />}
+      {election.phases.length > 0 && <Phases election={election} longestMs={longestMs} />}
       <p class="reason">{election.reason}</p>
       {isNewest && election.winnerReason && <p class="reason">{election.winnerReason}</p>}
       {election.interruptedWork.map((sentence, i) => (
@@ -80,49 +73,36 @@ function ElectionEntry({ election, longestMs, isNewest }: ElectionEntryProps): J
 }
 
 function electionTitle({ cause, from, to }: Election): string {
-  if (cause === 'first') return `${to} leads`;
+  if (cause === 'first') return `First primary: ${to}`;
   const name = cause === 'switchover' ? 'Switchover' : 'Failover';
-  if (from !== null && from === to) return `${name}: ${to} stays`;
+  if (from !== null && from === to) return `${name}: ${to} remains the primary`;
   return `${name}: ${from ?? '?'} → ${to ?? '…'}`;
 }
 
 /** Shows an election's phases twice: as a bar scaled to the slowest election, and as a list of durations. */
-function Phases({ election, longestMs, isNewest }: ElectionEntryProps): JSX.Element {
+function Phases({ election, longestMs }: Omit<ElectionEntryProps, 'isNewest'>): JSX.Element {
   const { phases } = election;
-  const width = `${Math.max(4, (electionDurationMs(election) / longestMs) * 100)}%`;
   return (
     <>
-      <div class="bar" style={{ width }} aria-hidden="true">
-        {phases.map(phase => (
+      <div class="bar" aria-hidden="true">
+        {phases.map(({ name, ms }) => (
           <i
-            key={phase.name}
-            class={`phase-${phase.name}`}
-            style={{ flexGrow: String(Math.max(phase.ms, 0.001)) }}
-            title={describePhase(phase)}
+            key={name}
+            class={`phase-${name}`}
+            style={{ width: `${(ms / longestMs) * 100}%` }}
+            title={`${name} ${ms} ms`}
           />
         ))}
         {election.outcome === 'under-way' && <i class="phase-open" />}
       </div>
-      <ul class={isNewest ? 'phases phases-full' : 'phases'}>
-        {phases.map(phase => (
-          <li key={phase.name} title={PHASE_LABELS[phase.name][1]}>
-            <i class={`phase-${phase.name}`} />
-            {phaseLabel(phase.name, election)} <b>{formatDuration(phase.ms)}</b>
+      <ul class="phases">
+        {phases.map(({ name, ms }) => (
+          <li key={name} title={PHASE_DESCRIPTIONS[name]}>
+            <i class={`phase-${name}`} />
+            {name} <b>{ms} ms</b>
           </li>
         ))}
       </ul>
     </>
   );
-}
-
-/**
- * Returns the label of a phase. A switchover has no failure to detect, so its first phase is labelled "Drain": sessions
- * are drained and the primary shuts down.
- */
-function phaseLabel(name: ElectionPhaseName, { cause }: Election): string {
-  return name === 'detect' && cause === 'switchover' ? 'Drain' : PHASE_LABELS[name][0];
-}
-
-function describePhase({ name, ms }: ElectionPhase): string {
-  return `${PHASE_LABELS[name][0]} ${formatDuration(ms)}: ${PHASE_LABELS[name][1]}`;
 }

@@ -3,8 +3,7 @@
 import type { JSX } from 'preact';
 import type { ArchiveStatus } from '../../../server/src/api/types.ts';
 import { summarizeArchive } from '../model/archive.ts';
-import { electionDurationMs } from '../model/elections.ts';
-import { formatDuration, formatList, formatTimeOfDay } from '../model/format.ts';
+import { formatList, formatTimeOfDay } from '../model/format.ts';
 import { buildHealthNotices, type HealthNotice } from '../model/notices.ts';
 import { clusterStatus, connectionState, elections, resourceUsage } from '../state/store.ts';
 import { GlossaryTerm } from './glossary-tooltip.tsx';
@@ -73,8 +72,8 @@ function KeyFigures(): JSX.Element {
         </dt>
         <dd>{cluster?.term ?? '–'}</dd>
         <dd class="aside">
-          {currentElection && currentElection.cause !== 'first'
-            ? `${currentElection.cause} in ${formatDuration(electionDurationMs(currentElection))}`
+          {currentElection && currentElection.totalMs !== null
+            ? `${currentElection.cause} in ${currentElection.totalMs} ms`
             : '\u00a0'}
         </dd>
       </div>

@@ -20,8 +20,9 @@ import {
 import { TextWithGlossary } from './glossary-tooltip.tsx';
 import { Icon } from './icons.tsx';
 import { MessageText } from './message-text.tsx';
+import { ServerSummary } from './server-summary.tsx';
 
-/** Opens or closes the tour. The tour appears above the topology diagram. */
+/** Opens or closes the tour. The tour appears beside the topology diagram. */
 export function TourButton(): JSX.Element {
   return (
     <button
@@ -46,12 +47,13 @@ export function TourPanel(): JSX.Element | null {
   if (!tourDocument || !chapter) return null;
   return (
     <section class="panel tour" aria-labelledby="tour-title">
+      <ServerSummary />
       <header class="panel-head">
         <h2 id="tour-title">Guided tour</h2>
         <span class="aside" role="status">
           {tourDocument.workload
-            ? `a small blog is running: ${formatRate(tourDocument.workload.readsPerSecond)} reads/s, ${formatRate(tourDocument.workload.writesPerSecond)} writes/s, ${formatCount(tourDocument.workload.failed)} errors`
-            : 'the first chapter starts a small blog on this cluster'}
+            ? `Blog: ${formatRate(tourDocument.workload.readsPerSecond)} reads/s, ${formatRate(tourDocument.workload.writesPerSecond)} writes/s, ${formatCount(tourDocument.workload.failed)} errors`
+            : 'Playing a chapter starts a small blog.'}
         </span>
       </header>
       <nav class="chapters" aria-label="Chapters">
@@ -61,10 +63,11 @@ export function TourPanel(): JSX.Element | null {
             type="button"
             class={`chapter-${listedChapter.state}`}
             aria-current={listedChapter.id === chapter.id ? 'step' : undefined}
+            aria-label={`${i + 1}. ${listedChapter.title}${listedChapter.state === 'done' ? ' (done)' : ''}`}
+            title={listedChapter.title}
             onClick={() => (selectedChapterId.value = listedChapter.id)}
           >
-            {i + 1}. {listedChapter.title}
-            {listedChapter.state === 'done' && <Icon name="check" />}
+            {i + 1}
           </button>
         ))}
       </nav>
@@ -83,15 +86,19 @@ function ChapterIntro({ chapter }: { readonly chapter: TourChapter }): JSX.Eleme
   };
   // Focus the play button, so that Enter plays the chapter that was just opened.
   const playButton = useRef<HTMLButtonElement>(null);
-  useEffect(() => playButton.current?.focus({ preventScroll: true }), [chapter.id]);
+  const heading = useRef<HTMLHeadingElement>(null);
+  useEffect(() => {
+    heading.current?.scrollIntoView({ block: 'nearest' });
+    playButton.current?.focus({ preventScroll: true });
+  }, [chapter.id]);
   return (
     <div>
-      <h3>{chapter.title}</h3>
+      <h3 ref={heading}>{chapter.title}</h3>
       <p>
         <TextWithGlossary text={chapter.idea} />
       </p>
       <p class="aside">
-        <strong>What is done:</strong> {chapter.doing}
+        <strong>Experiment:</strong> {chapter.doing}
       </p>
       <div class="chapter-actions">
         <button
@@ -116,22 +123,24 @@ function ChapterIntro({ chapter }: { readonly chapter: TourChapter }): JSX.Eleme
 }
 
 function Measurements({ chapter }: { readonly chapter: TourChapter }): JSX.Element {
+  const conclusion = useRef<HTMLParagraphElement>(null);
+  useEffect(() => void conclusion.current?.scrollIntoView({ block: 'nearest' }), [chapter.conclusion]);
   return (
     <div>
-      <dl class="rows findings" aria-live="polite" data-state={chapter.state}>
+      <dl class="findings" aria-live="polite" data-state={chapter.state}>
         {chapter.findings.map(({ label, value }, i) => (
           <div key={i}>
             <dt>{label}</dt>
             <dd>{value}</dd>
           </div>
         ))}
-        {chapter.findings.length === 0 && (
-          <div>
-            <dt>{chapter.state === 'running' ? 'measuring…' : 'Nothing has been measured yet.'}</dt>
-            <dd />
-          </div>
-        )}
       </dl>
+      {chapter.state === 'running' && <p class="aside">Measuring…</p>}
+      {chapter.conclusion !== null && (
+        <p class="conclusion" ref={conclusion}>
+          <MessageText text={chapter.conclusion} />
+        </p>
+      )}
       {chapter.state === 'done' && <Question key={chapter.id} chapter={chapter} />}
     </div>
   );
@@ -142,11 +151,10 @@ function Question({ chapter }: { readonly chapter: TourChapter }): JSX.Element {
   const selectedChoice = quizAnswers.value[chapter.id];
   const firstChoiceButton = useRef<HTMLButtonElement>(null);
   const nextChapterButton = useRef<HTMLButtonElement>(null);
-  useEffect(
-    () =>
-      (selectedChoice === undefined ? firstChoiceButton : nextChapterButton).current?.focus({ preventScroll: true }),
-    [selectedChoice, isTourBusy.value],
-  );
+  useEffect(() => {
+    if (selectedChoice === undefined) firstChoiceButton.current?.focus({ preventScroll: true });
+    else nextChapterButton.current?.focus();
+  }, [selectedChoice, isTourBusy.value]);
   const chapters = tourStatus.value?.chapters ?? [];
   const nextChapter = chapters[chapters.findIndex(candidate => candidate.id === chapter.id) + 1];
   return (
@@ -194,5 +202,5 @@ function Question({ chapter }: { readonly chapter: TourChapter }): JSX.Element {
 function Score({ chapters }: { readonly chapters: readonly TourChapter[] }): JSX.Element {
   const answered = chapters.filter(({ id }) => quizAnswers.value[id] !== undefined);
   const correctCount = answered.filter(chapter => quizAnswers.value[chapter.id] === chapter.right).length;
-  return <p>{`That was the last chapter. You answered ${correctCount} of ${answered.length} questions right.`}</p>;
+  return <p>{`That was the last chapter. You answered ${correctCount} of ${answered.length} questions correctly.`}</p>;
 }

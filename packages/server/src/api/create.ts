@@ -1,7 +1,13 @@
 // Assembles the HTTP API as a Hono application: middleware, error handling, health checks and the read-only routes.
 // Operations, the topology, the tour and the dashboard are registered by their own modules.
 
-import { type MemberId, parseBytes, type Settings, UnderstudyError } from '@understudy/core/cluster';
+import {
+  computeFailoverTiming,
+  type MemberId,
+  parseBytes,
+  type Settings,
+  UnderstudyError,
+} from '@understudy/core/cluster';
 import { type Context, Hono, type MiddlewareHandler } from 'hono';
 import { secureHeaders } from 'hono/secure-headers';
 import { addAccessRoutes } from './access.ts';
@@ -142,7 +148,9 @@ function addReadRoutes(app: Hono, facade: ClusterFacade, options: ApiOptions): v
   app.get('/load', async c =>
     c.json(buildResourceUsageResponse(await facade.resourceUsage(), facade.status(), Date.now())),
   );
-  app.get('/history', c => c.json({ terms: facade.state().history }));
+  app.get('/history', c =>
+    c.json({ terms: facade.state().history.map(record => ({ ...record, timing: computeFailoverTiming(record) })) }),
+  );
   app.get('/events', c => respondWithEvents(c, facade, options.keepAliveMs ?? KEEP_ALIVE_MS));
   // The dry run of a demotion sends the replication password to a server that the request names.
   app.get('/plan', (c, next) => (c.req.query('kind') === 'demote' ? requireToken(facade)(c, next) : next()));

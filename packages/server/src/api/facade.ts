@@ -125,6 +125,15 @@ export type TestAction =
 export interface TestingController {
   /** Resolves when the action's effect is complete. `timeoutMs` limits each wait. Throws `UnderstudyError`. */
   perform(action: TestAction, timeoutMs: number): Promise<OperationResult>;
+  /** The action `kill-primary`, with the variations that the tour needs. */
+  killPrimary(options: KillPrimaryOptions, timeoutMs: number): Promise<OperationResult>;
+}
+
+export interface KillPrimaryOptions {
+  /** A replica to kill at the same moment. */
+  readonly replica?: MemberId;
+  /** If given, the primary first stops sending WAL, as if its network had failed, and is killed once this resolves. */
+  readonly whileSendingNoWal?: () => Promise<unknown>;
 }
 
 export interface AddExtensionRequest {

@@ -7,6 +7,7 @@ import {
   type ErrorCode,
   EVENT_KINDS,
   type EventKind,
+  FAILOVER_PHASES,
 } from '@understudy/core/cluster';
 import * as z from 'zod';
 import { applyDelayMsSchema, memberIdSchema } from './request-schemas.ts';
@@ -195,6 +196,11 @@ export const termHistoryResponseSchema: z.ZodType<types.TermHistoryResponse> = z
       promotedAtMs: z.number().nullable(),
       establishedAtMs: z.number().nullable(),
       lostBytes: count,
+      timing: z.strictObject({
+        startedAtMs: z.number(),
+        phases: z.array(z.strictObject({ name: z.enum(FAILOVER_PHASES), ms: count })),
+        totalMs: count.nullable(),
+      }),
     }),
   ),
 });
@@ -370,6 +376,7 @@ const chapter = z.strictObject({
   doing: z.string(),
   state: z.enum(['ready', 'running', 'done', 'failed']),
   findings: z.array(z.strictObject({ label: z.string(), value: z.string() })),
+  conclusion: z.string().nullable(),
   failure: errorBody.nullable(),
   question: z.string(),
   choices: z.array(z.string()),

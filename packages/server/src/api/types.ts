@@ -1,7 +1,7 @@
 // The JSON types of the HTTP API, shared with the CLI and the dashboard. Their field names are a public interface.
 
 import type { ArchiveStatus } from '@understudy/core/archive';
-import type { ClusterEvent, ErrorCode, MemberId, TermRecord } from '@understudy/core/cluster';
+import type { ClusterEvent, ErrorCode, FailoverTiming, MemberId, TermRecord } from '@understudy/core/cluster';
 import type { LogicalSlotRisk } from '@understudy/core/failover';
 
 import type { ReadSummary, RouterTraffic } from '@understudy/core/routing';
@@ -223,7 +223,11 @@ export interface EventsResponse {
 
 /** GET /history: one record for each elected primary, describing its election, oldest first. */
 export interface TermHistoryResponse {
-  readonly terms: readonly TermRecord[];
+  readonly terms: readonly TimedTermRecord[];
+}
+
+export interface TimedTermRecord extends TermRecord {
+  readonly timing: FailoverTiming;
 }
 
 /**
@@ -331,6 +335,8 @@ export interface TourChapter {
   readonly state: 'ready' | 'running' | 'done' | 'failed';
   /** The measurements, in the order in which they were taken. */
   readonly findings: readonly TourMeasurement[];
+  /** States what these measurements show. Null until the chapter is done. */
+  readonly conclusion: string | null;
   /** The error that ended the chapter early, if any. */
   readonly failure: ErrorBody | null;
   /** The multiple-choice question that the chapter asks the user. */

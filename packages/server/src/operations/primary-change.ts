@@ -5,6 +5,7 @@
 
 import { randomUUID } from 'node:crypto';
 import {
+  appendFailoverTiming,
   type ClusterEvent,
   type ClusterState,
   type PendingOperatorRequest,
@@ -81,7 +82,8 @@ export class PrimaryChanger {
       timeoutMs,
     );
     const { primary, term } = context.status;
-    return { message: `${primary} is the primary of term ${term}.`, member: primary, term };
+    const message = `${primary} is the primary of term ${term}.`;
+    return { message: appendFailoverTiming(message, context.state.history, term), member: primary, term };
   }
 
   /** Returns the event that reports the intent as done or refused, if there is one yet. */

@@ -1,9 +1,15 @@
 // Injects faults and resets the database, for tests of applications. Each action resolves only when its effect is
 // complete, so that a test needs no waits of its own.
 
-import { formatDuration, type MemberId, UnderstudyError } from '@understudy/core/cluster';
+import { appendFailoverTiming, formatDuration, type MemberId, UnderstudyError } from '@understudy/core/cluster';
 import { getSimulatedLagMs, PAUSED_LAG_MS, withSimulatedLag } from '@understudy/core/failover';
-import type { ClusterFacade, OperationResult, TestAction, TestingController } from '../api/facade.ts';
+import type {
+  ClusterFacade,
+  KillPrimaryOptions,
+  OperationResult,
+  TestAction,
+  TestingController,
+} from '../api/facade.ts';
 import type { MemberStatus } from '../api/types.ts';
 import { withConnection } from '../postgres/client/connection.ts';
 import { findProcess } from '../postgres/os/processes.ts';
@@ -35,6 +41,17 @@ const failure = (why: string): UnderstudyError => new UnderstudyError('test-acti
 const hasLag = (ms: number): string => `current_setting('recovery_min_apply_delay')::interval = '${ms} ms'`;
 const hasReplayed = (lsn: string): string => `pg_last_wal_replay_lsn() >= '${lsn}'`;
 
+/** Sends the signal to each process that still exists. */
+function signalAll(pids: readonly number[], signal: NodeJS.Signals): void {
+  for (const pid of pids) {
+    try {
+      process.kill(pid, signal);
+    } catch (error) {
+      if ((error as NodeJS.ErrnoException).code !== 'ESRCH') throw error;
+    }
+  }
+}
+
 export class TestActionRunner implements TestingController {
   readonly #deps: TestActionDeps;
   #isCopyingDatabase = false;
@@ -44,13 +61,13 @@ export class TestActionRunner implements TestingController {
   }
 
   async perform(action: TestAction, timeoutMs: number): Promise<OperationResult> {
-    const { context, facade, isLocal } = this.#deps;
-    if (!isLocal && action.kind !== 'lag') throw failure('it needs a cluster that `understudy up` has created');
+    const { context, facade } = this.#deps;
+    if (action.kind !== 'lag') this.#requireLocalCluster();
     switch (action.kind) {
       case 'lag':
         return await this.#setLag(this.#selectReplicas(action.member), action.delayMs, timeoutMs);
       case 'kill-primary':
-        return await this.#killPrimary(timeoutMs);
+        return await this.killPrimary({}, timeoutMs);
       case 'switchover': {
         const result = await facade.perform({ kind: 'switchover', to: action.member ?? null }, timeoutMs);
         await this.#waitUntilReady(timeoutMs);
@@ -65,6 +82,39 @@ export class TestActionRunner implements TestingController {
       default:
         return action satisfies never;
     }
+  }
+
+  async killPrimary({ replica, whileSendingNoWal }: KillPrimaryOptions, timeoutMs: number): Promise<OperationResult> {
+    const { context } = this.#deps;
+    this.#requireLocalCluster();
+    if (context.state.paused) throw failure('the cluster is paused, so no failover would follow');
+    const findPrimary = (): MemberStatus | undefined => context.status.members.find(({ role }) => role === 'primary');
+    const { id, postmasterPid: pid } = findPrimary() ?? {};
+    const oldTerm = context.status.term;
+    if (!pid || (await findProcess(pid))?.command !== 'postgres') throw failure('no primary is running');
+    const replicas = replica === undefined ? [] : this.#selectReplicas(replica);
+    const postmasters = [pid, ...replicas.flatMap(({ postmasterPid }) => postmasterPid ?? [])];
+    if (whileSendingNoWal === undefined) signalAll(postmasters, 'SIGKILL');
+    else
+      await this.#withSuspendedWalsenders(async walsenders => {
+        await whileSendingNoWal();
+        // The postmaster comes first, because it would treat the death of a walsender as a crash and restart.
+        signalAll([...postmasters, ...walsenders], 'SIGKILL');
+      }, timeoutMs);
+    await context.waitUntil(() => (findPrimary()?.postmasterPid ?? pid) !== pid, 'The failover', timeoutMs);
+    await this.#waitUntilReady(timeoutMs);
+    const { primary, term } = context.status;
+    const outcome = primary === id ? 'It was restarted, without a failover' : `${primary} was promoted`;
+    const message = `The primary ${id} was killed. ${outcome}.`;
+    return {
+      message: term === oldTerm ? message : appendFailoverTiming(message, context.state.history, term),
+      member: primary,
+      term,
+    };
+  }
+
+  #requireLocalCluster(): void {
+    if (!this.#deps.isLocal) throw failure('it needs a cluster that `understudy up` has created');
   }
 
   /** Delayed replicas keep their configured delay. */
@@ -103,18 +153,19 @@ export class TestActionRunner implements TestingController {
     return context.buildResult(usesReplicas ? message : `${message} But the router sends no reads to the replicas.`);
   }
 
-  async #killPrimary(timeoutMs: number): Promise<OperationResult> {
-    const { context } = this.#deps;
-    if (context.state.paused) throw failure('the cluster is paused, so no failover would follow');
-    const findPrimary = (): MemberStatus | undefined => context.status.members.find(({ role }) => role === 'primary');
-    const { id, postmasterPid: pid } = findPrimary() ?? {};
-    if (!pid || (await findProcess(pid))?.command !== 'postgres') throw failure('no primary is running');
-    process.kill(pid, 'SIGKILL');
-    await context.waitUntil(() => (findPrimary()?.postmasterPid ?? pid) !== pid, 'The failover', timeoutMs);
-    await this.#waitUntilReady(timeoutMs);
-    const { primary, term } = context.status;
-    const outcome = primary === id ? 'It was restarted, without a failover' : `${primary} was promoted`;
-    return { message: `The primary ${id} was killed. ${outcome}.`, member: primary, term };
+  /** Suspends the primary's walsenders during `action`, which gets their process IDs. */
+  async #withSuspendedWalsenders(action: (pids: readonly number[]) => Promise<void>, timeoutMs: number): Promise<void> {
+    const rows = await this.#queryPrimary(
+      "SELECT pid FROM pg_stat_activity WHERE backend_type = 'walsender'",
+      timeoutMs,
+    );
+    const pids = rows.map(row => Number(row['pid']));
+    try {
+      signalAll(pids, 'SIGSTOP');
+      await action(pids);
+    } finally {
+      signalAll(pids, 'SIGCONT');
+    }
   }
 
   async #reset(target: SnapshotTarget): Promise<void> {
@@ -153,12 +204,17 @@ export class TestActionRunner implements TestingController {
   /** Waits until the replicas have replayed everything that is committed now. */
   async #waitForReplay(replicas: readonly MemberStatus[], timeoutMs: number): Promise<void> {
     if (replicas.length === 0) return;
+    const [row] = await this.#queryPrimary('SELECT pg_current_wal_flush_lsn() AS lsn', timeoutMs);
+    await this.#waitOnServers(replicas, hasReplayed(row!['lsn']!), 'Replay', timeoutMs);
+  }
+
+  async #queryPrimary(sql: string, timeoutMs: number): Promise<readonly Readonly<Record<string, string | null>>[]> {
     const primary = this.#deps.urls.primaryEndpoint();
     if (primary === null) throw failure('no primary is running');
-    const [rows] = await withConnection(primary, { timeoutMs }, connection =>
-      connection.query('SELECT pg_current_wal_flush_lsn() AS lsn'),
-    ).catch((error: Error) => Promise.reject(failure(`the primary does not answer: ${error.message}`)));
-    await this.#waitOnServers(replicas, hasReplayed(rows![0]!['lsn']!), 'Replay', timeoutMs);
+    const [rows = []] = await withConnection(primary, { timeoutMs }, connection => connection.query(sql)).catch(
+      (error: Error) => Promise.reject(failure(`the primary does not answer: ${error.message}`)),
+    );
+    return rows;
   }
 
   /** Waits until `SELECT condition` is true on each server. Throws `timed-out`, or `test-action-failed`. */

@@ -1,8 +1,7 @@
 // Converts failovers and sampled statements into OpenTelemetry spans.
 
-import type { TermRecord } from '@understudy/core/cluster';
+import { computeFailoverTiming, type TermRecord } from '@understudy/core/cluster';
 import type { RoutedStatement, StatementSample } from '@understudy/core/routing';
-import { computePhaseDurations } from '../api/metrics/failover-metrics.ts';
 
 export type SpanKind = 'internal' | 'client';
 
@@ -21,23 +20,17 @@ export interface Span {
 /** Returns a random ID of the given number of bytes, in hex. */
 export type RandomIdGenerator = (bytes: 8 | 16) => string;
 
-/**
- * Returns a root span for a change of primary, and a child span for each phase. The root span ends when the new primary
- * became able to acknowledge writes (`establishedAtMs`). If that time is not recorded, the span ends at the promotion
- * or, failing that, at the election.
- */
+/** Returns a root span for a change of primary, and a child span for each completed phase. */
 export function buildFailoverSpans(record: TermRecord, createId: RandomIdGenerator): readonly Span[] {
-  const phases = Object.entries(computePhaseDurations(record)).flatMap(([name, ms]) =>
-    ms === null ? [] : [[name, ms] as const],
-  );
+  const timing = computeFailoverTiming(record);
   const root = {
     traceId: createId(16),
     spanId: createId(8),
     parentSpanId: null,
     name: record.trigger === 'switchover' ? 'switchover' : 'failover',
     kind: 'internal',
-    startMs: record.raisedAtMs - (record.detectMs ?? 0),
-    endMs: record.establishedAtMs ?? record.promotedAtMs ?? record.electedAtMs,
+    startMs: timing.startedAtMs,
+    endMs: timing.phases.reduce((atMs, { ms }) => atMs + ms, timing.startedAtMs),
     attributes: {
       'understudy.term': record.term,
       'understudy.primary': record.primary,
@@ -47,7 +40,7 @@ export function buildFailoverSpans(record: TermRecord, createId: RandomIdGenerat
     },
   } satisfies Span;
   let phaseStartMs = root.startMs;
-  const children = phases.map(([name, ms]): Span => {
+  const children = timing.phases.map(({ name, ms }): Span => {
     const startMs = phaseStartMs;
     phaseStartMs += ms;
     return {

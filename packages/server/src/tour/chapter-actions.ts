@@ -1,79 +1,55 @@
-// The actions of the tour's chapters. Each action runs an experiment on the live cluster and reports its measurements.
-// The chapters' texts are in chapter-texts.ts.
+// The actions of the tour's chapters. Each action runs an experiment on the live cluster, reports its measurements, and
+// returns its conclusion. The chapters' texts are in chapter-texts.ts.
 
-import { formatBytes, UnderstudyError } from '@understudy/core/cluster';
+import { formatBytes, lagBytes, parseLsn, UnderstudyError } from '@understudy/core/cluster';
+import { PAUSED_LAG_MS } from '@understudy/core/failover';
 import pg from 'pg';
-import { computePhaseDurations } from '../api/metrics/failover-metrics.ts';
-import type { RouterStatus } from '../api/types.ts';
-import { runAsyncLossChapter } from './async-loss.ts';
+import type { ClusterFacade } from '../api/facade.ts';
+import { runAddReplicaChapter } from './add-replica.ts';
 import { TOUR_SCHEMA_NAME } from './blog-workload.ts';
 import { type ChapterContext, healthyReplicas, requirePrimary, requireReplicas, waitFor } from './chapter-context.ts';
-import type { ChapterId } from './chapter-texts.ts';
-import { memberConnectionUrl, queryLastRoute, withClient } from './connections.ts';
-import { withReplayDelay } from './replay-delay.ts';
-import { AckRecordingWriter, runThenStopWriters } from './tracked-writer.ts';
+import { type ChapterId, LAG_CHAPTER_DELAY_MS } from './chapter-texts.ts';
+import {
+  concludeLag,
+  concludeReadShare,
+  concludeRefusedWrite,
+  concludeRoles,
+  concludeStaleRead,
+} from './conclusions.ts';
+import { memberConnectionUrl, queryLastMember, withClient } from './connections.ts';
+import { runAsyncLossChapter, runFailoverChapter, runRejoinChapter } from './failover-chapters.ts';
+import { countTraffic, reportReadShares } from './read-counts.ts';
 import { runViralPostChapter } from './viral-post.ts';
-import { measureWritesPerSecond, WRITER_COUNT } from './write-rate.ts';
 
 /** The action of each chapter, by chapter ID. */
-export const CHAPTER_ACTIONS: Readonly<Record<ChapterId, (context: ChapterContext) => Promise<void>>> = {
+export const CHAPTER_ACTIONS: Readonly<Record<ChapterId, (context: ChapterContext) => Promise<string>>> = {
   'reads-and-writes': runReadsAndWritesChapter,
   'refused-write': runRefusedWriteChapter,
   'add-replica': runAddReplicaChapter,
   'viral-post': runViralPostChapter,
   lag: runLagChapter,
   'stale-read': runStaleReadChapter,
-  failover: runFailoverChapter,
+  failover: context => runFailoverChapter(context, 'primary'),
   'async-loss': runAsyncLossChapter,
-  return: runOldPrimaryRejoinsChapter,
-  'kill-two': runKillTwoServersChapter,
+  return: runRejoinChapter,
+  'kill-two': context => runFailoverChapter(context, 'two'),
   names: runTerminologyChapter,
 };
 
-/** The number of reads to wait for, so that each member's share is meaningful. */
-const READ_SAMPLE_SIZE = 150;
-const TRAFFIC_TIMEOUT_MS = 60_000;
-const RECOVERY_TIMEOUT_MS = 120_000;
-const ADD_REPLICA_TIMEOUT_MS = 600_000;
-/** The number of acknowledged writes to wait for before the primary is killed, and again after the failover. */
-const WRITES_AROUND_FAILOVER = 20;
+const TIMEOUT_MS = 120_000;
 const STALE_READ_ATTEMPTS = 400;
 const BULK_ROWS = 4000;
+/** The lag is reported once it has reached this, by which time the dashboard shows it too. */
+const VISIBLE_LAG_MS = LAG_CHAPTER_DELAY_MS / 2;
 
-async function runReadsAndWritesChapter(context: ChapterContext): Promise<void> {
-  requirePrimary(context.facade.status());
-  reportReadShares(context, await countTraffic(context));
+async function runReadsAndWritesChapter(context: ChapterContext): Promise<string> {
+  const primary = requirePrimary(context.facade.status());
+  const { reads, writes } = await countTraffic(context);
+  context.report(writes === 1 ? '1 write' : `${writes} writes`, `${primary.id} (primary) 100 %`);
+  return concludeReadShare(reportReadShares(context, reads));
 }
 
-/** Waits until the router has served a sample of reads, and returns the router's counters for that period. */
-async function countTraffic({ facade }: ChapterContext): Promise<RouterStatus> {
-  const initialCounters = facade.status().router;
-  const sum = (reads: RouterStatus['reads']): number => Object.values(reads).reduce((total, count) => total + count, 0);
-  const finalCounters = await waitFor(`${READ_SAMPLE_SIZE} reads`, TRAFFIC_TIMEOUT_MS, () => {
-    const { router } = facade.status();
-    return sum(router.reads) - sum(initialCounters.reads) >= READ_SAMPLE_SIZE && router.writes > initialCounters.writes
-      ? router
-      : null;
-  });
-  const reads = Object.entries(finalCounters.reads).map(
-    ([id, count]) => [id, count - (initialCounters.reads[id] ?? 0)] as const,
-  );
-  return { ...finalCounters, reads: Object.fromEntries(reads), writes: finalCounters.writes - initialCounters.writes };
-}
-
-function reportReadShares({ facade, report }: ChapterContext, { reads, writes }: RouterStatus): void {
-  const status = facade.status();
-  const total = Object.values(reads).reduce((sum, count) => sum + count, 0);
-  for (const { id } of status.members) {
-    const share = `${reads[id] ?? 0} of ${total} reads (${Math.round(((reads[id] ?? 0) / total) * 100)} %)`;
-    report(
-      id === status.primary ? `${id}, the primary` : id,
-      id === status.primary ? `all ${writes} writes, ${share}` : share,
-    );
-  }
-}
-
-async function runRefusedWriteChapter({ facade, report }: ChapterContext): Promise<void> {
+async function runRefusedWriteChapter({ facade, report }: ChapterContext): Promise<string> {
   const [replica] = requireReplicas(facade.status(), 1);
   const insert = `insert into ${TOUR_SCHEMA_NAME}.comments(post, words) values (1, 'hello')`;
   const insertError = await withClient(memberConnectionUrl(facade, replica!.id), client =>
@@ -84,215 +60,99 @@ async function runRefusedWriteChapter({ facade, report }: ChapterContext): Promi
   );
   if (!(insertError instanceof pg.DatabaseError))
     throw insertError ?? new UnderstudyError('internal-error', { why: 'a replica took a write' });
-  report(`INSERT on ${replica!.id}`, `${insertError.message} (SQLSTATE ${insertError.code})`);
+  report(`directly on ${replica!.id}`, `${insertError.message} (SQLSTATE ${insertError.code})`);
   await withClient(facade.url('router'), async client => {
     await client.query(insert);
-    report('INSERT through the router', `done, by ${await queryLastRoute(client)}`);
+    report('through the router', `inserted on ${await queryLastMember(client)}`);
   });
+  return concludeRefusedWrite(insertError.code);
 }
 
-async function runAddReplicaChapter(context: ChapterContext): Promise<void> {
-  const { facade, report } = context;
-  const workloadDescription = `to ${WRITER_COUNT} clients that write as fast as they can`;
-  report(
-    `with ${healthyReplicas(facade.status()).length} replicas`,
-    `${await measureWritesPerSecond(facade)} writes a second ${workloadDescription}`,
-  );
-  const startedAt = performance.now();
-  const { member } = await facade.perform({ kind: 'add-replica' }, ADD_REPLICA_TIMEOUT_MS);
-  report(
-    `${member} copied and following`,
-    `after ${formatElapsed(performance.now() - startedAt)}, while the blog went on`,
-  );
-  const { members } = await waitFor('replicas that have replayed all', RECOVERY_TIMEOUT_MS, () => {
-    const status = facade.status();
-    return status.members.every(memberStatus => memberStatus.lagBytes !== null && memberStatus.lagBytes < 100_000)
-      ? status
-      : null;
-  });
-  report('replayed by each', members.map(memberStatus => `${memberStatus.id} to ${memberStatus.replayLsn}`).join(', '));
-  report(
-    `with ${healthyReplicas(facade.status()).length} replicas`,
-    `${await measureWritesPerSecond(facade)} writes a second ${workloadDescription}`,
-  );
-  reportReadShares(context, await countTraffic(context));
-}
-
-async function runLagChapter({ facade, report }: ChapterContext): Promise<void> {
-  const replica = requireReplicas(facade.status(), 1).at(-1)!;
-  let delayEndedAtMs = 0;
-  await withReplayDelay(facade, replica.id, async () => {
-    const lagging = await withClient(facade.url('router'), async client => {
-      const insertCommentsSql = `insert into ${TOUR_SCHEMA_NAME}.comments(post, words) select 1, repeat('x', 500) from generate_series`;
-      // recovery_min_apply_delay delays only commit records. Commit one row first, so that replay pauses at that commit
-      // and the WAL of the bulk insert queues up behind it.
-      await client.query(`${insertCommentsSql}(1, 1)`);
-      await client.query(`${insertCommentsSql}(1, ${BULK_ROWS})`);
-      return waitFor('a replica that lags', RECOVERY_TIMEOUT_MS, async () => {
-        // The replica lags only as long as there are new commits.
-        await client.query(`${insertCommentsSql}(1, 1)`);
-        const member = facade.status().members.find(memberStatus => memberStatus.id === replica.id);
-        return member && (member.lagBytes ?? 0) > 0 && (member.lagMs ?? 0) > 500 ? member : null;
-      });
+async function runLagChapter({ facade, report }: ChapterContext): Promise<string> {
+  const { id } = requireReplicas(facade.status(), 1).at(-1)!;
+  const insertSql = `insert into ${TOUR_SCHEMA_NAME}.comments(post, words) select 1, repeat('x', 500) from generate_series`;
+  const lagging = await withLag(facade, id, LAG_CHAPTER_DELAY_MS, async client => {
+    // recovery_min_apply_delay delays only commit records. Commit one row first, so that replay pauses at that commit
+    // and the WAL of the bulk insert queues up behind it.
+    await client.query(`${insertSql}(1, 1)`);
+    await client.query(`${insertSql}(1, ${BULK_ROWS})`);
+    return await waitFor(`Lag on ${id}`, TIMEOUT_MS, async () => {
+      // The replica lags only as long as there are new commits.
+      await client.query(`${insertSql}(1, 1)`);
+      const member = facade.status().members.find(candidate => candidate.id === id);
+      return member?.receiveLsn && member.replayLsn && member.lagBytes && (member.lagMs ?? 0) > VISIBLE_LAG_MS
+        ? member
+        : null;
     });
-    report(`${replica.id} is behind`, `${formatBytes(lagging.lagBytes ?? 0)}, ${Math.round(lagging.lagMs ?? 0)} ms`);
-    report('received', `${lagging.receiveLsn}: it is on its disk`);
-    report('replayed', `${lagging.replayLsn}: this is what a read there sees`);
-    delayEndedAtMs = performance.now();
   });
-  await waitFor(`${replica.id} caught up`, RECOVERY_TIMEOUT_MS, () => {
-    const member = facade.status().members.find(memberStatus => memberStatus.id === replica.id);
-    return member && member.lagBytes !== null && member.lagBytes < 100_000 ? member : null;
-  });
-  report('caught up', `${formatElapsed(performance.now() - delayEndedAtMs)} after the delay was taken away`);
+  report(`lag of ${id}`, `${formatBytes(lagging.lagBytes!)}, ${Math.round(lagging.lagMs!)} ms`);
+  report('received up to', lagging.receiveLsn!);
+  report('replayed up to', lagging.replayLsn!);
+  report('afterwards', `the delay was removed, and ${id} caught up`);
+  return concludeLag(id, lagBytes(parseLsn(lagging.receiveLsn!), parseLsn(lagging.replayLsn!)));
 }
 
-async function runStaleReadChapter({ facade, report }: ChapterContext): Promise<void> {
-  const replica = requireReplicas(facade.status(), 1).at(-1)!;
-  const selectTitleSql = `select title from ${TOUR_SCHEMA_NAME}.posts where id = 1`;
-  const [oldTitle, newTitle] = ['The draft', 'The post'];
-  await withClient(facade.url('router'), async client => {
-    const write = (text: string): Promise<unknown> =>
-      client.query(`update ${TOUR_SCHEMA_NAME}.posts set title = $1 where id = 1`, [text]);
-    const read = async (): Promise<string> =>
-      (await client.query<{ title: string }>(selectTitleSql)).rows[0]?.title ?? '';
-    await write(oldTitle);
-    await withReplayDelay(facade, replica.id, async () => {
-      await write(newTitle);
-      // Query the delayed replica directly, because the router might send all of the reads below to other servers.
-      const onReplica = await withClient(memberConnectionUrl(facade, replica.id), direct =>
-        direct.query<{ title: string }>(selectTitleSql),
-      );
-      await client.query("set understudy.consistency = 'eventual'");
-      let reads = 0;
-      let titleRead = newTitle;
-      while (titleRead === newTitle && reads < STALE_READ_ATTEMPTS) {
-        titleRead = await read();
-        reads += 1;
-      }
-      report('written', `“${newTitle}”, acknowledged`);
-      report(`read on ${replica.id}, past the router`, `gives “${onReplica.rows[0]?.title}”`);
-      if (titleRead === newTitle)
-        report('eventual', `${reads} reads happened to get a replica that had the post; that is not promised`);
-      else
-        report(
-          'eventual',
-          `read ${reads} gives “${titleRead}”: stale, from ${(await queryLastRoute(client)).split(':')[0]}`,
-        );
-      await client.query("set understudy.consistency = 'strong'");
-      const startedAt = performance.now();
-      const fresh = await read();
+async function runStaleReadChapter({ facade, report }: ChapterContext): Promise<string> {
+  const { id } = requireReplicas(facade.status(), 1).at(-1)!;
+  const [oldTitle, newTitle] = ['Draft', 'Published'];
+  const write = (client: pg.Client, title: string): Promise<unknown> =>
+    client.query(`update ${TOUR_SCHEMA_NAME}.posts set title = $1 where id = 1`, [title]);
+  const read = async (client: pg.Client): Promise<string | undefined> =>
+    (await client.query<{ title: string }>(`select title from ${TOUR_SCHEMA_NAME}.posts where id = 1`)).rows[0]?.title;
+  await withClient(facade.url('router'), client => write(client, oldTitle));
+  return await withLag(facade, id, PAUSED_LAG_MS, async client => {
+    await write(client, newTitle);
+    report('committed', `“${oldTitle}” changed to “${newTitle}”`);
+    // The router might send all of the reads below to other servers.
+    report(`directly on ${id}`, `“${await withClient(memberConnectionUrl(facade, id), read)}”`);
+    const findStaleRead = async (consistency: string, attempts: number): Promise<boolean> => {
+      await client.query(`set understudy.consistency = '${consistency}'`);
+      let [title, reads] = [await read(client), 1];
+      for (; title === newTitle && reads < attempts; reads++) title = await read(client);
       report(
-        'strong',
-        `gives “${fresh}” after ${Math.round(performance.now() - startedAt)} ms, from ${await queryLastRoute(client)}`,
+        `at ${consistency}`,
+        `“${title}”, from ${await queryLastMember(client)}${reads > 1 ? ` (read ${reads})` : ''}`,
       );
-    });
+      return title !== newTitle;
+    };
+    const eventual = await findStaleRead('eventual', STALE_READ_ATTEMPTS);
+    return concludeStaleRead({ eventual, strong: await findStaleRead('strong', 1) });
   });
 }
 
-async function runFailoverChapter({ facade, report }: ChapterContext): Promise<void> {
-  requireReplicas(facade.status(), 1);
-  await measureFailover({ facade, report }, [requirePrimary(facade.status()).id]);
-}
-
-async function runKillTwoServersChapter({ facade, report }: ChapterContext): Promise<void> {
-  const replicas = requireReplicas(facade.status(), 2);
-  await measureFailover({ facade, report }, [requirePrimary(facade.status()).id, replicas[0]!.id]);
-}
-
-/** Kills the given members, including the primary, while a client writes, and reports the effect on that client. */
-async function measureFailover({ facade, report }: ChapterContext, memberIdsToKill: readonly string[]): Promise<void> {
-  const writer = new AckRecordingWriter(facade.url('router'));
-  await runThenStopWriters([writer], () => killAndMeasure(writer, { facade, report }, memberIdsToKill));
-}
-
-async function killAndMeasure(
-  writer: AckRecordingWriter,
-  { facade, report }: ChapterContext,
-  memberIdsToKill: readonly string[],
-): Promise<void> {
-  const initialStatus = facade.status();
-  await waitFor('writes before', TRAFFIC_TIMEOUT_MS, () =>
-    writer.acknowledgedCount >= WRITES_AROUND_FAILOVER ? true : null,
-  );
-  const killedAt = performance.now();
-  for (const id of memberIdsToKill) {
-    const pid = initialStatus.members.find(member => member.id === id)?.postmasterPid;
-    if (pid) process.kill(pid, 'SIGKILL');
-    report('killed', `${id}${id === initialStatus.primary ? ', the primary' : ''} (process ${pid})`);
+/** Runs `use` on a connection to the router while the replica lags. Resolves when the replica has caught up again. */
+async function withLag<T>(
+  facade: ClusterFacade,
+  member: string,
+  delayMs: number,
+  use: (client: pg.Client) => Promise<T>,
+): Promise<T> {
+  try {
+    await facade.testing.perform({ kind: 'lag', delayMs, member }, TIMEOUT_MS);
+    return await withClient(facade.url('router'), use);
+  } finally {
+    await facade.testing.perform({ kind: 'lag', delayMs: 0, member }, TIMEOUT_MS);
   }
-  const statusAfterFailover = await waitFor('an open primary of a new term', RECOVERY_TIMEOUT_MS, () => {
-    const status = facade.status();
-    return status.term > initialStatus.term && status.verdict !== 'no-primary' ? status : null;
-  });
-  report(
-    'led by',
-    `${statusAfterFailover.primary} in term ${statusAfterFailover.term}, ${Math.round(performance.now() - killedAt)} ms after the kill`,
-  );
-  const targetCount = writer.acknowledgedCount + WRITES_AROUND_FAILOVER;
-  await waitFor('writes after', TRAFFIC_TIMEOUT_MS, () => (writer.acknowledgedCount >= targetCount ? true : null));
-  reportFailoverPhases({ facade, report }, statusAfterFailover.term);
-  const { acknowledged, lost, errors, longestGapMs, reconnects } = await writer.finish();
-  report('no write acknowledged for', `${longestGapMs} ms at the longest`);
-  report('the client', `${acknowledged} writes acknowledged, ${errors} errors, ${reconnects} connections broken`);
-  report('acknowledged and lost', String(lost));
 }
 
-function reportFailoverPhases({ facade, report }: ChapterContext, term: number): void {
-  const record = facade.state().history.find(termRecord => termRecord.term === term);
-  if (!record) return;
-  const phases = Object.entries(computePhaseDurations(record)).flatMap(([name, ms]) =>
-    ms === null ? [] : [`${name} ${Math.round(ms)} ms`],
-  );
-  report('phases', phases.join(', '));
-  report('because', record.reason);
-}
-
-async function runOldPrimaryRejoinsChapter({ facade, report }: ChapterContext): Promise<void> {
-  const { history } = facade.state();
-  const currentPrimary = history.at(-1)?.primary;
-  // The history has one record per election. The current primary may have been re-elected, so search back to the last
-  // record that has a different primary.
-  const formerTermIndex = history.findLastIndex(({ primary }) => primary !== currentPrimary);
-  const formerPrimary = history[formerTermIndex]?.primary;
-  const takeoverTerm = history[formerTermIndex + 1];
-  if (!formerPrimary || !takeoverTerm) {
-    throw new UnderstudyError('intent-refused', {
-      why: 'No primary has been replaced yet: play the chapter “The primary dies” first.',
-    });
-  }
-  const rejoined = await waitFor(`${formerPrimary} as a replica`, RECOVERY_TIMEOUT_MS, () => {
-    const member = facade.status().members.find(memberStatus => memberStatus.id === formerPrimary);
-    return member?.role === 'replica' && member.state === 'running' && member.detail === null ? member : null;
-  });
-  const events = facade
-    .eventsAfter(0, Number.MAX_SAFE_INTEGER)
-    .filter(event => event.member === formerPrimary && event.atMs >= takeoverTerm.raisedAtMs);
-  for (const { kind, message, atMs } of events) {
-    const isRelevant = ['server-exited', 'wal-archived', 'rewind-finished', 'clone-finished', 'following'].includes(
-      kind,
-    );
-    if (isRelevant)
-      report(`${kind}, ${formatElapsed(atMs - takeoverTerm.raisedAtMs)} after the election began`, message);
-  }
-  report(formerPrimary, `replica on timeline ${rejoined.timeline}, ${formatBytes(rejoined.lagBytes ?? 0)} behind`);
-}
-
-async function runTerminologyChapter({ facade, report }: ChapterContext): Promise<void> {
+async function runTerminologyChapter({ facade, report }: ChapterContext): Promise<string> {
   const status = facade.status();
-  const primary = requirePrimary(status);
-  for (const { id } of [primary, ...healthyReplicas(status)]) {
-    const inRecovery = await withClient(memberConnectionUrl(facade, id), async client => {
-      const { rows } = await client.query<{ answer: boolean }>('select pg_is_in_recovery() as answer');
-      return rows[0]?.answer;
-    });
-    const label = inRecovery ? 'replica (once: slave, follower, standby)' : 'primary (once: master, leader)';
-    report(id, `pg_is_in_recovery() = ${inRecovery}: ${label}`);
+  const servers = [requirePrimary(status), ...healthyReplicas(status)];
+  let standbyCount = 0;
+  for (const { id } of servers) {
+    const { rows } = await withClient(memberConnectionUrl(facade, id), client =>
+      client.query<{ answer: boolean }>('select pg_is_in_recovery() as answer'),
+    );
+    if (rows[0]!.answer) standbyCount += 1;
+    report(id, `pg_is_in_recovery() = ${rows[0]!.answer}`);
   }
-  const primariesByTerm = facade.state().history.map(({ term, primary: id }) => `term ${term}: ${id}`);
-  report('who has led', primariesByTerm.slice(-8).join(', '));
-}
-
-function formatElapsed(ms: number): string {
-  return ms < 1000 ? `${Math.round(ms)} ms` : `${(ms / 1000).toFixed(1)} s`;
+  const primaries = facade.state().history.map(({ primary }) => primary);
+  report(
+    'recent primaries',
+    primaries
+      .filter((id, i) => id !== primaries[i - 1])
+      .slice(-8)
+      .join(' → '),
+  );
+  return concludeRoles(servers.length - standbyCount, standbyCount);
 }

@@ -1,12 +1,13 @@
 // The context for one step (a chapter) of the guided tour that `understudy demo` runs, and helpers for waiting on the
 // cluster and selecting members.
 
-import { setTimeout as pause } from 'node:timers/promises';
 import { UnderstudyError } from '@understudy/core/cluster';
 import type { ClusterFacade } from '../api/facade.ts';
 import type { MemberStatus, StatusDocument } from '../api/types.ts';
+import { poll } from '../waiting.ts';
 
 const POLL_INTERVAL_MS = 20;
+const READY_TIMEOUT_MS = 60_000;
 
 /** Gives a chapter access to the cluster, and a function for reporting its measurements. */
 export interface ChapterContext {
@@ -19,13 +20,17 @@ export interface ChapterContext {
  * describes the awaited condition in the error message.
  */
 export async function waitFor<T>(what: string, limitMs: number, probe: () => Promise<T | null> | T | null): Promise<T> {
-  const deadlineAtMs = performance.now() + limitMs;
-  for (;;) {
-    const result = await probe();
-    if (result !== null) return result;
-    if (performance.now() > deadlineAtMs) throw new UnderstudyError('timed-out', { what, limitMs });
-    await pause(POLL_INTERVAL_MS);
-  }
+  const result = await poll(probe, limitMs, POLL_INTERVAL_MS);
+  if (result === null) throw new UnderstudyError('timed-out', { what, limitMs });
+  return result;
+}
+
+/** Waits until all members are healthy, so that an earlier fault does not distort a chapter. Throws `timed-out`. */
+export function waitUntilReady(facade: ClusterFacade): Promise<StatusDocument> {
+  return waitFor('The recovery of all members', READY_TIMEOUT_MS, () => {
+    const status = facade.status();
+    return status.ready ? status : null;
+  });
 }
 
 export function requirePrimary(status: StatusDocument): MemberStatus {

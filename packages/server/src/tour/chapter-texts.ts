@@ -1,4 +1,7 @@
-// The texts and quiz questions of the guided tour.
+// The texts and quiz questions of the guided tour. They say only what holds for every run; conclusions.ts has the
+// sentences about a run's results.
+
+export const LAG_CHAPTER_DELAY_MS = 4000;
 
 /** The text of one chapter. The chapter's action is in chapter-actions.ts, under the same ID. */
 export interface ChapterText {
@@ -38,90 +41,89 @@ export const CHAPTER_TEXTS: readonly ChapterText[] = [
   {
     id: 'reads-and-writes',
     title: 'Where writes and reads go',
-    idea: 'One server, the primary, takes every write. It sends a log of all its changes (the WAL) to the replicas. They replay it, and so have the same data. A read changes nothing, so any server that is fresh enough can answer it.',
-    doing:
-      'Nothing is changed. A small blog has readers and one writer, and the tour counts which server answers them.',
-    question: 'An author publishes a post, and a thousand people read it. Which servers do the work?',
+    idea: 'One server, the primary, runs every write. It streams its write-ahead log (WAL) to the replicas, which replay it and so have the same data. A read changes nothing, so any replica that is up to date can answer it.',
+    doing: 'A small blog sends about 100 reads for every write. The tour counts which servers answer them.',
+    question: 'An author publishes a post, and a thousand people read it. Which servers can do the work?',
     choices: [
-      'Any server takes the post, and any server answers the readers.',
-      'The primary takes the post, and the replicas answer the readers.',
-      'The replicas take the post, and the primary answers the readers.',
+      'Any server can store the post, and any server can answer the readers.',
+      'Only the primary can store the post, and the replicas can answer the readers.',
+      'Only the replicas can store the post, and the primary answers the readers.',
     ],
     right: 1,
     answer:
-      'All writes go to the primary, and the reads are spread over the replicas. A blog has many more reads than writes, so most of the work can be shared.',
+      'All writes run on the primary, and reads can be spread over the replicas. A blog has far more reads than writes, so most of its load can be spread.',
   },
   {
     id: 'refused-write',
-    title: 'A replica refuses to write',
-    idea: 'If two servers took writes, their data would drift apart, and nobody could say which is right. So a replica refuses them. The router knows what a statement does and sends it to the right server. The application needs only one address.',
-    doing: 'The same INSERT is sent to a replica directly, and then through the router.',
-    question: 'An application has a list of all servers and picks one at random. What happens to its writes?',
+    title: 'A replica is read-only',
+    idea: 'If two servers accepted writes, their data would diverge. A replica is therefore a read-only hot standby. The router parses each statement and sends it to a server that can run it, so the application needs only one address.',
+    doing: 'The same INSERT is sent directly to a replica, and then through the router.',
+    question: 'An application connects to the primary or one of two replicas at random. What happens to its writes?',
     choices: [
-      'Most of them fail.',
-      'All of them work: the replicas pass them on.',
-      'They are written, but only on one server.',
+      'About two thirds of them fail.',
+      'All succeed, because the replicas forward them.',
+      'All succeed, but each is stored on only one server.',
     ],
     right: 0,
     answer:
-      'A replica refuses a write with SQLSTATE 25006. Through the router all writes arrive, because it sends them to whoever is the primary at that moment.',
+      'A replica rejects a write with SQLSTATE 25006 (read_only_sql_transaction). The router sends every write to the current primary.',
   },
   {
     id: 'add-replica',
-    title: 'One more replica',
-    idea: 'A new replica starts as a copy of the primary, made while the primary works, and then follows it. From then on it takes its share of the reads. But it has to replay every write, like all the others.',
+    title: 'Adding a replica',
+    idea: 'A new replica starts from a base backup of the running primary, and then streams its WAL. It can answer reads, but it also has to replay every write, like all other replicas.',
     doing:
-      'Writes a second are measured, a replica is added (`understudy replica add`), and they are measured again. The replica stays until you remove it.',
-    question: 'The blog gets twice the traffic. What does one more replica improve?',
+      'Write throughput is measured in ten alternating rounds, with and without one more replica. That copies the database three times. The last replica stays until you remove it.',
+    question: 'The blog gets twice the traffic. Which work can one more replica take over?',
     choices: [
-      'Reads and writes: both are spread over more servers.',
-      'Writes: the primary has more help.',
-      'Reads: more servers answer them. Writes get no faster.',
+      'Part of the reads and part of the writes.',
+      'Part of the writes.',
+      'Part of the reads. Every write still runs on the primary.',
     ],
     right: 2,
     answer:
-      'Each replica replays all writes, so one more does not take any of them off the primary. For more writes you need a bigger primary, or have to split the data.',
+      'Each replica replays all writes, and takes none of them off the primary. More write capacity needs a larger primary, or splitting the data across clusters.',
   },
   {
     id: 'viral-post',
     title: 'A post goes viral',
-    idea: 'A blog has about 100 reads for every write, so reads overload a single server first. Replicas take those reads off the primary. To size a cluster, divide the peak reads by what one server can answer, and add one replica in case a server fails.',
+    idea: 'With about 100 reads for every write, reads usually overload a single server first. Replicas take those reads off the primary. To size a cluster, divide the peak read rate by what one server can answer, and add one replica in case a server fails.',
     doing:
-      'A crowd reads one post. Reads a second are measured twice: with the primary answering all of them, and with the replicas sharing them.',
+      'Several clients read one post. Read throughput is measured in ten alternating rounds, with all reads on the primary and with the replicas in use.',
     question:
-      'Say one server can answer 5,000 reads a second. A viral post brings 15,000 reads and 150 writes a second. What do you run?',
+      'One machine can answer 5,000 reads a second. A viral post brings 15,000 reads and 150 writes a second. What do you run?',
     choices: [
       'One primary and four replicas, each on its own machine.',
-      'Three primaries, so that the writes are shared too.',
-      'One primary and four replicas, all on the same machine.',
+      'Three primaries, so that the writes are spread too.',
+      'One primary and four replicas, all on one such machine.',
     ],
     right: 0,
     answer:
-      'Three replicas carry the reads, and the fourth covers a failure. One primary easily takes 150 writes a second. Replicas on the same machine add no capacity, because they share its CPU.',
+      'Three replicas carry the reads, and the fourth covers a failure. One primary can handle 150 writes a second. Replicas on one machine share its CPU, so together they cannot exceed its limit.',
   },
   {
     id: 'lag',
-    title: 'Replication takes time',
-    idea: 'The WAL is sent, received, flushed to disk and replayed, one after the other. A replica that is behind answers with the past. How far it is behind, in bytes and in milliseconds, is its lag. A position in the WAL is written like 0/24000E8.',
-    doing:
-      'One replica is told to replay every commit 4 s late (recovery_min_apply_delay). Data is written, and the delay is taken away again.',
-    question: 'The delayed replica has received all of the WAL, but not replayed it. Are the new commits safe on it?',
+    title: 'Replication lag',
+    idea: 'WAL is sent, written, flushed to disk and replayed, in that order. A replica shows only what it has replayed. Its distance from the primary, in bytes or in time, is its replication lag. A position in the WAL is an LSN, such as 0/24000E8.',
+    doing: `One replica replays each commit ${LAG_CHAPTER_DELAY_MS / 1000} s late (recovery_min_apply_delay) while rows are inserted. Then the delay is removed.`,
+    question:
+      'A replica has flushed a commit to disk, but has not replayed it. Does the commit survive the loss of the primary?',
     choices: [
-      'Yes, but a read there does not show them yet.',
-      'No: they are lost if the primary dies now.',
-      'Yes, and a read there shows them.',
+      'Yes, but a read on that replica does not see it yet.',
+      'No, it is lost if the primary fails now.',
+      'Yes, and a read on that replica sees it.',
     ],
     right: 0,
     answer:
-      'They are on its disk, and that is what the primary waits for. They become visible when they are replayed. Safe and visible are two things.',
+      'A commit is durable on a replica once it is flushed, and a synchronous commit waits for that. It becomes visible there only when it is replayed.',
   },
   {
     id: 'stale-read',
-    title: 'A stale read, and how it is prevented',
-    idea: 'An author saves a post, reloads the page, and sees the old text: the read went to a replica that was behind. With the consistency level eventual this can happen. With strong, the default, a replica may answer only once it has replayed the last acknowledged write.',
+    title: 'Stale reads',
+    idea: 'An author saves a post, reloads the page, and sees the old text, because the read went to a replica with lag. The consistency level eventual allows that. At strong, the default, a replica answers only if it has replayed every commit that was acknowledged before the read.',
     doing:
-      'One replica is delayed again, a post is changed, and it is read at both levels. Then the delay is taken away.',
-    question: 'An author publishes a post, reloads the page, and does not see it. What has happened?',
+      'Replay is paused on one replica. The title of a post is changed, and read at both levels. Then replay resumes.',
+    question: 'An author publishes a post, reloads the page, and does not see it. What is the likely cause?',
     choices: [
       'The post was lost.',
       'A replica answered that had not replayed the post yet.',
@@ -129,78 +131,78 @@ export const CHAPTER_TEXTS: readonly ChapterText[] = [
     ],
     right: 1,
     answer:
-      'The post is safe, but the read was too early for that replica. With strong, such a read waits a moment or goes to the primary. All other reads stay on the replicas.',
+      'The post is committed, but that replica was behind. At strong, the router uses a replica that is up to date, waits briefly for one, or uses the primary.',
   },
   {
     id: 'failover',
-    title: 'The primary dies',
-    idea: 'The other members notice, agree on a new term, and promise to take nothing more from the old primary. The replica with the newest data is promoted. Meanwhile the router holds statements, and connections stay open.',
-    doing: 'The primary is killed (SIGKILL) while a client writes as fast as it can.',
-    question: 'What does the application have to do after a failover?',
-    choices: ['Connect to the address of the new primary.', 'Nothing: the same connection keeps working.', 'Restart.'],
+    title: 'The primary fails',
+    idea: 'A failover has four phases: the detection of the failure, the election of the replica with the most WAL, its promotion, and the catch-up of the synchronous standbys. Meanwhile the router holds statements, and client connections stay open.',
+    doing: 'The primary is killed with SIGKILL while a client inserts rows as fast as it can.',
+    question: 'Which address does the application use after a failover?',
+    choices: ['The address of the new primary.', 'The same as before: the router’s.', 'The address of any replica.'],
     right: 1,
     answer:
-      'The router sends the next statement to the new primary. The client notices a pause. With the default settings, no acknowledged write is lost.',
+      'The router sends writes to the new primary, so a client usually notices only a pause. It still has to handle errors: if the router cannot continue a transaction, it reports a rollback or an unknown outcome.',
   },
   {
     id: 'async-loss',
-    title: 'The new primary may lack the last writes',
-    idea: 'By default, a commit is acknowledged when a replica has it on disk. With asynchronous replication it is acknowledged at once, which is faster, and the replicas get it a moment later. If the primary dies in that moment, nobody else has the commit.',
+    title: 'Asynchronous replication can lose commits',
+    idea: 'By default, a commit is acknowledged only when a synchronous standby has flushed it. An asynchronous commit does not wait for that, and reaches the replicas a moment later. If the primary fails in between, no other server has the commit.',
     doing:
-      'Two clients write. The commits of one wait for a replica, those of the other do not. The primary stops sending WAL, as if its network had failed, and is killed a moment later.',
-    question: 'Replication is asynchronous, and the primary dies. What can happen?',
+      'Two clients insert rows, one of them with synchronous_commit = local. The primary stops sending WAL, as if its network had failed, and is then killed.',
+    question: 'Replication is asynchronous, and the primary fails. What can happen?',
     choices: [
-      'Nothing is lost: a replica is a full copy.',
-      'The replicas refuse to take over.',
-      'The last writes are missing, although they were acknowledged.',
+      'Nothing is lost, because a replica is a full copy.',
+      'The new primary has half of a transaction.',
+      'The last commits are missing, although they were acknowledged.',
     ],
     right: 2,
     answer:
-      'A replica has only what has reached it. So the default is to wait for one (durability quorum). With durability async you choose speed, and accept the loss of the last moment.',
+      'A replica has only the WAL that reached it. That is why commits wait for a synchronous standby by default (durability quorum). Durability async saves that wait, and risks the last commits.',
   },
   {
     id: 'return',
-    title: 'The old primary comes back',
-    idea: 'The old primary may have WAL that nobody else has. So it must not simply go on. It joins the new term as a replica. What differs is saved in a separate directory, and its data is rewound or copied again.',
-    doing: 'Nothing is done to it. The tour watches until it follows the new primary.',
-    question: 'What if it came back and still believed that it was the primary?',
+    title: 'The old primary rejoins',
+    idea: 'The old primary may have WAL that the new one never received, so it cannot simply continue. It rejoins as a replica on the new timeline. If its WAL has diverged, that WAL is saved, and the server is rewound or copied again.',
+    doing: 'The tour reads from the event log how the last replaced primary rejoined.',
+    question: 'What if the old primary came back and still acted as a primary?',
     choices: [
-      'Its commits would never be acknowledged.',
-      'There would be two primaries until somebody notices.',
+      'Its synchronous commits would never be acknowledged.',
+      'Both primaries would acknowledge commits until somebody notices.',
       'It would take over again.',
     ],
     right: 0,
     answer:
-      'Its replicas have promised a newer term and no longer answer it, so it would wait for acknowledgements that never come.',
+      'Its former synchronous standbys no longer stream from it, so a synchronous commit there waits forever. The router does not use it either.',
   },
   {
     id: 'kill-two',
-    title: 'Two servers die at once',
-    idea: 'A copy protects a commit only if it was made before the commit was acknowledged. Ten replicas that lag lose the same last second as one. What counts is whose acknowledgement a commit waits for, and that the new primary has it.',
+    title: 'Two servers fail at once',
+    idea: 'By default, a commit waits for any one synchronous standby. If the primary and a standby fail together, those two may be the only servers with the last commits. A safe failover then needs one of them back.',
     doing:
-      'The primary and one of its replicas are killed at the same moment, while a client writes. Understudy starts them again, so one of them may be elected.',
-    question: 'Suppose that both had been lost for good. May a surviving replica become the primary by itself?',
+      'The primary and one replica are killed at the same moment, while a client inserts rows. Understudy restarts both.',
+    question: 'Suppose that both were lost for good. Is a surviving replica promoted automatically?',
     choices: [
-      'Yes: any replica is as good as another.',
-      'No: a commit may have waited only for the replica that was lost.',
-      'Yes, if it is fast enough.',
+      'Yes, any replica is as good as another.',
+      'No, because a commit may have waited only for the lost standby.',
+      'Yes, if its lag was small.',
     ],
     right: 1,
     answer:
-      'Understudy waits until one of the others is back, or until a person accepts the loss (`understudy failover --accept-data-loss`).',
+      'Understudy waits until one of the two is back, or until an operator accepts the possible loss with `understudy failover --accept-data-loss`.',
   },
   {
     id: 'names',
-    title: 'Names',
-    idea: 'The two roles have had many names: master and slave, leader and follower, primary and standby, primary and replica. They mean the same. One takes the writes, the others copy it. Here they are called primary and replica.',
-    doing: 'Each server is asked, in PostgreSQL’s own words, what it is.',
-    question: 'Is the primary a special machine?',
+    title: 'Names for the two roles',
+    idea: 'PostgreSQL’s documentation says primary and standby. Other texts say leader and follower, or master and slave. They all mean one server that accepts writes, and others that replay them. Understudy says primary and replica.',
+    doing: 'Each server is asked for pg_is_in_recovery(), which is true on a standby.',
+    question: 'Is the primary a special server?',
     choices: [
-      'Yes: it has the original data.',
-      'Yes: it is the first server of the cluster.',
-      'No: any member that has the data can be the primary.',
+      'Yes, it has the original data.',
+      'Yes, it is the first server of the cluster.',
+      'No, a replica that has all commits can be promoted.',
     ],
     right: 2,
-    answer: 'Primary is a role that a member has for a term. A change of the primary is an ordinary event.',
+    answer: 'Primary is a role. A failover or a planned switchover gives it to another server.',
   },
 ];

@@ -40,8 +40,8 @@ export function memberConnectionUrl(facade: ClusterFacade, id: string): string {
   return url.href;
 }
 
-/** Returns which server ran this client's last statement and why, such as `n2: a read, …`. */
-export async function queryLastRoute(client: pg.Client): Promise<string> {
-  const { rows } = await client.query<Record<string, string>>('show understudy.last_route');
-  return Object.values(rows[0] ?? {})[0] ?? 'nobody';
+/** Returns the member that ran this client's last statement. */
+export async function queryLastMember(client: pg.Client): Promise<string> {
+  const { rows } = await client.query<string[]>({ text: 'show understudy.last_route', rowMode: 'array' });
+  return rows[0]?.[0]?.split(':')[0] ?? '';
 }

@@ -15,6 +15,7 @@ const MAX_MEASUREMENTS = 100;
 interface ChapterRun {
   state: TourChapter['state'];
   findings: TourMeasurement[];
+  conclusion: string | null;
   failure: TourChapter['failure'];
 }
 
@@ -23,7 +24,7 @@ export class Tour implements TourController {
   readonly #facade: ClusterFacade;
   /**
    * Whether all members run on this machine (`here`) or not (`elsewhere`). The tour runs only with `here`, because
-   * chapters kill processes by PID.
+   * chapters kill servers.
    */
   readonly #memberLocation: 'here' | 'elsewhere';
   readonly #runs = new Map<ChapterId, ChapterRun>();
@@ -60,7 +61,7 @@ export class Tour implements TourController {
       this.#state = 'off';
       throw new UnderstudyError(
         'intent-refused',
-        { why: `The blog's tables could not be made: ${(error as Error).message}.` },
+        { why: `The blog's tables could not be created: ${(error as Error).message}.` },
         { cause: error },
       );
     }
@@ -71,7 +72,7 @@ export class Tour implements TourController {
     const chapter = CHAPTER_IDS.find(candidate => candidate === id);
     if (!chapter) throw new UnderstudyError('no-such-chapter', { id, chapters: CHAPTER_IDS.join(', ') });
     if (this.#isChapterPlaying) throw new UnderstudyError('intent-pending', { kind: 'chapter' });
-    const run: ChapterRun = { state: 'running', findings: [], failure: null };
+    const run: ChapterRun = { state: 'running', findings: [], conclusion: null, failure: null };
     this.#isChapterPlaying = true;
     try {
       await this.start();
@@ -79,7 +80,7 @@ export class Tour implements TourController {
       const report = (label: string, value: string): void => {
         if (run.findings.length < MAX_MEASUREMENTS) run.findings.push({ label, value });
       };
-      await CHAPTER_ACTIONS[chapter]({ facade: this.#facade, report });
+      run.conclusion = await CHAPTER_ACTIONS[chapter]({ facade: this.#facade, report });
       run.state = 'done';
     } catch (error) {
       run.state = 'failed';
@@ -111,7 +112,7 @@ export class Tour implements TourController {
 
   #describeChapter(id: ChapterId): TourChapter {
     const text = CHAPTER_TEXTS.find(candidate => candidate.id === id)!;
-    const { state, findings, failure } = this.#runs.get(id) ?? { state: 'ready', findings: [], failure: null };
-    return { ...text, state, findings: [...findings], failure };
+    const run = this.#runs.get(id) ?? { state: 'ready', findings: [], conclusion: null, failure: null };
+    return { ...text, ...run, findings: [...run.findings] };
   }
 }

@@ -390,8 +390,8 @@ describe('metrics', () => {
       '# TYPE understudy_router_reads_total counter',
       'understudy_router_reads_total{member="n2"} 100',
       'understudy_router_writes_total 42',
-      'understudy_last_failover_phase_seconds{phase="detect"} 0.012',
-      'understudy_last_failover_phase_seconds{phase="promote"} 0.1',
+      'understudy_last_failover_phase_seconds{phase="detection"} 0.012',
+      'understudy_last_failover_phase_seconds{phase="promotion"} 0.1',
       'understudy_recent_terms{trigger="primary-exited"} 1',
     ]) {
       expect(text.split('\n')).toContain(line);
@@ -487,8 +487,8 @@ describe('metrics', () => {
       expect.arrayContaining([
         'understudy_failovers_total{trigger="switchover"} 1',
         'understudy_failovers_total{trigger="primary-exited"} 0',
-        'understudy_failover_phase_seconds_count{phase="promote"} 1',
-        'understudy_failover_phase_seconds_bucket{phase="promote",le="0.1"} 1',
+        'understudy_failover_phase_seconds_count{phase="promotion"} 1',
+        'understudy_failover_phase_seconds_bucket{phase="promotion",le="0.1"} 1',
         'understudy_events_total{kind="primary-established"} 1',
       ]),
     );

@@ -33,6 +33,7 @@ const TOUR: TourStatus = {
       doing: 'Nothing.',
       state: 'ready',
       findings: [],
+      conclusion: null,
       failure: null,
       question: 'Why?',
       choices: ['So.', 'Otherwise.'],
@@ -154,6 +155,7 @@ export class FakeClusterFacade implements ClusterFacade {
 
   readonly testing: ClusterFacade['testing'] = {
     perform: async ({ kind }) => ({ message: kind, member: null, term: null }),
+    killPrimary: async () => ({ message: 'killed', member: null, term: null }),
   };
 
   readonly access: ClusterFacade['access'] = {

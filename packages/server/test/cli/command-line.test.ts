@@ -4,6 +4,7 @@ import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
 import { type ApiServer, createApi, serveApi } from '../../src/api/index.ts';
 import { runCommandLine } from '../../src/cli/main.ts';
+import { HELP_GROUPS } from '../../src/cli/program/help-groups.ts';
 import { FakeClusterFacade } from '../api/facade.ts';
 import { status } from '../support/status.ts';
 import { RecordedTerminal } from '../support/terminal.ts';
@@ -32,6 +33,17 @@ async function understudy(args: readonly string[], env: Record<string, string> =
   const code = await runCommandLine(args, context);
   return { code, out: terminal.outText, err: terminal.errText };
 }
+
+it('--help shows every command once, under the heading of a task', async () => {
+  const sections = (await understudy(['--help'])).out.split('\n\n');
+  const commandSections = sections.slice(sections.findIndex(section => section.startsWith('Options:')) + 1);
+  const shown = commandSections.map(section => [
+    section.split('\n')[0],
+    [...section.matchAll(/^ {2}(?!help )([a-z]+)/gm)].map(([, name]) => name),
+  ]);
+  // A command without a group would appear under an additional heading, "Commands:".
+  expect(shown).toEqual(Object.entries(HELP_GROUPS));
+});
 
 describe('usage errors', () => {
   it.each([

@@ -102,10 +102,10 @@ describe('traces', () => {
     expect(
       phases.map(({ name, startTimeUnixNano, endTimeUnixNano }) => [name, startTimeUnixNano, endTimeUnixNano]),
     ).toEqual([
-      ['detect', '1988000000', '2000000000'],
-      ['elect', '2000000000', '2050000000'],
-      ['promote', '2050000000', '2150000000'],
-      ['establish', '2150000000', '2180000000'],
+      ['detection', '1988000000', '2000000000'],
+      ['election', '2000000000', '2050000000'],
+      ['promotion', '2050000000', '2150000000'],
+      ['catch-up', '2150000000', '2180000000'],
     ]);
     for (const phase of phases) expect([phase.parentSpanId, phase.traceId]).toEqual([root!.spanId, root!.traceId]);
     expect(root!.traceId).toMatch(/^[0-9a-f]{32}$/);

@@ -89,7 +89,8 @@ export function startSwitchoverElection(view: AgentView, rule: QuorumRule, nowMs
   const target = intent.to ?? listPotentialVoters(view, rule, nowMs)[0];
   if (target === undefined || !listPotentialVoters(view, rule, nowMs).includes(target))
     return rejectOperatorRequest(view, `Switchover cancelled: ${target ?? 'no replica'} no longer answers.`);
-  return decideToStartElection(view, 'switchover', 0, `Switchover to ${target}: the primary is shut down.`);
+  const shutdownMs = nowMs - view.local.observed.intentAtMs;
+  return decideToStartElection(view, 'switchover', shutdownMs, `Switchover to ${target}: the primary is shut down.`);
 }
 
 /**

@@ -164,7 +164,7 @@ export const METRICS = {
   failover_phase_seconds: {
     type: 'histogram',
     labels: ['phase'],
-    help: 'Duration of each phase of a change of the primary: detect, elect, promote, establish.',
+    help: 'Duration of each phase of a change of the primary: detection (in a switchover: shutdown), election, promotion, catch-up.',
   },
   recent_terms: { type: 'gauge', labels: ['trigger'], help: 'Terms in the recent history, by cause.' },
   last_failover_timestamp_seconds: { type: 'gauge', labels: [], help: 'When the last change of the primary began.' },

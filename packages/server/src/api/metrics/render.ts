@@ -2,13 +2,13 @@
 // resource usage. The metric catalogue describes each metric.
 
 import type { ArchiveStatus } from '@understudy/core/archive';
-import { lagBytes, parseLsn, type TermRecord } from '@understudy/core/cluster';
+import { computeFailoverTiming, lagBytes, parseLsn, type TermRecord } from '@understudy/core/cluster';
 import type { RouterTraffic } from '@understudy/core/routing';
 import { Registry } from 'prom-client';
 import type { ClusterResourceUsage } from '../facade.ts';
 import type { MemberStatus, StatusDocument } from '../types.ts';
 import { MetricsExposition } from './exposition.ts';
-import { computePhaseDurations, type FailoverMetrics } from './failover-metrics.ts';
+import type { FailoverMetrics } from './failover-metrics.ts';
 
 /**
  * `member_role` has one series for each of these roles, with the value 1 or 0. A role change therefore changes values
@@ -176,11 +176,10 @@ function addHistoryMetrics(exposition: MetricsExposition, history: readonly Term
   for (const [trigger, count] of terms) exposition.setGauge('recent_terms', { trigger }, count);
   const last = history.findLast(record => record.trigger !== 'bootstrap');
   if (!last) return;
-  exposition.setGauge('last_failover_timestamp_seconds', {}, last.raisedAtMs / 1000);
+  const { startedAtMs, phases } = computeFailoverTiming(last);
+  exposition.setGauge('last_failover_timestamp_seconds', {}, startedAtMs / 1000);
   exposition.setGauge('last_failover_lost_bytes', {}, last.lostBytes);
-  for (const [phase, durationMs] of Object.entries(computePhaseDurations(last))) {
-    if (durationMs !== null) exposition.setGauge('last_failover_phase_seconds', { phase }, durationMs / 1000);
-  }
+  for (const { name, ms } of phases) exposition.setGauge('last_failover_phase_seconds', { phase: name }, ms / 1000);
 }
 
 function addFailoverMetrics(
@@ -192,7 +191,7 @@ function addFailoverMetrics(
   for (const [kind, count] of failoverMetrics.eventCounts) exposition.addToCounter('events_total', { kind }, count);
   for (const [trigger, count] of failoverMetrics.failoverCounts)
     exposition.addToCounter('failovers_total', { trigger }, count);
-  for (const [phase, histogram] of Object.entries(failoverMetrics.phaseHistograms))
+  for (const [phase, histogram] of failoverMetrics.phaseHistograms)
     exposition.addHistogram('failover_phase_seconds', { phase }, histogram);
 }
 

@@ -40,6 +40,7 @@ export async function run(context: CommandContext, options: DemoOptions): Promis
   if (!options.yes && context.confirm === null) return listChapters(context, options, selectedChapters);
   const explainedTerms = new Set<GlossaryKey>();
   const answers: QuizResult[] = [];
+  const initialMembers = (await client.status()).members.map(({ id }) => id);
   try {
     for (const chapter of selectedChapters) {
       answers.push(await playChapter(client, context, options, chapter, explainedTerms));
@@ -51,12 +52,13 @@ export async function run(context: CommandContext, options: DemoOptions): Promis
   const answered = answers.filter(answer => answer === 'right' || answer === 'wrong');
   if (answered.length > 0)
     context.terminal.out(
-      `\nYou answered ${answered.filter(answer => answer === 'right').length} of ${answered.length} questions right.\n`,
+      `\nYou answered ${answered.filter(answer => answer === 'right').length} of ${answered.length} questions correctly.\n`,
     );
-  if (!options.json)
-    context.terminal.err(
-      `The blog was removed.${selectedChapters.some(({ id }) => id === 'add-replica') ? ' A replica that the tour added stays; remove it with `understudy replica remove ID`.' : ''}\n`,
-    );
+  if (options.json) return EXIT_CODES.ok;
+  context.terminal.err("The tour's tables were removed.\n");
+  for (const { id } of (await client.status()).members)
+    if (!initialMembers.includes(id))
+      context.terminal.err(`The new replica ${id} stays. Remove it with \`understudy replica remove ${id}\`.\n`);
   return EXIT_CODES.ok;
 }
 
@@ -133,7 +135,9 @@ async function playChapter(
     terminal.out(`${JSON.stringify(chapterResult)}\n`);
     return 'unanswered';
   }
-  for (const { label, value } of chapterResult.findings) print(`  ${bold(label)}  ${value}\n`);
+  const labelWidth = Math.max(0, ...chapterResult.findings.map(({ label }) => label.length));
+  for (const { label, value } of chapterResult.findings) print(`  ${bold(label.padEnd(labelWidth))}  ${value}\n`);
+  if (chapterResult.conclusion !== null) print(`\n${paragraph(chapterResult.conclusion)}`);
   print(`\n${paragraph(`Question: ${chapterResult.question}`)}`);
   for (const [i, choice] of chapterResult.choices.entries()) print(`  ${i + 1}  ${choice}\n`);
   const answerInput = await ask?.(`Your answer, 1 to ${chapterResult.choices.length} (Enter shows it): `);
@@ -141,10 +145,10 @@ async function playChapter(
   const isRight = Number(answerInput) === chapterResult.right + 1;
   const feedback =
     answerInput === undefined || answerInput === ''
-      ? `It is ${chapterResult.right + 1}.`
+      ? `The answer is ${chapterResult.right + 1}.`
       : isRight
         ? 'Right.'
-        : `Not quite, it is ${chapterResult.right + 1}.`;
+        : `Not quite, the answer is ${chapterResult.right + 1}.`;
   print(paragraph(`${feedback} ${chapterResult.answer}`));
   return answerInput === undefined || answerInput === '' ? 'unanswered' : isRight ? 'right' : 'wrong';
 }

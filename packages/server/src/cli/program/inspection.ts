@@ -75,7 +75,7 @@ export function addInspectionCommands(program: Command, define: DefineCommand): 
 export function addUtilityCommands(program: Command, define: DefineCommand): void {
   define(program, 'demo', 'Take a guided tour on the running cluster.', () => import('../commands/demo.ts'))
     .option('--chapter <id...>', 'only these chapters')
-    .option('--yes', 'play without asking; one chapter kills the primary');
+    .option('--yes', 'play without asking; three chapters kill the primary, and one adds a replica');
   define(
     program,
     'report',

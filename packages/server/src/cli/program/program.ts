@@ -7,6 +7,7 @@ import { addAccessCommands } from './access.ts';
 import { addBackupCommands } from './backups.ts';
 import { addConfigCommands, addExtensionCommands } from './config.ts';
 import type { CommandLoader } from './define.ts';
+import { groupCommands } from './help-groups.ts';
 import { addInspectionCommands, addUtilityCommands } from './inspection.ts';
 import { addLifecycleCommands, addRestoreCommands } from './local-cluster.ts';
 import { addMultiMachineCommands } from './machines.ts';
@@ -23,8 +24,7 @@ export function createProgram(context: CommandContext, onExit: ExitCodeListener,
       'Run PostgreSQL as a primary with replicas: one address for your application, reads on the replicas, automatic failover.',
     )
     .version(version)
-    .enablePositionalOptions(false)
-    .helpCommand(true);
+    .enablePositionalOptions(false);
   const define = <O extends CommonCliOptions>(
     parent: Command,
     name: string,
@@ -46,6 +46,7 @@ export function createProgram(context: CommandContext, onExit: ExitCodeListener,
   addBackupCommands(program, define);
   addTestCommands(program, define);
   addUtilityCommands(program, define);
+  groupCommands(program);
   return program;
 }
 
