@@ -18,10 +18,16 @@ describe.runIf(has('chromium'))('the guided tour', () => {
   });
 
   it.each([
-    ['reads-and-writes', /\d+ reads\s*n1 \(primary\) \d+ %, n2 \d+ %, n3 \d+ %/],
+    ['reads-and-writes', /\d+ reads\s*n1 \(primary\): [<>]?\d+ %, n2: [<>]?\d+ %, n3: [<>]?\d+ %/],
     ['refused-write', /SQLSTATE 25006/],
-    ['add-replica', /2 replicas\s*\d+ writes\/s \(5 rounds.*\s*3 replicas\s*\d+ writes\/s \(5 rounds[\s\S]*n4 \d+ %/],
-    ['viral-post', /primary only\s*\d+ reads\/s \(5 rounds.*\s*with replicas\s*\d+ reads\/s \(5 rounds[\s\S]*n4 \d+ %/],
+    [
+      'add-replica',
+      /2 replicas\s*\d+ writes\/s \(5 rounds.*\s*3 replicas\s*\d+ writes\/s \(5 rounds[\s\S]*n4: [<>]?\d+ %/,
+    ],
+    [
+      'viral-post',
+      /primary only\s*\d+ reads\/s \(5 rounds.*\s*with replicas\s*\d+ reads\/s \(5 rounds[\s\S]*n4: [<>]?\d+ %/,
+    ],
     ['lag', /lag of n4/],
     ['stale-read', /directly on n4\s*“Draft”[\s\S]*at strong\s*“Published”/],
     ['failover', /failover\s*\d+ ms \(detection[\s\S]*\d+ acknowledged, 0 lost/],

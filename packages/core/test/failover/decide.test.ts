@@ -762,8 +762,9 @@ describe('operator requests', () => {
       self: 'n1',
       reports: healthyReports({ n1: stopped(false) }),
       state: { intent: switchover('n3') },
+      local: { observed: { proposalAtMs: 0, ruleAtMs: 0, intentAtMs: NOW_MS - 300, primaryActiveAtMs: 0 } },
     });
-    expect(next.proposal?.trigger).toBe('switchover');
+    expect(next.proposal).toMatchObject({ trigger: 'switchover', noticedMs: 300 });
   });
 
   it.each([

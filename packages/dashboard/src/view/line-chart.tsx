@@ -123,7 +123,8 @@ function buildPlotOptions(
       {
         ...axis,
         size: 62,
-        space: 34,
+        // A low chart needs closer ticks, or its axis would show only 0.
+        space: Math.min(34, props.height / 6),
         ...(props.usesBinaryTicks ? { incrs: [...BINARY_TICK_STEPS] } : {}),
         values: (_, ticks) => ticks.map(props.format),
       },

@@ -45,7 +45,7 @@ const VISIBLE_LAG_MS = LAG_CHAPTER_DELAY_MS / 2;
 async function runReadsAndWritesChapter(context: ChapterContext): Promise<string> {
   const primary = requirePrimary(context.facade.status());
   const { reads, writes } = await countTraffic(context);
-  context.report(writes === 1 ? '1 write' : `${writes} writes`, `${primary.id} (primary) 100 %`);
+  context.report(writes === 1 ? '1 write' : `${writes} writes`, `${primary.id} (primary): 100 %`);
   return concludeReadShare(reportReadShares(context, reads));
 }
 

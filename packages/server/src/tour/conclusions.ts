@@ -13,8 +13,14 @@ export interface ReadShare {
 export function concludeReadShare({ reads, onReplicas }: ReadShare): string {
   if (onReplicas === 0) return 'No replica answered a read. `understudy status` gives the reasons.';
   if (onReplicas === reads) return 'The replicas answered all reads.';
-  const percent = Math.min(99, Math.max(1, Math.round((onReplicas / reads) * 100)));
-  return `The replicas answered ${percent} % of the reads, and the primary the rest.`;
+  return `The replicas answered ${formatShare(onReplicas, reads)} of the reads, and the primary the rest.`;
+}
+
+/** Formats a percentage. Only none and all are shown as 0 % and 100 %. */
+export function formatShare(part: number, total: number): string {
+  const percent = part === 0 ? 0 : Math.round((part / total) * 100);
+  if (percent === 0 && part > 0) return '<1 %';
+  return percent === 100 && part < total ? '>99 %' : `${percent} %`;
 }
 
 /** `sqlState` is the replica's error code. */
@@ -30,7 +36,7 @@ export function concludeAddReplica(writeRates: RoundRates, replica: string, read
     lower: `Writes were slower with ${replica} in every round. It takes no write off the primary, and its replay competes for this machine's CPU and disk.`,
     unclear: `The rounds show no consistent difference in writes with ${replica}.`,
   }[compareRates(writeRates)];
-  return `${writes} ${replica} ${readsOnReplica > 0 ? 'now answers part of the reads' : 'has answered no read yet'}.`;
+  return `${writes} The new replica ${readsOnReplica > 0 ? 'now answers part of the reads' : 'has answered no read yet'}.`;
 }
 
 /** The baseline has all reads on the primary. `share` describes the other rounds. */

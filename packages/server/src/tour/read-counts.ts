@@ -2,7 +2,7 @@
 
 import type { RouterStatus } from '../api/types.ts';
 import { type ChapterContext, waitFor } from './chapter-context.ts';
-import type { ReadShare } from './conclusions.ts';
+import { formatShare, type ReadShare } from './conclusions.ts';
 
 /** The number of reads to wait for, so that each member's share is meaningful. */
 const SAMPLE_SIZE = 150;
@@ -28,7 +28,7 @@ export function reportReadShares({ facade, report }: ChapterContext, reads: Read
   const total = sum(reads);
   const shares = members.map(({ id }) => {
     const name = id === primary ? `${id} (primary)` : id;
-    return `${name} ${Math.round(((reads[id] ?? 0) / Math.max(1, total)) * 100)} %`;
+    return `${name}: ${formatShare(reads[id] ?? 0, total)}`;
   });
   report(`${total} reads`, shares.join(', '));
   return { reads: total, onReplicas: total - (reads[primary ?? ''] ?? 0) };

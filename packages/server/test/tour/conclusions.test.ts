@@ -47,18 +47,18 @@ test('a machine that only warms up shows no difference between the setups', asyn
 
 test.each([
   [0, 'No replica answered'],
-  [1, 'answered 1 % of the reads'],
+  [1, 'answered <1 % of the reads'],
   [400, 'answered 40 % of the reads'],
-  [999, 'answered 99 % of the reads'],
+  [999, 'answered >99 % of the reads'],
   [1000, 'answered all reads'],
 ])('%d of 1000 reads on replicas', (onReplicas, expected) => {
   expect(concludeReadShare({ reads: 1000, onReplicas })).toContain(expected);
 });
 
 test.each([
-  [HIGHER, 5, /^Writes were faster with n4.* n4 now answers part of the reads\.$/],
+  [HIGHER, 5, /^Writes were faster with n4.* replica now answers part of the reads\.$/],
   [LOWER, 5, /^Writes were slower with n4/],
-  [OVERLAPPING, 0, /^The rounds show no consistent difference.* n4 has answered no read yet\.$/],
+  [OVERLAPPING, 0, /^The rounds show no consistent difference.* replica has answered no read yet\.$/],
 ])('one more replica: %j', (rates, reads, expected) => {
   expect(concludeAddReplica(rates, 'n4', reads)).toMatch(expected);
 });
