@@ -101,7 +101,7 @@ describe('usage errors', () => {
   it('show the help and exit with 2 when there is no command', async () => {
     const { code, err } = await understudy([]);
     expect(code).toBe(2);
-    expect(err).toContain('Commands:');
+    expect(err).toContain('Start and stop:');
   });
 
   it('do not happen for --help and --version', async () => {

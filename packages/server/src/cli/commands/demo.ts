@@ -40,7 +40,7 @@ export async function run(context: CommandContext, options: DemoOptions): Promis
   if (!options.yes && context.confirm === null) return listChapters(context, options, selectedChapters);
   const explainedTerms = new Set<GlossaryKey>();
   const answers: QuizResult[] = [];
-  const initialMembers = (await client.status()).members.map(({ id }) => id);
+  const initialMembers = new Set((await client.status()).members.map(({ id }) => id));
   try {
     for (const chapter of selectedChapters) {
       answers.push(await playChapter(client, context, options, chapter, explainedTerms));
@@ -57,7 +57,7 @@ export async function run(context: CommandContext, options: DemoOptions): Promis
   if (options.json) return EXIT_CODES.ok;
   context.terminal.err("The tour's tables were removed.\n");
   for (const { id } of (await client.status()).members)
-    if (!initialMembers.includes(id))
+    if (!initialMembers.has(id))
       context.terminal.err(`The new replica ${id} stays. Remove it with \`understudy replica remove ${id}\`.\n`);
   return EXIT_CODES.ok;
 }
