@@ -8,6 +8,7 @@ import { type ErrorFields, frontend } from '@understudy/wire';
 import type { BackendConnection } from '../backend/connection.ts';
 import { SHARED_PENDING_RESPONSE_BY_KIND } from '../backend/pending-responses.ts';
 import { EMPTY_STATEMENT_NAME } from '../backend/prepared-statements.ts';
+import type { CachedQueryText } from '../backend/query-text-cache.ts';
 import { listUserDefinedTypes, type StatementDescription } from '../backend/statement-description.ts';
 import type { ClientMessage } from './client-request.ts';
 
@@ -47,6 +48,12 @@ export function sendDescribeWithoutColumns(description: StatementDescription, co
 
 /** Takes the place of a client's DEALLOCATE. The real statement stays on the backend, where other clients share it. */
 export const DEALLOCATE_SQL: string = `DEALLOCATE "${EMPTY_STATEMENT_NAME}"`;
+
+/** Returns a copy of a DEALLOCATE's text that has `DEALLOCATE_SQL` and no parameters. */
+export function withDeallocateSql(text: CachedQueryText): CachedQueryText {
+  const sql = Buffer.from(`${DEALLOCATE_SQL}\0`);
+  return { ...text, textAndParameterTypes: Buffer.concat([sql, Buffer.alloc(2)]), textBytes: sql.length };
+}
 
 /** Makes the next `DEALLOCATE_SQL` succeed or fail, depending on whether the client's statement exists. */
 export function prepareForDeallocate(exists: boolean, connection: BackendConnection): void {

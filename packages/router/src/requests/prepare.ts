@@ -32,7 +32,7 @@ import {
 } from '../backend/query-text-cache.ts';
 import { createPendingDescribeResponse, type StatementDescription } from '../backend/statement-description.ts';
 import type { ClientMessage, ClientRequest } from './client-request.ts';
-import { DEALLOCATE_SQL, sendParameterCheck } from './empty-statement.ts';
+import { sendParameterCheck, withDeallocateSql } from './empty-statement.ts';
 
 /** A request and the connection on which it is being sent. */
 export interface RequestOnConnection {
@@ -333,14 +333,8 @@ export function sendParseForDeallocate(
   statement: ClientPreparedStatement,
   { connection, textCache }: RequestOnConnection,
 ): void {
-  const text = Buffer.from(`${DEALLOCATE_SQL}\0`);
-  const renamed = {
-    ...statement.text,
-    textAndParameterTypes: Buffer.concat([text, EMPTY_DESCRIPTION.parameterTypes]),
-    textBytes: text.length,
-  };
   statement.backendStatement = textCache.createUnsharedStatement(
-    renamed,
+    withDeallocateSql(statement.text),
     connection.appliedSettings.parserSettingsKey,
     EMPTY_DESCRIPTION,
   );

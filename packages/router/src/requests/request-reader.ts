@@ -24,6 +24,7 @@ import {
   onlyPreparesStatements,
   type RequestBuilder,
 } from './client-request.ts';
+import { withDeallocateSql } from './empty-statement.ts';
 import { REFUSED_MESSAGE_TYPE } from './prepare.ts';
 import { PreparedStatementNames, type StatementNameChange } from './statement-names.ts';
 
@@ -382,7 +383,12 @@ export class RequestReader implements FrameHandler {
   #handleBind(chunk: Buffer, start: number, end: number): boolean {
     const target = frontend.readBindNames(chunk, start, end);
     if (this.#mustWaitForName(target.statement)) return false;
-    const statement = this.#statementNames.get(target.statement);
+    let statement = this.#statementNames.get(target.statement);
+    const deallocatedName = statement && getDeallocatedName(statement.classification);
+    if (statement !== null && deallocatedName !== null) {
+      if (this.#mustWaitForName(deallocatedName)) return false;
+      statement = retargetDeallocate(statement, this.#findStatementToDeallocate(deallocatedName));
+    }
     this.#portals.set(target.portal, statement);
     // A portal ends with its transaction, but this class does not see transactions end. To bound the map, evict the
     // oldest portal. Eviction is safe, because an Execute of an unknown portal goes to the primary.
@@ -537,6 +543,19 @@ function isLoneBegin({ texts, messages, progress, runsUnknownSql }: RequestBuild
 function getDeallocatedName({ parsed }: StatementCacheEntry): string | null {
   const effect = parsed.statements.length === 1 ? parsed.effects[0] : undefined;
   return effect?.kind === 'deallocate' ? effect.name : null;
+}
+
+/**
+ * Returns the prepared DEALLOCATE as it must run now. The text that a backend needs depends on whether the name belongs
+ * to a protocol-level statement (`target`), and that may have changed since the Parse.
+ */
+function retargetDeallocate(
+  statement: ClientPreparedStatement,
+  target: ClientPreparedStatement | null,
+): ClientPreparedStatement {
+  if ((target === null) === (statement.deallocates === null)) return statement;
+  const text = target === null ? statement.text : withDeallocateSql(statement.text);
+  return { ...statement, text, backendStatement: null, deallocates: target };
 }
 
 function mayParameterTypesAddEffects(
