@@ -168,9 +168,9 @@ export class RequestDispatcher {
   }
 
   /**
-   * Starts a catalog lookup for the function and relation names in the request that are not cached. A read waits up to
-   * `freshWaitMs` for that lookup, or for a catalog refresh after DDL. If the catalog is still not ready by then, the
-   * read goes to the primary. Returns null if there is nothing to wait for.
+   * Starts a catalog lookup for the function and relation names in the request that are not cached. A read or a
+   * DECLARE waits up to `freshWaitMs` for that lookup, or for a catalog refresh after DDL. If the catalog is still not
+   * ready by then, the request goes to the primary. Returns null if there is nothing to wait for.
    */
   #loadCatalogNamesAndWaitIfRead(request: ClientRequest): Promise<void> | null {
     const { context, catalog, inFlight } = this.#components;
@@ -183,7 +183,7 @@ export class RequestDispatcher {
       request.progress.hasWaitedForCatalog ||
       inFlight.size > 0 ||
       this.#transactionConnection !== null ||
-      !isSyntacticallyRead(request)
+      !(isSyntacticallyRead(request) || request.effects.some(({ kind }) => kind === 'declare-cursor'))
     )
       return null;
     request.progress.hasWaitedForCatalog = true;

@@ -34,6 +34,14 @@ test('G6, G13: a cursor is read on a replica, keeps its rows during writes, and 
   await expect(fetchValues(c, 1)).rejects.toMatchObject({ code: '34000' });
 });
 
+test('a cursor waits for the catalog after DDL, as a read does', async () => {
+  const c = await connect();
+  await c.query('CREATE VIEW answer AS SELECT 42');
+  await c.query(declare('TABLE answer'));
+  await killPrimaryAndFailOver();
+  expect(await fetchValues(c, 'ALL')).toEqual([42]);
+});
+
 test('a cursor beyond the limits is declared on the primary', async () => {
   const c = await connect();
   const cases = [
