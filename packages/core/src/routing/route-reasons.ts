@@ -47,7 +47,8 @@ const ROUTE_REASONS = {
   },
   'floor-unknown': {
     description: 'a read that waits for the current WAL position of the primary',
-    advice: 'The primary reports its position too slowly. Raise routing.freshWaitMs, or use the level session.',
+    advice:
+      'The router could not get the position from the primary. Look for refused connections in the log of the primary.',
   },
   'replica-behind': {
     description: 'the replica on which it began is behind',

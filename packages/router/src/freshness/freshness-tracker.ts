@@ -53,6 +53,16 @@ const SAMPLES_PER_MAX_LAG = 4;
 /** A routing decision to wait until a server reports its position. */
 type WaitDecision = Extract<RouteDecision, { readonly kind: 'wait-probe' | 'wait-replay' }>;
 
+/** The time that one read has spent waiting for a fresh replica. Times are on the monotonic clock. */
+export interface ReadWait {
+  /** When the read first looked for a fresh replica, or 0 if it has not yet. */
+  replicaWaitStartMs: number;
+  /** The probe whose answer the read is waiting for. */
+  awaitedProbeId: number | null;
+  /** The part of the wait that ended with the answer to a probe. */
+  probeWaitMs: number;
+}
+
 /** Routes reads by the positions that `PositionTracker` knows, and records what sessions have read and written. */
 export class FreshnessTracker {
   readonly #options: RouterOptions;
@@ -163,8 +173,31 @@ export class FreshnessTracker {
 
   #waitForUpdate(decision: WaitDecision): Promise<void> {
     if (decision.kind === 'wait-probe')
-      return this.#positions.waiters.waitForProbe(decision.probeId, decision.timeoutMs);
+      return this.#positions.waiters.waitForProbe(decision.probeId, this.#extendForProbe(decision.timeoutMs));
     return this.#positions.waitForReplay(decision.floor.lsn, decision.timeoutMs);
+  }
+
+  /**
+   * Returns how long to wait for a probe. A slow probe means a busy primary. If reads gave up and ran there, the next
+   * probe would be slower still, and the primary would soon have all reads. So only failing probes get a short wait.
+   */
+  #extendForProbe(timeoutMs: number): number {
+    const isWorking = this.#positions.primaryProber?.isFailing === false;
+    return isWorking ? Math.max(timeoutMs, this.#options.connectTimeoutMs) : timeoutMs;
+  }
+
+  /**
+   * Returns the milliseconds that count against a read's `freshWaitMs`, and starts counting on the first call. The
+   * count starts again when the awaited probe is answered, because only then does the read know what to wait for.
+   */
+  countWaitMs(wait: ReadWait): number {
+    const now = performance.now();
+    if (wait.replicaWaitStartMs === 0) wait.replicaWaitStartMs = now;
+    if (wait.awaitedProbeId !== null && isProbeAnswered(this.#positions.probes, wait.awaitedProbeId)) {
+      wait.awaitedProbeId = null;
+      wait.probeWaitMs = now - wait.replicaWaitStartMs;
+    }
+    return now - wait.replicaWaitStartMs - wait.probeWaitMs;
   }
 
   /** True if replica `id`, which is already running other reads of the session, is also fresh enough for this read. */
@@ -248,16 +281,17 @@ export class FreshnessTracker {
     return withReadBarrier(this.#positions.view, barrier);
   }
 
-  /** Resolves when the barrier's probe has completed, or after `freshWaitMs`. */
+  /** Resolves when the barrier's probe has completed or failed, or when the wait for it has timed out. */
   waitForBarrier({ probeId }: ReadBarrier): Promise<void> {
     if (this.#positions.isStopped) return Promise.resolve();
     this.#positions.primaryProber?.requestProbe(probeId);
-    return this.#positions.waiters.waitForProbeShared(probeId, this.#positions.view.policy.freshWaitMs);
+    const timeoutMs = this.#extendForProbe(this.#positions.view.policy.freshWaitMs);
+    return this.#positions.waiters.waitForProbeShared(probeId, timeoutMs);
   }
 
   /**
-   * If the barrier is pending, waits for its probe to complete. Otherwise waits for a replica to reach the barrier's
-   * floor. Resolves after `freshWaitMs` at the latest.
+   * If the barrier is pending, waits as {@link waitForBarrier} does. Otherwise waits up to `freshWaitMs` for a replica
+   * to reach the barrier's floor.
    */
   waitForProbeOrReplay(barrier: ReadBarrier): Promise<void> {
     if (this.#positions.isStopped || this.isBarrierPending(barrier)) return this.waitForBarrier(barrier);

@@ -309,6 +309,10 @@ export class PositionTracker implements PrimaryProberOwner, ReplicaPollerOwner {
     this.waiters.onProbeResult(this.probes.lastAnsweredId);
   }
 
+  onProbeFailure(): void {
+    this.waiters.wakeAll();
+  }
+
   onSystemIdentifier(systemIdentifier: string): void {
     this.systemIdentifier ??= systemIdentifier;
   }

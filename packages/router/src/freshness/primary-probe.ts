@@ -37,6 +37,8 @@ export interface PrimaryProberOwner {
   readonly lsnToFlush: Lsn | null;
   /** Called when probe `probeId` has completed. */
   onProbeResult(probeId: number, positions: PrimaryPositions): void;
+  /** Called when a probe has failed, unless the previous one failed too. */
+  onProbeFailure(): void;
   onSystemIdentifier(systemIdentifier: string): void;
 }
 
@@ -49,6 +51,8 @@ export class PrimaryProber {
   readonly term: number;
   readonly flushTrigger: WalFlushTrigger;
   readonly monitor: WalPositionMonitor;
+  /** True if the last probe has failed. */
+  isFailing = false;
   readonly #owner: PrimaryProberOwner;
   #inFlightPurpose: PrimaryProbePurpose | null = null;
   /**
@@ -89,6 +93,9 @@ export class PrimaryProber {
     this.#inFlightPurpose = null;
     const needsAnotherProbe = this.#needsAnotherProbe;
     this.#needsAnotherProbe = false;
+    const wasFailing = this.isFailing;
+    this.isFailing = !succeeded;
+    if (this.isFailing && !wasFailing) this.#owner.onProbeFailure();
     // Do not retry if the primary failed to respond. Each waiting read has its own timeout and requests another probe.
     if (needsAnotherProbe && succeeded) this.requestProbe(this.#owner.probes.lastSentId + 1);
   }

@@ -3,9 +3,10 @@
 import type { ReadBarrier, RouteReason } from '@understudy/core/routing';
 import type { Statement } from '@understudy/core/sql';
 import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
+import type { ReadWait } from '../freshness/freshness-tracker.ts';
 
 /** Counters, times and findings that the decisions about a request take as input. They outlast its changes of state. */
-export interface RequestProgress {
+export interface RequestProgress extends ReadWait {
   /** Number of messages already sent to a backend. */
   sentMessageCount: number;
   /** Bytes of this request that count toward the size of the session's queue. */
@@ -42,8 +43,6 @@ export interface RequestProgress {
    * messages, which need a new barrier.
    */
   barrierMessageCount: number;
-  /** When the request began to wait for a fresh replica, on the monotonic clock. 0 before that. */
-  replicaWaitStartMs: number;
   /** When the request began to wait for a primary. 0 if it is not waiting. */
   primaryWaitStartMs: number;
   /** The request has already waited once for the catalog, and does not wait again. */
@@ -95,6 +94,8 @@ export function createRequestProgress(): RequestProgress {
     barrier: null,
     barrierMessageCount: 0,
     replicaWaitStartMs: 0,
+    awaitedProbeId: null,
+    probeWaitMs: 0,
     primaryWaitStartMs: 0,
     hasWaitedForCatalog: false,
     hasWaitedForReplicaReads: false,

@@ -1,7 +1,6 @@
 // Sends a read to the server that `chooseServer` picks for it: on a lane if the read may share a connection, and on a
 // dedicated connection otherwise.
 
-import { performance } from 'node:perf_hooks';
 import {
   type ConsistencyLevel,
   describeRouteReason,
@@ -91,8 +90,6 @@ export class ReadDispatcher {
       return this.#sendOnReplicaConnection(request, replica, FRESH_REPLICA);
     }
     if (replica !== null) backends.release(replica);
-    const now = performance.now();
-    if (request.progress.replicaWaitStartMs === 0) request.progress.replicaWaitStartMs = now;
     const canUseLane = isStateless && isQuickAndSmall(request);
     const batchReplicaId =
       this.#sharedReader.followersReplicaId ??
@@ -100,12 +97,14 @@ export class ReadDispatcher {
     const routeQuery = {
       preference: routerSettings.route,
       level,
-      waitedMs: now - request.progress.replicaWaitStartMs,
+      waitedMs: freshness.countWaitMs(request.progress),
       batchReplicaId,
     };
-    const speculation = canUseLane
-      ? context.speculativeReads.plan(routeQuery, request.progress.barrier, consistencyState)
-      : null;
+    // A read whose probe went unanswered does not speculate again. While probes fail, it would do so forever.
+    const speculation =
+      canUseLane && request.progress.awaitedProbeId === null
+        ? context.speculativeReads.plan(routeQuery, request.progress.barrier, consistencyState)
+        : null;
     if (speculation !== null) {
       const sendResult = this.#multiplexedReader.send(
         request,
@@ -114,7 +113,10 @@ export class ReadDispatcher {
         FRESH_REPLICA,
         speculation,
       );
-      if (sendResult === 'sent') return 'dispatched';
+      if (sendResult === 'sent') {
+        request.progress.awaitedProbeId = speculation.barrier.probeId;
+        return 'dispatched';
+      }
       if (sendResult !== 'no-capacity') return this.#waiter.blockOn(sendResult);
     }
     return this.#applyRouteDecision(
@@ -131,6 +133,7 @@ export class ReadDispatcher {
         return this.#sendToReplica(request, decision.replica.server, routeReason(decision.reason));
       case 'wait-probe':
       case 'wait-replay':
+        if (decision.kind === 'wait-probe') request.progress.awaitedProbeId = decision.probeId;
         return this.#waiter.blockOnCancellable(request, this.#components.context.freshness.waitToRetry(decision));
       case 'hold':
       case 'error':

@@ -2,7 +2,6 @@
 // Otherwise the work moves to the primary. `RequestDispatcher` calls this module for each request of a
 // transaction on a replica, and for each continuation of a partly sent request.
 
-import { performance } from 'node:perf_hooks';
 import { describeRouteReason, getStandbyClusterSource, type RouteReason, routeReason } from '@understudy/core/routing';
 import { continuesAfterFailedTransaction, isEndOfTransaction, takesSnapshot } from '@understudy/core/sql';
 import { FrontendMessageType } from '@understudy/wire';
@@ -81,6 +80,7 @@ export class ReplicaTransactionDispatcher {
         barrierMessageCount: request.messages.length,
         barrier: null,
         replicaWaitStartMs: 0,
+        probeWaitMs: 0,
       });
     if (entry.statusBefore !== 'I') return this.#continueInTransaction(request, entry);
     if (request.destination !== 'replica' || this.#isReplicaFreshEnough(request, entry.connection))
@@ -166,17 +166,14 @@ export class ReplicaTransactionDispatcher {
   }
 
   /**
-   * Blocks the request until the probe for its read barrier completes or a replica catches up, for at most
-   * `freshWaitMs`. Returns null instead if the request has already waited for `timeoutMs` in total, or has no barrier
-   * to wait for.
+   * Blocks the request until the probe for its read barrier completes or a replica catches up. Returns null instead if
+   * the request has already waited for `timeoutMs`, or has no barrier to wait for.
    */
   #waitForWalReplay(request: ClientRequest, timeoutMs: number): DispatchResult | null {
-    const now = performance.now();
-    if (request.progress.replicaWaitStartMs === 0) request.progress.replicaWaitStartMs = now;
-    if (request.progress.barrier === null || now - request.progress.replicaWaitStartMs >= timeoutMs) return null;
-    return this.#waiter.blockOnCancellable(
-      request,
-      this.#components.context.freshness.waitForProbeOrReplay(request.progress.barrier),
-    );
+    const { freshness } = this.#components.context;
+    const { progress } = request;
+    if (progress.barrier === null || freshness.countWaitMs(progress) >= timeoutMs) return null;
+    if (freshness.isBarrierPending(progress.barrier)) progress.awaitedProbeId = progress.barrier.probeId;
+    return this.#waiter.blockOnCancellable(request, freshness.waitForProbeOrReplay(progress.barrier));
   }
 }

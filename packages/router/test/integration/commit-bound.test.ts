@@ -145,3 +145,28 @@ test('reads stop waiting for a replica that is late, and return to it when it ha
   await setOnReplica('recovery_min_apply_delay', '0');
   await expectReplicaToAnswer(1);
 });
+
+const PROBE_BACKEND = "FROM pg_stat_activity WHERE datname = 'understudy_agent' AND usename = 'understudy_router'";
+
+test.each([
+  ['a read', 'SELECT count(*) FROM t'],
+  ['a first read', 'SELECT count(*) FROM t AS unseen'],
+])('%s waits for a primary that is slow to report its position, and does not add to its load', async (_, query) => {
+  const { pid } = (await writer.query(`SELECT pid ${PROBE_BACKEND}`)).rows[0];
+  process.kill(pid, 'SIGSTOP');
+  const reading = reader.query(query);
+  // The primary stays slow for longer than `freshWaitMs`.
+  await writer.query('SELECT pg_sleep(0.2)').finally(() => process.kill(pid, 'SIGCONT'));
+  await reading;
+  expect(await lastRoute(reader)).toMatch(/^n2/);
+});
+
+test('a read uses the primary while the router cannot ask for its position', async () => {
+  // After a few runs the statement qualifies for a lane, where it runs ahead of its probe.
+  for (let run = 0; run < 5; run++) await expectReplicaToAnswer(0);
+  await writer.query('ALTER ROLE understudy_router NOLOGIN');
+  onTestFinished(async () => void (await writer.query('ALTER ROLE understudy_router LOGIN')));
+  await expectReplicaToAnswer(0);
+  await writer.query(`SELECT pg_terminate_backend(pid, 10000) ${PROBE_BACKEND}`);
+  expect(await read()).toBe('0 on n1');
+});
