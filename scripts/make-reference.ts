@@ -1,9 +1,18 @@
 // Generates the reference pages from the code: errors, events, settings, commands, metrics and read reasons.
 // Usage: npm run docs -- reference
+
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { ERROR_CATALOG, EVENT_KINDS, EXIT_CODES } from '@understudy/core/cluster';
+import {
+  ERROR_CATALOG,
+  EVENT_KINDS,
+  type EventKind,
+  EXIT_CODES,
+  getEventLabel,
+  isVerboseEvent,
+} from '@understudy/core/cluster';
+import { ALARMS } from '@understudy/core/failover';
 import { describeRouteReason, getRouteAdvice, listPrimaryReadReasons, routeReason } from '@understudy/core/routing';
 import { describeSettings } from '@understudy/core/schemas';
 import type { Command } from 'commander';
@@ -107,17 +116,36 @@ function errorsPage(): string {
 
 function eventsPage(): string {
   const introduction = [
-    'All kinds of events. `understudy events`, the log, the dashboard and `GET /events` show the same events:',
-    '`{"id", "atMs", "kind", "member", "term", "message", "inputs"}`. `message` says what happened and why. `inputs` has the facts behind a decision.',
+    '`understudy events`, the log and the dashboard list events under a label, and show a failure that repeats as one line with a count.',
+    'They show internal steps only on request: with `--verbose`, at the log level `debug`, or after a click.',
+    '`events --json` and `GET /events` have every event, as `{"id", "atMs", "kind", "member", "term", "message", "inputs"}`.',
+    'Programs should rely on `kind` and `inputs`; the wording of `message` may change.',
   ].join('\n');
-  return page(
-    'Events',
-    introduction,
-    table(
-      ['Kind', 'Meaning'],
-      Object.entries(EVENT_KINDS).map(([kind, meaning]) => [`\`${kind}\``, meaning]),
+  const labelsOf = (kind: EventKind): string => {
+    const triggers = ['primary-exited', 'switchover', 'promotion', 'bootstrap'];
+    const labels = new Set(triggers.map(trigger => `\`${getEventLabel({ kind, inputs: { trigger } })}\``));
+    return isVerboseEvent({ kind }) ? 'internal step' : [...labels].join(', ');
+  };
+  const withPlaceholders = (text: string): string =>
+    text.replaceAll(/\{(\w+)\}/g, (_, name: string) => name.toUpperCase());
+  return page('Events', introduction, [
+    ...table(
+      ['Label', 'Kind', 'Meaning'],
+      Object.entries(EVENT_KINDS).map(([kind, meaning]) => [labelsOf(kind as EventKind), `\`${kind}\``, meaning]),
     ),
-  );
+    '',
+    '## Alarms',
+    '',
+    '`understudy status` shows an alarm for as long as it lasts, with its cause where that is known. The code is in `status --json`.',
+    '',
+    ...table(
+      ['Code', 'What happened', 'Writes and reads', 'What to do'],
+      Object.entries(ALARMS).map(([code, { problem, effect, remedy }]) => [
+        `\`${code}\``,
+        ...[problem, effect, remedy].map(withPlaceholders),
+      ]),
+    ),
+  ]);
 }
 
 function configurationPage(): string {

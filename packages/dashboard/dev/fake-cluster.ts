@@ -276,15 +276,15 @@ export class FakeCluster implements ClusterFacade {
     const protection =
       acks > 0
         ? 'every commit is on 2 servers before it is acknowledged'
-        : 'WRITES ARE NOT PROTECTED: commits do not wait for a replica';
-    if (verdict === 'no-primary') return `No primary: term ${this.term} is being decided.`;
+        : 'WRITES ARE NOT PROTECTED: there is no synchronous standby, so losing the primary loses commits';
+    if (verdict === 'no-primary') return 'No primary: a failover is in progress. Writes are not possible.';
     const replicas = [...this.members.values()].filter(
       member => member.role === 'replica' && member.state === 'running',
     ).length;
     const problems = [...this.members]
       .filter(([, m]) => m.state !== 'running')
       .map(([id, m]) => `${id} is ${m.detail ?? m.state}`);
-    const makePrimary = `${this.primary} is the primary of term ${this.term} with ${replicas} replica${replicas === 1 ? '' : 's'}`;
+    const makePrimary = `${this.primary} is the primary, with ${replicas} replica${replicas === 1 ? '' : 's'}`;
     return `${[makePrimary, ...problems, protection].join('; ')}.`;
   }
 }

@@ -31,7 +31,7 @@ function healthy(cluster: FakeCluster): void {
     agoMs: 410_900,
     inputs: { fromLsn: '3/3FFC60' },
   });
-  cluster.emit('cohort-changed', 'The cohort is n2 and n3: both follow the primary of term 3.', { agoMs: 410_500 });
+  cluster.emit('cohort-changed', 'n3 has caught up, and is now a synchronous standby.', { agoMs: 410_500 });
 }
 
 function lagging(cluster: FakeCluster): void {
@@ -208,12 +208,12 @@ function emitFailover(cluster: FakeCluster, lost: MemberId, winner: MemberId, ag
     member: winner,
     agoMs: at(74),
   });
-  cluster.emit('primary-established', 'One of the cohort holds the point of promotion.', {
+  cluster.emit('primary-established', 'The failover is complete. No acknowledged commit was lost.', {
     member: winner,
     agoMs: at(21),
   });
   cluster.emit('router-switched', `The router sends writes to ${winner}.`, { member: winner, agoMs: at(9) });
-  cluster.emit('router-released', '19 statements that were held go on.', { agoMs: at(8) });
+  cluster.emit('router-released', 'Statements no longer wait in the router.', { agoMs: at(8) });
 }
 
 async function operate(
@@ -253,7 +253,7 @@ async function operate(
       if (request.kind === 'switchover')
         cluster.emit('switchover-requested', `An operator asked for ${to} instead of ${from}.`, { agoMs: 330 });
       emitFailover(cluster, from, to, 0, cluster.term);
-      return done(`${to} is the primary of term ${cluster.term}.`, to);
+      return done(`${to} is the primary.`, to);
     }
     case 'restart':
     case 'upgrade':

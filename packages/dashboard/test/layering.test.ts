@@ -16,18 +16,18 @@ const imports = readdirSync(SOURCES, { recursive: true, encoding: 'utf8' })
     })),
   );
 
-/** The only view that imports values from core: the glossary texts, which are shared with the rest of the project. */
-const GLOSSARY_VIEW = 'view/glossary-tooltip.tsx';
+/** The only views that import values from core: wording that they share with the command line. */
+const SHARED_WORDING_VIEWS = new Set(['view/glossary-tooltip.tsx', 'view/events.tsx']);
 
 describe('the page', () => {
-  it('imports only API types, cluster types and the glossary from other packages', () => {
+  it('imports only API types, cluster types and shared wording from other packages', () => {
     const foreign = imports.filter(
       ({ from }) => from.includes('server/') || from.startsWith('@understudy/') || from.startsWith('node:'),
     );
     expect(foreign.length).toBeGreaterThan(10);
     const wrong = foreign.filter(
       ({ name, from, isType }) =>
-        !(isType || name === GLOSSARY_VIEW) ||
+        !(isType || SHARED_WORDING_VIEWS.has(name)) ||
         !(from.endsWith('/server/src/api/types.ts') || from === '@understudy/core/cluster'),
     );
     expect(wrong).toEqual([]);

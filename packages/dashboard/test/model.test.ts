@@ -4,9 +4,10 @@ import type { MemberStatus } from '../../server/src/api/types.ts';
 import { toApiRequest, toDryRunPath } from '../src/api/operation.ts';
 import { SseParser } from '../src/api/sse.ts';
 import { summarizeArchive } from '../src/model/archive.ts';
-import { appendEvents, filterEvents, MAX_EVENTS } from '../src/model/events.ts';
+import { appendEvents, type EventGroup, MAX_EVENTS, matchesEventFilter } from '../src/model/events.ts';
 import { formatBytes, formatDuration, formatList, formatPercent, formatRate } from '../src/model/format.ts';
 import { computeReplicationStageLags, findSlowestStage, isLagging, parseOptionalLsn } from '../src/model/lag.ts';
+import { summarizeLogicalSlots } from '../src/model/logical-slots.ts';
 import { buildHealthNotices } from '../src/model/notices.ts';
 import { buildOperationPreview } from '../src/model/preview.ts';
 import { describeApplyDelayAndUpstream, findUpstream } from '../src/model/replica-config.ts';
@@ -67,10 +68,12 @@ describe('the archive', () => {
 
   it('shows the recovery window and whether it was verified', () => {
     expect(summarizeArchive(archive, 7_260_000)).toMatchObject({
-      recoveryWindow: 'any moment of 2 h 0 min',
-      note: expect.stringMatching(/; not proven yet$/) as string,
+      recoveryWindow: 'any point in 2 h 0 min',
+      note: expect.stringMatching(/; no test restore yet$/) as string,
     });
-    expect(summarizeArchive({ ...archive, provenAtMs: 7_200_000 }, 7_260_000).note).toMatch(/; proven 1 min 0 s ago$/);
+    expect(summarizeArchive({ ...archive, provenAtMs: 7_200_000 }, 7_260_000).note).toMatch(
+      /; test restore passed 1 min 0 s ago$/,
+    );
     expect(summarizeArchive({ ...archive, oldestAtMs: null }, 0).recoveryWindow).toBe('not yet');
   });
 
@@ -81,7 +84,7 @@ describe('the archive', () => {
     );
     expect(failing[0]).toMatchObject({
       severity: 'warning',
-      title: 'The archive fails',
+      title: 'WAL archiving is failing',
       text: expect.stringContaining('the disk is full') as string,
     });
   });
@@ -187,7 +190,7 @@ describe('notices', () => {
     const lost = { kind: 'lost', sinceMs: 0, reason: 'no connection' } as const;
     expect(buildHealthNotices(status, lost).map(notice => [notice.severity, notice.title])).toEqual([
       ['danger', 'No contact'],
-      ['danger', 'n3 needs a decision'],
+      ['danger', 'n3 holds data of another cluster.'],
       ['danger', 'Writes are not protected'],
       ['warning', 'Paused'],
       ['warning', 'Degraded'],
@@ -203,7 +206,7 @@ describe('notices', () => {
     expect(buildHealthNotices(status, LIVE)[0]).toEqual({
       severity: 'danger',
       title: 'No primary',
-      text: 'An election is under way. 37 statements held until there is one.',
+      text: 'An election is under way. 37 statements waiting.',
     });
   });
 
@@ -219,7 +222,7 @@ describe('notices', () => {
     const durability = { mode: 'async', acks: 0, cohort: [], protected: false } as const;
     expect(buildHealthNotices(makeStatus({ durability }), LIVE)[0]).toMatchObject({
       severity: 'note',
-      title: 'Async durability',
+      title: 'Asynchronous replication',
     });
   });
 
@@ -230,6 +233,38 @@ describe('notices', () => {
         .severity,
     ).toBe('warning');
     expect(buildHealthNotices(makeStatus({ durability }), LIVE)[0].severity).toBe('danger');
+  });
+});
+
+describe('logical slots', () => {
+  const kept = {
+    name: 'kept',
+    survivesFailover: true,
+    survivesSwitchover: true,
+    lostInFailoverTo: [],
+    lostInSwitchoverTo: [],
+    failoverProblem: null,
+  };
+  const atRisk = {
+    ...kept,
+    name: 'cdc',
+    survivesFailover: false,
+    lostInFailoverTo: ['n2', 'n3'],
+    failoverProblem: 'No copy.',
+  };
+
+  it('are counted on the card of the primary', () => {
+    expect([undefined, [kept], [kept, atRisk]].map(summarizeLogicalSlots)).toEqual(['none', '1', '2, 1 at risk']);
+  });
+
+  it('give a warning if a failover would lose them', () => {
+    expect(buildHealthNotices(makeStatus({ logicalSlots: [kept, atRisk] }), LIVE).slice(1)).toEqual([
+      {
+        severity: 'warning',
+        title: 'The logical slot cdc is at risk',
+        text: 'A failover to n2 or n3 would lose it. No copy. A switchover keeps it.',
+      },
+    ]);
   });
 });
 
@@ -251,12 +286,14 @@ describe('events', () => {
     expect(appendEvents([], many)[0]?.id).toBe(6);
   });
 
-  it('are filtered by group and by all search words, newest first', () => {
-    const ids = (group: Parameters<typeof filterEvents>[1]['group'], text: string): readonly number[] =>
-      filterEvents(events, { group, text }).map(event => event.id);
-    expect(ids('all', '')).toEqual([3, 2, 1]);
+  it('are filtered by group and by all search words', () => {
+    const ids = (group: EventGroup, text: string): readonly number[] =>
+      events
+        .filter(event => matchesEventFilter(event, event.term === 4 ? 'failover' : '', { group, text }))
+        .map(event => event.id);
+    expect(ids('all', '')).toEqual([1, 2, 3]);
     expect(ids('members', '')).toEqual([1]);
-    expect(ids('all', 'TERM 4')).toEqual([3, 2]);
+    expect(ids('all', 'FAILOVER')).toEqual([2, 3]);
     expect(ids('elections', 'n2 gone')).toEqual([2]);
     expect(ids('router', 'n2')).toEqual([]);
   });

@@ -88,7 +88,7 @@ describe.runIf(has('etcd', 'postgresql-15'))('a manually configured cluster', ()
     expect(dryRun.stdout).toContain('start.conf makes Debian start it at boot');
     const early = await n2.adopt();
     expect(early).toMatchObject({ code: 6 });
-    expect(early.stderr).toContain('there is no cluster in the store yet');
+    expect(early.stderr).toContain('there is no cluster in etcd yet');
     expect(files()).toEqual(before);
     expect(await queryMember(n1, "select rolname from pg_roles where rolname like 'understudy%'")).toEqual([]);
     expect(existsSync(join(unmanaged.directory, 'n1', 'understudy'))).toBe(false);

@@ -137,7 +137,9 @@ describe.runIf(has('micromamba'))('a major upgrade', { timeout: TIMEOUT_MS }, ()
       await query('DROP TABLE t');
       expectSuccess(await cluster.command(...UPGRADE));
     }
+    expect((await cluster.command('status')).stdout).toContain('warning The upgrade to PostgreSQL 18 is not confirmed');
     expectSuccess(await cluster.command('upgrade', '--confirm', '--yes'));
+    expect((await cluster.status()).unconfirmedUpgrade).toBeUndefined();
     expect(await query("SELECT current_setting('server_version') || encode(lo_get(7), 'escape')")).toMatch(
       /^18.*kept$/,
     );

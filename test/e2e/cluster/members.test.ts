@@ -57,7 +57,7 @@ describe('adding and removing members under load', () => {
 
   it('refuses to remove the primary or an unknown member', async () => {
     const primary = await cluster.command('replica', 'remove', 'n1');
-    expect([primary.code, primary.stderr]).toEqual([6, expect.stringContaining('n1 is the primary')]);
+    expect([primary.code, primary.stderr]).toEqual([6, expect.stringContaining('because it is the primary')]);
     const unknownMember = await cluster.command('replica', 'remove', 'n9');
     expect([unknownMember.code, unknownMember.stderr]).toEqual([2, expect.stringContaining('There is no member n9')]);
   });

@@ -118,7 +118,7 @@ describe.runIf(process.platform === 'linux')('a minor version upgrade', () => {
     const writer = await startWriter();
     install(programs[NEW]!);
     const { code, stdout } = await cluster.command('upgrade');
-    expect([code, stdout]).toEqual([0, 'Restarted: n2, n3, n1. n2 is the primary of term 2.\n']);
+    expect([code, stdout]).toEqual([0, 'Restarted: n2, n3, n1. n2 is the primary.\n']);
     expect(await versions()).toEqual({ n1: NEW, n2: NEW, n3: NEW });
     expect(await audit()).toEqual({ lost: [], doubled: [] });
     expect(writer.errors).toEqual([]);
@@ -142,7 +142,7 @@ describe.runIf(process.platform === 'linux')('a minor version upgrade', () => {
     expect(await versions()).toEqual({ n1: OLD, n2: NEW, n3: NEW });
     await startWriter();
     const { code, stdout } = await cluster.command('upgrade');
-    expect([code, stdout]).toEqual([0, 'Restarted: n3, n2. n1 is the primary of term 3.\n']);
+    expect([code, stdout]).toEqual([0, 'Restarted: n3, n2. n1 is the primary.\n']);
     expect(await versions()).toEqual({ n1: OLD, n2: OLD, n3: OLD });
     expect(await audit()).toEqual({ lost: [], doubled: [] });
   });

@@ -98,7 +98,7 @@ describe('one command starts a cluster', () => {
     const json = await cluster.command('status', '--json');
     expect([json.code, JSON.parse(json.stdout).primary]).toEqual([0, 'n1']);
     const text = await cluster.command('status');
-    expect(text.stdout).toContain('n1 is the primary of term 1 with 2 replicas');
+    expect(text.stdout).toContain('n1 is the primary, with 2 replicas');
   });
 
   it.runIf(has('psql'))('runs psql against the endpoint', async () => {

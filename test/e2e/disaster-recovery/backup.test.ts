@@ -155,7 +155,7 @@ describe('an archive', () => {
     const failed = await command('restore', '--to', new Date().toISOString(), '--yes');
     expect(failed).toMatchObject({
       code: 1,
-      stderr: expect.stringMatching(/cannot be set back: .*\n.*Nothing was changed/) as string,
+      stderr: expect.stringMatching(/cannot be restored: .*\n.*Nothing was changed/) as string,
     });
     expect(existsSync(paths.restoreStaging)).toBe(false);
     expect(primaryOf(await cluster.status())).toMatchObject({ postmasterPid });

@@ -114,7 +114,7 @@ describe('a standby cluster', () => {
     const unreachable = await standby.up('--standby-of', 'host=127.0.0.1 port=1', '--standby-secrets', secrets);
     expect([unreachable.code, unreachable.stderr]).toEqual([
       1,
-      expect.stringContaining('No server of the source can be followed: 127.0.0.1:1'),
+      expect.stringContaining('cannot replicate from any server of its source: 127.0.0.1:1'),
     ]);
     expect(readdirSync(standby.parent).filter(name => name === 'data')).toEqual([]);
   });

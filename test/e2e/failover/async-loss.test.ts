@@ -95,7 +95,7 @@ describe('durability async', () => {
       'the missing member is detected',
       s => s.members.find(m => m.id === id)?.state === 'unreachable',
     );
-    const checks = (await matchingEvents()).filter(e => e.message.includes('could not be checked'));
+    const checks = (await matchingEvents()).filter(e => e.kind === 'alarm');
     expect(checks.map(e => e.message)).toEqual([expect.stringContaining(`understudy replica rebuild ${id}`)]);
     expect(await cluster.command('replica', 'rebuild', id, '--yes')).toMatchObject({ code: 0 });
     await cluster.waitUntilHealthy();

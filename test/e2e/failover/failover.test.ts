@@ -53,6 +53,8 @@ describe('the primary dies', () => {
       state: 'running',
       inCohort: true,
     });
+    expect(after.primarySince).toMatchObject({ kind: 'failover', from: old.id, isLossless: true });
+    expect((await cluster.command('events')).stdout).toMatch(/killed by SIGKILL.*failover-started.*failover-complete/s);
 
     const auditor = cluster.client();
     await auditor.connect();

@@ -256,7 +256,7 @@ for (const { name, options, synchronizesSlots, isAvailable } of VERSIONS)
         await killPrimary();
         await waitForFeedback();
         await waitUntilHorizonMoves();
-        expect((await cluster.command('events')).stdout).toContain('The logical slot doomed does not exist');
+        expect((await cluster.command('events')).stdout).toContain('slot doomed was lost');
       },
     );
 

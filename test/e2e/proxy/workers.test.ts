@@ -177,7 +177,7 @@ describe('several workers act as one proxy', () => {
     await a.query('BEGIN');
 
     configure({ maxClients: 2, workers: 3 });
-    await waitForEvent('takes on proxy.maxClients. Only a restart takes on proxy.workers.');
+    await waitForEvent('applies the change of proxy.maxClients. A restart is needed for proxy.workers.');
     // Retry, because the event is emitted while the settings are still on their way to the workers.
     expect(await until('a refusal', tryThirdConnection)).toMatchObject({ code: '53300' });
 
@@ -185,7 +185,7 @@ describe('several workers act as one proxy', () => {
     await waitForEvent('The router keeps its previous settings');
     const { supervisorPid } = await cluster.status();
     configure({ maxClients: 2, idleInTransactionTimeoutMs: 500 });
-    await waitForEvent('takes on proxy.idleInTransactionTimeoutMs');
+    await waitForEvent('applies the change of proxy.idleInTransactionTimeoutMs');
     process.kill(supervisorPid, 'SIGHUP');
     await waitForEvent('reloaded its settings and certificates');
 

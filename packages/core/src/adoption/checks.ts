@@ -59,7 +59,7 @@ function checkPrimaryMembership({ server, options, state }: AdoptionInputs): rea
       return [primaryRoleResult];
     return [
       blockingResult(
-        `Members ${Object.keys(state.members).join(', ')} have started to create a new cluster in this store.`,
+        `Members ${Object.keys(state.members).join(', ')} have started to create a new cluster in this etcd.`,
         'Stop their services, and choose another `cluster` name in all files, or remove the keys of this one from etcd.',
       ),
     ];
@@ -68,7 +68,7 @@ function checkPrimaryMembership({ server, options, state }: AdoptionInputs): rea
   if (rule.primary !== options.member)
     return [
       blockingResult(
-        `Member ${rule.primary} leads this cluster in term ${rule.term}, and this server is a primary, too.`,
+        `${rule.primary} is the primary of this cluster, and this server is a primary, too.`,
         `Two primaries diverge. Stop the one that you do not want to keep; as a standby of ${rule.primary} (pg_rewind, or a new copy) it can be adopted.`,
       ),
     ];
@@ -79,7 +79,7 @@ function checkPrimaryMembership({ server, options, state }: AdoptionInputs): rea
         'Something else has promoted it. Find that tool and disable it.',
       ),
     ];
-  return [primaryRoleResult, passedResult(`The cluster knows it as its primary already (term ${rule.term}).`)];
+  return [primaryRoleResult, passedResult('The cluster knows it as its primary already.')];
 }
 
 /** True once `understudy release` has begun to take the cluster out of Understudy's management. */
@@ -96,7 +96,7 @@ function checkReplicaMembership({
   const rule = state === null || isClusterNoLongerManaged(state) ? null : state.rule;
   const adoptPrimaryFirst = 'Adopt the primary first, on its machine, and start its service.';
   if (state === null || rule === null)
-    return [blockingResult('This server is a replica, and there is no cluster in the store yet.', adoptPrimaryFirst)];
+    return [blockingResult('This server is a replica, and there is no cluster in etcd yet.', adoptPrimaryFirst)];
   if (state.systemId !== server.systemId) return [systemIdMismatchResult(server, state)];
   if (rule.primary === options.member)
     return [
@@ -109,7 +109,7 @@ function checkReplicaMembership({
   if (options.promisedTerm > highestTerm)
     return [
       blockingResult(
-        `${options.member} has promised term ${options.promisedTerm} before, and this cluster is in term ${rule.term}.`,
+        `${options.member} has seen a later failover or switchover than this cluster has on record.`,
         'Its directory belongs to another cluster: choose another `data` in its file.',
       ),
     ];
@@ -118,7 +118,7 @@ function checkReplicaMembership({
   if (highestTerm > rule.term || !rule.established)
     return [
       blockingResult(
-        `An election is under way (term ${highestTerm}).`,
+        'A failover or switchover is in progress.',
         'Run the same command again when `understudy status` names a primary.',
       ),
     ];
@@ -181,7 +181,7 @@ function checkTimelineHistory(
 
 function systemIdMismatchResult({ systemId }: InspectedServer, state: ClusterState): AdoptionCheckResult {
   return blockingResult(
-    `The store holds the cluster ${state.name} with the system identifier ${state.systemId}; this server has ${systemId}.`,
+    `etcd holds the cluster ${state.name} with the system identifier ${state.systemId}; this server has ${systemId}.`,
     'They are not copies of the same database. Choose another `cluster` name for this one.',
   );
 }

@@ -42,6 +42,7 @@ export function createAdoptedState(previousState: ClusterState | null, primary: 
     timeline,
     trigger: 'bootstrap',
     reason: `The running primary was adopted as ${spec.id}.`,
+    cause: 'Understudy adopted the running server',
     detectMs: null,
     raisedAtMs: atMs,
     electedAtMs: atMs,

@@ -17,6 +17,13 @@ export function formatDuration(ms: number): string {
   return ms === 0 ? '0 s' : `${ms / size} ${unit}`;
 }
 
+/** Formats a measured duration with the precision that a reader needs: `120 ms`, `1.5 s`, `42 s`, `3 min`. */
+export function formatMeasuredDuration(ms: number): string {
+  if (ms < 1000) return `${Math.round(ms)} ms`;
+  if (ms < 10_000) return `${(ms / 1000).toFixed(1)} s`;
+  return ms < 120_000 ? `${Math.round(ms / 1000)} s` : `${Math.round(ms / 60_000)} min`;
+}
+
 /** Formats Unix milliseconds in ISO 8601, in UTC. */
 export function formatIsoTime(atMs: number): string {
   return new Date(atMs).toISOString();

@@ -134,17 +134,17 @@ export const ERROR_CATALOG = {
   'unknown-member': { message: 'There is no member {id}.', action: 'Members are: {members}.', exit: 'usage' },
   'no-such-chapter': { message: 'The tour has no chapter {id}.', action: 'Chapters are: {chapters}.', exit: 'usage' },
   'too-many-members': {
-    message: 'A cluster has at most {limit} members.',
+    message: 'No replica can be added, because a cluster has at most {limit} members.',
     action: 'Remove one first.',
     exit: 'refused',
   },
   'member-elsewhere': {
-    message: 'The members of this cluster run on separate machines.',
+    message: 'No replica can be added from here, because the members of this cluster run on separate machines.',
     action: 'Run `understudy member --config FILE` on the new machine. The member joins automatically.',
     exit: 'refused',
   },
   'remove-primary': {
-    message: '{id} is the primary.',
+    message: '{id} cannot be removed, because it is the primary.',
     action: 'Switch over first: `understudy switchover`.',
     exit: 'refused',
   },
@@ -159,7 +159,7 @@ export const ERROR_CATALOG = {
     exit: 'refused',
   },
   'cluster-paused': {
-    message: 'The cluster is paused: there are no automatic actions.',
+    message: 'The cluster is paused: automatic failover and repairs are off.',
     action: 'Run `understudy resume` first.',
     exit: 'refused',
   },
@@ -170,9 +170,9 @@ export const ERROR_CATALOG = {
     exit: 'refused',
     sqlState: '25006',
   },
-  'promotion-refused': { message: 'Not promoted: {why}.', action: '{remedy}', exit: 'refused' },
+  'promotion-refused': { message: 'The standby cluster was not promoted: {why}.', action: '{remedy}', exit: 'refused' },
   'demotion-refused': {
-    message: 'Not made a standby: {why}.',
+    message: 'The cluster was not made a standby: {why}.',
     action: 'Nothing was touched. See `understudy status`.',
     exit: 'refused',
   },
@@ -182,7 +182,7 @@ export const ERROR_CATALOG = {
     exit: 'refused',
   },
   'source-unusable': {
-    message: 'No server of the source can be followed: {why}.',
+    message: 'The standby cluster cannot replicate from any server of its source: {why}.',
     action:
       'Correct the connection string or the password, or solve the problem that the message names. Nothing was touched.',
     exit: 'error',
@@ -194,8 +194,9 @@ export const ERROR_CATALOG = {
     exit: 'error',
   },
   'copy-unfinished': {
-    message: 'In {path} a new cluster was being made from {server}, and that was interrupted.',
-    action: 'Run the same `understudy up …` again: it begins anew. Or delete what is there with `understudy destroy`.',
+    message: 'The copy of {server} into {path} was interrupted.',
+    action:
+      'Run the same `understudy up …` again: it starts from the beginning. Or delete what is there with `understudy destroy`.',
     exit: 'refused',
   },
   'init-failed': {
@@ -271,7 +272,7 @@ export const ERROR_CATALOG = {
     exit: 'error',
   },
   'would-lose-data': {
-    message: 'No member is known to have every acknowledged write: {why}.',
+    message: 'The failover could lose commits, because no replica is known to have all of them: {why}.',
     action: 'Bring back {missing}, or accept the loss: `understudy failover --accept-data-loss`.',
     exit: 'refused',
   },
@@ -312,7 +313,7 @@ export const ERROR_CATALOG = {
   'bad-token': {
     message: 'The token is missing or wrong.',
     action:
-      'Send the token of the data directory: `Authorization: Bearer TOKEN`; commands find it by --data or in UNDERSTUDY_TOKEN. It is in secrets.json.',
+      'The token is in secrets.json in the data directory. Commands find it with --data or in UNDERSTUDY_TOKEN; HTTP clients send `Authorization: Bearer TOKEN`.',
     exit: 'error',
   },
   'test-action-failed': {
@@ -338,7 +339,7 @@ export const ERROR_CATALOG = {
     exit: 'error',
   },
   'supervisor-failed': {
-    message: 'The supervisor stopped before the cluster was healthy: {why}.',
+    message: 'Understudy stopped before the cluster was healthy: {why}.',
     action: 'See {log}.',
     exit: 'error',
   },
@@ -376,7 +377,7 @@ export const ERROR_CATALOG = {
     exit: 'error',
   },
   'no-archive': {
-    message: 'The cluster in {path} has no archive, so you cannot go back to an earlier moment.',
+    message: 'The cluster in {path} has no WAL archive, so point-in-time recovery is not possible.',
     action: 'To start an archive, run `understudy down`, then `understudy up --backups-to DIR`.',
     exit: 'error',
   },
@@ -393,7 +394,7 @@ export const ERROR_CATALOG = {
   },
   'restore-unverified': {
     message: 'The restored database {database} cannot be opened: {why}.',
-    action: 'No data was replaced. Remove the cause if it is on this machine, or choose an earlier moment.',
+    action: 'No data was replaced. Remove the cause if it is on this machine, or choose an earlier recovery target.',
     exit: 'error',
   },
   'set-back-overtaken': {
@@ -402,7 +403,7 @@ export const ERROR_CATALOG = {
     exit: 'error',
   },
   'set-back-failed': {
-    message: 'The cluster in {path} cannot be set back: {why}.',
+    message: 'The cluster in {path} cannot be restored: {why}.',
     action:
       'Nothing was changed, and the cluster goes on as it was. Make sure that its disk and the archive can be written to, then run the command again.',
     exit: 'error',
@@ -427,14 +428,14 @@ export const ERROR_CATALOG = {
   },
   interrupted: { message: '{what} was interrupted.', action: 'Nothing was changed.', exit: 'error' },
   'drop-not-found': {
-    message: 'Cannot find the moment before {table} was dropped: {why}.',
+    message: 'Cannot find the point in time before {table} was dropped: {why}.',
     action:
-      'Look at an earlier moment with `understudy fork --at TIME`, and go back to it with `understudy restore --to TIME`. Nothing was touched.',
+      'Inspect an earlier point in time with `understudy fork --at TIME`, and restore to it with `understudy restore --to TIME`. Nothing was touched.',
     exit: 'error',
   },
   'moment-unreachable': {
-    message: 'Cannot go back to {moment}: {why}.',
-    action: 'Choose another moment. Nothing was touched.',
+    message: 'Cannot restore to {moment}: {why}.',
+    action: 'Choose another recovery target. Nothing was touched.',
     exit: 'error',
   },
   'restore-into-existing': {
@@ -448,7 +449,7 @@ export const ERROR_CATALOG = {
     action: 'Nothing was done. Answer yes, or pass --yes.',
     exit: 'refused',
   },
-  'needs-yes': { message: '{what} {effect} in {path}.', action: 'Say --yes if you mean it.', exit: 'usage' },
+  'needs-yes': { message: '{what} {effect} in {path}.', action: 'Pass --yes to confirm.', exit: 'usage' },
   'no-machine-files': {
     message: '{path} does not contain etcd.yaml, member.yaml or proxy.yaml.',
     action:
@@ -468,7 +469,7 @@ export const ERROR_CATALOG = {
     exit: 'error',
   },
   'store-behind': {
-    message: '{name} does not join: {why}.',
+    message: '{name} cannot join the cluster: {why}.',
     action:
       'Check `etcd.endpoints`. If etcd has lost its data, follow "When etcd is lost" in docs/operating/three-machines.md, and recover on this machine. No data was touched.',
     exit: 'refused',
@@ -523,7 +524,7 @@ export const ERROR_CATALOG = {
     exit: 'error',
   },
   'store-unreachable': {
-    message: 'The store does not answer: {why}.',
+    message: 'etcd does not answer: {why}.',
     action:
       'Check that etcd is running, and that the addresses and certificates under `etcd` in the configuration file are right.',
     exit: 'error',

@@ -25,8 +25,15 @@ const EVENT_LOG_LEVELS: Readonly<Partial<Record<EventKind, LogLevel>>> = {
   'intent-refused': 'warn',
   'router-held': 'warn',
   'router-warning': 'warn',
+  'start-failed': 'warn',
+  'action-failed': 'warn',
+  // Internal steps. `understudy events` lists them only with --verbose.
   promised: 'debug',
   following: 'debug',
+  'agent-started': 'debug',
+  'primary-elected': 'debug',
+  'primary-confirmed': 'debug',
+  'intent-done': 'debug',
 };
 
 /** Returns the level at which events of this kind are logged. */

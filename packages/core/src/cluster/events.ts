@@ -5,42 +5,45 @@ import type { MemberId } from './member.ts';
 
 /** Every kind of cluster event, with the description that appears in docs/events.md. */
 export const EVENT_KINDS = {
-  'cluster-created': 'The first member was initialised. It is the primary of term 1.',
-  'cluster-resumed': 'The supervisor started an existing cluster.',
-  'cluster-stopping': 'The supervisor was asked to stop everything.',
+  'cluster-created': 'The cluster has its first primary.',
+  'cluster-resumed': 'Understudy is starting an existing cluster.',
+  'cluster-stopping': 'Understudy was asked to stop, and shuts the servers down.',
   'member-joined': 'A member was added to the cluster.',
   'member-left': 'A member was removed from the cluster.',
-  'agent-started': "A member's agent started.",
-  'agent-exited': "A member's agent process exited. It is started again.",
+  'agent-started': "A member's agent, the Understudy process that manages its PostgreSQL, started.",
+  'agent-exited': "A member's agent exited, and is started again. PostgreSQL keeps running.",
   'server-started': 'PostgreSQL accepts connections.',
   'server-adopted': 'A new agent took over a PostgreSQL server that was already running.',
   'server-exited': 'PostgreSQL exited unexpectedly.',
+  'start-failed': "PostgreSQL exited during startup. The message quotes PostgreSQL's error. The start is retried.",
+  'action-failed': 'Another automatic action failed. The message names the action and the cause.',
   'server-unresponsive': 'PostgreSQL is running, but does not answer new connections.',
   'server-failing': 'PostgreSQL answers, but its disk is full or cannot be written to.',
   'objects-restored':
     'Somebody had changed roles, a database, pg_hba.conf rules or settings that Understudy needs. They were restored.',
-  'server-fenced': 'PostgreSQL was killed with all its processes, so that it cannot acknowledge any more writes.',
-  'clone-started': 'A member started to copy the primary.',
-  'clone-finished': 'A copy of the primary is complete and verified.',
-  'clone-failed': 'The copy of the primary failed.',
+  'server-fenced': 'Understudy killed PostgreSQL with all its processes. The message says why.',
+  'clone-started': 'A replica is being built from a base backup of another server. The message says why.',
+  'clone-finished': 'The base backup for a replica is complete and verified.',
+  'clone-failed': 'The base backup for a replica failed. It is retried.',
   'rewind-finished':
     'A member had WAL that the primary does not have. It was rewound to the point where the timelines diverged.',
   'wal-archived': 'WAL that only this member had was saved before it was overwritten.',
-  'term-raised': 'An election began, for a new term.',
-  promised: 'A member promised not to accept WAL from primaries of older terms.',
-  'primary-elected': 'The election ended: a member was chosen as the primary.',
-  'primary-promoted': 'The elected member was promoted, and is on its new timeline.',
-  'primary-established': 'Enough replicas follow the new primary. Routers send writes again.',
-  'primary-confirmed': 'Enough replicas have all earlier commits of a restarted primary.',
-  following: 'A replica streams from the primary of this term, or from its upstream.',
+  'term-raised': 'A failover, switchover or promotion has started. The message gives the cause.',
+  promised: 'A member has stopped accepting WAL from earlier primaries.',
+  'primary-elected': 'A member was chosen as the next primary.',
+  'primary-promoted': 'The chosen replica was promoted, and is on its new timeline.',
+  'primary-established': 'The failover, switchover or promotion is complete. The new primary accepts writes.',
+  'primary-confirmed': 'Enough synchronous standbys have all earlier commits of a primary that has just started.',
+  following: 'A replica streams from the primary, or from its upstream.',
   'standby-leader-changed':
     'Another member of a standby cluster now streams from the source. The other members follow it.',
-  'cluster-promoted': 'An operator promoted a standby cluster. It will take writes after an election.',
+  'cluster-promoted': 'An operator promoted a standby cluster. It accepts writes as soon as it has a primary.',
   'cluster-demoted': 'An operator made the cluster a standby of another cluster. It no longer takes writes.',
   'source-changed': 'The standby leader now streams from another server of the source.',
-  'cohort-changed': 'The replicas whose acknowledgement counts have changed.',
-  'protection-lost': 'Commits no longer wait for a replica. If the primary is lost now, writes are lost.',
-  'protection-regained': 'Commits wait for a replica again before they are acknowledged.',
+  'cohort-changed': 'The set of synchronous standbys has changed.',
+  'protection-lost':
+    'There is no synchronous standby, and commits no longer wait for one. Losing the primary now loses commits.',
+  'protection-regained': 'Commits wait for a synchronous standby before they are acknowledged.',
   'switchover-requested': 'An operator asked for a switchover.',
   'failover-requested': 'An operator asked for a failover.',
   'restart-requested': 'An operator asked to restart a server.',
@@ -51,27 +54,26 @@ export const EVENT_KINDS = {
   paused: 'An operator paused the cluster: there are no automatic actions.',
   resumed: 'An operator resumed the cluster: automatic actions are on again.',
   'data-lost': 'The new primary lacks writes that the old primary had. The event says how many bytes.',
-  alarm: 'An operator has to decide or repair something.',
-  'alarm-cleared': 'The cause of an alarm is gone.',
+  alarm: 'An operator has to decide or repair something. See the alarms below.',
+  'alarm-cleared': 'An alarm has ended.',
   'slot-lost': 'The new primary lacks a logical slot that the old primary had. Its consumer must start again.',
   'slot-dropped': 'A former primary dropped a replication slot that nothing had used since it became a replica.',
   'subscription-protected':
     'A subscription was set to synchronous_commit = on, so that it confirms to its publisher only what a failover keeps.',
   'router-switched': 'The router now sends writes to another primary.',
-  'router-held': 'The router holds statements, because no primary accepts them.',
-  'router-released': 'The router forwards the statements that it was holding.',
-  'work-interrupted':
-    'After a change of the primary: what became of transactions, commits and statements that were interrupted since the change before, by outcome.',
+  'router-held': 'Statements wait in the router, because no primary accepts them.',
+  'router-released': 'The waiting statements continue.',
+  'work-interrupted': 'The outcomes of the transactions and statements that a change of the primary interrupted.',
   'backup-taken': 'A base backup was added to the archive, and all its files were checked.',
   'backup-failed': 'A base backup for the archive failed. It is retried every minute.',
   'backup-proven': 'A test restore of the newest state in the archive succeeded.',
   'backup-unproven': 'A test restore of the newest state in the archive failed.',
   'archive-failing': 'WAL cannot be archived. Clients are not affected, and the servers keep the WAL for a while.',
-  'archive-refused': 'The archive is not the past of this cluster, so no WAL is written to it.',
+  'archive-refused': 'The archive holds a different history than this cluster, so no WAL is written to it.',
   'archive-recovered': 'WAL is archived again. An archive-gap event reports any WAL that was lost meanwhile.',
   'archive-gap':
-    'WAL was removed before it was archived. You cannot go back to moments between then and the next base backup.',
-  'cluster-restored': 'The cluster started with data of an earlier moment, from an archive.',
+    'WAL was removed before it was archived. Point-in-time recovery cannot reach the time up to the next base backup.',
+  'cluster-restored': 'The cluster has data of an earlier point in time, from an archive.',
   'secrets-waiting':
     'Some machines have new secrets. The cluster keeps the old ones until all machines have the new ones.',
   'secrets-rotated': 'The cluster has switched to new passwords for its own roles, and to a new token.',
@@ -79,7 +81,7 @@ export const EVENT_KINDS = {
   'settings-changed': "The cluster's PostgreSQL settings were changed with `understudy config` or ALTER SYSTEM.",
   'settings-reloaded': 'The router applied changed settings or certificates without a restart.',
   'router-warning': 'The router noticed something that an operator should know.',
-  decision: 'Any other automatic decision.',
+  decision: 'Any other notice.',
 } as const;
 
 export type EventKind = keyof typeof EVENT_KINDS;
@@ -94,7 +96,7 @@ export interface ClusterEvent {
   readonly member: MemberId | null;
   /** The term (election epoch) to which the event belongs, or null if it belongs to none. */
   readonly term: number | null;
-  /** One sentence that states what happened and why. */
+  /** States what happened first, then why, in PostgreSQL's terms. */
   readonly message: string;
   /** The details of the event. For an automatic decision, these are the values on which it was based. */
   readonly inputs: Readonly<Record<string, string | number | boolean | null>>;

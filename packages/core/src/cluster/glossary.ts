@@ -11,7 +11,7 @@ export const GLOSSARY = {
   lag: 'How far a replica is behind the primary.',
   term: 'The time in which one server is the primary. Each change of the primary starts the next term.',
   timeline: 'A branch of the WAL. Each promotion starts a new one, so that two histories are never mixed up.',
-  cohort: 'The replicas whose acknowledgement counts: a commit waits until enough of them have it on disk.',
+  'synchronous standby': 'A replica that commits wait for: a commit returns when enough of them have it on disk.',
   failover: 'A replica becomes the primary because the old one is gone.',
 } as const;
 

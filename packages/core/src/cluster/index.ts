@@ -27,3 +27,7 @@ export { deriveStateChangeEvents, type StateChangeCause } from './state-change-e
 export { parseJsonWithLsns, stringifyWithLsns } from './state-json.ts';
 export type * from './store.ts';
 export * from './timeline.ts';
+export * from './wording/event-list.ts';
+export * from './wording/primary-change.ts';
+export * from './wording/protocol-steps.ts';
+export * from './wording/synchronous-standbys.ts';

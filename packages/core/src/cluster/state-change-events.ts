@@ -7,11 +7,14 @@
 // - `intent` is the pending operator request.
 // - `released` is set once `understudy release` has begun to take the cluster out of Understudy's management.
 
+import { formatBytes } from './bytes.ts';
 import type { UnsavedEvent } from './events.ts';
 import { appendFailoverTiming } from './history/failover-timing.ts';
 import type { MemberId } from './member.ts';
 import type { QuorumRule } from './rule.ts';
 import type { ClusterState } from './state.ts';
+import { describeCompletedChange, findLastPrimaryChange } from './wording/primary-change.ts';
+import { formatCommitQuorum } from './wording/synchronous-standbys.ts';
 
 /** The author of a change to the cluster state, the wall-clock time, and the reason. */
 export interface StateChangeCause {
@@ -29,33 +32,36 @@ export function deriveStateChangeEvents(
   cause: StateChangeCause,
 ): readonly UnsavedEvent[] {
   const events: UnsavedEvent[] = [];
-  const emit = (
-    kind: UnsavedEvent['kind'],
-    member: MemberId | null,
-    term: number | null,
-    inputs: UnsavedEvent['inputs'] = {},
-  ): void => {
+  const emit: EmitEvent = (kind, member, term, inputs = {}, message = cause.reason) => {
     events.push({
       atMs: cause.atMs,
       kind,
       member,
       term,
-      message: cause.reason,
+      message,
       inputs: { ...cause.inputs, ...inputs },
     });
   };
   if (newState.proposal && newState.proposal.term !== oldState.proposal?.term) {
-    emit('term-raised', cause.by, newState.proposal.term, {
-      trigger: newState.proposal.trigger,
-      noticedMs: newState.proposal.noticedMs,
-    });
+    emit(
+      'term-raised',
+      cause.by,
+      newState.proposal.term,
+      {
+        trigger: newState.proposal.trigger,
+        noticedMs: newState.proposal.noticedMs,
+      },
+      newState.proposal.trigger === 'promotion'
+        ? 'A server of this standby cluster is being promoted to primary.'
+        : cause.reason,
+    );
   }
   if (oldState.standby && !newState.standby)
     emit('cluster-promoted', newState.rule?.primary ?? null, newState.proposal?.term ?? null);
   if (!oldState.standby && newState.standby)
     emit('cluster-demoted', newState.rule?.primary ?? null, newState.rule?.term ?? null);
   if (newState.standby) emitStandbyLeaderEvent(oldState.rule, newState.rule, emit);
-  else if (newState.rule && !oldState.standby) emitRuleEvents(oldState.rule, newState.rule, emit);
+  else if (newState.rule && !oldState.standby) emitRuleEvents(oldState.rule, newState.rule, newState, emit);
   emitOperatorRequestEvents(oldState, newState, cause, emit);
   if (!oldState.paused && newState.paused) emit('paused', null, newState.rule?.term ?? null);
   if ((oldState.paused && !newState.paused) || (oldState.released && !newState.released))
@@ -66,11 +72,19 @@ export function deriveStateChangeEvents(
   if (!oldState.released && newState.released) emit('release-requested', null, term);
   for (const id of newState.released?.done ?? [])
     if (!oldState.released?.done.includes(id)) emit('server-released', id, term);
-  for (const id of Object.keys(newState.members)) if (!oldState.members[id]) emit('member-joined', id, null);
-  for (const id of Object.keys(oldState.members)) if (!newState.members[id]) emit('member-left', id, null);
+  for (const id of Object.keys(newState.members))
+    if (!oldState.members[id]) emit('member-joined', id, null, {}, `${id} was added to the cluster.`);
+  for (const id of Object.keys(oldState.members))
+    if (!newState.members[id]) emit('member-left', id, null, {}, `${id} was removed from the cluster.`);
   const newlyLostBytes = getNewlyLostBytes(oldState, newState);
   if (newlyLostBytes > 0)
-    emit('data-lost', newState.rule?.primary ?? null, newState.rule?.term ?? null, { lostBytes: newlyLostBytes });
+    emit(
+      'data-lost',
+      newState.rule?.primary ?? null,
+      newState.rule?.term ?? null,
+      { lostBytes: newlyLostBytes },
+      `The failover loses commits: the new primary ${newState.rule?.primary} lacks at least the last ${formatBytes(newlyLostBytes)} of the old primary's WAL. If the old primary returns, that WAL is saved for inspection, but not applied.`,
+    );
   return events.map(event =>
     event.kind === 'primary-established'
       ? { ...event, message: appendFailoverTiming(event.message, newState.history, event.term) }
@@ -83,9 +97,15 @@ type EmitEvent = (
   member: MemberId | null,
   term: number | null,
   inputs?: UnsavedEvent['inputs'],
+  message?: string,
 ) => void;
 
-function emitRuleEvents(oldRule: QuorumRule | null, newRule: QuorumRule, emit: EmitEvent): void {
+function emitRuleEvents(
+  oldRule: QuorumRule | null,
+  newRule: QuorumRule,
+  newState: ClusterState,
+  emit: EmitEvent,
+): void {
   const inputs = {
     primary: newRule.primary,
     cohort: newRule.cohort.join(' '),
@@ -97,16 +117,40 @@ function emitRuleEvents(oldRule: QuorumRule | null, newRule: QuorumRule, emit: E
     return;
   }
   if (oldRule.term !== newRule.term) emit('primary-elected', newRule.primary, newRule.term, inputs);
-  if (newRule.established && (!oldRule.established || oldRule.term !== newRule.term))
-    emit('primary-established', newRule.primary, newRule.term, inputs);
+  if (newRule.established && (!oldRule.established || oldRule.term !== newRule.term)) {
+    const change = findLastPrimaryChange(newState);
+    const trigger = newState.history.findLast(record => record.trigger !== 'election-stalled')?.trigger ?? null;
+    const message = change?.kind === 'setup' || change === null ? undefined : describeCompletedChange(change);
+    emit(
+      'primary-established',
+      newRule.primary,
+      newRule.term,
+      { ...inputs, trigger: change?.kind === 'setup' ? 'bootstrap' : trigger },
+      message,
+    );
+  }
   if (
     oldRule.term === newRule.term &&
     (oldRule.cohort.join() !== newRule.cohort.join() || oldRule.acks !== newRule.acks)
   ) {
     emit('cohort-changed', newRule.primary, newRule.term, inputs);
   }
-  if (oldRule.acks > 0 && newRule.acks === 0) emit('protection-lost', newRule.primary, newRule.term, inputs);
-  if (oldRule.acks === 0 && newRule.acks > 0) emit('protection-regained', newRule.primary, newRule.term, inputs);
+  if (oldRule.acks > 0 && newRule.acks === 0)
+    emit(
+      'protection-lost',
+      newRule.primary,
+      newRule.term,
+      inputs,
+      `The primary ${newRule.primary} has no synchronous standby. Writes continue without one, so commits from now on are lost if ${newRule.primary} is lost, and there is no automatic failover. This ends when a replica has caught up.`,
+    );
+  if (oldRule.acks === 0 && newRule.acks > 0)
+    emit(
+      'protection-regained',
+      newRule.primary,
+      newRule.term,
+      inputs,
+      `Replication is synchronous: each commit waits for ${formatCommitQuorum(newRule)}, and survives the loss of the primary ${newRule.primary}.`,
+    );
 }
 
 /**

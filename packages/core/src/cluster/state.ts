@@ -44,6 +44,8 @@ export interface TermProposal {
   readonly atMs: number;
   /** How long the proposer had observed the failure before it proposed the term. For display only. */
   readonly noticedMs: number;
+  /** Why the term was proposed, as a clause for operators. Absent in the states of older versions. */
+  readonly cause?: string | undefined;
 }
 
 /**
@@ -87,6 +89,10 @@ export interface TermRecord {
   readonly timeline: number;
   readonly trigger: ElectionTrigger;
   readonly reason: string;
+  /** The `cause` of the term's proposal. */
+  readonly cause?: string | undefined;
+  /** True if the election proved that the new primary has every acknowledged commit. */
+  readonly isLossless?: boolean | undefined;
   /** How long it took to detect the failure, or to shut down for a switchover. Null if no time was recorded. */
   readonly detectMs: number | null;
   /** When the term was proposed. */
@@ -303,6 +309,10 @@ export interface MemberReport {
   readonly oldestWalLsn?: Lsn;
   /** Codes of the alarms that this member has raised and that need an operator. */
   readonly alarms: readonly string[];
+  /** The details for the message of each alarm, by code. Absent if there are no alarms. */
+  readonly alarmDetails?: Readonly<Record<string, Readonly<Record<string, string | number | boolean | null>>>>;
+  /** Why the last attempt to start, rewind or copy the server failed. Absent once the server works. */
+  readonly failure?: string;
   /**
    * Problems that the agent found on its server, as alarm codes with PostgreSQL's message. Absent if there are none.
    */

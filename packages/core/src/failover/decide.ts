@@ -81,11 +81,13 @@ function decideWhilePaused(view: AgentView): readonly AgentDecision[] {
     return [
       createDecision(
         { kind: 'fence' },
-        `Member ${rule.primary} leads term ${rule.term}, and this primary has no synchronous replica.`,
+        `It could still commit writes as a primary, although ${rule.primary} is the primary now.`,
       ),
     ];
   if (intent === null || view.local.busy || rule === null) return [];
-  return [rejectOperatorRequest(view, `The ${intent.kind} is refused: the cluster is paused.`)];
+  return [
+    rejectOperatorRequest(view, `The ${intent.kind} is refused, because the cluster is paused. Nothing was changed.`),
+  ];
 }
 
 function decideAsPrimary(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {

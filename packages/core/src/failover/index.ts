@@ -13,7 +13,16 @@ export * from './election/reachability.ts';
 export { getVoteFromReport } from './election/votes.ts';
 export { getLsnIfClusterIdle } from './idle.ts';
 export type * from './model/action.ts';
-export { ALARMS, type AlarmCode, type AlarmText, type ServerProblemAlarmCode } from './model/alarms.ts';
+export {
+  ALARMS,
+  type AlarmCode,
+  type AlarmDetails,
+  type AlarmText,
+  formatAlarm,
+  formatAlarmProblem,
+  formatClearedAlarm,
+  type ServerProblemAlarmCode,
+} from './model/alarms.ts';
 export * from './model/observed-member.ts';
 export type * from './model/view.ts';
 export { getActivePrimary, isDelayingReplay, isElectionInProgress } from './model/view-queries.ts';

@@ -51,7 +51,15 @@ export function createRecoveredState(
     recoveredFromTerm: getHighestTerm(savedState),
   };
   const term = getHighestTerm(savedState) + TERM_GAP;
-  const proposal = { term: term + 1, by: recoveringMember, trigger: 'operator', atMs: wallMs, noticedMs: 0 } as const;
+  const cause = 'etcd lost its data and was recovered';
+  const proposal = {
+    term: term + 1,
+    by: recoveringMember,
+    trigger: 'operator',
+    atMs: wallMs,
+    noticedMs: 0,
+    cause,
+  } as const;
   if (savedState.standby)
     return buildStateWithNewStandbyLeader(
       { ...state, proposal },
@@ -116,7 +124,7 @@ export function findConflictWithPersistedState(
   state: ClusterState,
   { savedState, promisedTerm }: PersistedMemberState,
 ): string | null {
-  if (getHighestTerm(state) < promisedTerm) return `it has been in term ${promisedTerm}, which etcd does not know`;
+  if (getHighestTerm(state) < promisedTerm) return 'it has seen a later failover or switchover than etcd has on record';
   // There is nothing to conflict with if the member no longer has the saved cluster's data (`promisedTerm` is 0), if
   // that cluster never had a primary, or if it was released from Understudy's management.
   if (promisedTerm === 0 || !savedState?.rule || savedState.released) return null;

@@ -18,6 +18,7 @@ import {
   type QuorumRule,
   type StandbyClusterSpec,
 } from '../cluster/index.ts';
+import { describeChangeInProgress } from '../cluster/wording/primary-change.ts';
 import type { PrimaryState, RoutableServer, Topology } from './topology.ts';
 
 /**
@@ -129,6 +130,17 @@ function isPrimaryDiskFull(primaryReport: MemberReport | undefined): boolean {
   return primaryReport?.diskFullForMs !== undefined && primaryReport.alarms.includes('primary-disk-full');
 }
 
+/** Why the server that should be the primary is not, by the kind of its report. */
+const NOT_PRIMARY_STATES: Readonly<Record<MemberReport['server']['kind'], string>> = {
+  absent: 'has no data directory',
+  stopped: 'is not running',
+  starting: 'is starting',
+  replica: 'is being promoted',
+  primary: 'is on the wrong timeline',
+  unresponsive: 'does not answer',
+  failing: 'cannot write to its disk',
+};
+
 const isElectionInProgress = ({ proposal }: ClusterState, rule: QuorumRule): boolean =>
   proposal !== null && proposal.term > rule.term;
 
@@ -139,15 +151,14 @@ function computePrimaryState(
   drainDeadline: DrainDeadline | null,
 ): PrimaryState {
   if (state.proposal && state.proposal.term > rule.term) {
-    return { kind: 'absent', reason: `an election for term ${state.proposal.term} is under way` };
+    return { kind: 'absent', reason: describeChangeInProgress(state.proposal) };
   }
   const spec = state.members[rule.primary];
   const report = reports.get(rule.primary);
-  if (!spec || !report)
-    return { kind: 'absent', reason: `${rule.primary}, the primary of term ${rule.term}, has not been heard of yet` };
+  if (!spec || !report) return { kind: 'absent', reason: `the primary ${rule.primary} has not reported yet` };
   const { server } = report;
   if (server.kind !== 'primary' || server.timeline !== rule.timeline) {
-    const reason = `${rule.primary}, elected for term ${rule.term}, is not open yet (${server.kind})`;
+    const reason = `PostgreSQL on ${rule.primary} ${NOT_PRIMARY_STATES[server.kind]}`;
     const isAboutToBePromoted = server.kind === 'replica' && report.promisedTerm === rule.term;
     return {
       kind: 'absent',

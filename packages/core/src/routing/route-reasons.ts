@@ -120,9 +120,9 @@ const ROUTE_REASONS = {
     advice: 'Pass the time as a parameter, or begin the transaction with BEGIN READ ONLY.',
   },
 
-  'primary-unconfirmed': { description: 'waits until the replicas have confirmed the new primary' },
+  'primary-unconfirmed': { description: 'waits until a synchronous standby has caught up with the new primary' },
   'primary-draining': { description: 'waits for the switchover to end' },
-  'primary-absent': { description: 'waits for a primary to be elected' },
+  'primary-absent': { description: 'waits until there is a primary' },
   'standby-cluster': { description: 'needs the primary, but this is a standby cluster: the primary is in its source' },
   'standby-level': {
     description: 'a read that must see the newest commits, but this is a standby cluster: they are made in its source',

@@ -151,7 +151,7 @@ const failover = z.strictObject({
     'replicaTimeoutMs',
     'The acknowledgement of a replica that has been away for longer than this no longer counts.',
   ),
-  electionTimeoutMs: failoverSetting('electionTimeoutMs', 'An election that takes longer than this starts again.'),
+  electionTimeoutMs: failoverSetting('electionTimeoutMs', 'A failover that takes longer than this starts again.'),
   drainTimeoutMs: failoverSetting('drainTimeoutMs', 'How long a switchover waits for open transactions to end.'),
   flapBlockMs: failoverSetting(
     'flapBlockMs',
@@ -333,7 +333,7 @@ const backups = z.strictObject({
     .nullable()
     .default(null)
     .describe(
-      'Location of the archive with all WAL and base backups, to go back to any moment: a directory, preferably on another disk, or s3://bucket/prefix.',
+      'Location of the archive with all WAL and base backups, for point-in-time recovery: a directory, preferably on another disk, or s3://bucket/prefix.',
     ),
   every: duration('10min').default('1d').describe('How often a base backup is added to the archive.'),
   prove: duration('1h')

@@ -36,7 +36,7 @@ const commitQuorumShape = { term, primary: memberId, cohort: z.array(memberId), 
  */
 const isValidCommitQuorum = ({ primary, cohort, acks }: CommitQuorum): boolean =>
   !cohort.includes(primary) && acks <= cohort.length;
-const INVALID_RULE_MESSAGE = 'the cohort holds the primary, or fewer members than must acknowledge';
+const INVALID_RULE_MESSAGE = 'the synchronous standbys include the primary, or are fewer than must acknowledge';
 
 /**
  * Accepts any string as an election trigger, because a newer version may have added values. This is safe because an
@@ -85,7 +85,9 @@ const schema = z.looseObject({
   name: z.string().min(1).max(63),
   systemId: z.string().regex(/^\d+$/).nullable(),
   creation: z.looseObject({ initdb: z.boolean(), members: z.number().int().positive() }).optional(),
-  proposal: z.looseObject({ term, by: memberId, trigger, atMs: z.number(), noticedMs: z.number() }).nullable(),
+  proposal: z
+    .looseObject({ term, by: memberId, trigger, atMs: z.number(), noticedMs: z.number(), cause: z.string().optional() })
+    .nullable(),
   standby: standby.nullable().optional(),
   rule: z
     .looseObject({
@@ -193,6 +195,8 @@ const schema = z.looseObject({
         timeline: term,
         trigger,
         reason: z.string(),
+        cause: z.string().optional(),
+        isLossless: z.boolean().optional(),
         detectMs: z.number().nullable(),
         raisedAtMs: z.number(),
         electedAtMs: z.number(),

@@ -161,7 +161,7 @@ describe('checkAdoption', () => {
     [
       'beside another primary',
       { state: STATE_WITH_PRIMARY },
-      /n9 leads this cluster in term 7, and this server is a primary, too/,
+      /n9 is the primary of this cluster, and this server is a primary, too/,
     ],
     ['of another cluster', { state: buildState({ systemId: '7' }) }, /system identifier 7; this server has 42/],
     [
@@ -174,7 +174,7 @@ describe('checkAdoption', () => {
       { state: buildState({ rule: null, systemId: null }) },
       /have started to create a new cluster/,
     ],
-    ['a replica before its primary', { server: found(replica(500n)) }, /there is no cluster in the store yet/],
+    ['a replica before its primary', { server: found(replica(500n)) }, /there is no cluster in etcd yet/],
     [
       'a replica of another cluster',
       { server: found(replica(500n)), state: buildState({ systemId: '7' }), clusterPrimary: LEADER },
@@ -225,7 +225,7 @@ describe('checkAdoption', () => {
         state: { ...STATE_WITH_PRIMARY, proposal: { ...STATE_WITH_PRIMARY.proposal!, term: 8 } },
         clusterPrimary: LEADER,
       },
-      /An election is under way \(term 8\)/,
+      /A failover or switchover is in progress/,
     ],
     [
       'a replica that has promised a higher term',
@@ -235,7 +235,7 @@ describe('checkAdoption', () => {
         clusterPrimary: LEADER,
         options: { ...OPTIONS, promisedTerm: 9 },
       },
-      /has promised term 9 before/,
+      /has seen a later failover or switchover/,
     ],
   ])('refuses a server: %s', (_what, change, expected) => {
     const refused = blockers(change);

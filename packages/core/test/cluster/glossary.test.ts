@@ -18,5 +18,5 @@ test('marks only the first occurrence of a term, and only whole words', () => {
 });
 
 test('skips terms that were already explained', () => {
-  expect(annotate('term and cohort', 'term')).toBe('term and [cohort=cohort]');
+  expect(annotate('term and timeline', 'term')).toBe('term and [timeline=timeline]');
 });

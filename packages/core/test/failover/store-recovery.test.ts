@@ -65,7 +65,7 @@ describe('recovery of a lost store', () => {
     ['is unchanged', newer, newer, null],
     ['was recovered from an older copy', recovered, newer, null],
     ['of a standby cluster was recovered from an older copy', recoveredStandby, { ...newer, standby }, null],
-    ['is an old snapshot', old, newer, expect.stringContaining('term 50')],
+    ['is an old snapshot', old, newer, expect.stringContaining('a later failover or switchover')],
     [
       'was initialized again with the same data',
       { ...old, id: 'another' },

@@ -78,14 +78,14 @@ describe('there is no primary', () => {
   });
 
   test('during an election for a newer term, whatever the old primary reports', () => {
-    expect(reasonOf({ state: { proposal: higher } })).toBe('an election for term 8 is under way');
+    expect(reasonOf({ state: { proposal: higher } })).toBe('a failover is in progress');
   });
 
   test('until its first report arrives', () => {
     const allReports = new Map([['n2', report('n2', streaming('n2'))]]);
     expect(buildTopology(buildState(), allReports, null).primary).toEqual({
       kind: 'absent',
-      reason: 'n1, the primary of term 7, has not been heard of yet',
+      reason: 'the primary n1 has not reported yet',
     });
   });
 
@@ -108,13 +108,13 @@ describe('there is no primary', () => {
     { kind: 'failing', forMs: 600, was: 'primary', fault: 'disk-full' },
   ])('while its server is $kind', found => {
     expect(reasonOf({ reports: { n1: report('n1', found, { openTerm: 7 }) } })).toBe(
-      `n1, elected for term 7, is not open yet (${found.kind})`,
+      `PostgreSQL on n1 ${{ absent: 'has no data directory', stopped: 'is not running', starting: 'is starting', replica: 'is being promoted', unresponsive: 'does not answer', failing: 'cannot write to its disk', primary: '' }[found.kind]}`,
     );
   });
 
   test('while it is on a timeline other than the one assigned to it', () => {
     const overrides = { reports: { n1: report('n1', primary({ timeline: 3 }), { openTerm: 7 }) } };
-    expect(reasonOf(overrides)).toContain('is not open yet');
+    expect(reasonOf(overrides)).toContain('is on the wrong timeline');
     expect(topology(overrides).history).toEqual([]);
   });
 });

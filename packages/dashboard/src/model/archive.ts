@@ -13,11 +13,12 @@ export function summarizeArchive(
 ): { readonly recoveryWindow: string; readonly note: string } {
   if (oldestAtMs === null || newestAtMs === null || newestAtMs < oldestAtMs)
     return { recoveryWindow: 'not yet', note: 'the first base backup is on its way' };
-  const verification = provenAtMs === null ? 'not proven yet' : `proven ${formatDuration(nowMs - provenAtMs)} ago`;
+  const verification =
+    provenAtMs === null ? 'no test restore yet' : `test restore passed ${formatDuration(nowMs - provenAtMs)} ago`;
   const end =
     state === 'failing' ? `nothing since ${formatTimeOfDay(newestAtMs)}` : `up to ${formatTimeOfDay(newestAtMs)}`;
   return {
-    recoveryWindow: `any moment of ${formatDuration(newestAtMs - oldestAtMs)}`,
+    recoveryWindow: `any point in ${formatDuration(newestAtMs - oldestAtMs)}`,
     note: `${end}; ${verification}`,
   };
 }

@@ -76,7 +76,7 @@ function buildElection(
     from: history.findLast(candidate => candidate.term < term)?.primary ?? null,
     to: record?.primary ?? null,
     endedAtMs: timing.startedAtMs + electionDurationMs(timing),
-    reason: start?.message ?? record!.reason,
+    reason: record?.cause ? `Cause: ${record.cause}.` : (start?.message ?? record!.reason),
     winnerReason: termEvents.find(({ kind }) => kind === 'primary-elected')?.message ?? null,
     lostBytes: record?.lostBytes ?? 0,
     interruptedWork: termEvents.filter(({ kind }) => kind === 'work-interrupted').map(({ message }) => message),

@@ -55,6 +55,14 @@ function eventGroup(kind: EventKind): Exclude<EventGroup, 'all'> {
 
 const SEVERITY_BY_KIND: Partial<Record<EventKind, NoticeSeverity>> = {
   'server-exited': 'danger',
+  'start-failed': 'danger',
+  'action-failed': 'warning',
+  'slot-lost': 'danger',
+  'archive-failing': 'danger',
+  'archive-refused': 'danger',
+  'archive-gap': 'danger',
+  'backup-failed': 'warning',
+  'backup-unproven': 'danger',
   'server-unresponsive': 'danger',
   'server-failing': 'danger',
   'server-fenced': 'warning',
@@ -79,21 +87,18 @@ export function eventSeverity(kind: EventKind): NoticeSeverity {
   return SEVERITY_BY_KIND[kind] ?? 'note';
 }
 
-/** The user's filter. Every word of `text` must occur in the event's kind, member, term or message, ignoring case. */
+/** The user's filter. Every word of `text` must occur in the event's kind, member or message, ignoring case. */
 export interface EventFilter {
   readonly group: EventGroup;
   readonly text: string;
 }
 
-/** Returns the matching events, newest first. */
-export function filterEvents(events: readonly ClusterEvent[], filter: EventFilter): readonly ClusterEvent[] {
-  const words = filter.text.toLowerCase().split(/\s+/).filter(Boolean);
-  return events.filter(event => matchesGroupAndWords(event, filter.group, words)).reverse();
-}
-
-function matchesGroupAndWords(event: ClusterEvent, group: EventGroup, words: readonly string[]): boolean {
+/** Returns true if the filter admits the event. `label` is the word that the list shows in place of its kind. */
+export function matchesEventFilter(event: ClusterEvent, label: string, { group, text }: EventFilter): boolean {
   if (group !== 'all' && eventGroup(event.kind) !== group) return false;
-  const text =
-    `${event.kind} ${event.member ?? ''} ${event.term === null ? '' : `term ${event.term}`} ${event.message}`.toLowerCase();
-  return words.every(word => text.includes(word));
+  const searched = `${label} ${event.kind} ${event.member ?? ''} ${event.message}`.toLowerCase();
+  return text
+    .toLowerCase()
+    .split(/\s+/)
+    .every(word => searched.includes(word));
 }

@@ -2,6 +2,7 @@
 
 import type { ResourceWarning, StatusDocument } from '../../../server/src/api/types.ts';
 import { formatTimeOfDay, pluralize } from './format.ts';
+import { describeLogicalSlot } from './logical-slots.ts';
 
 export type NoticeSeverity = 'good' | 'note' | 'warning' | 'danger';
 
@@ -30,12 +31,13 @@ export function buildHealthNotices(
       lostContact ?? {
         severity: 'note',
         title: 'Connecting',
-        text: 'Asking the supervisor for the state of the cluster.',
+        text: 'Asking Understudy for the state of the cluster.',
       },
     ];
   const candidates = [
     lostContact,
     noPrimaryNotice(status),
+    blockedWritesNotice(status),
     ...alarmNotices(status),
     durabilityNotice(status),
     archiveFailureNotice(status),
@@ -47,6 +49,7 @@ export function buildHealthNotices(
   return [
     first ?? { severity: 'good', title: 'Healthy', text: status.summary },
     ...rest,
+    ...logicalSlotNotices(status),
     ...warnings.map(resourceWarningNotice),
   ];
 }
@@ -64,6 +67,7 @@ const WARNING_TITLES: Readonly<Record<ResourceWarning['code'], string>> = {
   'backup-old': 'No recent base backup.',
   'replicas-unused': 'The replicas get almost no reads.',
   'settings-not-applied': 'The configuration file is not in effect.',
+  'upgrade-unconfirmed': 'A major upgrade is not confirmed.',
 };
 
 function resourceWarningNotice({ code, member, message }: ResourceWarning): HealthNotice {
@@ -80,14 +84,13 @@ function lostContactNotice(connection: ConnectionState, hasStatus: boolean): Hea
   return {
     severity: 'danger',
     title: 'No contact',
-    text: `The supervisor has not answered since ${formatTimeOfDay(connection.sinceMs)} (${connection.reason}).${staleStateNote}`,
+    text: `Understudy has not answered since ${formatTimeOfDay(connection.sinceMs)} (${connection.reason}).${staleStateNote}`,
   };
 }
 
 function noPrimaryNotice(status: StatusDocument): HealthNotice | null {
   if (status.verdict !== 'no-primary') return null;
-  const queuedStatementsNote =
-    status.router.held > 0 ? ` ${pluralize(status.router.held, 'statement')} held until there is one.` : '';
+  const queuedStatementsNote = status.router.held > 0 ? ` ${pluralize(status.router.held, 'statement')} waiting.` : '';
   return {
     severity: 'danger',
     title: 'No primary',
@@ -100,12 +103,26 @@ function capitalizeUnlessMemberName(text: string, { members }: StatusDocument): 
   return members.some(member => text.startsWith(`${member.id} `)) ? text : text.charAt(0).toUpperCase() + text.slice(1);
 }
 
-function alarmNotices(status: StatusDocument): readonly HealthNotice[] {
-  return status.alarms.map(alarm => ({
-    severity: 'danger',
-    title: `${alarm.member} needs a decision`,
-    text: alarm.message,
-  }));
+function blockedWritesNotice({ durability, summary }: StatusDocument): HealthNotice | null {
+  return durability.blocked ? { severity: 'danger', title: 'Writes are blocked', text: summary } : null;
+}
+
+/** The first sentence of an alarm says what has happened. Several members can raise the same alarm. */
+function alarmNotices({ alarms }: StatusDocument): readonly HealthNotice[] {
+  return [...new Set(alarms.map(alarm => alarm.message))].map(message => {
+    const [title = message, ...rest] = message.split(/(?<=\.) /);
+    return { severity: 'danger', title, text: rest.join(' ') };
+  });
+}
+
+function logicalSlotNotices({ logicalSlots = [] }: StatusDocument): readonly HealthNotice[] {
+  return logicalSlots
+    .filter(slot => !slot.survivesFailover)
+    .map(slot => ({
+      severity: 'warning',
+      title: `The logical slot ${slot.name} is at risk`,
+      text: describeLogicalSlot(slot),
+    }));
 }
 
 function durabilityNotice(status: StatusDocument): HealthNotice | null {
@@ -113,7 +130,7 @@ function durabilityNotice(status: StatusDocument): HealthNotice | null {
   if (status.durability.mode === 'async') {
     return {
       severity: 'note',
-      title: 'Async durability',
+      title: 'Asynchronous replication',
       text: 'Commits are acknowledged before a replica has them. A failover may lose the last ones.',
     };
   }
@@ -127,18 +144,17 @@ function durabilityNotice(status: StatusDocument): HealthNotice | null {
   return {
     severity: 'danger',
     title: 'Writes are not protected',
-    text: 'No replica has to hold a commit before it is acknowledged. If the primary is lost now, so are its last writes.',
+    text: 'There is no synchronous standby. If the primary is lost now, so are its last commits.',
   };
 }
 
+/** Covers the time before a failure becomes an alarm. */
 function archiveFailureNotice({ archive }: StatusDocument): HealthNotice | null {
-  if (archive?.alarm === 'archive-unrestorable')
-    return { severity: 'warning', title: 'A restore may fail', text: `The archive has a problem: ${archive.why}.` };
-  if (archive?.state !== 'failing') return null;
+  if (archive?.state !== 'failing' || archive.alarm !== undefined) return null;
   return {
     severity: 'warning',
-    title: 'The archive fails',
-    text: `Nothing reaches it: ${archive.why ?? 'it does not say why'}. The servers keep their WAL for it, but only up to a limit.`,
+    title: 'WAL archiving is failing',
+    text: `Cause: ${archive.why ?? 'unknown'}. The servers keep their WAL until it is archived, up to max_slot_wal_keep_size.`,
   };
 }
 
@@ -147,10 +163,12 @@ function pausedNotice(status: StatusDocument): HealthNotice | null {
   return {
     severity: 'warning',
     title: 'Paused',
-    text: 'No automatic action is taken: a primary that is lost now is not replaced.',
+    text: 'Automatic failover and repairs are off: a primary that is lost now is not replaced.',
   };
 }
 
 function degradedNotice(status: StatusDocument): HealthNotice | null {
-  return status.verdict === 'degraded' ? { severity: 'warning', title: 'Degraded', text: status.summary } : null;
+  return status.verdict === 'degraded' && !status.durability.blocked
+    ? { severity: 'warning', title: 'Degraded', text: status.summary }
+    : null;
 }

@@ -40,9 +40,9 @@ function dialogLabels(operation: DashboardOperation): Pick<OperationPreview, 'ti
     case 'remove-replica':
       return { title: `Remove ${operation.id}`, confirmLabel: `Remove ${operation.id}`, buttonStyle: 'danger' };
     case 'pause':
-      return { title: 'Pause automatic actions', confirmLabel: 'Pause', buttonStyle: 'danger' };
+      return { title: 'Pause automatic failover and repairs', confirmLabel: 'Pause', buttonStyle: 'danger' };
     case 'resume':
-      return { title: 'Resume automatic actions', confirmLabel: 'Resume', buttonStyle: 'plain' };
+      return { title: 'Resume automatic failover and repairs', confirmLabel: 'Resume', buttonStyle: 'plain' };
     default:
       return operation satisfies never;
   }

@@ -59,7 +59,12 @@ function ElectionEntry({ election, longestMs, isNewest }: ElectionEntryProps): J
       </div>
       {election.phases.length > 0 && <Phases election={election} longestMs={longestMs} />}
       <p class="reason">{election.reason}</p>
-      {isNewest && election.winnerReason && <p class="reason">{election.winnerReason}</p>}
+      {isNewest && election.winnerReason && (
+        <details class="reason">
+          <summary>Why this server</summary>
+          {election.winnerReason}
+        </details>
+      )}
       {election.interruptedWork.map((sentence, i) => (
         <p key={`${i} ${sentence}`} class="reason">
           {sentence}

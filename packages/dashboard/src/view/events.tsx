@@ -1,17 +1,19 @@
 // The panel with the filterable event log.
 
-import type { ClusterEvent } from '@understudy/core/cluster';
+import { type ClusterEvent, getEventLabel, type RepeatedEvent, summarizeEvents } from '@understudy/core/cluster';
 import type { JSX } from 'preact';
-import { EVENT_GROUPS, type EventGroup, eventSeverity, filterEvents } from '../model/events.ts';
+import { useState } from 'preact/hooks';
+import { EVENT_GROUPS, type EventGroup, eventSeverity, matchesEventFilter } from '../model/events.ts';
 import { formatTimeOfDay, pluralize } from '../model/format.ts';
 import { clusterEvents, eventFilter } from '../state/store.ts';
+import { MessageText } from './message-text.tsx';
 
 /** Maximum number of rows. The filter still searches all retained events. */
 const MAX_SHOWN = 250;
 
 const GROUP_LABELS: Readonly<Record<EventGroup, string>> = {
   all: 'All',
-  elections: 'Elections',
+  elections: 'Failover',
   members: 'Members',
   router: 'Router',
   operator: 'Operator',
@@ -20,22 +22,26 @@ const GROUP_LABELS: Readonly<Record<EventGroup, string>> = {
 /** Lists the cluster's events, newest first. */
 export function EventsPanel(): JSX.Element {
   const filter = eventFilter.value;
-  const matching = filterEvents(clusterEvents.value, filter);
+  const [isVerbose, setVerbose] = useState(false);
+  const entries = isVerbose
+    ? clusterEvents.value.map(event => ({ event, count: 1, lastAtMs: event.atMs }))
+    : summarizeEvents(clusterEvents.value);
+  const matching = entries.filter(({ event }) => matchesEventFilter(event, getEventLabel(event), filter)).reverse();
   return (
     <section class="panel events" aria-labelledby="events-title">
       <header class="panel-head">
         <h2 id="events-title">Events</h2>
         <span class="aside" role="status">
-          {matching.length === clusterEvents.value.length
+          {matching.length === entries.length
             ? pluralize(matching.length, 'event')
-            : `${matching.length} of ${pluralize(clusterEvents.value.length, 'event')}`}
+            : `${matching.length} of ${pluralize(entries.length, 'event')}`}
         </span>
       </header>
       <div class="filter">
         <input
           type="search"
           aria-label="Filter events"
-          placeholder="Filter: n2 promised, term 3 …"
+          placeholder="Filter: n2 promoted, alarm …"
           value={filter.text}
           onInput={event => (eventFilter.value = { ...filter, text: event.currentTarget.value })}
         />
@@ -51,10 +57,15 @@ export function EventsPanel(): JSX.Element {
             </button>
           ))}
         </div>
+        <div class="segments">
+          <button type="button" aria-pressed={isVerbose} onClick={() => setVerbose(!isVerbose)}>
+            Internal steps
+          </button>
+        </div>
       </div>
       <ol class="event-list" tabIndex={0} aria-label="Events, newest first">
-        {matching.slice(0, MAX_SHOWN).map(event => (
-          <EventEntry key={event.id} event={event} />
+        {matching.slice(0, MAX_SHOWN).map(entry => (
+          <EventEntry key={entry.event.id} entry={entry} />
         ))}
         {matching.length === 0 && (
           <li class="empty">
@@ -66,23 +77,44 @@ export function EventsPanel(): JSX.Element {
   );
 }
 
-export function EventEntry({ event }: { readonly event: ClusterEvent }): JSX.Element {
-  const inputs = Object.entries(event.inputs);
+/** Lists the newest of the events, as the events panel does by default. */
+export function RecentEvents({
+  events,
+  limit,
+}: {
+  readonly events: readonly ClusterEvent[];
+  readonly limit: number;
+}): JSX.Element {
+  const entries = summarizeEvents(events).slice(-limit).reverse();
+  return (
+    <ol class="event-list">
+      {entries.map(entry => (
+        <EventEntry key={entry.event.id} entry={entry} />
+      ))}
+      {entries.length === 0 && <li class="empty">None.</li>}
+    </ol>
+  );
+}
+
+function EventEntry({
+  entry: { event, count, lastAtMs },
+}: {
+  readonly entry: RepeatedEvent<ClusterEvent>;
+}): JSX.Element {
+  const details = Object.entries({ kind: event.kind, term: event.term, ...event.inputs });
   return (
     <li class={`event tone-${eventSeverity(event.kind)}`}>
       <time dateTime={new Date(event.atMs).toISOString()}>{formatTimeOfDay(event.atMs, 'milliseconds')}</time>
-      <span class="kind">{event.kind}</span>
-      <span class="who">
-        {event.member}
-        {event.term === null ? '' : ` t${event.term}`}
+      <span class="kind">{getEventLabel(event)}</span>
+      <span class="who">{event.member}</span>
+      <span class="message">
+        <MessageText text={event.message} />
+        {count > 1 && ` (${count} times, last at ${formatTimeOfDay(lastAtMs)})`}
       </span>
-      <span class="message">{event.message}</span>
-      {inputs.length > 0 && (
-        <details>
-          <summary>facts</summary>
-          <code>{inputs.map(([name, value]) => `${name}=${value}`).join('  ')}</code>
-        </details>
-      )}
+      <details>
+        <summary>details</summary>
+        <code>{details.map(([name, value]) => `${name}=${value}`).join('  ')}</code>
+      </details>
     </li>
   );
 }

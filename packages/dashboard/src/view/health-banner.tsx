@@ -6,7 +6,6 @@ import { summarizeArchive } from '../model/archive.ts';
 import { formatList, formatTimeOfDay } from '../model/format.ts';
 import { buildHealthNotices, type HealthNotice } from '../model/notices.ts';
 import { clusterStatus, connectionState, elections, resourceUsage } from '../state/store.ts';
-import { GlossaryTerm } from './glossary-tooltip.tsx';
 import { Icon } from './icons.tsx';
 import { MessageText } from './message-text.tsx';
 
@@ -50,11 +49,12 @@ function SeverityIcon({ severity }: { readonly severity: HealthNotice['severity'
 }
 
 /**
- * Shows the primary and its election, the term, how acknowledged commits are protected and, if there is an archive, the
+ * Shows the primary and how it got its role, how acknowledged commits are protected and, if there is an archive, the
  * period that can be restored.
  */
 function KeyFigures(): JSX.Element {
   const cluster = clusterStatus.value;
+  const change = cluster?.primarySince?.kind === 'setup' ? undefined : cluster?.primarySince;
   const lastElection = elections.value.find(election => election.outcome === 'complete');
   const currentElection = cluster?.primary && lastElection?.to === cluster.primary ? lastElection : null;
   return (
@@ -67,10 +67,10 @@ function KeyFigures(): JSX.Element {
         </dd>
       </div>
       <div>
-        <dt>
-          <GlossaryTerm glossaryKey="term">Term</GlossaryTerm>
-        </dt>
-        <dd>{cluster?.term ?? '–'}</dd>
+        <dt>Last change</dt>
+        <dd title={change?.cause ?? undefined}>
+          {change ? `${change.from ?? '?'} → ${change.to}` : cluster?.primarySince ? 'none' : '–'}
+        </dd>
         <dd class="aside">
           {currentElection && currentElection.totalMs !== null
             ? `${currentElection.cause} in ${currentElection.totalMs} ms`

@@ -5,6 +5,7 @@ import type { JSX } from 'preact';
 import type { MemberStatus, StatusDocument } from '../../../server/src/api/types.ts';
 import { formatBytes, formatDuration, formatList } from '../model/format.ts';
 import { computeReplicationStageLags, findSlowestStage, isLagging, type ReplicationStageLag } from '../model/lag.ts';
+import { summarizeLogicalSlots } from '../model/logical-slots.ts';
 import { describeApplyDelayAndUpstream, findUpstream } from '../model/replica-config.ts';
 import { isCompactCard, type Rect } from '../model/topology.ts';
 import { activeDialog, requestOperation } from '../state/store.ts';
@@ -96,11 +97,9 @@ function PrimaryRows({
       <Row name="LSN" glossaryKey="LSN">
         <LsnWithTimeline member={member} showsGlossaryTooltip />
       </Row>
-      <Row name="Term" glossaryKey="term">
-        {status.term}
-      </Row>
       <Row name="Port">{member.port}</Row>
-      <Row name="Followed by">{`${streaming.length} of ${downstreamMembers.length}`}</Row>
+      <Row name="Replicas">{`${streaming.length} of ${downstreamMembers.length}`}</Row>
+      <Row name="Logical slots">{summarizeLogicalSlots(status.logicalSlots)}</Row>
     </>
   );
 }
@@ -174,8 +173,8 @@ function LsnWithTimeline({
 }
 
 /**
- * On a replica's card, shows whether the replica is one of the synchronous standbys (the "cohort" in the API and on the
- * page). On the primary's card, shows which standbys a commit waits for.
+ * On a replica's card, shows whether the replica is one of the synchronous standbys (the `cohort` in the API).
+ * On the primary's card, shows which standbys a commit waits for.
  */
 function SyncStandbyBadge({
   member,
@@ -198,20 +197,20 @@ function SyncStandbyBadge({
   const configuration = describeApplyDelayAndUpstream(member);
   if (configuration !== null)
     return (
-      <p class="cohort standing" title="By choice; no commit waits for it">
+      <p class="cohort standing" title="As configured; no commit waits for it">
         {configuration}
       </p>
     );
   if (mode === 'async') return <p class="cohort">Commits do not wait for it.</p>;
   if (!member.inCohort)
     return (
-      <p class="cohort cohort-out" title="Its acknowledgement does not count for commits">
-        Not in the <GlossaryTerm glossaryKey="cohort">cohort</GlossaryTerm>
+      <p class="cohort cohort-out" title="Commits do not wait for it">
+        Not a <GlossaryTerm glossaryKey="synchronous standby">synchronous standby</GlossaryTerm>
       </p>
     );
   return (
-    <p class="cohort cohort-in" title="Its acknowledgement counts for commits">
-      <Icon name="check" /> In the <GlossaryTerm glossaryKey="cohort">cohort</GlossaryTerm>
+    <p class="cohort cohort-in" title="Commits wait for the synchronous standbys">
+      <Icon name="check" /> <GlossaryTerm glossaryKey="synchronous standby">Synchronous standby</GlossaryTerm>
     </p>
   );
 }

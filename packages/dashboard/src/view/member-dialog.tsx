@@ -4,9 +4,10 @@ import type { JSX } from 'preact';
 import type { MemberStatus, StatusDocument } from '../../../server/src/api/types.ts';
 import { formatBytes, formatCount, formatDuration } from '../model/format.ts';
 import { computeReplicationStageLags } from '../model/lag.ts';
+import { describeLogicalSlot } from '../model/logical-slots.ts';
 import { describeApplyDelayAndUpstream } from '../model/replica-config.ts';
 import { closeDialog, clusterEvents } from '../state/store.ts';
-import { EventEntry } from './events.tsx';
+import { RecentEvents } from './events.tsx';
 import { Modal } from './modal.tsx';
 
 const MAX_EVENTS_SHOWN = 12;
@@ -14,17 +15,11 @@ const MAX_EVENTS_SHOWN = 12;
 /** Shows all status details and the recent events of one member. */
 export function MemberDialog({ id, status }: { readonly id: string; readonly status: StatusDocument }): JSX.Element {
   const member = status.members.find(candidate => candidate.id === id);
-  const recentEvents = clusterEvents.value.filter(event => event.member === id).slice(-MAX_EVENTS_SHOWN);
   return (
     <Modal title={`Member ${id}`} onClose={closeDialog}>
       {member ? <Details member={member} status={status} /> : <p>It is no longer part of the cluster.</p>}
       <h3>Its last events</h3>
-      <ol class="event-list">
-        {recentEvents.toReversed().map(event => (
-          <EventEntry key={event.id} event={event} />
-        ))}
-        {recentEvents.length === 0 && <li class="empty">None.</li>}
-      </ol>
+      <RecentEvents events={clusterEvents.value.filter(event => event.member === id)} limit={MAX_EVENTS_SHOWN} />
       <div class="dialog-actions">
         <button type="button" class="button" onClick={closeDialog} autofocus>
           Close
@@ -42,7 +37,11 @@ function Details({ member, status }: { readonly member: MemberStatus; readonly s
     ['State', member.detail === null ? member.state : `${member.state} (${member.detail})`],
     ...(describeApplyDelayAndUpstream(member) === null
       ? []
-      : [['By choice', describeApplyDelayAndUpstream(member)] as const]),
+      : [['Configured as', describeApplyDelayAndUpstream(member)] as const]),
+    ...(member.failure === undefined ? [] : [['Last error', member.failure] as const]),
+    ...(member.id === status.primary ? (status.logicalSlots ?? []) : []).map(
+      slot => [`Logical slot ${slot.name}`, describeLogicalSlot(slot)] as const,
+    ),
     ['Address', `${member.host}:${member.port}`],
     ['Timeline', member.timeline],
     ['WAL received to', member.receiveLsn],
@@ -58,7 +57,7 @@ function Details({ member, status }: { readonly member: MemberStatus; readonly s
       bytes === null ? null : `${formatBytes(bytes)}${ms === null ? '' : `, ${formatDuration(ms)}`}`,
     ]),
     [
-      'Acknowledges commits',
+      'Synchronous standby',
       member.id === status.primary ? null : member.inCohort && status.durability.acks > 0 ? 'yes' : 'no',
     ],
     ['Reads answered', formatCount(status.router.reads[member.id] ?? 0)],

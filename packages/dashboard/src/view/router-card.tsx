@@ -39,7 +39,7 @@ export function RouterCard({
           {formatRate(rates?.readsTotal ?? null)}
         </Figure>
         <Figure name="On replicas">{replicaReadFraction === null ? '–' : formatPercent(replicaReadFraction)}</Figure>
-        <Figure name="Held" highlight={router.held > 0 ? 'held' : undefined}>
+        <Figure name="Waiting" highlight={router.held > 0 ? 'held' : undefined}>
           {formatCount(router.held)}
         </Figure>
       </dl>

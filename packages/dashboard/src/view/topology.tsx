@@ -103,13 +103,13 @@ function writesFlow(
     kind: 'writes',
     arrow: computeRouterArrow(layout, index, 'writes'),
     state: acceptsWrites ? ((rates?.writes ?? 0) > 0 ? 'flowing' : 'still') : 'broken',
-    label: acceptsWrites ? `${formatRate(rates?.writes ?? null)} writes/s${readsSuffix}` : 'not open yet',
+    label: acceptsWrites ? `${formatRate(rates?.writes ?? null)} writes/s${readsSuffix}` : 'no writes yet',
   };
 }
 
 /** A broken arrow to the former primary, shown while the cluster has no primary. */
 function blockedWritesFlow(layout: DiagramLayout, index: number, queuedStatements: number): Flow {
-  const label = queuedStatements > 0 ? `no writes · ${pluralize(queuedStatements, 'statement')} held` : 'no writes';
+  const label = queuedStatements > 0 ? `no writes · ${pluralize(queuedStatements, 'statement')} waiting` : 'no writes';
   return { key: 'writes', kind: 'writes', arrow: computeRouterArrow(layout, index, 'writes'), state: 'broken', label };
 }
 

@@ -33,9 +33,8 @@ export function UnlockDialog({
         </p>
       )}
       <p>
-        Changing the cluster needs its token, and so may looking at it. <code>understudy up</code> prints this page's
-        address with it in a terminal; it also lies in <code>secrets.json</code> of the data directory, readable by its
-        owner only.
+        Enter the cluster's token. It is the value of <code>token</code> in <code>secrets.json</code> in the data
+        directory. The dashboard link that <code>understudy up</code> prints in a terminal already contains it.
       </p>
       <form onSubmit={unlock}>
         <label class="field">

@@ -67,6 +67,7 @@ export class WalPositionMonitor {
   /** The primary's default_transaction_isolation, as of a recent probe. Null before the first. */
   configuredIsolation: string | null = null;
   readonly #options: RouterOptions;
+  readonly #settings: Readonly<Record<string, string>>;
   #connection: BackendConnection | null = null;
   /** Counts the connections so far. Process IDs alone do not identify a backend, because they are reused. */
   #connectionCount = 0;
@@ -81,7 +82,9 @@ export class WalPositionMonitor {
   #lastQueryAtMs = 0;
   #watchdog: NodeJS.Timeout | null = null;
 
-  constructor(server: RoutableServer, options: RouterOptions) {
+  constructor(server: RoutableServer, options: RouterOptions, role: 'primary' | 'replica') {
+    // A replica refuses every query while the default is serializable. On the primary, the probe reads that default.
+    this.#settings = role === 'replica' ? { default_transaction_isolation: 'read committed' } : {};
     this.server = server;
     this.#options = options;
   }
@@ -216,7 +219,10 @@ export class WalPositionMonitor {
 
   async #connect(): Promise<BackendConnection> {
     try {
-      const connection = await connectAsRouterRole(this.server, this.#options, { member: this.server.id });
+      const connection = await connectAsRouterRole(this.server, this.#options, {
+        member: this.server.id,
+        settings: this.#settings,
+      });
       connection.socket.once('close', () => {
         if (this.#connection === connection) this.#connection = null;
         this.#timeline = null;

@@ -13,6 +13,13 @@ interface LoginTarget {
   readonly credential: BackendCredential;
 }
 
+interface ConnectAttempt {
+  readonly member?: string;
+  readonly signal?: AbortSignal;
+  /** Further settings for the session. */
+  readonly settings?: Readonly<Record<string, string>>;
+}
+
 type InternalConnectOptions = Pick<RouterOptions, 'serverTls' | 'connectTimeoutMs'> &
   Partial<Pick<RouterOptions, 'connect'>>;
 
@@ -24,7 +31,7 @@ type InternalConnectOptions = Pick<RouterOptions, 'serverTls' | 'connectTimeoutM
 export async function connectAsRouterRole(
   address: ServerAddress,
   { router, ...options }: Pick<RouterOptions, 'router'> & InternalConnectOptions,
-  attempt: { readonly member?: string; readonly signal?: AbortSignal } = {},
+  attempt: ConnectAttempt = {},
 ): Promise<BackendConnection> {
   const { user, otherDatabases = [] } = router;
   let firstError: unknown = null;
@@ -72,7 +79,7 @@ function openInternalConnection(
   address: ServerAddress,
   { user, database, credential }: LoginTarget,
   { serverTls, connect = null, connectTimeoutMs }: InternalConnectOptions,
-  { member = '', signal }: { readonly member?: string; readonly signal?: AbortSignal },
+  { member = '', signal, settings = {} }: ConnectAttempt,
 ): Promise<BackendConnection> {
   return BackendConnection.open({
     address,
@@ -88,6 +95,7 @@ function openInternalConnection(
       // With JIT on, the server would spend seconds compiling the catalog queries, because the planner overestimates
       // their cost.
       ['jit', 'off'],
+      ...Object.entries(settings),
     ]),
     credential,
     tls: serverTls,

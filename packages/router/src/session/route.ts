@@ -133,7 +133,7 @@ export function decideRoute(request: ClientRequest, state: SessionState, context
 }
 
 function routeOutsideTransaction(request: ClientRequest, state: SessionState, context: RouteContext): Route {
-  const reason = findReasonToUsePrimary(request, state);
+  const reason = findReasonToUsePrimary(request, state, context);
   if (reason !== null) return { kind: 'primary', reason };
   // The request is incomplete, and its later messages may need the primary. Start the request on the primary if the
   // later messages would have to share state with the earlier ones: settings changed by functions, or a
@@ -165,16 +165,22 @@ function routeSessionSetup(request: ClientRequest, state: SessionState, context:
 }
 
 /** Returns why neither the request's text nor the replicas' freshness matter for its route, or null if they do. */
-function findReasonToUsePrimary(request: ClientRequest, state: SessionState): RouteReason | null {
+function findReasonToUsePrimary(
+  request: ClientRequest,
+  state: SessionState,
+  context: RouteContext,
+): RouteReason | null {
   if (request.progress.primaryReason !== null) return request.progress.primaryReason;
   if (state.routerSettings.route === 'primary') return routeReason('asked-for-primary');
   if (state.cursors.findUsedBy(request).length > 0) return routeReason('cursor');
   const settings = state.settings.current;
+  // The default of the role, database or cluster counts too, unless the transaction overrides it or no primary exists.
+  const usesLoginDefault = context.clusterMode !== 'standby' && (state.transaction?.isolation ?? null) === null;
+  const isolation = usesLoginDefault ? state.defaultIsolation : settings.values.get('default_transaction_isolation');
+  if (isolation === 'serializable') return routeReason('serializable-default');
   if (state.settingsRejectedByReplicas === settings) return routeReason('settings-refused');
   if (state.pins.requiresReadsOnPrimary && !request.progress.avoidsTemporaryObjects)
     return routeReason('session-pinned');
-  if (settings.values.get('default_transaction_isolation') === 'serializable')
-    return routeReason('serializable-default');
   return null;
 }
 
@@ -215,7 +221,7 @@ function routeInTransaction(request: ClientRequest, state: SessionState, context
     return routeInReadOnlyTransaction(request, state, context);
   const reason =
     findReasonToOpenOnPrimary(transaction, state, context) ??
-    findReasonToUsePrimary(request, state) ??
+    findReasonToUsePrimary(request, state, context) ??
     findReasonNotToLead(request);
   if (transactionServerRole === 'replica')
     return reason === null ? { kind: 'transaction-replica' } : { kind: 'move', reason };
@@ -279,7 +285,7 @@ function routeInReadOnlyTransaction(request: ClientRequest, state: SessionState,
     transaction.recordedRequests.every(({ request: recordedRequest }) => canRunInReplicaTransaction(recordedRequest)) &&
     state.mayRunOnReplica(transaction, clusterMode);
   if (!mayBeginOnReplica) return { kind: 'primary', reason: routeReason('in-transaction') };
-  const reason = findReasonToUsePrimary(request, state);
+  const reason = findReasonToUsePrimary(request, state, context);
   return reason === null ? routeRead(request, state, context) : { kind: 'primary', reason };
 }
 

@@ -452,8 +452,7 @@ export class Session implements RequestReceiver, SessionLoop, ClientWithTimeouts
       this.#writablePrimarySince = { term: topology.term, atMs: performance.now() };
     backends.forEach(connection => {
       if (connection.role === 'primary') {
-        if (connection.term < topology.term)
-          this.#abandonOldPrimary(connection, new Error(`term ${topology.term} has begun`));
+        if (connection.term < topology.term) this.#abandonOldPrimary(connection, new Error('the primary has changed'));
       } else if (!topology.replicas.some(replica => replica.id === connection.member)) {
         connection.destroy(new Error(`${connection.member} is no replica any more`));
       }

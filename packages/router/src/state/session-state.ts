@@ -199,6 +199,11 @@ export class SessionState {
     );
   }
 
+  /** The session's default_transaction_isolation, wherever it was set. Null if it is unknown. */
+  get defaultIsolation(): string | null {
+    return this.settings.current.values.get('default_transaction_isolation') ?? this.#getLoginIsolation();
+  }
+
   /** True if a transaction is open and is not known to be read-only. */
   get isTransactionWritable(): boolean {
     const modes = this.transaction?.modes;
@@ -212,8 +217,7 @@ export class SessionState {
   get isTransactionReadCommitted(): boolean {
     const { transaction } = this;
     if (transaction === null || transaction.modes === null || transaction.modes.deferrable !== null) return false;
-    const sessionDefault =
-      this.settings.current.values.get('default_transaction_isolation') ?? this.#getLoginIsolation();
+    const sessionDefault = this.defaultIsolation;
     return sessionDefault === 'read committed' && (transaction.isolation ?? sessionDefault) === sessionDefault;
   }
 

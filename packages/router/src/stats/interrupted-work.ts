@@ -1,18 +1,18 @@
 // Summarizes the outcomes of the transactions and statements that a failover interrupted.
 
 /**
- * Labels for the outcomes of work interrupted by the loss of a primary. The keys are causes in {@link
- * RouterCounters.retries}.
+ * The subject and predicate for each outcome of work interrupted by the loss of a primary, the worst first. The keys
+ * are causes in {@link RouterCounters.retries}.
  */
 const OUTCOME_LABELS = {
-  'carried-over': 'open transactions that went on elsewhere',
-  'commit-committed': 'commits without an answer that were there',
-  'commit-rolled-back': 'commits without an answer that were not there, to be made again',
-  lost: 'statements that were run again',
-  differs: 'transactions that had to end, since an answer was another one there',
-  'given-up': 'transactions that had to end, since they could not be done again',
-  'commit-unknown': 'commits whose outcome is unknown',
-  'session-closed': 'sessions that were closed, since they had lost locks, notifications or other state',
+  'commit-unknown': ['COMMIT', 'may or may not have been applied (error 08007): check the data'],
+  differs: ['transaction', 'failed with error 40001, because of different results on the new primary'],
+  'given-up': ['transaction', 'had to be rolled back, with an error to the client'],
+  'session-closed': ['session', 'had to be closed, because of lost locks, notifications or other session state'],
+  'commit-rolled-back': ['COMMIT', 'did not take effect, so the router ran the work again or reported the rollback'],
+  'commit-committed': ['COMMIT', 'reached the new primary, and the client was told of the success'],
+  'carried-over': ['open transaction', 'continued on the new primary without an error'],
+  lost: ['statement', 'had to be sent again'],
 } as const;
 
 type Outcome = keyof typeof OUTCOME_LABELS;
@@ -74,9 +74,9 @@ export function diffInterruptedWorkCounts(
 
 /** Formats the counts as a sentence for the event log. */
 export function formatInterruptedWorkCounts(counts: InterruptedWorkCounts): string {
-  const phrases = Object.entries(OUTCOME_LABELS).flatMap(([outcome, label]) => {
+  const phrases = Object.entries(OUTCOME_LABELS).flatMap(([outcome, [subject, predicate]]) => {
     const count = counts[outcome as Outcome];
-    return count === undefined ? [] : [`${label}: ${count}`];
+    return count === undefined ? [] : [`${count} ${subject}${count === 1 ? '' : 's'} ${predicate}`];
   });
-  return `What became of interrupted work since the last change of the primary: ${phrases.join('; ')}.`;
+  return `Client work that the change of the primary interrupted: ${phrases.join('; ')}.`;
 }

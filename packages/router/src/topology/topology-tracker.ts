@@ -56,11 +56,11 @@ export class TopologyTracker {
       case 'absent':
         return primary.reason;
       case 'unconfirmed':
-        return `${primary.server.id} is not confirmed yet as the primary of term ${this.#topology.term}`;
+        return `the primary ${primary.server.id} is waiting for a synchronous standby to catch up`;
       case 'draining':
         return `a switchover from ${primary.server.id} is under way`;
       case 'open':
-        return `${primary.server.id}, the primary of term ${this.#topology.term}, does not answer`;
+        return `the primary ${primary.server.id} does not answer`;
     }
   }
 

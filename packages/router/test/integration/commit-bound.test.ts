@@ -121,7 +121,7 @@ test('a read sees what a VACUUM through the router has written without a transac
 });
 
 test("the router's own empty commit keeps the bound, unless the connection is new", async () => {
-  const monitor = new WalPositionMonitor(toRoutableServer(fixture.primary), testProxyOptions({}));
+  const monitor = new WalPositionMonitor(toRoutableServer(fixture.primary), testProxyOptions({}), 'primary');
   onTestFinished(() => monitor.end());
   const before = await monitor.probePrimary();
   const emptyCommit = await monitor.requestFlush(2n ** 60n);

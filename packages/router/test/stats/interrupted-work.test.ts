@@ -9,8 +9,8 @@ test('reports only the counts that have increased', () => {
   expect(diffInterruptedWorkCounts({ lost: 5 }, { lost: 5 })).toEqual({});
 });
 
-test('lists recovered work first', () => {
+test('lists the worst outcome first', () => {
   expect(formatInterruptedWorkCounts({ 'given-up': 1, 'carried-over': 12 })).toBe(
-    'What became of interrupted work since the last change of the primary: open transactions that went on elsewhere: 12; transactions that had to end, since they could not be done again: 1.',
+    'Client work that the change of the primary interrupted: 1 transaction had to be rolled back, with an error to the client; 12 open transactions continued on the new primary without an error.',
   );
 });

@@ -21,13 +21,21 @@ import {
   type AlarmCode,
   computePeerProbeTimings,
   decideNextActions,
+  formatAlarm,
   getLsnIfClusterIdle,
   getPrimaryReportOverdueAtMs,
   selectPeersToProbe,
 } from '@understudy/core/failover';
-import { PostgresError, type PostgresServer } from '../postgres/index.ts';
+import {
+  findExitCause,
+  findStartFailureCause,
+  PostgresError,
+  type PostgresServer,
+  type PostmasterExit,
+} from '../postgres/index.ts';
 import { WakeSignal } from '../waiting.ts';
 import { ActionExecutor } from './actions/executor.ts';
+import { describeFailedAction } from './actions/failure-message.ts';
 import { requireSystemId } from './actions/repair.ts';
 import { AccessRulesSync } from './maintenance/access-sync.ts';
 import { LogAndSlotHousekeeping } from './maintenance/housekeeping.ts';
@@ -79,6 +87,11 @@ export interface AgentDependencies {
 
 const monotonicMs = (): number => performance.now();
 
+function describeExitStatus({ signal, exitCode }: PostmasterExit): string {
+  if (signal) return `killed by ${signal}`;
+  return exitCode === null ? 'its log gives no cause, so it was probably killed' : `exit code ${exitCode}`;
+}
+
 /** Writes a line to stdout, which is redirected to the member's log file. */
 function log(line: string): void {
   process.stdout.write(`${new Date().toISOString()} ${line}\n`);
@@ -129,18 +142,26 @@ export class Agent {
     this.#transitionEvents = new TransitionEventEmitter(options.member, emit);
     this.#monitor = new ServerMonitor(deps.server, options.failover, monotonicMs, () => this.#idleMode.isIdle);
     this.#housekeeping = new LogAndSlotHousekeeping(deps.server, maintenanceClock);
-    this.#maintenance = new ServerMaintenance({ server: deps.server, now: monotonicMs, maintenanceClock, emit, log });
+    this.#maintenance = new ServerMaintenance({
+      member: options.member,
+      server: deps.server,
+      now: monotonicMs,
+      maintenanceClock,
+      emit,
+      log,
+    });
     this.#settingsMonitor = new SettingsMonitor(deps.server, deps.binaries, monotonicMs, maintenanceClock);
     this.#settingsSync = new ClusterSettingsSync({
       member: options.member,
       server: deps.server,
       reload: version => this.#settingsMonitor.reloadServer(version),
       onFileChange: () => this.wake(),
-      onError: error => emit('decision', `The cluster's settings could not be applied: ${error.message}`),
+      onError: error =>
+        emit('action-failed', `The cluster's settings could not be applied on ${options.member}: ${error.message}`),
     });
     this.#accessSync = new AccessRulesSync(deps.server, () => this.#wakeup.notify());
     this.#lagSync = new SimulatedLagSync(deps.server, error =>
-      this.#emit('decision', `The simulated lag could not be changed: ${error.message}`),
+      this.#emit('action-failed', `The simulated lag could not be changed: ${error.message}`),
     );
     this.#peerProbe = new PeerReachabilityProbe(options.failover, () => this.#wakeup.notify());
     this.#sourceMonitor = new SourceClusterMonitor(
@@ -181,12 +202,15 @@ export class Agent {
       promotionMarker.remove();
       this.#emit(
         'server-fenced',
-        'A promotion started but did not finish. The server was killed, so that the promotion cannot take effect later.',
+        `Understudy killed PostgreSQL on ${this.#options.member}. Its promotion had been interrupted, and must not take effect later.`,
       );
     }
     if (await server.attachIfRunning()) {
       this.#monitor.reset();
-      this.#emit('server-adopted', `PostgreSQL (process ${server.pid}) was still running. The agent took it over.`);
+      this.#emit(
+        'server-adopted',
+        `PostgreSQL on ${this.#options.member} (process ${server.pid}) was already running. Understudy manages it from now on, without a restart.`,
+      );
       await this.applySettings(server.spec.settings.operatorSettings);
     }
     const unwatch = this.#storeClient.subscribe();
@@ -228,7 +252,12 @@ export class Agent {
   async applySettings(postgres: PostgresSettings): Promise<void> {
     await this.#deps.server
       .applyOperatorSettings(postgres)
-      .catch((error: Error) => this.#emit('decision', `PostgreSQL's settings could not be applied: ${error.message}`));
+      .catch((error: Error) =>
+        this.#emit(
+          'action-failed',
+          `PostgreSQL's settings could not be applied on ${this.#options.member}: ${error.message}`,
+        ),
+      );
     this.#settingsMonitor.reloadServer();
     this.wake();
   }
@@ -261,11 +290,10 @@ export class Agent {
    * Handles the postmaster's exit: discards what was known about the running server, records a failed start if there
    * was one, and wakes the loop. Must be called as soon as the postmaster has exited.
    */
-  onPostmasterExit(cause: string): void {
-    if (!this.#stopping && !this.#executor.busy)
-      this.#emit('server-exited', `PostgreSQL of ${this.#options.member} ended: ${cause}.`);
-    if (this.#monitor.report()?.kind === 'starting' && this.#executor.operation?.kind !== 'stopping')
-      void this.#recordFailedStart();
+  onPostmasterExit(exit: PostmasterExit): void {
+    const isIntended = this.#stopping || this.#executor.operation?.kind === 'stopping';
+    if (this.#monitor.report()?.kind === 'starting' && !isIntended) void this.#recordFailedStart(exit);
+    else if (!this.#stopping && !this.#executor.busy) void this.#reportUnexpectedExit(exit);
     this.#monitor.reset();
     this.#localState.resetPostmasterState();
     this.#settingsMonitor.reset();
@@ -276,14 +304,30 @@ export class Agent {
    * Records a failed start: the server exited before it ever responded. The next start is delayed, and repeated
    * failures raise an alarm.
    */
-  async #recordFailedStart(): Promise<void> {
+  async #recordFailedStart(exit: PostmasterExit): Promise<void> {
     const failure = await this.#deps.server.describeStartFailure();
+    const cause = (exit.signal ? null : findStartFailureCause(failure.detail ?? '')) ?? describeExitStatus(exit);
+    this.#localState.recordFailureMessage(cause);
     this.#localState.recordRepairOutcome(
       'failed',
       monotonicMs(),
       failure.code === 'start-failed' ? 'unknown' : 'environment',
     );
-    this.#emit('decision', `${this.#options.member} did not start: ${failure.message}.`, { failed: failure.code });
+    this.#emit('start-failed', `PostgreSQL on ${this.#options.member} failed to start: ${cause}.`, {
+      failed: failure.code,
+    });
+  }
+
+  /** A postmaster that a signal has killed logs nothing, so its exit is reported at once, without reading the log. */
+  async #reportUnexpectedExit(exit: PostmasterExit): Promise<void> {
+    const { member } = this.#options;
+    const { rule, standby } = this.#storeClient.state ?? {};
+    const role = rule?.primary === member && !standby ? 'primary' : 'replica';
+    const logged = exit.signal ? null : findExitCause(await this.#deps.server.readLogTail().catch(() => ''));
+    this.#emit(
+      'server-exited',
+      `PostgreSQL on the ${role} ${member} exited unexpectedly: ${logged ?? describeExitStatus(exit)}.`,
+    );
   }
 
   /**
@@ -328,15 +372,12 @@ export class Agent {
    */
   #recordObserveResult(failure: Error | null): void {
     if (failure !== null && failure.message !== this.#lastObserveError?.message) {
-      const message = `The server could not be checked: ${failure.message}.`;
+      const { member } = this.#options;
+      const code: AlarmCode = 'data-unreadable';
       // The agent can publish no report without the control file, so the event itself carries the alarm.
       if (failure instanceof PostgresError && failure.code === 'data-directory-corrupt')
-        this.#emit(
-          'alarm',
-          `${message} Its data is left as it is. When another member is the primary, run \`understudy replica rebuild ${this.#options.member}\`.`,
-          { code: 'data-unreadable' satisfies AlarmCode },
-        );
-      else this.#emit('decision', message);
+        this.#emit('alarm', formatAlarm(code, { member, why: failure.message }), { code });
+      else this.#emit('action-failed', `PostgreSQL on ${member} could not be checked: ${failure.message}.`);
     }
     this.#lastObserveError = failure;
   }
@@ -393,7 +434,11 @@ export class Agent {
     this.#localState.recordCorruption(this.#maintenance.needsClone);
     if (decisions.length === 0 && !view.local.busy) this.#runHousekeeping(view.local.managedSlots ?? []);
     // Alarms are not evaluated while the agent is busy, so the previous alarms stay in effect.
-    if (!view.local.busy) this.#transitionEvents.updateAlarms(decisions);
+    if (!view.local.busy)
+      this.#transitionEvents.updateAlarms(decisions, {
+        failure: this.#localState.lastFailureMessage,
+        isPaused: view.state.paused !== null,
+      });
     for (const decision of decisions) this.#executeDecision(decision);
     // A change in flight keeps the agent busy, so the settings wait for other work and for a store that responds.
     const isFree = !view.local.busy && decisions.every(({ action }) => action.kind === 'alarm');
@@ -458,7 +503,9 @@ export class Agent {
         this.#lastActionStartedAtMs = monotonicMs();
         void this.#executor
           .execute(action, reason, inputs)
-          .catch((error: Error) => this.#emit('decision', `${action.kind} failed: ${error.message}`))
+          .catch((error: Error) =>
+            this.#emit('action-failed', describeFailedAction(action.kind, this.#options.member, error)),
+          )
           .finally(() => this.#wakeup.notify());
     }
   }
@@ -474,6 +521,7 @@ export class Agent {
     if (!server) return null;
     const sourceReport = this.#sourceMonitor.buildReport(server);
     const { diskFullForMs } = this.#monitor;
+    const failure = this.#localState.lastFailureMessage;
     return {
       id: this.#options.member,
       sequence: this.#storeClient.nextSequence,
@@ -493,7 +541,8 @@ export class Agent {
       promotionXidCount: server.kind === 'primary' ? this.#localState.promotionXidCount : null,
       restart: server.kind === 'primary' ? this.#localState.restart : null,
       ...(sourceReport === null ? {} : { source: sourceReport }),
-      alarms: this.#transitionEvents.alarms,
+      ...this.#transitionEvents.reportFields,
+      ...(failure === null ? {} : { failure }),
       ...(diskFullForMs === null ? {} : { diskFullForMs }),
       ...(this.#storeClient.state?.paused ? { isPaused: true } : {}),
       ...this.#maintenance.reportFields,

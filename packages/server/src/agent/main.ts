@@ -91,9 +91,7 @@ async function startAgent(
   );
   await binaries.refresh();
   const spec = await prepareServerSpec(options, provider, account, await readAdoptionRecord(directory));
-  const server: PostgresServer = new PostgresServer(spec, exit =>
-    agent.onPostmasterExit(exit.signal ? `killed by ${exit.signal}` : `exit code ${exit.exitCode ?? 'unknown'}`),
-  );
+  const server: PostgresServer = new PostgresServer(spec, exit => agent.onPostmasterExit(exit));
   const agent = new Agent(options, {
     store,
     server,

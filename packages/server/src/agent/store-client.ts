@@ -191,7 +191,10 @@ export class AgentStoreClient {
           this.#deps.onEvent(event);
       } catch (error) {
         this.#hasChangeInDoubt = true;
-        this.#deps.emit('decision', `The store could not be changed: ${(error as Error).message}`);
+        this.#deps.emit(
+          'action-failed',
+          `${this.#options.member} could not update the state of the cluster, and will try again: ${(error as Error).message}.`,
+        );
         throw error;
       }
     });
@@ -242,6 +245,7 @@ function joinDecisionRelevantFields(report: MemberReport): string {
     openTerm,
     operation?.kind,
     alarms.join(),
+    report.failure,
     report.findings?.map(({ code }) => code).join(),
     report.isDamaged,
     report.isPaused,

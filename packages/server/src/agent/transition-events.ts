@@ -1,26 +1,43 @@
 // Emits cluster events for whatever has changed from one iteration of the agent's loop to the next.
 
-import type { EventKind, MemberId, ServerReport, UnsavedEvent } from '@understudy/core/cluster';
-import type { AgentDecision } from '@understudy/core/failover';
+import {
+  type EventKind,
+  type MemberId,
+  type MemberReport,
+  type ServerReport,
+  type UnsavedEvent,
+} from '@understudy/core/cluster';
+import {
+  type AgentDecision,
+  type AlarmCode,
+  type AlarmDetails,
+  formatAlarm,
+  formatClearedAlarm,
+} from '@understudy/core/failover';
 
 type EmitEvent = (kind: EventKind, message: string, inputs?: UnsavedEvent['inputs']) => void;
+
+/** The alarms about failed attempts to start or rebuild the server. Their cause is the last such failure. */
+const RETRY_ALARMS: ReadonlySet<AlarmCode> = new Set(['primary-cannot-start', 'replica-cannot-start', 'repair-failed']);
 
 /** Emits an event when the server's state, the disk state or the set of alarms differs from the previous iteration. */
 export class TransitionEventEmitter {
   readonly #member: MemberId;
   readonly #emit: EmitEvent;
   #serverKind: ServerReport['kind'] | null = null;
+  #wasDown = false;
   #hasDiskSpace = true;
-  #alarms: readonly string[] = [];
+  #alarms: ReadonlyMap<AlarmCode, AlarmDetails> = new Map();
 
   constructor(member: MemberId, emit: EmitEvent) {
     this.#member = member;
     this.#emit = emit;
   }
 
-  /** Codes of the alarms that are currently raised. */
-  get alarms(): readonly string[] {
-    return this.#alarms;
+  /** The alarms that are currently raised, for the member's report. */
+  get reportFields(): Pick<MemberReport, 'alarms' | 'alarmDetails'> {
+    const alarms = [...this.#alarms.keys()];
+    return alarms.length === 0 ? { alarms } : { alarms, alarmDetails: Object.fromEntries(this.#alarms) };
   }
 
   /**
@@ -31,21 +48,26 @@ export class TransitionEventEmitter {
   updateServerState(server: ServerReport, hasResponded: boolean): void {
     const previousKind = this.#serverKind;
     this.#serverKind = server.kind;
-    if (previousKind === server.kind) return;
     const member = this.#member;
+    if (server.kind === 'starting' || server.kind === 'stopped') this.#wasDown = true;
+    if (this.#wasDown && hasResponded && (server.kind === 'primary' || server.kind === 'replica')) {
+      this.#wasDown = false;
+      this.#emit(
+        'server-started',
+        `PostgreSQL on ${member} has started, as ${server.kind === 'primary' ? 'the primary' : 'a replica'}.`,
+      );
+    }
+    if (previousKind === server.kind) return;
     if (server.kind === 'failing')
-      this.#emit('server-failing', `The disk of ${member} cannot be written to (fsync fails).`, {
+      this.#emit('server-failing', `The ${server.was} ${member} cannot write to its disk: fsync fails or hangs.`, {
         fault: server.fault,
         was: server.was,
       });
     if (server.kind === 'unresponsive')
-      this.#emit('server-unresponsive', `PostgreSQL on ${member} does not answer.`, {
+      this.#emit('server-unresponsive', `PostgreSQL on the ${server.was} ${member} is running, but does not answer.`, {
         forMs: server.forMs,
         was: server.was,
       });
-    const acceptsConnections = (server.kind === 'primary' || server.kind === 'replica') && hasResponded;
-    if (previousKind === 'starting' && acceptsConnections)
-      this.#emit('server-started', `PostgreSQL on ${member} accepts connections, as a ${server.kind}.`);
   }
 
   /** Emits an event when the disk becomes full. Returns true if the disk was full and now has free space again. */
@@ -57,14 +79,25 @@ export class TransitionEventEmitter {
     return hasChanged && hasDiskSpace;
   }
 
-  updateAlarms(decisions: readonly AgentDecision[]): void {
-    const alarms = decisions.flatMap(({ action }) => (action.kind === 'alarm' ? [action.code] : []));
-    for (const { action, reason, inputs } of decisions) {
-      if (action.kind === 'alarm' && !this.#alarms.includes(action.code))
-        this.#emit('alarm', reason, { ...inputs, code: action.code });
+  /** Emits an event for each alarm that begins or ends. `failure` is why the last start or rebuild failed. */
+  updateAlarms(
+    decisions: readonly AgentDecision[],
+    { failure, isPaused }: { readonly failure: string | null; readonly isPaused: boolean },
+  ): void {
+    const alarms = new Map<AlarmCode, AlarmDetails>();
+    for (const { action, inputs } of decisions) {
+      if (action.kind !== 'alarm') continue;
+      const code = action.code as AlarmCode;
+      alarms.set(code, { ...inputs, member: this.#member, ...(RETRY_ALARMS.has(code) && { why: failure }) });
     }
-    for (const code of this.#alarms)
-      if (!alarms.includes(code)) this.#emit('alarm-cleared', `No longer: ${code}.`, { code });
+    // An attempt that has only just begun has not solved the problem.
+    if (this.#serverKind === 'starting')
+      for (const [code, details] of this.#alarms) if (RETRY_ALARMS.has(code)) alarms.set(code, details);
+    const raised = [...alarms].filter(([code]) => !this.#alarms.has(code));
+    for (const [code, details] of raised) this.#emit('alarm', formatAlarm(code, details), { ...details, code });
+    const ending = isPaused ? 'paused' : raised.length > 0 ? 'replaced' : 'resolved';
+    for (const [code, details] of this.#alarms)
+      if (!alarms.has(code)) this.#emit('alarm-cleared', formatClearedAlarm(code, details, ending), { code });
     this.#alarms = alarms;
   }
 }

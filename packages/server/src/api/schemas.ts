@@ -95,6 +95,7 @@ const member = z.strictObject({
   copied: z.strictObject({ bytes: count, totalBytes: count.nullable() }).optional(),
   replaying: z.string().optional(),
   detail: z.string().nullable(),
+  failure: z.string().optional(),
   agentPid: count.nullable(),
 });
 
@@ -106,14 +107,27 @@ export const statusResponseSchema: z.ZodType<types.StatusDocument> = z.strictObj
   summary: z.string(),
   term: count,
   primary: memberIdSchema.nullable(),
+  primarySince: z
+    .strictObject({
+      kind: z.enum(['setup', 'failover', 'switchover', 'promotion']),
+      from: memberIdSchema.nullable(),
+      to: memberIdSchema,
+      atMs: z.number(),
+      cause: z.string().nullable(),
+      isLossless: z.boolean(),
+      restartedAtMs: z.number().nullable(),
+    })
+    .optional(),
   paused: z.boolean(),
   durability: z.strictObject({
     mode: z.enum(['quorum', 'async']),
     acks: count,
     cohort: z.array(memberIdSchema),
     protected: z.boolean(),
+    blocked: z.literal(true).optional(),
   }),
   settingsWarning: z.string().optional(),
+  unconfirmedUpgrade: z.strictObject({ to: count, directory: z.string() }).optional(),
   endpoints: z.strictObject({ router: z.string(), http: z.string() }),
   members: z.array(member),
   router: z.strictObject({
@@ -190,6 +204,8 @@ export const termHistoryResponseSchema: z.ZodType<types.TermHistoryResponse> = z
       timeline: count,
       trigger: z.enum(ELECTION_TRIGGERS),
       reason: z.string(),
+      cause: z.string().optional(),
+      isLossless: z.boolean().optional(),
       detectMs: z.number().nullable(),
       raisedAtMs: z.number(),
       electedAtMs: z.number(),
@@ -345,6 +361,7 @@ export const resourceUsageResponseSchema: z.ZodType<types.ResourceUsageResponse>
         'backup-old',
         'replicas-unused',
         'settings-not-applied',
+        'upgrade-unconfirmed',
       ]),
       member: memberIdSchema.nullable(),
       message: z.string(),

@@ -1,7 +1,14 @@
 // The JSON types of the HTTP API, shared with the CLI and the dashboard. Their field names are a public interface.
 
 import type { ArchiveStatus } from '@understudy/core/archive';
-import type { ClusterEvent, ErrorCode, FailoverTiming, MemberId, TermRecord } from '@understudy/core/cluster';
+import type {
+  ClusterEvent,
+  ErrorCode,
+  FailoverTiming,
+  MemberId,
+  PrimaryChange,
+  TermRecord,
+} from '@understudy/core/cluster';
 import type { LogicalSlotRisk } from '@understudy/core/failover';
 
 import type { ReadSummary, RouterTraffic } from '@understudy/core/routing';
@@ -20,11 +27,13 @@ export interface StatusDocument {
   readonly verdict: 'healthy' | 'degraded' | 'no-primary';
   /** True if the router and all members are working. The verdict is `healthy` if there is also no alarm. */
   readonly ready: boolean;
-  /** A one-sentence, human-readable summary. */
+  /** A summary for operators, which names any problem first. */
   readonly summary: string;
   /** The election term, which increases with each change of primary. */
   readonly term: number;
   readonly primary: MemberId | null;
+  /** Since when, and why, `primary` has its role. `restartedAtMs` is the last restart of its PostgreSQL since then. */
+  readonly primarySince?: (PrimaryChange & { readonly restartedAtMs: number | null }) | undefined;
   readonly paused: boolean;
   readonly durability: {
     readonly mode: 'quorum' | 'async';
@@ -34,9 +43,13 @@ export interface StatusDocument {
     readonly cohort: readonly MemberId[];
     /** True if a commit that is acknowledged now survives the loss of the primary. */
     readonly protected: boolean;
+    /** Present while commits hang, because too few synchronous standbys are streaming. */
+    readonly blocked?: true | undefined;
   };
   /** Present while the configuration file has settings that are invalid or not in effect. */
   readonly settingsWarning?: string | undefined;
+  /** Present from a major upgrade until it is confirmed or rolled back. `directory` holds the old version's data. */
+  readonly unconfirmedUpgrade?: { readonly to: number; readonly directory: string } | undefined;
   readonly endpoints: { readonly router: string; readonly http: string };
   readonly members: readonly MemberStatus[];
   readonly router: RouterStatus;
@@ -89,7 +102,8 @@ export interface ResourceWarning {
     | 'etcd-fills'
     | 'backup-old'
     | 'replicas-unused'
-    | 'settings-not-applied';
+    | 'settings-not-applied'
+    | 'upgrade-unconfirmed';
   /** Null if the warning does not concern a single member. */
   readonly member: MemberId | null;
   readonly message: string;
@@ -174,6 +188,8 @@ export interface MemberStatus {
   readonly replaying?: string | undefined;
   /** The current activity with its progress, if the member is neither running nor stopped. */
   readonly detail: string | null;
+  /** Why the last attempt to start, rewind or copy the server failed. Absent once the server works. */
+  readonly failure?: string | undefined;
   readonly agentPid: number | null;
 }
 

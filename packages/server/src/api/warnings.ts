@@ -53,7 +53,12 @@ function countSessions({ sessions }: ServerStatistics): number {
  */
 export function findResourceWarnings(
   usage: ClusterResourceUsage,
-  { archive, reads, settingsWarning }: Pick<StatusDocument, 'archive' | 'reads' | 'settingsWarning'>,
+  {
+    archive,
+    reads,
+    settingsWarning,
+    unconfirmedUpgrade: upgrade,
+  }: Pick<StatusDocument, 'archive' | 'reads' | 'settingsWarning' | 'unconfirmedUpgrade'>,
   nowMs: number,
 ): readonly ResourceWarning[] {
   const { disk, members, certificates, etcd } = usage;
@@ -74,7 +79,7 @@ export function findResourceWarnings(
       warn(
         'etcd-node-down',
         null,
-        `The etcd node ${name} does not work: ${trouble}. Without most of them there is no failover.`,
+        `The etcd node ${name} does not work: ${trouble}. Without a majority of the etcd nodes there is no failover.`,
       );
     if (alarms.length > 0 || (databaseBytes ?? 0) > THRESHOLDS.etcdBytes)
       warn(
@@ -92,6 +97,12 @@ export function findResourceWarnings(
     );
   if (reads?.warning !== undefined) warn('replicas-unused', null, reads.warning);
   if (settingsWarning !== undefined) warn('settings-not-applied', null, settingsWarning);
+  if (upgrade !== undefined)
+    warn(
+      'upgrade-unconfirmed',
+      null,
+      `The upgrade to PostgreSQL ${upgrade.to} is not confirmed, so the data of the old version still takes disk space in ${upgrade.directory}. \`understudy upgrade --confirm\` deletes it.`,
+    );
   return warnings;
 }
 

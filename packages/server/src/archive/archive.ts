@@ -79,6 +79,14 @@ const OWNER_FILE = 'archive.json';
 const POSITION_FILE = 'position.json';
 const VERIFICATION_FILE = 'proof.json';
 
+/** The outcome of the test restores so far. */
+export interface TestRestoreRecord {
+  /** When one last succeeded, or null if none has. */
+  readonly atMs: number | null;
+  /** Why the last one failed, if it did. */
+  readonly failure?: string;
+}
+
 /** An archive of WAL and base backups. docs/operating/backups.md describes the layout. */
 export class Archive {
   readonly storage: ArchiveStorage;
@@ -305,14 +313,13 @@ export class Archive {
     return [...new Set(names.map(backupIdFromName))].filter(id => !complete.has(id));
   }
 
-  /** Returns when a test restore last succeeded, or null if none has. */
-  async readLastTestRestoreAtMs(): Promise<number | null> {
+  async readTestRestoreRecord(): Promise<TestRestoreRecord> {
     const content = await this.storage.read(VERIFICATION_FILE);
-    return content === null ? null : readJson<{ readonly atMs: number }>(VERIFICATION_FILE, content).atMs;
+    return content === null ? { atMs: null } : readJson<TestRestoreRecord>(VERIFICATION_FILE, content);
   }
 
-  async recordTestRestore(atMs: number): Promise<void> {
-    await this.storage.replace(VERIFICATION_FILE, toJson({ atMs }));
+  async recordTestRestore(record: TestRestoreRecord): Promise<void> {
+    await this.storage.replace(VERIFICATION_FILE, toJson(record));
   }
 
   /** Stores the cluster state in the same format as a member's local copy. */

@@ -5,7 +5,7 @@
 import { isDeepStrictEqual } from 'node:util';
 import type { ArchivedPosition, ArchiveStatus } from '@understudy/core/archive';
 import { type EventKind, formatLsn, type Lsn, lagBytes, type MemberId } from '@understudy/core/cluster';
-import { ARCHIVE_SLOT } from '@understudy/core/failover';
+import { ARCHIVE_SLOT, formatAlarm } from '@understudy/core/failover';
 import { type Endpoint, withConnection } from '../postgres/client/connection.ts';
 import { superuserLoginWithFallbacks } from '../postgres/client/credentials.ts';
 import { REPLICATION_ROLE } from '../postgres/config/settings.ts';
@@ -229,7 +229,7 @@ export class Archiver {
     this.#emit(
       'archive-gap',
       null,
-      `WAL was removed before it was archived. You cannot go back to moments between ${this.#formatNewestPosition()} and the next base backup.`,
+      `The archive has a gap, because WAL was removed before it was archived. Point-in-time recovery cannot reach the time between ${this.#formatNewestPosition()} and the next base backup.`,
     );
     this.#hasLostWal = true;
     this.#backupScheduler.markDue();
@@ -323,13 +323,10 @@ export class Archiver {
     const alarm = isRefused ? 'archive-refused' : now - sinceMs >= alarmAfterMs ? 'archive-failing' : previousAlarm;
     this.#failure = { why: message, sinceMs, alarm };
     if (alarm && alarm !== previousAlarm) {
-      const walRetentionNote = 'The servers keep their WAL until it is archived, up to max_slot_wal_keep_size';
       this.#emit(
         alarm,
         null,
-        isRefused
-          ? `${message}. No WAL is archived.`
-          : `WAL cannot be archived to ${this.#storage.displayName}: ${message}. ${walRetentionNote}.`,
+        formatAlarm(alarm, { why: isRefused ? message : `${this.#storage.displayName}: ${message}` }),
       );
     }
     this.#sendStatus();

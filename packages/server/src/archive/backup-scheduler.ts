@@ -95,7 +95,7 @@ export class BackupScheduler {
     this.#running = this.#runDueTasks(archive, position, topology)
       .catch((error: Error) => {
         this.#backupError = error.message;
-        this.#reportFailure(`The base backup for the archive failed: ${error.message}.`);
+        this.#reportFailure(`The base backup for the archive failed, and is retried every minute: ${error.message}.`);
       })
       .finally(() => {
         this.#running = null;
@@ -112,7 +112,10 @@ export class BackupScheduler {
   /** Reloads the list of backups and the time of the last test restore. */
   async refresh(archive: Archive): Promise<void> {
     this.#backups = await archive.listBackups();
-    this.#verifiedAtMs = await archive.readLastTestRestoreAtMs();
+    const { atMs, failure } = await archive.readTestRestoreRecord();
+    // A failure that could not be recorded in the archive holds until a later test restore has succeeded.
+    this.#testRestoreError = failure ?? (atMs === this.#verifiedAtMs ? this.#testRestoreError : null);
+    this.#verifiedAtMs = atMs;
   }
 
   async stop(): Promise<void> {
@@ -146,17 +149,25 @@ export class BackupScheduler {
     const { emit, verify } = this.#options;
     try {
       await verify(archive);
-      await archive.recordTestRestore(Date.now());
-      this.#verifiedAtMs = Date.now();
+      const atMs = Date.now();
+      await archive.recordTestRestore({ atMs });
+      this.#verifiedAtMs = atMs;
       this.#testRestoreError = null;
       emit(
         'backup-proven',
         null,
-        'A test restore of the archive succeeded: PostgreSQL replayed all WAL and opened the database.',
+        'A test restore of the archive succeeded: a temporary PostgreSQL replayed all WAL and opened the database.',
       );
     } catch (error) {
-      this.#testRestoreError = formatErrorWithDetail(error as Error);
-      emit('backup-unproven', null, `A test restore of the archive failed: ${this.#testRestoreError}.`);
+      if (this.#stopController.signal.aborted) return;
+      const failure = formatErrorWithDetail(error as Error);
+      this.#testRestoreError = failure;
+      await archive.recordTestRestore({ atMs: this.#verifiedAtMs, failure }).catch(() => undefined);
+      emit(
+        'backup-unproven',
+        null,
+        `A test restore of the archive failed, so a real restore may fail too: ${failure}. It is retried in an hour.`,
+      );
       // A test restore copies all data, so it is not retried every minute.
       this.#nextTestRestoreAtMs = performance.now() + TEST_RESTORE_RETRY_MS;
     }

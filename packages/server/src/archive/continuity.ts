@@ -138,6 +138,6 @@ export async function assertArchiveIsServersPast(
 function divergedError({ storage }: Archive, reason: string): ArchiveError {
   return new ArchiveError(
     'archive-diverged',
-    `The archive ${storage.displayName} is not the past of this cluster: ${reason}`,
+    `The archive ${storage.displayName} holds a different history than this cluster: ${reason}`,
   );
 }

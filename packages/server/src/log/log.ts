@@ -20,7 +20,7 @@ export interface LogSink {
   readonly isTty: boolean;
   readonly write: (text: string) => void;
   /** Formats an event for the `pretty` format, in the same way as `understudy events`. */
-  readonly formatEvent: (event: UnsavedEvent) => string;
+  readonly formatEvent: (event: UnsavedEvent) => string | null;
 }
 
 /**
@@ -49,7 +49,11 @@ export class Logger {
   event(event: UnsavedEvent): void {
     const level = getEventLogLevel(event.kind);
     if (!this.#isEnabled(level)) return;
-    if (!this.#isJson) return this.#sink.write(`${redactSecrets(this.#sink.formatEvent(event))}\n`);
+    if (!this.#isJson) {
+      const line = this.#sink.formatEvent(event);
+      if (line !== null) this.#sink.write(`${redactSecrets(line)}\n`);
+      return;
+    }
     const { atMs, kind, member, term, message, inputs } = event;
     this.#writeJson(atMs, level, { kind, member, term, message, inputs });
   }

@@ -55,7 +55,7 @@ export async function performRequestedUpgrade(context: MajorUpgradeContext): Pro
     const installation = await findOrInstallPostgres({ provider, binDir, postgresMajor: major });
     requireUnchangedCluster();
     begin('hold');
-    report(`The upgrade to PostgreSQL ${major} begins. The router holds statements.`);
+    report(`The upgrade to PostgreSQL ${major} begins. New statements wait in the router.`);
     await drainPrimary(context, request);
     begin('stop');
     await supervisor.suspendServers();

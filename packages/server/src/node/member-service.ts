@@ -87,7 +87,13 @@ export async function superviseMember(
         return info('The cluster was released: PostgreSQL keeps running, and this service exits.');
       info('Stopping…');
       await switchOverIfPrimary(supervisor, name, context);
-      events.append(createUnsavedEvent('cluster-stopping', name, `The service of ${name} is stopped.`));
+      events.append(
+        createUnsavedEvent(
+          'cluster-stopping',
+          name,
+          `Understudy on ${name} was asked to stop, and shuts down its PostgreSQL.`,
+        ),
+      );
     },
   });
   await supervisor.start();

@@ -36,7 +36,7 @@ export class PostgresSettingsReloader {
       })
       .catch((error: Error) => {
         this.problem = `PostgreSQL keeps its previous settings: ${error.message}`;
-        this.#deps.onEvent(createUnsavedEvent('decision', null, this.problem));
+        this.#deps.onEvent(createUnsavedEvent('action-failed', null, this.problem));
       });
     return this.#reloadQueue;
   }
@@ -47,7 +47,7 @@ export class PostgresSettingsReloader {
     await this.#deps.validatePostgresSettings(settings);
     this.#current = settings.postgres;
     for (const member of this.#deps.members()) member.setSettings(settings.postgres);
-    const message = `PostgreSQL gets changed settings: ${names.join(', ')}. \`understudy status\` shows which of them need a restart.`;
+    const message = `Changed PostgreSQL settings from the configuration file are being applied: ${names.join(', ')}. \`understudy status\` shows which of them need a restart.`;
     this.#deps.onEvent(createUnsavedEvent('settings-reloaded', null, message));
   }
 }

@@ -3,10 +3,15 @@
 import type { MemberId, MemberReport } from '@understudy/core/cluster';
 import type { ClusterStartupStep, ProgressEvent, ProgressListener } from '../cluster-dir/progress.ts';
 
+/** Further failures of a member appear only in `understudy status` and `understudy events`. */
+const MAX_SHOWN_FAILURES = 10;
+
 /** Tracks each member's current startup step, and emits an event when a step begins, advances or ends. */
 export class ProgressReporter {
   readonly #listener: ProgressListener;
   readonly #activeSteps = new Map<MemberId, ClusterStartupStep>();
+  /** The failures that were shown for each member since its server last ran. */
+  readonly #shownFailures = new Map<MemberId, Set<string>>();
 
   constructor(listener: ProgressListener) {
     this.#listener = listener;
@@ -20,14 +25,25 @@ export class ProgressReporter {
     const { id, operation, server } = report;
     const previousStep = this.#activeSteps.get(id);
     const activeStep = currentStep(report);
+    if (server.kind === 'primary' || server.kind === 'replica') this.#shownFailures.delete(id);
     if (previousStep && previousStep !== activeStep) {
-      const failed = hasStepFailed(previousStep, report);
-      const message = `${id}: ${failed ? `${RUNNING_TEXT[previousStep]} failed` : DONE_TEXT[previousStep]}`;
-      this.#listener({ kind: 'step', member: id, step: previousStep, state: failed ? 'failed' : 'done', message });
+      const hasFailed = hasStepFailed(previousStep, report);
+      // The agent has yet to read the cause from PostgreSQL's log.
+      if (hasFailed && report.failure === undefined) return;
       this.#activeSteps.delete(id);
+      if (hasFailed) this.#showFailure(report, previousStep);
+      else
+        this.#listener({
+          kind: 'step',
+          member: id,
+          step: previousStep,
+          state: 'done',
+          message: `${id}: ${DONE_TEXT[previousStep]}`,
+        });
     }
     if (!activeStep) return;
-    if (previousStep !== activeStep)
+    // A retry is not announced, so that a failure that repeats is shown once.
+    if (previousStep !== activeStep && !this.#shownFailures.has(id))
       this.#listener({
         kind: 'step',
         member: id,
@@ -52,6 +68,14 @@ export class ProgressReporter {
         message: `${id}: ${RUNNING_TEXT.clone}`,
       });
     }
+  }
+
+  #showFailure({ id, failure }: MemberReport, step: ClusterStartupStep): void {
+    const message = `${id}: ${RUNNING_TEXT[step]} failed, and is retried: ${failure}`;
+    const shown = this.#shownFailures.get(id) ?? new Set();
+    if (shown.has(message) || shown.size >= MAX_SHOWN_FAILURES) return;
+    this.#shownFailures.set(id, shown.add(message));
+    this.#listener({ kind: 'step', member: id, step, state: 'failed', message });
   }
 }
 

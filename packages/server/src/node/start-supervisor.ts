@@ -37,10 +37,10 @@ export async function startSupervisor(
   events.append(
     isNewCluster
       ? createUnsavedEvent('decision', null, 'A new cluster is being created.')
-      : createUnsavedEvent('cluster-resumed', null, 'An existing cluster is starting.'),
+      : createUnsavedEvent('cluster-resumed', null, 'Understudy is starting this existing cluster.'),
   );
   if (recoveryOutcome) {
-    const message = `The cluster starts with data from an archive: ${describeRecoveredData(recoveryOutcome)}.`;
+    const message = `The cluster starts with data restored from an archive: ${describeRecoveredData(recoveryOutcome)}.`;
     events.append(createUnsavedEvent('cluster-restored', null, message));
   }
   let { provider } = cluster;
@@ -99,7 +99,13 @@ export async function startSupervisor(
     apiTls: null,
     progress: options.progress,
     beforeStop: async () => {
-      events.append(createUnsavedEvent('cluster-stopping', null, 'The cluster is stopped.'));
+      events.append(
+        createUnsavedEvent(
+          'cluster-stopping',
+          null,
+          'Understudy was asked to stop, and shuts down the router and all servers.',
+        ),
+      );
       stopping.abort();
       await upgrading;
     },

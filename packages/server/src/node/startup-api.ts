@@ -27,7 +27,7 @@ export async function serveStartupApi({ settings, httpTls, machineTls, etcd }: S
       state: null,
       timeline: null,
       lagBytes: null,
-      message: 'the member is waiting for the store',
+      message: 'the member is waiting for etcd',
     }),
   );
   app.all('*', c => c.json(toErrorResponse(new UnderstudyError('store-unreachable', { why: waitReason })), 503));

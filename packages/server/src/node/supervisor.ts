@@ -29,6 +29,7 @@ import type { PostgresInstallation } from '../provision/binaries.ts';
 import { claimMemberPort } from '../provision/cluster-ports.ts';
 import { restorePaths, setMemberDataAside, swapInMemberData } from '../provision/member-data.ts';
 import { requireValidPostgresSettings } from '../provision/prepare-cluster.ts';
+import { findUnconfirmedUpgrade } from '../provision/upgrade/record.ts';
 import { describeUnappliedSettings } from '../settings/changes.ts';
 import { DEFAULT_CONFIG_FILE } from '../settings/file.ts';
 import type { ReloadCause } from '../settings/reloads.ts';
@@ -212,7 +213,12 @@ export class Supervisor {
       archive: this.#archiver?.status ?? null,
       storeContact: storeContact?.() ?? null,
     });
-    return this.#settingsWarning === null ? status : { ...status, settingsWarning: this.#settingsWarning };
+    const unconfirmedUpgrade = findUnconfirmedUpgrade(paths);
+    return {
+      ...status,
+      ...(this.#settingsWarning !== null && { settingsWarning: this.#settingsWarning }),
+      ...(unconfirmedUpgrade && { unconfirmedUpgrade }),
+    };
   }
 
   /** True once `understudy release` has handed a server on this machine back to the user. */
@@ -446,7 +452,7 @@ export class Supervisor {
   /** Called after the agents have removed the member from the cluster state. */
   #removeMember(id: MemberId): void {
     this.#withMemberStopped(id, directory => rm(directory, { recursive: true, force: true })).catch((error: Error) =>
-      this.#emit(createUnsavedEvent('decision', id, `${id} could not be removed: ${error.message}`)),
+      this.#emit(createUnsavedEvent('action-failed', id, `${id} could not be removed: ${error.message}`)),
     );
   }
 
@@ -473,7 +479,13 @@ export class Supervisor {
       );
     };
     this.#withMemberStopped(id, swap, SWAP_RETRY_MS).catch((error: Error) =>
-      this.#emit(createUnsavedEvent('alarm', id, `${id} cannot swap in the restored data: ${error.message}`)),
+      this.#emit(
+        createUnsavedEvent(
+          'alarm',
+          id,
+          `The restore cannot finish, because ${id} cannot switch to the restored data directory. Cause: ${error.message}. Writes are not possible until it does. What to do: Remove the cause; the switch is retried automatically.`,
+        ),
+      ),
     );
   }
 

@@ -30,7 +30,7 @@ export class ClusterAccessController implements AccessController {
     if (isDryRun) return context.buildResult(`The change is valid. Nothing was changed.${warning}`);
     await context.updateState(
       state => ({ ...state, access: { version: (state.access?.version ?? 0) + 1, text } }),
-      `An operator ${text === null ? 'removed' : 'replaced'} the access rules.`,
+      `An operator ${text === null ? 'removed' : 'replaced'} the access rules (pg_hba.conf) of the cluster.`,
     );
     const version = context.state.access?.version ?? 0;
     const running = () =>

@@ -222,12 +222,12 @@ export class OperationRunner implements ClusterFacade {
       case 'pause':
         await this.#context.updateState(
           state => ({ ...state, paused: state.paused ?? { atMs: Date.now() } }),
-          'An operator paused the cluster.',
+          'An operator paused automatic failover and repairs. Writes and reads continue.',
         );
-        return this.#context.buildResult('The cluster is paused: there are no automatic actions.');
+        return this.#context.buildResult('The cluster is paused: automatic failover and repairs are off.');
       case 'resume':
-        await this.#context.updateState(withoutPause, 'An operator resumed the cluster.');
-        return this.#context.buildResult('Automatic actions are on again.');
+        await this.#context.updateState(withoutPause, 'An operator turned automatic failover and repairs on again.');
+        return this.#context.buildResult('Automatic failover and repairs are on again.');
       case 'add-replica':
         return addReplica(
           this.#context,

@@ -78,11 +78,11 @@ export class PrimaryChanger {
     if (outcome?.kind === 'intent-refused') throw new UnderstudyError('intent-refused', { why: outcome.message });
     await context.waitUntil(
       () => context.status.primary !== null && context.status.verdict !== 'no-primary',
-      'An open primary',
+      'The opening of the new primary for writes',
       timeoutMs,
     );
     const { primary, term } = context.status;
-    const message = `${primary} is the primary of term ${term}.`;
+    const message = `The ${request.kind} is complete: ${primary} is the primary.`;
     return { message: appendFailoverTiming(message, context.state.history, term), member: primary, term };
   }
 

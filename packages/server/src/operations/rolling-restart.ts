@@ -154,7 +154,7 @@ export class RollingRestart {
     const message =
       restarted.length === 0
         ? 'No server needs a restart.'
-        : `Restarted: ${restarted.join(', ')}. ${rule?.primary ?? 'Nobody'} is the primary of term ${rule?.term ?? 0}.`;
+        : `Restarted: ${restarted.join(', ')}. ${rule?.primary ?? 'Nobody'} is the primary.`;
     return { message, member: rule?.primary ?? null, term: rule?.term ?? null };
   }
 }

@@ -56,14 +56,14 @@ export async function promoteStandbyCluster(
       context.check({ ...options, kind: 'promote' }, state);
       return createPromotedClusterState(state, context.reports, Date.now());
     },
-    `An operator promoted the standby cluster. ${details.join(' ')}`,
+    `An operator promoted this standby cluster: it stops replicating from its source, and will accept writes. ${details.join(' ')}`,
   );
   const acceptsWrites = ({ primary, verdict }: StatusDocument): boolean => primary !== null && verdict !== 'no-primary';
-  await context.waitUntil(() => acceptsWrites(context.status), 'An open primary', timeoutMs);
+  await context.waitUntil(() => acceptsWrites(context.status), 'The opening of the new primary for writes', timeoutMs);
   const { primary, term, members } = context.status;
   const timeline = members.find(({ id }) => id === primary)?.timeline ?? context.state.rule?.timeline;
   return {
-    message: [`${primary} is the primary of term ${term}, on timeline ${timeline}.`, ...details].join('\n'),
+    message: [`${primary} is the primary, on timeline ${timeline}.`, ...details].join('\n'),
     member: primary,
     term,
   };
@@ -84,7 +84,7 @@ export async function demoteToStandbyCluster(
       context.check({ kind: 'demote', standbyOf }, state);
       return createDemotedClusterState(state, source, Date.now());
     },
-    `An operator made the cluster a standby of ${formatSourceHosts(source)}.`,
+    `An operator made this cluster a read-only standby of the cluster at ${formatSourceHosts(source)}. It accepts no more writes.`,
   );
   const hasSteppedDown = (): boolean => {
     const serverKinds = new Set([...context.reports.values()].map(({ server }) => server.kind));

@@ -40,6 +40,7 @@ export {
   toServerVersionNum,
 } from './install/provider.ts';
 export { CorruptionScan } from './instance/corruption.ts';
+export { findExitCause, findStartFailureCause } from './instance/failure-cause.ts';
 export type { ServerObservation } from './instance/observe.ts';
 export type { PostmasterExit } from './instance/postmaster.ts';
 export { PostgresServer } from './instance/server.ts';

@@ -78,7 +78,7 @@ async function createCluster(
   try {
     if (!(await compareAndSwap(store, expected, next)))
       throw new UnderstudyError('adoption-failed', {
-        why: 'somebody else has changed the cluster in the store meanwhile',
+        why: 'somebody else has changed the cluster in etcd meanwhile',
       });
   } finally {
     await store.close();
@@ -122,7 +122,7 @@ function describeSteps(
     return [
       'The Understudy roles are created, or their passwords are set.',
       ...files,
-      `The cluster ${settings.cluster} is created in the store with ${name} as its primary, on timeline ${replication.timeline}. Commits wait for no replica yet.`,
+      `The cluster ${settings.cluster} is created in etcd with ${name} as its primary, on timeline ${replication.timeline}. Commits wait for no replica yet.`,
     ];
   return [
     `A slot for ${name} is created on the primary.`,

@@ -44,5 +44,5 @@ export async function openStoreWithRetry(
 
 /** Formats the log message for waiting on the store. */
 export function formatStoreWaitMessage({ etcd }: Pick<ServiceSettings, 'etcd'>, reason: string): string {
-  return `Waiting for the store (${etcd.endpoints.join(', ')}): ${reason}`;
+  return `Waiting for etcd (${etcd.endpoints.join(', ')}): ${reason}`;
 }

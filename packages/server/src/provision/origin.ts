@@ -196,7 +196,11 @@ export async function translateArchiveErrors<T>(path: string, work: () => Promis
     return await work();
   } catch (error) {
     if (error instanceof ArchiveError && error.code === 'archive-gap')
-      throw new UnderstudyError('moment-unreachable', { moment: 'this moment', why: error.message }, { cause: error });
+      throw new UnderstudyError(
+        'moment-unreachable',
+        { moment: 'this recovery target', why: error.message },
+        { cause: error },
+      );
     if (error instanceof ArchiveError && error.code === 'archive-diverged')
       throw new UnderstudyError('archive-refused', { path, why: error.message }, { cause: error });
     if (error instanceof ArchiveError)

@@ -60,8 +60,8 @@ export function describeUnappliedSettings(running: Settings, current: Settings, 
 /** Describes the changes for the operator. Returns null if nothing changed. */
 export function describeSettingsDiff({ reloadable, needRestart }: SettingsDiff): string | null {
   const sentences = [
-    ...(reloadable.length > 0 ? [`The router takes on ${reloadable.join(', ')}.`] : []),
-    ...(needRestart.length > 0 ? [`Only a restart takes on ${needRestart.join(', ')}.`] : []),
+    ...(reloadable.length > 0 ? [`The router applies the change of ${reloadable.join(', ')}.`] : []),
+    ...(needRestart.length > 0 ? [`A restart is needed for ${needRestart.join(', ')}.`] : []),
   ];
   return sentences.length === 0 ? null : sentences.join(' ');
 }

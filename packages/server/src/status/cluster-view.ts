@@ -23,6 +23,8 @@ const monotonicMs = (): number => performance.now();
 export class ClusterView {
   readonly #store: StoreWithCurrentState;
   readonly #unreachableAfterMs: number;
+  readonly #replicaTimeoutMs: number;
+  readonly #managedSinceMs = Date.now();
   readonly #lagTracker = new LagTracker();
   readonly #latestReports = new Map<
     MemberId,
@@ -30,16 +32,22 @@ export class ClusterView {
   >();
   /** When each member's agent found that its data cannot be read. */
   readonly #unreadableAtMs = new Map<MemberId, number>();
+  /** The start times of each member's latest postmaster and of the one before it. */
+  readonly #startTimesMs = new Map<MemberId, readonly [latest: number, previous: number | undefined]>();
   #unusedReplicasWarning: UnusedReplicasWarning | null = null;
 
   constructor(store: StoreWithCurrentState, settings: Settings) {
     this.#store = store;
     this.#unreachableAfterMs = unreachableAfterMs(settings);
+    this.#replicaTimeoutMs = settings.failover.replicaTimeoutMs;
   }
 
   recordReport(report: MemberReport): void {
     const atMs = monotonicMs();
     this.#latestReports.set(report.id, { report, atMs, hasAgentExited: false });
+    const [latestStartMs] = this.#startTimesMs.get(report.id) ?? [];
+    if (report.startedAtMs && report.startedAtMs !== latestStartMs)
+      this.#startTimesMs.set(report.id, [report.startedAtMs, latestStartMs]);
     // The last report from before the alarm may arrive after it.
     if (atMs - (this.#unreadableAtMs.get(report.id) ?? atMs) > this.#unreachableAfterMs)
       this.#unreadableAtMs.delete(report.id);
@@ -60,6 +68,7 @@ export class ClusterView {
 
   removeMember(id: MemberId): void {
     this.#latestReports.delete(id);
+    this.#startTimesMs.delete(id);
     this.#unreadableAtMs.delete(id);
   }
 
@@ -109,6 +118,8 @@ export class ClusterView {
       lagTracker: this.#lagTracker,
       nowMs,
       unreachableAfterMs: this.#unreachableAfterMs,
+      replicaTimeoutMs: this.#replicaTimeoutMs,
+      managedSinceMs: this.#managedSinceMs,
       supervisorPid: process.pid,
     });
   }
@@ -117,7 +128,7 @@ export class ClusterView {
     return new Map(
       [...this.#latestReports].map(([id, { report, atMs, hasAgentExited }]) => [
         id,
-        { report, ageMs: nowMs - atMs, hasAgentExited },
+        { report, ageMs: nowMs - atMs, hasAgentExited, previousStartedAtMs: this.#startTimesMs.get(id)?.[1] },
       ]),
     );
   }

@@ -3,6 +3,7 @@
 // "leader" is the member of the standby cluster that connects to the source.
 
 import {
+  formatBytes,
   formatSourceAddress,
   formatSourceHosts,
   type Lsn,
@@ -111,7 +112,7 @@ export function formatStandbySummary(
     upstreamAddress === null
       ? 'does not stream'
       : `streams from ${upstreamAddress}${streamsFromRole === null ? '' : `, a ${streamsFromRole} there`}`;
-  const lag = bytesBehind === null ? '' : `, ${bytesBehind} bytes behind`;
+  const lag = bytesBehind === null ? '' : `, with a replication lag of ${formatBytes(bytesBehind)}`;
   const unhealthy = members.filter(
     member => member.id !== leader && !(isRunningReplica(member) && member.detail === null),
   );

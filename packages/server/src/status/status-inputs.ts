@@ -18,6 +18,8 @@ export interface ReportWithAge {
   readonly ageMs: number;
   /** True if the agent has exited since it sent the report. */
   readonly hasAgentExited: boolean;
+  /** The start time of the member's previous postmaster, if this process has seen one. */
+  readonly previousStartedAtMs?: number | undefined;
 }
 
 /** Everything that the status document is computed from. */
@@ -34,6 +36,10 @@ export interface StatusInputs {
   readonly nowMs: number;
   /** A member without a report for this long is shown as unreachable. */
   readonly unreachableAfterMs: number;
+  /** How long the primary waits for a missing synchronous standby before it commits without it. */
+  readonly replicaTimeoutMs: number;
+  /** When this process began to manage the cluster, by the wall clock. */
+  readonly managedSinceMs: number;
   readonly supervisorPid: number;
   readonly dataDirectory: string;
   /** Null if there is no archive, or the archiver has not reported yet. */
@@ -60,4 +66,12 @@ export function getVisibleCommitsLsn(server: ServerReport | undefined): Lsn | nu
   if (server?.kind === 'primary') return server.flushLsn;
   if (server?.kind !== 'replica') return null;
   return server.replayLsn === null ? null : maxLsn(server.replayLsn, 0n);
+}
+
+/**
+ * Returns true if the member that builds this status has lost contact with etcd. In that case its information about the
+ * other members is stale, and it cannot take part in an election.
+ */
+export function hasLostStoreContact({ storeContact, unreachableAfterMs: limitMs }: StatusInputs): boolean {
+  return storeContact !== null && storeContact.sinceContactMs > limitMs;
 }

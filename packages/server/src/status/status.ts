@@ -5,9 +5,9 @@
 // election term and its cohort (the synchronous standbys).
 
 import {
-  type ClusterState,
-  formatDuration,
+  findLastPrimaryChange,
   formatLsn,
+  formatReplicaApplicationName,
   type Lsn,
   lagBytes,
   type MemberId,
@@ -20,9 +20,11 @@ import {
   type Settings,
 } from '@understudy/core/cluster';
 import {
-  ALARMS,
   type AlarmCode,
+  type AlarmDetails,
   assessLogicalSlots,
+  formatAlarm,
+  formatAlarmProblem,
   getSimulatedLagMs,
   isDelayingReplay,
   shouldBeSyncStandby,
@@ -30,42 +32,53 @@ import {
 } from '@understudy/core/failover';
 import { summarizeReads } from '@understudy/core/routing';
 import type { MemberStatus, ReplicationLagByStage, ReplicationStageLag, StatusDocument } from '../api/types.ts';
+import { buildStandbyStatus, computeStandbyHealth, latestSourceClusterPosition } from './standby-status.ts';
 import {
-  buildStandbyStatus,
-  computeStandbyHealth,
-  formatStandbySummary,
-  latestSourceClusterPosition,
-} from './standby-status.ts';
-import { computeReplicationLagMs, getVisibleCommitsLsn, type StatusInputs } from './status-inputs.ts';
+  computeReplicationLagMs,
+  getVisibleCommitsLsn,
+  hasLostStoreContact,
+  type StatusInputs,
+} from './status-inputs.ts';
+import { formatSummary, type SummaryFacts } from './summary.ts';
 
 export function buildStatusDocument(inputs: StatusInputs): StatusDocument {
   const { state, topology } = inputs;
   const primaryId = topology.primary.kind === 'absent' ? null : topology.primary.server.id;
   const members = Object.values(state.members).map(spec => buildMemberStatus(inputs, spec, primaryId));
   const hasSyncReplication = (state.rule?.acks ?? 0) > 0;
-  const verdict = computeClusterHealth(inputs, members);
-  const alarms = [
-    ...storeAlarms(inputs),
-    ...archiveAlarms(inputs),
+  const unhealthyMembers = members.filter(member => !isMemberHealthy(inputs, member));
+  const areWritesBlocked = lacksSynchronousStandbys(inputs, members);
+  const facts = { members, unhealthyMembers, areWritesBlocked };
+  const verdict = computeClusterHealth(inputs, facts);
+  const otherAlarms = [
     ...routerAlarms(inputs),
     ...members.flatMap(member => [...unreadableDataAlarms(inputs, member), ...memberAlarms(inputs, member.id)]),
   ];
+  const alarms = [...storeAlarms(inputs), ...archiveAlarms(inputs), ...otherAlarms];
   const { outages = [] } = inputs.router;
   const ready = verdict === 'healthy' && outages.length === 0;
+  // The summary names these alarms only if nothing else in it explains why the cluster is degraded.
+  const alarmProblems = ready
+    ? otherAlarms.map(({ code, member, details }) => formatAlarmProblem(code, { ...details, member }))
+    : [];
+  const otherProblems = [...outages, ...describeArchiveAlarm(inputs), ...alarmProblems];
+  const summary = formatSummary(inputs, facts);
   return {
     schema: 1,
     cluster: state.name,
     verdict: verdict === 'healthy' && (!ready || alarms.length > 0) ? 'degraded' : verdict,
     ready,
-    summary: `${[formatSummary(inputs, verdict, members), ...outages].join(' ')}${formatArchiveAlarm(inputs)}${formatMemberAlarms(inputs, ready)}`,
+    summary: (verdict === 'healthy' ? [...otherProblems, summary] : [summary, ...otherProblems]).join(' '),
     term: state.rule?.term ?? 0,
     primary: primaryId,
+    ...buildPrimarySince(inputs, primaryId),
     paused: state.paused !== null,
     durability: {
       mode: state.durability.mode,
       acks: state.rule?.acks ?? 0,
       cohort: state.rule?.cohort ?? [],
       protected: hasSyncReplication,
+      ...(areWritesBlocked ? { blocked: true as const } : {}),
     },
     endpoints: inputs.endpoints,
     members,
@@ -73,7 +86,11 @@ export function buildStatusDocument(inputs: StatusInputs): StatusDocument {
     ...(state.standby ? { standby: buildStandbyStatus(inputs, state.standby) } : {}),
     ...(inputs.archive ? { archive: inputs.archive } : {}),
     ...buildLogicalSlotStatus(inputs),
-    alarms,
+    alarms: alarms.map(({ member, code, details }) => ({
+      member,
+      code,
+      message: formatAlarm(code, { ...details, member }),
+    })),
     supervisorPid: inputs.supervisorPid,
     dataDirectory: inputs.dataDirectory,
   };
@@ -102,67 +119,93 @@ function buildLogicalSlotStatus({ state, reports }: StatusInputs): Pick<StatusDo
   return logicalSlots.length === 0 ? {} : { logicalSlots };
 }
 
-function unreadableDataAlarms(inputs: StatusInputs, { id, state }: MemberStatus): StatusDocument['alarms'] {
-  const code: AlarmCode = 'data-unreadable';
-  return state === 'unreachable' && inputs.unreadableMembers?.includes(id)
-    ? [{ member: id, code, message: describeAlarm(code).replace('MEMBER', id) }]
-    : [];
+function buildPrimarySince(
+  { state, reports, managedSinceMs }: StatusInputs,
+  primaryId: MemberId | null,
+): Pick<StatusDocument, 'primarySince'> {
+  const change = findLastPrimaryChange(state);
+  if (change === null || change.to !== primaryId) return {};
+  const { report, previousStartedAtMs = 0 } = reports.get(change.to) ?? {};
+  const startedAtMs = report?.startedAtMs ?? null;
+  // A first primary is recorded before its server starts, so one later start is not a restart.
+  const hasRunBefore = change.kind !== 'setup' || previousStartedAtMs > change.atMs || change.atMs < managedSinceMs;
+  const isRestarted = startedAtMs !== null && startedAtMs > change.atMs && hasRunBefore;
+  return { primarySince: { ...change, restartedAtMs: isRestarted ? startedAtMs : null } };
 }
 
-function memberAlarms({ reports }: StatusInputs, member: MemberId): StatusDocument['alarms'] {
-  const { alarms = [], findings = [] } = reports.get(member)?.report ?? {};
+interface Alarm {
+  readonly member: MemberId;
+  readonly code: string;
+  readonly details?: AlarmDetails | undefined;
+}
+
+function unreadableDataAlarms(inputs: StatusInputs, { id, state }: MemberStatus): readonly Alarm[] {
+  const code: AlarmCode = 'data-unreadable';
+  return state === 'unreachable' && inputs.unreadableMembers?.includes(id) ? [{ member: id, code }] : [];
+}
+
+function memberAlarms({ reports }: StatusInputs, member: MemberId): readonly Alarm[] {
+  const { alarms = [], alarmDetails, findings = [] } = reports.get(member)?.report ?? {};
   return [
-    ...alarms.map(code => ({ member, code, message: describeAlarm(code) })),
-    ...findings.map(({ code, words }) => ({ member, code, message: `${words}: ${describeAlarm(code)}` })),
+    ...alarms.map(code => ({ member, code, details: alarmDetails?.[code] })),
+    ...findings.map(({ code, words }) => ({ member, code, details: { why: words } })),
   ];
 }
 
-/**
- * Returns true if the member that builds this status has lost contact with etcd. In that case its information about the
- * other members is stale, and it cannot take part in an election.
- */
-function hasLostStoreContact({ storeContact, unreachableAfterMs: limitMs }: StatusInputs): boolean {
-  return storeContact !== null && storeContact.sinceContactMs > limitMs;
-}
-
-function storeAlarms(inputs: StatusInputs): StatusDocument['alarms'] {
+function storeAlarms(inputs: StatusInputs): readonly Alarm[] {
   const code: AlarmCode = 'store-unheard';
-  return inputs.storeContact && hasLostStoreContact(inputs)
-    ? [{ member: inputs.storeContact.member, code, message: describeAlarm(code) }]
-    : [];
+  return inputs.storeContact && hasLostStoreContact(inputs) ? [{ member: inputs.storeContact.member, code }] : [];
 }
 
-function archiveAlarms({ archive, state }: StatusInputs): StatusDocument['alarms'] {
+function archiveAlarms({ archive, state }: StatusInputs): readonly Alarm[] {
   const member = state.rule?.primary;
-  return archive?.alarm && member ? [{ member, code: archive.alarm, message: describeAlarm(archive.alarm) }] : [];
+  return archive?.alarm && member ? [{ member, code: archive.alarm, details: { why: archive.why } }] : [];
 }
 
-function routerAlarms({ router, state }: StatusInputs): StatusDocument['alarms'] {
+function routerAlarms({ router, state }: StatusInputs): readonly Alarm[] {
   const [member, code] = [state.rule?.primary, 'catalog-unreadable' satisfies AlarmCode];
-  return router.traffic?.unreadableCatalogs && member ? [{ member, code, message: describeAlarm(code) }] : [];
+  return router.traffic?.unreadableCatalogs && member ? [{ member, code }] : [];
 }
 
-function formatArchiveAlarm({ archive }: StatusInputs): string {
-  if (!archive?.alarm) return '';
-  return ` ${archive.state === 'failing' ? 'WAL IS NOT ARCHIVED' : 'A RESTORE MAY FAIL'}: ${archive.why}.`;
+function describeArchiveAlarm({ archive }: StatusInputs): readonly string[] {
+  if (!archive?.alarm) return [];
+  return [`${archive.state === 'failing' ? 'WAL IS NOT ARCHIVED' : 'A RESTORE MAY FAIL'}: ${archive.why}.`];
 }
 
-/** Names the members' alarms if the rest of the summary gives no reason why the cluster is degraded. */
-function formatMemberAlarms(inputs: StatusInputs, ready: boolean): string {
-  const alarms = ready
-    ? [...routerAlarms(inputs), ...Object.keys(inputs.state.members).flatMap(id => memberAlarms(inputs, id))]
-    : [];
-  return alarms.length === 0 ? '' : ` Alarms: ${alarms.map(({ member, code }) => `${code} on ${member}`).join(', ')}.`;
-}
-
-function computeClusterHealth(inputs: StatusInputs, members: readonly MemberStatus[]): StatusDocument['verdict'] {
+function computeClusterHealth(
+  inputs: StatusInputs,
+  { members, unhealthyMembers, areWritesBlocked }: SummaryFacts,
+): StatusDocument['verdict'] {
   const { state, topology } = inputs;
   if (state.standby) return computeStandbyHealth(inputs, members);
   if (topology.primary.kind !== 'open' && topology.primary.kind !== 'draining') return 'no-primary';
   const wantsSyncReplication = state.durability.mode === 'quorum' && members.length > 1;
-  if (hasLostStoreContact(inputs)) return 'degraded';
-  const allMembersHealthy = members.every(member => isMemberHealthy(inputs, member));
-  return allMembersHealthy && (!wantsSyncReplication || (state.rule?.acks ?? 0) > 0) ? 'healthy' : 'degraded';
+  if (hasLostStoreContact(inputs) || areWritesBlocked || unhealthyMembers.length > 0) return 'degraded';
+  return !wantsSyncReplication || (state.rule?.acks ?? 0) > 0 ? 'healthy' : 'degraded';
+}
+
+/** A standby whose agent is silent counts as gone once it has left the primary's WAL unflushed for this long. */
+const MAX_FLUSH_LAG_MS = 1000;
+
+/** Returns true if commits hang, because fewer synchronous standbys are streaming than each commit waits for. */
+function lacksSynchronousStandbys(inputs: StatusInputs, members: readonly MemberStatus[]): boolean {
+  const { rule } = inputs.state;
+  const primary = findPrimaryServerReport(inputs);
+  if (!rule || !primary || inputs.topology.primary.kind !== 'open' || hasLostStoreContact(inputs)) return false;
+  const canAcknowledge = ({ id, state }: MemberStatus): boolean => {
+    const name = formatReplicaApplicationName(id, rule.term);
+    const sender = primary.senders.find(({ applicationName }) => applicationName === name);
+    const server = inputs.reports.get(id)?.report.server;
+    // PostgreSQL goes on streaming without its agent.
+    if (state === 'unreachable')
+      return (
+        sender?.flushLsn != null && computeReplicationLagMs(inputs, rule.primary, sender.flushLsn) < MAX_FLUSH_LAG_MS
+      );
+    // The two ends of a stream report at different times, so the word of either is enough.
+    if (server?.kind === 'replica') return sender !== undefined || server.receiver?.streaming === true;
+    return server?.kind === 'starting' && sender !== undefined;
+  };
+  return members.filter(member => member.inCohort && canAcknowledge(member)).length < rule.acks;
 }
 
 /**
@@ -181,42 +224,6 @@ function isMemberHealthy({ state, reports }: StatusInputs, member: MemberStatus)
     server?.kind === 'replica' &&
     (server.receiver?.streaming === true || (server.followsAs !== null && isDelayingReplay(spec, server)))
   );
-}
-
-function formatSummary(
-  inputs: StatusInputs,
-  verdict: StatusDocument['verdict'],
-  members: readonly MemberStatus[],
-): string {
-  const { state, topology } = inputs;
-  const pausedText = state.paused ? ' Paused: there are no automatic actions.' : '';
-  if (state.standby) return `${formatStandbySummary(inputs, state.standby, members)}${pausedText}`;
-  if (topology.primary.kind === 'absent') return `No primary: ${topology.primary.reason}.${pausedText}`;
-  const primary = topology.primary.server.id;
-  if (inputs.storeContact && hasLostStoreContact(inputs)) {
-    const durationText = Number.isFinite(inputs.storeContact.sinceContactMs)
-      ? ` for ${formatDuration(Math.floor(inputs.storeContact.sinceContactMs / 1000) * 1000)}`
-      : '';
-    return `${inputs.storeContact.member} has heard nothing from etcd${durationText}. Before that, ${primary} was the primary of term ${topology.term}. This member does not know whether it still is. Without etcd there is no failover.${pausedText}`;
-  }
-  if (topology.primary.kind === 'unconfirmed')
-    return `No primary: ${primary} was elected in term ${topology.term} and is waiting for its replicas.${pausedText}`;
-  const replicas = members.filter(member => member.role === 'replica' && member.state === 'running').length;
-  const headline = `${primary} is the primary of term ${topology.term} with ${replicas} replica${replicas === 1 ? '' : 's'}`;
-  if (verdict === 'healthy') return `${headline}; ${describeDurability(state)}.${pausedText}`;
-  const problems = members
-    .filter(member => !isMemberHealthy(inputs, member))
-    .map(member => `${member.id} is ${member.detail ?? member.state}`);
-  return `${headline}; ${[...problems, describeDurability(state)].join('; ')}.${pausedText}`;
-}
-
-function describeDurability(state: ClusterState): string {
-  const acks = state.rule?.acks ?? 0;
-  if (acks > 0) return `every commit is on ${acks + 1} servers before it is acknowledged`;
-  if (Object.keys(state.members).length === 1) return 'WRITES ARE NOT PROTECTED: there is no replica, and no failover';
-  return state.durability.mode === 'async'
-    ? 'commits are acknowledged before replicas have them (async)'
-    : 'WRITES ARE NOT PROTECTED: commits do not wait for a replica';
 }
 
 function buildMemberStatus(inputs: StatusInputs, spec: MemberSpec, primaryId: MemberId | null): MemberStatus {
@@ -258,6 +265,7 @@ function buildMemberStatus(inputs: StatusInputs, spec: MemberSpec, primaryId: Me
       : isUnreachable
         ? 'not responding'
         : describeMemberActivity(latest.report, spec),
+    ...(isUnreachable || latest.report.failure === undefined ? {} : { failure: latest.report.failure }),
     agentPid: inputs.agentPids.get(spec.id) ?? null,
   };
 }
@@ -379,6 +387,7 @@ function describeMemberActivity(report: MemberReport, spec: MemberSpec): string 
     return operation.bytesTotal ? `cloning, ${done} of ${formatMegabytes(operation.bytesTotal)}` : `cloning, ${done}`;
   }
   if (report.diskFullForMs !== undefined) return 'out of disk space';
+  if (operation?.kind === 'initdb') return 'running initdb';
   if (operation && !(operation.kind === 'starting' && server.kind === 'starting')) return operation.kind;
   switch (server.kind) {
     case 'unresponsive':
@@ -387,13 +396,15 @@ function describeMemberActivity(report: MemberReport, spec: MemberSpec): string 
       return server.fault === 'disk-full' ? 'out of disk space' : 'unable to write to its disk';
     case 'replica':
       if (server.lacks) return `about to restart: ${server.lacks.join(', ')}`;
-      if (server.replayPaused) return 'replay is paused by an operator';
+      if (server.replayPaused) return 'not replaying WAL, because an operator has paused replay';
       if (server.receiver?.streaming) return null;
-      if (server.followsAs === null) return 'not following any server';
+      if (server.followsAs === null) return 'not streaming from any server';
       return isDelayingReplay(spec, server) ? null : 'not streaming';
     case 'starting':
       if (server.closed) return 'closed until a transaction with more than 64 savepoints ends on the primary';
       return server.replaying === undefined ? server.kind : `starting, replaying WAL file ${server.replaying}`;
+    case 'absent':
+      return 'without a data directory';
     default:
       return server.kind === 'primary' ? null : server.kind;
   }
@@ -406,10 +417,4 @@ function formatMegabytes(bytes: number): string {
 /** Returns how long a member may go without reporting before it is shown as unreachable. */
 export function unreachableAfterMs({ failover }: Settings): number {
   return Math.max(2000, failover.leaseMs * 2);
-}
-
-/** Returns an alarm's explanation and remedy. */
-function describeAlarm(code: string): string {
-  const text = ALARMS[code as AlarmCode];
-  return text ? `${text.sentence} ${text.remedy}` : code;
 }

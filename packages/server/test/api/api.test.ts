@@ -171,7 +171,7 @@ describe('operations', () => {
     expect(await readError(await post('/replicas/n1', '', TOKEN, 'DELETE'))).toEqual({
       status: 409,
       code: 'remove-primary',
-      message: 'n1 is the primary.',
+      message: 'n1 cannot be removed, because it is the primary.',
       action: 'Switch over first: `understudy switchover`.',
       details: { id: 'n1' },
     });
@@ -551,7 +551,7 @@ describe('restarts and moves', () => {
       allowed: false,
       refusal: { code: 'no-other-machine' },
     });
-    expect((await plan('kind=add-replica')).steps.join(' ')).toMatch(/follows n1, and its acknowledgement counts/);
+    expect((await plan('kind=add-replica')).steps.join(' ')).toMatch(/follows n1, and becomes a synchronous standby/);
     expect((await plan('kind=add-replica&applyDelayMs=3600000&follows=n2')).steps.join(' ')).toMatch(
       /data of n2 is copied [^]* follows n2, and applies each change 1 h later\. No commit waits for it/,
     );

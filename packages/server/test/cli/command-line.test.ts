@@ -213,16 +213,16 @@ describe('with a remote cluster', () => {
   it('plans an operation without running it', async () => {
     const before = cluster.requests.length;
     const plan = await withToken('switchover', '--dry-run');
-    expect([plan.code, plan.out]).toEqual([0, expect.stringMatching(/^1\. The router holds/)]);
+    expect([plan.code, plan.out]).toEqual([0, expect.stringMatching(/^1\. New statements wait/)]);
     const refused = await withToken('replica', 'remove', 'n1', '--dry-run');
-    expect([refused.code, refused.err]).toEqual([6, expect.stringContaining('n1 is the primary.')]);
+    expect([refused.code, refused.err]).toEqual([6, expect.stringContaining('because it is the primary.')]);
     expect(cluster.requests.length).toBe(before);
   });
 
   it.each([
     [['replica', 'add'], /^1\. A new member is created/],
     [['replica', 'remove', 'n3'], /^1\. n3 gets no more reads/],
-    [['failover'], /^1\. n1 is fenced/],
+    [['failover'], /^1\. PostgreSQL on n1 is killed/],
     [['pause'], /^1\. Clients and replication are not affected/],
     [['resume'], /^1\. Nothing: the cluster is not paused\./],
     [['backup', 'create'], /^1\. All data of n1 \(127\.0\.0\.1:5432\) is copied/],
@@ -261,13 +261,39 @@ describe('with a remote cluster', () => {
   it('shows events, as lines and as JSON', async () => {
     cluster.emit('cluster-created');
     cluster.emit('primary-elected', 'n2 leads.');
-    const lines = (await withToken('events', '--limit', '1')).out;
-    expect(lines).toMatch(/^\d\d:\d\d:\d\d\.\d{3} {2}n1 {2}t1 +primary-elected +n2 leads\.\n$/);
+    const lines = (await withToken('events', '--limit', '1', '--verbose')).out;
+    expect(lines).toMatch(/^2023-11-1\d\n\d\d:\d\d:\d\d\.\d{3} {2}n1 {2}t1 +primary-elected +n2 leads\.\n$/);
     const json = (await withToken('events', '--json')).out.trimEnd().split('\n');
     expect(json.map(line => (JSON.parse(line) as { kind: string }).kind)).toEqual([
       'cluster-created',
       'primary-elected',
     ]);
+  });
+
+  it('shows internal steps and repeats only with --verbose, and counts lines for --limit', async () => {
+    cluster.emit('server-exited', 'the cause');
+    for (const kind of ['promised', 'start-failed', 'start-failed', 'start-failed'] as const) cluster.emit(kind);
+    expect((await withToken('events', '--limit', '2')).out).toMatch(
+      /the cause\n.*start-failed \(3 times, last at .*\)\n$/,
+    );
+    expect((await withToken('events', '--limit', '4', '--verbose')).out).toMatch(/promised\n(.*start-failed\n){3}$/);
+  });
+
+  it('shows warnings in `status --watch`, such as an unconfirmed upgrade', async () => {
+    cluster.document = status({ unconfirmedUpgrade: { to: 18, directory: '/data/upgrade' } });
+    const terminal = new RecordedTerminal();
+    const interrupt = new AbortController();
+    const context = { terminal, env: {}, cwd: directory, confirm: null, prompt: null };
+    const watching = runCommandLine(['status', '--watch', '--url', url], {
+      ...context,
+      trapInterrupts: () => interrupt.signal,
+    });
+    await expect
+      .poll(() => terminal.outText, { timeout: 10_000 })
+      .toMatch(/warning The upgrade to PostgreSQL 18 is not confirmed/)
+      .finally(() => interrupt.abort());
+    await watching;
+    cluster.document = status();
   });
 
   it('explains only the text of a statement if no router answers, and says so', async () => {

@@ -9,8 +9,17 @@ const plain = pc.createColors(false);
 const troubled = status({
   verdict: 'degraded',
   summary:
-    'n1 is the primary of term 12 with 1 replica; n3 is cloning, 512.0 MB of 4096.0 MB; every commit is on 2 servers before it is acknowledged.',
+    'n3 is cloning, 512.0 MB of 4096.0 MB. n1 is the primary, with 1 replica; every commit is on 2 servers before it is acknowledged.',
   term: 12,
+  primarySince: {
+    kind: 'failover',
+    from: 'n3',
+    to: 'n1',
+    atMs: 0,
+    cause: 'PostgreSQL on the primary n3 hung for 1.5 s',
+    isLossless: true,
+    restartedAtMs: 60_000,
+  },
   durability: { mode: 'quorum', acks: 1, cohort: ['n2'], protected: true },
   members: [
     member('n1', {
@@ -44,14 +53,15 @@ const troubled = status({
     {
       member: 'n3',
       code: 'clone-fails',
-      message: 'The copy of the primary has failed five times. Look at the log of n3 and free some space, then resume.',
+      message:
+        'The copy of the primary to n3 has failed five times. Look at the log of n3 and free some space, then resume.',
     },
   ],
 });
 
 const headless = status({
   verdict: 'no-primary',
-  summary: 'No primary: an election for term 2 is under way.',
+  summary: 'No primary: a failover is in progress. Writes are not possible.',
   primary: null,
   durability: { mode: 'quorum', acks: 0, cohort: [], protected: false },
   members: [

@@ -56,18 +56,29 @@ test('a clone reports its progress and is followed by the start', () => {
 });
 
 test('a failed clone is reported as failed', () => {
-  expect(progressLines({ server: absent, operation: cloning(5, 20) }, { server: absent }).at(-1)).toBe(
-    'failed clone: n2: copying the primary failed',
-  );
+  expect(
+    progressLines({ server: absent, operation: cloning(5, 20) }, { server: absent, failure: 'no space' }).at(-1),
+  ).toBe('failed clone: n2: copying the primary failed, and is retried: no space');
 });
 
 test('a failed initdb or start is reported as failed', () => {
-  expect(progressLines({ server: absent, operation: { kind: 'initdb' } }, { server: absent }).at(-1)).toMatch(
-    /^failed initdb/,
-  );
-  expect(progressLines({ server: stopped, operation: { kind: 'starting' } }, { server: stopped }).at(-1)).toMatch(
-    /^failed start/,
-  );
+  expect(
+    progressLines({ server: absent, operation: { kind: 'initdb' } }, { server: absent, failure: 'no space' }).at(-1),
+  ).toMatch(/^failed initdb/);
+  expect(
+    progressLines({ server: stopped, operation: { kind: 'starting' } }, { server: stopped, failure: 'FATAL: a' }).at(
+      -1,
+    ),
+  ).toMatch(/^failed start/);
+});
+
+test('a start that keeps failing is reported once for each cause', () => {
+  const attempt = (failure: string) => [{ server: starting }, { server: stopped }, { server: stopped, failure }];
+  expect(progressLines(...attempt('FATAL: a'), ...attempt('FATAL: a'), ...attempt('FATAL: b'))).toEqual([
+    'begin start: n2: starting PostgreSQL',
+    'failed start: n2: starting PostgreSQL failed, and is retried: FATAL: a',
+    'failed start: n2: starting PostgreSQL failed, and is retried: FATAL: b',
+  ]);
 });
 
 test('members are tracked separately', () => {

@@ -135,7 +135,7 @@ test('a switchover to a nofailover member is refused', async () => {
 
 test('a switchover to a member that is 20 MB behind is refused', async () => {
   const cluster = { state: threeMembers(), reports: healthyReports({ n1: primary({ flushLsn: 1000n + FAR_AHEAD }) }) };
-  const refusal = `intent-refused: Switchover refused: n2 is ${FAR_AHEAD} bytes behind.`;
+  const refusal = 'intent-refused: Switchover refused: the replication lag of n2 is 20 MB.';
   expect(await compare(cluster, switchoverTo('n2'))).toMatchObject({ dryRun: refusal, real: refusal });
 });
 

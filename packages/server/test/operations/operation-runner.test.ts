@@ -80,7 +80,7 @@ describe('a change of the primary', () => {
       'Elected.',
       0,
     );
-    expect(await pending).toEqual({ message: 'n2 is the primary of term 8.', member: 'n2', term: 8 });
+    expect(await pending).toEqual({ message: 'The switchover is complete: n2 is the primary.', member: 'n2', term: 8 });
   });
 
   test('fails if it is refused, even when the event arrives after the state change', async () => {

@@ -23,12 +23,12 @@ describe('changed settings', () => {
         {},
         { proxy: { poolSize: 9 }, consistency: 'session', routing: { denyFunctions: ['f'] }, tls: { mode: 'require' } },
       ),
-    ).toBe('The router takes on consistency, routing.denyFunctions, tls.mode, proxy.poolSize.');
+    ).toBe('The router applies the change of consistency, routing.denyFunctions, tls.mode, proxy.poolSize.');
   });
 
   it('need a restart otherwise, as does the number of workers', () => {
     expect(describeDiff({}, { port: 6000, proxy: { workers: 2, lanes: 'off' }, failover: { leaseMs: 9999 } })).toBe(
-      'The router takes on proxy.lanes. Only a restart takes on port, proxy.workers, failover.leaseMs.',
+      'The router applies the change of proxy.lanes. A restart is needed for port, proxy.workers, failover.leaseMs.',
     );
   });
 });

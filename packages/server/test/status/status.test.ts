@@ -59,6 +59,8 @@ interface Scenario {
   /** The time since n2, which builds the status, last had contact with the store. */
   readonly silentMs?: number;
   readonly router?: RouterStatus;
+  readonly managedSinceMs?: number;
+  readonly previousStartedAtMs?: number;
 }
 
 /** Returns the status of a healthy three-member cluster, with the given overrides. */
@@ -70,6 +72,8 @@ function statusOf({
   agentsEnded = [],
   lag = new LagTracker(),
   silentMs = 0,
+  managedSinceMs = 0,
+  previousStartedAtMs,
   router = { clients: 1, reads: {}, writes: 2, held: 0, pid: 5 },
 }: Scenario = {}) {
   const state: ClusterState = { ...threeMembers(), systemId: '42', rule: RULE, ...change };
@@ -87,7 +91,7 @@ function statusOf({
     reports: new Map(
       [...latest].map(([id, report]) => [
         id,
-        { report, ageMs: ages[id] ?? 10, hasAgentExited: agentsEnded.includes(id) },
+        { report, ageMs: ages[id] ?? 10, hasAgentExited: agentsEnded.includes(id), previousStartedAtMs },
       ]),
     ),
     agentPids: new Map([['n1', 77]]),
@@ -96,6 +100,8 @@ function statusOf({
     lagTracker: lag,
     nowMs: 10_000,
     unreachableAfterMs: 2000,
+    replicaTimeoutMs: 5000,
+    managedSinceMs,
     supervisorPid: 1,
     dataDirectory: '/data',
     archive: null,
@@ -112,7 +118,7 @@ describe('a healthy cluster', () => {
       schema: 1,
       cluster: 'main',
       verdict: 'healthy',
-      summary: 'n1 is the primary of term 1 with 2 replicas; every commit is on 2 servers before it is acknowledged.',
+      summary: 'n1 is the primary, with 2 replicas; every commit is on 2 servers before it is acknowledged.',
       term: 1,
       primary: 'n1',
       paused: false,
@@ -124,7 +130,7 @@ describe('a healthy cluster', () => {
   test('is degraded while the router is down, with the reason in the summary', () => {
     expect(statusOf({ router: STARTING_ROUTER_STATUS })).toMatchObject({
       verdict: 'degraded',
-      summary: expect.stringMatching(/acknowledged\. The router is not listening yet/),
+      summary: expect.stringMatching(/^The router is not listening yet/),
     });
   });
 
@@ -133,7 +139,7 @@ describe('a healthy cluster', () => {
     const traffic = { unreadableCatalogs: 1 } as NonNullable<typeof router.traffic>;
     expect(statusOf({ router: { ...router, traffic } })).toMatchObject({
       verdict: 'degraded',
-      summary: expect.stringContaining('Alarms: catalog-unreadable on n1.'),
+      summary: expect.stringContaining('cannot read the system catalogs'),
     });
   });
 
@@ -147,7 +153,7 @@ describe('a healthy cluster', () => {
     report('b', ['The router does not respond.']);
     expect(statusOf({ router: routers.status })).toMatchObject({
       verdict: 'degraded',
-      summary: expect.stringMatching(/acknowledged\. On b: The router does not respond\.$/),
+      summary: expect.stringMatching(/^On b: The router does not respond\./),
     });
     report('b');
     expect(statusOf({ router: routers.status }).verdict).toBe('healthy');
@@ -182,7 +188,7 @@ describe('a healthy cluster', () => {
   test('stays healthy when paused, and reports the pause', () => {
     const status = statusOf({ state: { paused: { atMs: 1 } } });
     expect([status.verdict, status.paused]).toEqual(['healthy', true]);
-    expect(status.summary).toMatch(/Paused: there are no automatic actions\.$/);
+    expect(status.summary).toMatch(/Paused: automatic failover and repairs are off\.$/);
   });
 
   test('stays healthy while a switchover drains', () => {
@@ -227,7 +233,11 @@ describe('a degraded cluster', () => {
       { servers: { n2: { kind: 'stopped', cleanShutdown: true, timeline: 1, checkpointLsn: 0n, crashed: false } } },
       'n2 is stopped',
     ],
-    ['a replica does not count', { state: { rule: { ...RULE, cohort: ['n2'] } } }, 'n3 is running'],
+    [
+      'a replica does not count',
+      { state: { rule: { ...RULE, cohort: ['n2'] } } },
+      'n3 is not a synchronous standby yet',
+    ],
     [
       'the disk of a replica is full',
       { servers: { n2: { kind: 'failing', forMs: 1, was: 'replica', fault: 'disk-full' } } },
@@ -252,12 +262,16 @@ describe('no primary', () => {
   const proposal = { term: 2, by: 'n2', trigger: 'primary-lost', atMs: 0, noticedMs: 0 } as const;
 
   test.each<[string, Scenario, string]>([
-    ['before the cluster is created', { state: { rule: null } }, 'No primary: the cluster is being created.'],
-    ['in an election', { state: { proposal } }, 'No primary: an election for term 2 is under way.'],
+    [
+      'before the cluster is created',
+      { state: { rule: null } },
+      'No primary: the cluster is being created. Writes are not possible.',
+    ],
+    ['in an election', { state: { proposal } }, 'No primary: a failover is in progress. Writes are not possible.'],
     [
       'when it has stopped',
       { servers: { n1: { kind: 'starting', sinceMs: 1 } } },
-      'No primary: n1, elected for term 1, is not open yet (starting).',
+      'No primary: PostgreSQL on n1 is starting. Writes are not possible.',
     ],
   ])('%s', (_what, scenario, summary) => {
     expect(statusOf(scenario)).toMatchObject({ verdict: 'no-primary', primary: null, summary });
@@ -266,7 +280,9 @@ describe('no primary', () => {
   test('while the elected primary is still waiting for its replicas', () => {
     const status = statusOf({ reports: { n1: { openTerm: null } } });
     expect(status.verdict).toBe('no-primary');
-    expect(status.summary).toBe('No primary: n1 was elected in term 1 and is waiting for its replicas.');
+    expect(status.summary).toBe(
+      'No primary: n1 is waiting for a synchronous standby to catch up, and accepts writes after that.',
+    );
   });
 });
 
@@ -279,7 +295,7 @@ describe('a member', () => {
       'starting',
       'closed until a transaction with more than 64 savepoints ends on the primary',
     ],
-    [{ kind: 'absent' }, {}, 'stopped', 'absent'],
+    [{ kind: 'absent' }, {}, 'stopped', 'without a data directory'],
     [{ kind: 'unresponsive', forMs: 1234, was: 'replica' }, {}, 'failed', 'not answering for 1.2 s'],
     [{ kind: 'failing', forMs: 1, was: 'replica', fault: 'fsync' }, {}, 'failed', 'unable to write to its disk'],
     [
@@ -289,8 +305,8 @@ describe('a member', () => {
       'cloning, 0.0 MB',
     ],
     [{ kind: 'absent' }, { operation: { kind: 'rewinding' } }, 'rewinding', 'rewinding'],
-    [{ kind: 'absent' }, { operation: { kind: 'initdb' } }, 'starting', 'initdb'],
-    [replica('n2', { receiver: null, followsAs: null }), {}, 'running', 'not following any server'],
+    [{ kind: 'absent' }, { operation: { kind: 'initdb' } }, 'starting', 'running initdb'],
+    [replica('n2', { receiver: null, followsAs: null }), {}, 'running', 'not streaming from any server'],
     [replica('n2', { receiver: null }), {}, 'running', 'not streaming'],
     [replica('n2'), {}, 'running', null],
   ])('with %o and %o', (server, report, state, detail) => {
@@ -360,7 +376,7 @@ test("a streaming replica has per-stage lag from the primary's view, and paused 
       replayed: null,
     },
     replayPaused: true,
-    detail: 'replay is paused by an operator',
+    detail: 'not replaying WAL, because an operator has paused replay',
   });
   expect(memberOf({ servers, lag }, 'n3')).not.toHaveProperty('lagStages');
   expect(memberOf({ servers, lag }, 'n1')).not.toHaveProperty('lagStages');
@@ -371,14 +387,16 @@ test('a cluster whose members all work is ready but degraded while one of them h
   expect(statusOf({ reports: { n1: { findings } } })).toMatchObject({
     verdict: 'degraded',
     ready: true,
-    summary: expect.stringContaining('Alarms: vacuum-held-back on n1.'),
+    summary: expect.stringContaining('Something on n1 keeps VACUUM from removing dead rows.'),
   });
 });
 
 test('alarms have messages, and removed members have no alarms', () => {
   const { n3: _gone, ...members } = threeMembers().members;
   const reports = { n2: { alarms: ['x'] }, n3: { alarms: ['y'] } };
-  expect(statusOf({ state: { members }, reports }).alarms).toEqual([{ member: 'n2', code: 'x', message: 'x' }]);
+  expect(statusOf({ state: { members }, reports }).alarms).toEqual([
+    { member: 'n2', code: 'x', message: 'A newer Understudy on n2 reports the alarm x.' },
+  ]);
 });
 
 describe('a delayed replica', () => {
@@ -425,12 +443,68 @@ test('a member without contact to etcd reports that, and makes no claim about du
   const ages = { n1: 12_345, n2: 12_345, n3: 12_345 };
   const disconnected = statusOf({ silentMs: 12_345, ages });
   expect(disconnected.verdict).toBe('degraded');
-  expect(disconnected.summary).toMatch(
-    /^n2 has heard nothing from etcd for 12 s\. Before that, n1 was the primary of term 1\./,
-  );
+  expect(disconnected.summary).toMatch(/^n2 has heard nothing from etcd for 12 s\. Before that, n1 was the primary\./);
   expect(disconnected.summary).not.toMatch(/every commit/);
   expect(disconnected.alarms).toEqual([
     { member: 'n2', code: 'store-unheard', message: expect.stringContaining('etcd') },
   ]);
   expect(statusOf({ silentMs: 1999 })).toMatchObject({ verdict: 'healthy', alarms: [] });
 });
+
+describe('blocked writes', () => {
+  const stopped = { kind: 'stopped', cleanShutdown: true, timeline: 1, checkpointLsn: 0n, crashed: false } as const;
+  const hung = { kind: 'unresponsive', forMs: 900, was: 'replica' } as const;
+  const idle = replica('n2', { receiver: null });
+  const senders = ['n2', 'n3'].map(id => {
+    const lsn = 0x3000060n;
+    return {
+      applicationName: `${id}_t1`,
+      state: 'streaming',
+      sentLsn: lsn,
+      writeLsn: lsn,
+      flushLsn: lsn,
+      replayLsn: lsn,
+    };
+  }) as unknown as PrimaryServerReport['senders'];
+
+  test.each<[string, boolean, Scenario]>([
+    ['both standbys are stopped', true, { servers: { n2: stopped, n3: stopped } }],
+    ['both hang with open connections', true, { servers: { n1: primary({ senders }), n2: hung, n3: hung } }],
+    ['both run, but do not stream', true, { servers: { n2: idle, n3: idle } }],
+    ['both machines are gone', true, { ages: { n2: 5000, n3: 5000 } }],
+    ['one of two required is stopped', true, { state: { rule: { ...RULE, acks: 2 } }, servers: { n2: stopped } }],
+    ['one is left', false, { servers: { n2: stopped } }],
+    ['only their agents are gone', false, { servers: { n1: primary({ senders }) }, agentsEnded: ['n2', 'n3'] }],
+  ])('%s: %s', (_name, isBlocked, scenario) => {
+    const { verdict, durability, summary } = statusOf(scenario);
+    expect([verdict, durability.blocked ?? false]).toEqual(['degraded', isBlocked]);
+    expect([summary.includes('WRITES ARE BLOCKED'), summary.includes('every commit is on')]).toEqual([
+      isBlocked,
+      !isBlocked,
+    ]);
+  });
+});
+
+test('the summary gives the cause of a failed start', () => {
+  const stopped = { kind: 'stopped', cleanShutdown: true, timeline: 1, checkpointLsn: 0n, crashed: false } as const;
+  const { summary } = statusOf({ servers: { n2: stopped }, reports: { n2: { failure: 'FATAL: no' } } });
+  expect(summary).toMatch(/^n2 is stopped\..* Last error on n2: FATAL: no\.$/);
+});
+
+test.each([
+  ['bootstrap', 101, 0, null],
+  ['bootstrap', 300, 200, 300],
+  ['bootstrap', 50, 200, null],
+  ['primary-exited', 50, 0, null],
+  ['primary-exited', 300, 0, 300],
+] as const)(
+  'a primary since 100 by %s, started at %i and managed since %i, was restarted at %s',
+  (trigger, startedAtMs, managedSinceMs, restartedAtMs) => {
+    const times = { detectMs: null, raisedAtMs: 100, electedAtMs: 100, promotedAtMs: 100, establishedAtMs: 100 };
+    const history = [{ term: 1, primary: 'n1', timeline: 1, trigger, reason: '', lostBytes: 0, ...times }];
+    const { primarySince } = statusOf({ state: { history }, reports: { n1: { startedAtMs } }, managedSinceMs });
+    expect(primarySince).toMatchObject({ to: 'n1', atMs: 100, restartedAtMs });
+    const afterCrash = { state: { history }, reports: { n1: { startedAtMs: 500 } }, previousStartedAtMs: 101 };
+    expect(statusOf(afterCrash).primarySince?.restartedAtMs).toBe(500);
+  },
+);

@@ -30,7 +30,7 @@ export function status(change: Partial<StatusDocument> = {}): StatusDocument {
     schema: 1,
     cluster: 'main',
     verdict: 'healthy',
-    summary: 'n1 is the primary of term 1 with 2 replicas; every commit is on 2 servers before it is acknowledged.',
+    summary: 'n1 is the primary, with 2 replicas; every commit is on 2 servers before it is acknowledged.',
     term: 1,
     primary: 'n1',
     paused: false,

@@ -33,7 +33,7 @@ export function planAddReplica(
       'A new member is created on this machine, with its own name, directory and port.',
       `All data of ${upstream} is copied while it keeps working, and every file is checked. The copy needs the same amount of disk space.`,
       ...(delay === '' && follows === null
-        ? [`It follows ${upstream}, and its acknowledgement counts as soon as it has caught up.`]
+        ? [`It follows ${upstream}, and becomes a synchronous standby as soon as it has caught up.`]
         : [`It follows ${upstream}${delay}. No commit waits for it.`]),
       delay === ''
         ? 'The router sends it reads, only a few at first.'
@@ -56,7 +56,7 @@ export function planRemoveReplica(inputs: OperationInputs, id: MemberId): Operat
   return {
     member: id,
     steps: [
-      `${id} gets no more reads, and its acknowledgement no longer counts. Then it is stopped, and its data is deleted.`,
+      `${id} gets no more reads, and is no longer a synchronous standby. Then it is stopped, and its data is deleted.`,
       ...describeWritesWithout(inputs, id),
     ],
   };
@@ -121,7 +121,7 @@ export function planMove(inputs: OperationInputs, { from, to }: MemberMoveReques
     member: to,
     switchoverTo: isPrimary ? to : undefined,
     steps: [
-      `The command waits until ${to} has joined, has a copy of all data, and its acknowledgement counts.`,
+      `The command waits until ${to} has joined, has a copy of all data, and is a synchronous standby.`,
       ...(isPrimary ? [`${to} becomes the primary; ${from} follows it.`] : []),
       `${from} is stopped, its data is deleted, and its service ends.`,
       ...(downstream.length > 0 ? [`${downstream.join(', ')} streams from ${to} instead of ${from}.`] : []),

@@ -2,7 +2,7 @@
 
 import { type ClusterState, type MemberId, type QuorumRule, UnderstudyError } from '../../cluster/index.ts';
 import type { LiveMemberReports } from '../model/view.ts';
-import { getActivePrimary, getHighestTerm, isElectionInProgress } from '../model/view-queries.ts';
+import { getActivePrimary } from '../model/view-queries.ts';
 import { checkFailover, checkSwitchover } from '../operations/primary-change.ts';
 import {
   buildRollingRestartView,
@@ -36,10 +36,10 @@ export function planSwitchover({ state, reports }: OperationInputs, to: MemberId
     member: target,
     switchoverTo: target,
     steps: [
-      'The router holds new statements. Open transactions may be rolled back.',
+      'New statements wait in the router. Open transactions may be rolled back.',
       `${rule.primary} shuts down cleanly. ${target} receives all its WAL.`,
-      `${target} is promoted in term ${rule.term + 1}. The other members follow it.`,
-      `The router sends the held statements to ${target}. ${rule.primary} returns as a replica.`,
+      `${target} is promoted. The other replicas stream from it.`,
+      `The router sends the waiting statements to ${target}. ${rule.primary} returns as a replica.`,
     ],
   };
 }
@@ -54,19 +54,18 @@ export function planFailover(
   if (check.kind === 'refused') throw new UnderstudyError('intent-refused', { why: check.reason });
   if (check.kind === 'would-lose-data')
     throw new UnderstudyError('would-lose-data', {
-      why: 'too few replicas that acknowledge commits are running',
+      why: 'too few synchronous standbys are running',
       missing: check.missing.join(', '),
     });
   const { candidates, isLossless } = check;
   const member = candidates.length === 1 ? candidates[0]! : isLossless ? null : request.to;
   const preference = request.to === null ? '' : ` (${request.to}, unless it is behind)`;
   const winner = member ?? `Of ${candidates.join(', ')}, the one with the newest data${preference}`;
-  const term = getHighestTerm(state) + (isElectionInProgress(state) ? 0 : 1);
   return {
     member,
     steps: [
-      `${rule.primary} is fenced: its PostgreSQL is killed, and its open transactions are rolled back.`,
-      `${winner} is promoted in term ${term}. ${isLossless ? 'No acknowledged write is lost.' : 'Writes that only the old primary has are LOST.'}`,
+      `PostgreSQL on ${rule.primary} is killed, and its open transactions are rolled back.`,
+      `${winner} is promoted. ${isLossless ? 'No acknowledged write is lost.' : 'Writes that only the old primary has are LOST.'}`,
       'Unlogged and temporary tables lose their rows.',
     ],
   };

@@ -78,7 +78,7 @@ export function requireDemotable(state: ClusterState, standbyOf: string): Source
 function findDemotionBlocker(state: ClusterState, source: SourceConnectionSpec): string | null {
   if (state.standby) return `it is already a standby of ${formatSourceHosts(state.standby.source)}`;
   if (state.rule === null || !state.rule.established || state.systemId === null)
-    return 'its primary is not established';
+    return 'it has no primary that accepts writes';
   if (state.intent !== null) return `a ${state.intent.kind} is in progress`;
   const memberListedAsSource = Object.values(state.members).find(member =>
     source.hosts.some(({ host, port }) => host === member.host && port === member.port),

@@ -49,7 +49,10 @@ export function bootstrapCluster(view: AgentView, nowMs: number): readonly Agent
       noticedMs: 0,
     } as const;
     return [
-      createStateChangeDecision({ ...state, proposal }, `The cluster is new: ${view.self} will be its first primary.`),
+      createStateChangeDecision(
+        { ...state, proposal },
+        `The cluster has no primary yet. ${view.self} is being set up as the first one.`,
+      ),
     ];
   }
   const { server } = report;
@@ -60,14 +63,10 @@ export function bootstrapCluster(view: AgentView, nowMs: number): readonly Agent
   if (server.kind !== 'stopped' || report.systemId === null) return [];
   const nextState = createFirstState(view, report.systemId, server.timeline);
   return [
-    createStateChangeDecision(
-      nextState,
-      `${view.self} leads term ${nextState.rule?.term}: it has the cluster's data.`,
-      {
-        systemId: report.systemId,
-        timeline: server.timeline,
-      },
-    ),
+    createStateChangeDecision(nextState, `${view.self} is the first primary of the cluster.`, {
+      systemId: report.systemId,
+      timeline: server.timeline,
+    }),
   ];
 }
 
@@ -93,6 +92,7 @@ function createFirstState(view: AgentView, systemId: string, timeline: number): 
     timeline,
     trigger: 'bootstrap',
     reason: 'The first member of the cluster.',
+    cause: state.creation === undefined ? 'the cluster was restored from a backup' : 'the cluster was created',
     detectMs: null,
     raisedAtMs: state.proposal?.atMs ?? wallMs,
     electedAtMs: wallMs,

@@ -33,6 +33,7 @@ import {
   lagBytes,
   MAX_TERM_RECORDS,
 } from '../../cluster/index.ts';
+import { describeElectionResult } from '../../cluster/wording/protocol-steps.ts';
 import type { AgentDecision } from '../model/action.ts';
 import { createAlarmDecision } from '../model/alarms.ts';
 import type { AgentView } from '../model/view.ts';
@@ -74,7 +75,7 @@ function prepareVote(view: AgentView, rule: QuorumRule, nowMs: number): readonly
   const term = getHighestTerm(view.state);
   if (server?.kind === 'replica' && (server.followsAs !== null || server.receiver !== null))
     return [
-      createDecision({ kind: 'isolate' }, `Election for term ${term}: stop receiving WAL from the old primary.`, {
+      createDecision({ kind: 'isolate' }, 'The primary is changing: stop receiving WAL from the old one.', {
         term,
       }),
     ];
@@ -82,7 +83,7 @@ function prepareVote(view: AgentView, rule: QuorumRule, nowMs: number): readonly
     return [
       createDecision(
         { kind: 'fence' },
-        `Election for term ${term}: this replica accepts no connections, so restart it to stop streaming.`,
+        'This replica accepts no connections, so only a restart stops it from streaming from the old primary.',
         {
           term,
         },
@@ -101,7 +102,7 @@ function prepareVote(view: AgentView, rule: QuorumRule, nowMs: number): readonly
   return [
     createDecision(
       { kind: 'start-isolated' },
-      `Election for term ${term}: start as an isolated replica to see where its WAL ends.`,
+      'The primary is changing: start as a replica without an upstream to see where its WAL ends.',
       { term },
     ),
   ];
@@ -123,9 +124,9 @@ function concludeElection(view: AgentView, rule: QuorumRule, nowMs: number): rea
   }
   if (elapsedMs < view.config.electionTimeoutMs) return [];
   if (outcome.kind === 'unelectable')
-    return [createAlarmDecision('only-nofailover-holds-data', { member: outcome.id, term })];
+    return [createAlarmDecision('only-nofailover-holds-data', { holder: outcome.id, term })];
   const missing = Object.keys(view.state.members).filter(id => !votes.some(vote => vote.id === id));
-  const inputs = { term, missing: missing.join(', ') };
+  const inputs = { term, primary: rule.primary, missing: missing.join(', ') };
   // Suggest accepting data loss only if a missing member seems to be gone for good. A member that is merely slow or
   // still starting may yet vote with the newest commits.
   if (!missing.some(id => isMemberLost(view, id))) return [createAlarmDecision('election-waits', inputs)];
@@ -197,6 +198,7 @@ type ElectionOutcome =
       readonly kind: 'winner';
       readonly winner: ElectionVote;
       readonly lostBytes: number;
+      readonly isLossless: boolean;
       readonly justification: string;
     }
   | { readonly kind: 'unelectable'; readonly id: MemberId }
@@ -236,6 +238,7 @@ function chooseWinner(
         kind: 'winner',
         winner,
         lostBytes: 0,
+        isLossless: true,
         justification: `enough members answered (${voteSet.map(vote => vote.id).join(', ')})`,
       };
   }
@@ -297,6 +300,7 @@ function chooseWinnerWithDataLoss(
       kind: 'winner',
       winner,
       lostBytes,
+      isLossless: false,
       justification: `the operator accepted the loss of ${knownLossBytes === null ? 'an unknown number of' : lostBytes} bytes`,
     };
   if (knownLossBytes === null || knownLossBytes > view.state.durability.maxLossBytes) return null;
@@ -304,6 +308,7 @@ function chooseWinnerWithDataLoss(
     kind: 'winner',
     winner,
     lostBytes,
+    isLossless: false,
     justification: `asynchronous durability allows the loss of ${lostBytes} bytes`,
   };
 }
@@ -343,8 +348,8 @@ function createWinnerDecision(
   const { state } = view;
   const { winner, lostBytes, justification } = outcome;
   const nextRule = buildNextRule(view, rule, winner, votes);
-  const reason = `${winner.id} is elected for term ${nextRule.term}: it has the newest WAL of the candidates, and ${justification}.`;
-  return createStateChangeDecision(buildElectedState(state, nextRule, reason, lostBytes, view.wallMs), reason, {
+  const reason = describeElectionResult(winner.id, nextRule.term, justification);
+  return createStateChangeDecision(buildElectedState(state, nextRule, reason, outcome, view.wallMs), reason, {
     term: nextRule.term,
     primary: winner.id,
     timeline: nextRule.timeline,
@@ -408,7 +413,7 @@ function buildElectedState(
   state: ClusterState,
   rule: QuorumRule,
   reason: string,
-  lostBytes: number,
+  { lostBytes, isLossless }: Extract<ElectionOutcome, { kind: 'winner' }>,
   wallMs: number,
 ): ClusterState {
   const { proposal } = state;
@@ -418,6 +423,8 @@ function buildElectedState(
     timeline: rule.timeline,
     trigger: proposal?.trigger ?? 'operator',
     reason,
+    cause: proposal?.cause,
+    isLossless,
     detectMs: proposal?.noticedMs ?? null,
     raisedAtMs: proposal?.atMs ?? wallMs,
     electedAtMs: wallMs,

@@ -7,7 +7,9 @@
 // The `rule` in the cluster state names the current primary, and `rule.acks` is the number of replicas that must
 // acknowledge each commit.
 
+import { formatMeasuredDuration } from '../../cluster/duration.ts';
 import type { QuorumRule } from '../../cluster/index.ts';
+import { describePromise } from '../../cluster/wording/protocol-steps.ts';
 import type { AgentDecision } from '../model/action.ts';
 import type { AgentView } from '../model/view.ts';
 import { createDecision, getHighestTerm, getLocalMemberReport } from '../model/view-queries.ts';
@@ -21,14 +23,10 @@ export function decideSplitBrainSafeguards(view: AgentView, nowMs: number): read
   const decisions: AgentDecision[] = [];
   if (highestTerm > view.local.promisedTerm)
     decisions.push(
-      createDecision(
-        { kind: 'promise', term: highestTerm },
-        `Term ${highestTerm} was proposed: promise to reject WAL from older terms.`,
-        {
-          promisedTerm: view.local.promisedTerm,
-          askedTerm: highestTerm,
-        },
-      ),
+      createDecision({ kind: 'promise', term: highestTerm }, describePromise(highestTerm), {
+        promisedTerm: view.local.promisedTerm,
+        askedTerm: highestTerm,
+      }),
     );
   const reason = findFenceReason(view, nowMs);
   if (reason !== null)
@@ -55,7 +53,7 @@ function findFenceReason(view: AgentView, nowMs: number): string | null {
       return rule.primary === view.self ? findExpiredLeaseFenceReason(view, rule, nowMs) : null;
     case 'primary':
       if (rule.primary === view.self && server.timeline !== rule.timeline)
-        return `This server writes timeline ${server.timeline}, but term ${rule.term} was given timeline ${rule.timeline}.`;
+        return `It was writing timeline ${server.timeline}, but the primary must be on timeline ${rule.timeline}.`;
       return findStalePrimaryFenceReason(view, rule) ?? findExpiredLeaseFenceReason(view, rule, nowMs);
     case 'unresponsive':
       if (server.was === 'replica') return findHungReplicaFenceReason(view, rule, server.forMs);
@@ -78,7 +76,7 @@ function findHungReplicaFenceReason(view: AgentView, rule: QuorumRule, unrespons
   const { hangTimeoutMs, replicaTimeoutMs } = view.config;
   const timeoutMs = getHighestTerm(view.state) > rule.term ? hangTimeoutMs : Math.max(hangTimeoutMs, replicaTimeoutMs);
   return unresponsiveForMs >= timeoutMs
-    ? `This replica has not answered for ${Math.round(unresponsiveForMs)} ms.`
+    ? `This replica did not answer for ${formatMeasuredDuration(unresponsiveForMs)}, and is restarted.`
     : null;
 }
 
@@ -88,10 +86,10 @@ function findHungReplicaFenceReason(view: AgentView, rule: QuorumRule, unrespons
  */
 function findStalePrimaryFenceReason(view: AgentView, rule: QuorumRule): string | null {
   const highestTerm = Math.max(getHighestTerm(view.state), view.local.promisedTerm);
-  if (highestTerm > rule.term) return `Term ${highestTerm} was proposed: the primary of term ${rule.term} steps down.`;
+  if (highestTerm > rule.term) return 'It is being replaced as the primary, and must accept no more writes.';
   return rule.primary === view.self
     ? null
-    : `Member ${rule.primary} leads term ${rule.term}: this primary belongs to an older term.`;
+    : `It was still running as a primary, although ${rule.primary} is the primary now.`;
 }
 
 /**
@@ -101,7 +99,7 @@ function findStalePrimaryFenceReason(view: AgentView, rule: QuorumRule): string 
 function findExpiredLeaseFenceReason(view: AgentView, rule: QuorumRule, nowMs: number): string | null {
   return isPrimaryLeaseValid(view, rule, nowMs)
     ? null
-    : `The lease expired, and no replica acknowledges the commits of this primary (acks 0).`;
+    : 'This primary has no synchronous standby and lost contact with the rest of the cluster, which may promote another server. Two primaries must never accept writes.';
 }
 
 /**

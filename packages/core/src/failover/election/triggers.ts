@@ -6,8 +6,10 @@
 // acknowledged by `rule.acks` members of the cohort. A term is established once `rule.acks` members have caught up with
 // the newly promoted primary.
 
+import { formatMeasuredDuration } from '../../cluster/duration.ts';
 import type { ElectionTrigger, QuorumRule } from '../../cluster/index.ts';
 import { parseReplicaApplicationName } from '../../cluster/index.ts';
+import { classifyTrigger } from '../../cluster/wording/primary-change.ts';
 import type { AgentDecision } from '../model/action.ts';
 import { createAlarmDecision } from '../model/alarms.ts';
 import type { AgentView } from '../model/view.ts';
@@ -34,16 +36,17 @@ import { isPrimaryUnreachable } from './unreachable-primary.ts';
 
 /**
  * Returns the decision to propose the next term, which starts an election. `noticedMs` is how long the failure has been
- * observed, and is for display only.
+ * observed, and `cause` is a clause that says why the primary must change. Both are for display only.
  */
 export function decideToStartElection(
   view: AgentView,
   trigger: ElectionTrigger,
   noticedMs: number,
-  reason: string,
+  cause: string,
 ): AgentDecision {
   const term = getHighestTerm(view.state) + 1;
-  const proposal = { term, by: view.self, trigger, atMs: view.wallMs, noticedMs: Math.round(noticedMs) };
+  const proposal = { term, by: view.self, trigger, atMs: view.wallMs, noticedMs: Math.round(noticedMs), cause };
+  const reason = `A ${classifyTrigger(trigger)} has started, because ${cause}. Writes wait until it is complete.`;
   return createStateChangeDecision({ ...view.state, proposal }, reason, {
     term,
     trigger,
@@ -60,7 +63,7 @@ interface PrimaryFailure {
    * an additional delay (see `hasStaggerDelayElapsed`).
    */
   readonly actionableAtMs: number;
-  readonly reason: string;
+  readonly cause: string;
 }
 
 /**
@@ -79,7 +82,7 @@ export function decideElectionIfPrimaryFailed(
     (failure.trigger === 'primary-lost' && canReplacePrimaryWithDataLoss(view, rule, nowMs))
   ) {
     if (!hasStaggerDelayElapsed(view, failure.actionableAtMs, nowMs)) return [];
-    return [decideToStartElection(view, failure.trigger, failure.noticedMs, failure.reason)];
+    return [decideToStartElection(view, failure.trigger, failure.noticedMs, failure.cause)];
   }
   if (failure.trigger !== 'primary-lost') return [];
   const inputs = { primary: rule.primary, silentMs: Math.round(failure.noticedMs) };
@@ -94,10 +97,10 @@ function detectPrimaryFailure(view: AgentView, rule: QuorumRule, nowMs: number):
     rule.acks === 0 ? msSinceLastReport(view, rule.primary) : msSinceTwoWayStoreContact(view, rule.primary);
   const leaseWithMarginMs = config.leaseMs + (rule.acks === 0 ? getLeaseClockDriftMarginMs(view) : 0);
   if (isPrimaryUnreachable(view, rule, nowMs) && canReplacePrimary(view, rule, nowMs)) {
-    const reason = `The primary ${rule.primary} has been silent for ${Math.round(primarySilentMs)} ms, and no replica can connect to it.`;
+    const cause = `the primary ${rule.primary} did not respond for ${formatMeasuredDuration(primarySilentMs)}, and no replica could connect to it`;
     // Act at once. Members normally take turns to start an election, but the unreachable primary still counts as live,
     // so the replicas would waste time waiting for its turn to pass.
-    return { trigger: 'primary-lost', noticedMs: primarySilentMs, actionableAtMs: Number.NEGATIVE_INFINITY, reason };
+    return { trigger: 'primary-lost', noticedMs: primarySilentMs, actionableAtMs: Number.NEGATIVE_INFINITY, cause };
   }
   if (primarySilentMs > leaseWithMarginMs) {
     const vetoingReplica = findVetoingReplica(view, rule, nowMs);
@@ -106,7 +109,7 @@ function detectPrimaryFailure(view: AgentView, rule: QuorumRule, nowMs: number):
       trigger: 'primary-lost',
       noticedMs: primarySilentMs,
       actionableAtMs: view.storeSyncedAtMs - primarySilentMs + leaseWithMarginMs,
-      reason: `The primary ${rule.primary} has been silent for ${Math.round(primarySilentMs)} ms, and no replica streams from it.`,
+      cause: `the primary ${rule.primary} did not respond for ${formatMeasuredDuration(primarySilentMs)}, and no replica received WAL from it`,
     };
   }
   if (!isMemberLive(view, rule.primary, nowMs)) return null;
@@ -121,7 +124,7 @@ function detectPrimaryFailure(view: AgentView, rule: QuorumRule, nowMs: number):
     trigger: rule.established ? 'primary-unresponsive' : 'election-stalled',
     noticedMs: nowMs - actionableAtMs + config.electionTimeoutMs,
     actionableAtMs,
-    reason: `The primary ${rule.primary} has not led term ${rule.term} for ${Math.round(nowMs - actionableAtMs + config.electionTimeoutMs)} ms.`,
+    cause: `PostgreSQL on ${rule.primary} did not work as the primary for ${formatMeasuredDuration(nowMs - actionableAtMs + config.electionTimeoutMs)}`,
   };
 }
 
@@ -134,7 +137,7 @@ function detectPartitionFailure(view: AgentView, rule: QuorumRule, nowMs: number
     trigger: 'primary-unheard',
     noticedMs: silentMs,
     actionableAtMs: nowMs - silentMs + view.config.streamVetoMs,
-    reason: `${cutOffReplicas.join(', ')} lost the primary ${rule.primary} ${Math.round(silentMs)} ms ago but can reach each other: no replica is left to acknowledge its commits.`,
+    cause: `the network cut the primary ${rule.primary} off from its synchronous standbys (${cutOffReplicas.join(', ')}) for ${formatMeasuredDuration(silentMs)}, so that it could not commit`,
   };
 }
 
@@ -200,6 +203,6 @@ export function decideElectionIfPromotionStalled(
     view,
     'election-stalled',
     waitedMs,
-    `Term ${rule.term} was not established for ${Math.round(waitedMs)} ms.`,
+    `no synchronous standby caught up with the newly promoted ${rule.primary} within ${formatMeasuredDuration(waitedMs)}`,
   );
 }

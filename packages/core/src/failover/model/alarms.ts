@@ -1,12 +1,18 @@
 // The catalog of alarms: conditions that Understudy cannot resolve by itself, or that an operator should know about.
+// The texts are for a reader who knows PostgreSQL, but not Understudy.
 
 import type { AgentDecision } from './action.ts';
 import { createDecision } from './view-queries.ts';
 
-/** The text of an alarm: the problem, and what the operator should do about it. */
+/** The text of an alarm. Each part may have the placeholders of `PLACEHOLDER_DEFAULTS`. */
 export interface AlarmText {
-  readonly sentence: string;
+  /** One sentence that says what has happened. */
+  readonly problem: string;
+  /** The consequences for writes and reads. */
+  readonly effect: string;
   readonly remedy: string;
+  /** The sentence for the end of the alarm. It must hold however the condition ended. */
+  readonly cleared: string;
 }
 
 export type AlarmCode =
@@ -56,200 +62,351 @@ export type ServerProblemAlarmCode =
   | 'slot-handover-impossible'
   | 'subscription-unprotected';
 
-/** The text of every alarm. An alarm stays active for as long as `decideNextActions` keeps returning it. */
-export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
-  'foreign-data': {
-    sentence: 'The data directory belongs to another cluster (its system identifier differs), so it is not touched.',
-    remedy:
-      'First check which of the two has the data that you need. If the primary has it, give this member an empty data directory, and it gets a copy. If this directory has it, keep it, stop the applications, and build a cluster around it with `understudy adopt`.',
-  },
-  'several-data-directories': {
-    sentence: 'The cluster is new, but more than one member already has data.',
-    remedy: 'Keep the data directory of the member that should become the primary, and move the others away.',
-  },
-  'creation-waits': {
-    sentence: 'The cluster is not created until all its members have reported, because a missing member may have data.',
-    remedy:
-      'Start the other members. If the cluster existed before and etcd has lost it, run `understudy machine recover` on a machine that has data.',
-  },
-  'initial-data-missing': {
-    sentence:
-      'The cluster is to start with existing data, but no member that reports has it. No empty database is created instead.',
-    remedy:
-      'Start the member that has the data, or put its data directory back. Otherwise restore or copy the data again.',
-  },
-  'primary-away': {
-    sentence: 'The primary does not respond, and no other member is known to have every acknowledged commit.',
-    remedy: 'If its machine is down, start it. The cluster continues when the primary is back.',
-  },
-  'election-waits': {
-    sentence: 'An election is waiting for members that may have the newest commits.',
-    remedy: 'No action is needed: the election continues when they answer.',
-  },
-  'needs-accept-data-loss': {
-    sentence: 'The primary is gone, and no other member is known to have every acknowledged commit.',
-    remedy: 'Bring the primary back, or run `understudy failover --accept-data-loss`.',
-  },
-  'election-needs-members': {
-    sentence:
-      'An election has started, but too few members have answered to be sure that they have every acknowledged commit.',
-    remedy: 'Bring back the missing members, or run `understudy failover --accept-data-loss`.',
-  },
-  'only-nofailover-holds-data': {
-    sentence: 'The newest data is on a member that is marked nofailover, so there is no new primary.',
-    remedy:
-      'Remove nofailover from that member, bring back another member, or run `understudy failover --accept-data-loss`.',
-  },
-  'primary-failing': {
-    sentence: 'The disk of the primary cannot be written to, and no other member can take over now.',
-    remedy: 'Check the disk, add a replica on another disk, or run `understudy switchover`.',
-  },
-  'primary-disk-full': {
-    sentence:
-      'The disk of the primary is full, and no other member can take over now. Reads go on, and writes that need space fail.',
-    remedy: 'Free some space. Writes then continue automatically.',
-  },
-  'replica-failing': {
-    sentence: 'The disk of a replica cannot be written to.',
-    remedy: 'Check the disk, or remove the member.',
-  },
-  'replica-disk-full': {
-    sentence: 'The disk of a replica is full.',
-    remedy: 'Free some space, or remove the member.',
-  },
-  'primary-cannot-start': {
-    sentence: 'PostgreSQL on the primary does not start, and no other member can take over.',
-    remedy: 'Read its log, bring back another member, or run `understudy failover --accept-data-loss`.',
-  },
-  'primary-data-missing': {
-    sentence: 'The data directory of the primary is gone, and no other member can take over.',
-    remedy: 'Restore it from a backup, or run `understudy failover --accept-data-loss`.',
-  },
-  'repair-failed': {
-    sentence: 'Repairing this replica has failed several times.',
-    remedy:
-      'Read its log. If the replica cannot be repaired, remove it and add a new one. Until then the repair is retried from time to time.',
-  },
-  'replica-cannot-start': {
-    sentence: 'PostgreSQL on a replica does not start, and there is no primary to copy from.',
-    remedy: 'Read its log, and bring back the primary.',
-  },
-  'primary-leaving': {
-    sentence: 'The member to remove is the primary.',
-    remedy: 'Run `understudy switchover` first.',
-  },
-  'writes-blocked': {
-    sentence: 'No replica can acknowledge commits, so writes wait (whenAlone: block).',
-    remedy: 'Bring back a replica, add one, or set whenAlone to continue.',
-  },
-  'source-unreachable': {
-    sentence: 'This standby cluster cannot reach its source. It still serves reads from the data that it has.',
-    remedy:
-      'If the source is lost, make sure that it stays off, and run `understudy promote`. Otherwise check the network between the two clusters. The connection is retried automatically.',
-  },
-  'source-unfit': {
-    sentence: 'A server of the source answers, but cannot be followed. The event says why.',
-    remedy: 'Solve the problem that it names. The connection is retried automatically. Nothing was touched.',
-  },
-  'source-silent': {
-    sentence: 'The source answers and has the WAL, but does not send it to the standby leader.',
-    remedy: 'Read the log of PostgreSQL on the standby leader. The messages of its walreceiver give the cause.',
-  },
-  'standby-leader-missing': {
-    sentence:
-      'The standby leader is gone, and no other member can take over. The standby cluster no longer follows its source.',
-    remedy: 'Bring back a member. No data is lost.',
-  },
-  'store-unheard': {
-    sentence:
-      'This member cannot reach etcd, so it cannot take part in a failover. The primary keeps working while its replicas acknowledge commits.',
-    remedy:
-      'Make sure that most etcd nodes are running and can be reached from this machine. The connection is retried automatically.',
-  },
-  'archive-failing': {
-    sentence: 'WAL cannot be archived, so you cannot go back to recent moments.',
-    remedy: 'Repair the storage of the archive. The servers keep their WAL for it, up to max_slot_wal_keep_size.',
-  },
-  'archive-unrestorable': {
-    sentence: 'WAL is archived, but the present state of the cluster may not be restorable from the archive.',
-    remedy:
-      'A missing or failed base backup is retried every minute, and a failed test restore every hour. If the alarm stays, solve the problem that the message names.',
-  },
-  'archive-refused': {
-    sentence:
-      'The archive is not the past of this cluster, so nothing is written to it. This happens to a copy of a cluster, and to data that was put back from a snapshot.',
-    remedy:
-      'Give this cluster an archive of its own, with a new location in --backups-to or `backups.to`, or `none` for no archive. The data in the old archive stays available to `understudy up --from`.',
-  },
-  'catalog-unreadable': {
-    sentence:
-      'A router cannot read the catalog of a database. All statements in that database run on the primary, and settings that its functions change may be lost.',
-    remedy:
-      '`understudy events` names the database and the cause. The router needs a connection to the database, and SELECT on the tables of pg_catalog.',
-  },
+/** The words that stand in for a detail that the alarm's source did not provide. */
+const PLACEHOLDER_DEFAULTS: Readonly<Record<string, string>> = {
+  member: 'this server',
+  primary: 'server',
+  missing: 'the servers that do not answer',
+  holder: 'a replica',
+  members: 'several servers',
+  leader: 'one server',
+};
+
+const ACCEPT_LOSS = '`understudy failover --accept-data-loss` promotes a replica, and may lose the latest commits';
+const NO_PRIMARY = 'Writes are not possible, nor are reads that must see the latest commits.';
+const NOT_AFFECTED = 'Writes and reads are not affected.';
+const NOT_CREATED = 'There is no primary yet, so neither writes nor reads are possible.';
+const REPLICA_OUT =
+  'It serves no reads, and cannot take over in a failover. Writes continue if the other servers are healthy.';
+const STANDBY_STALE = 'Reads work, but their data gets older and older. A standby cluster accepts no writes.';
+
+const SERVER_PROBLEM_ALARMS: Readonly<Record<ServerProblemAlarmCode, AlarmText>> = {
   'login-refused': {
-    sentence:
-      'PostgreSQL is running, but rejects the login of its agent. The agent can neither monitor nor change the server.',
-    remedy: 'Undo the change that the message names. Understudy then restores its own roles automatically.',
-  },
-  'data-unreadable': {
-    sentence: "The control file of a stopped server cannot be read. The member's data is left as it is.",
-    remedy: 'When another member is the primary, run `understudy replica rebuild MEMBER` to copy the data again.',
-  },
-  'replica-damaged': {
-    sentence: 'Data on a replica is damaged. The replica gets no reads, and is copied again from the primary.',
-    remedy: 'No action is needed. If it happens again, its disk or memory is failing.',
-  },
-  'primary-damaged': {
-    sentence: 'Data on the primary is damaged. There is no automatic action, because it could lose more data.',
-    remedy: 'If the replicas are undamaged, run `understudy switchover`. The old primary is then copied again.',
-  },
-  'tablespace-shared': {
-    sentence: 'A replica has written to the files of another member. It is copied again.',
-    remedy: 'No action is needed.',
-  },
-  'collation-changed': {
-    sentence:
-      'Text is sorted differently on this machine, so indexes on text may miss rows. A replica gets no reads until this is solved, unless the primary has the same problem.',
+    problem: 'PostgreSQL on {member} is running, but rejects the login with which Understudy monitors it.',
+    effect: 'Open sessions can still write and read, but Understudy can neither check nor reconfigure this server.',
     remedy:
-      'Install the same release of the operating system on all machines. If this is the primary, rebuild the indexes (REINDEX DATABASE name), then run ALTER DATABASE name REFRESH COLLATION VERSION.',
-  },
-  'settings-differ': {
-    sentence: 'This replica would answer some queries differently from the primary, so it gets no reads.',
-    remedy:
-      '`understudy config diff` shows the values. `understudy config set NAME VALUE` gives all members the same one; a few settings then need `understudy restart`.',
-  },
-  'access-differs': {
-    sentence: 'A rule in the pg_hba.conf of one member does not hold for the cluster, or is lost at a failover.',
-    remedy: 'Give the rules to the cluster with `understudy access set FILE`, or undo the edit.',
-  },
-  'vacuum-held-back': {
-    sentence: 'Dead rows cannot be removed, so tables and indexes grow and queries get slower.',
-    remedy:
-      'End the session (pg_terminate_backend), commit or roll back the prepared transaction, or let the consumer of the slot catch up. Drop a slot that nobody needs (pg_drop_replication_slot).',
-  },
-  'slot-invalidated': {
-    sentence: 'PostgreSQL has removed WAL or rows that a logical slot needed, so its consumer cannot continue.',
-    remedy: 'Drop the slot (pg_drop_replication_slot), create it again, and copy the data to the consumer again.',
-  },
-  'slot-handover-impossible': {
-    sentence: 'A switchover keeps only those logical slots of which the new primary already has a copy.',
-    remedy:
-      'If the files are too large, let the consumers catch up and run CHECKPOINT, which removes old files in pg_logical. Otherwise repair the files that the message names.',
-  },
-  'subscription-unprotected': {
-    sentence:
-      'A subscription may confirm changes to its publisher before a replica has them, so a failover could lose them.',
-    remedy:
-      'Solve the problem that the message names; the agent keeps trying. The subscription needs synchronous_commit = on, and the agent needs Linux and access to the files of the postmaster in /proc.',
+      'Undo the change to the role, database or pg_hba.conf that the cause names. Understudy then repairs the rest.',
+    cleared: 'PostgreSQL on {member} no longer rejects the login of Understudy.',
   },
   'own-objects-lost': {
-    sentence: 'Something that Understudy needs inside PostgreSQL was changed, and could not be restored.',
-    remedy: 'Undo the change that prevents it. The repair is retried automatically.',
+    problem: 'A role, database or setting that Understudy needs was changed on {member}, and could not be restored.',
+    effect: 'Open sessions can still write and read, but new logins, replication or the next failover may fail.',
+    remedy: 'Undo the change that prevents the repair. The repair is retried automatically.',
+    cleared: 'The roles, databases and settings that Understudy needs on {member} are in place again.',
+  },
+  'replica-damaged': {
+    problem: 'The replica {member} has corrupt data.',
+    effect:
+      'It serves no reads until it has been rebuilt from the primary. Writes continue, and other servers take the reads.',
+    remedy: 'Nothing: the rebuild is automatic. If this happens again, check the disk and memory of that machine.',
+    cleared: 'No corrupt data is found on the replica {member} any more.',
+  },
+  'primary-damaged': {
+    problem: 'The primary {member} has corrupt data.',
+    effect:
+      'Writes and reads that touch the corrupt data fail, and all others work. There is no automatic failover for this.',
+    remedy: 'If the replicas are intact, run `understudy switchover`. {member} is then rebuilt from the new primary.',
+    cleared: 'No corrupt data is found on {member} any more, or it has been replaced as the primary.',
+  },
+  'tablespace-shared': {
+    problem: 'The replica {member} has written to the tablespace directory of another server on the same machine.',
+    effect:
+      'It serves no reads until it has been rebuilt from the primary. Writes continue, and other servers take the reads.',
+    remedy: 'Nothing: the rebuild is automatic.',
+    cleared: '{member} no longer shares a tablespace directory with another server.',
+  },
+  'collation-changed': {
+    problem: 'The collation version on {member} differs from the one that its indexes were built with.',
+    effect:
+      'Reads that use indexes on text may miss rows, and writes may create duplicates. A replica serves no reads, unless the primary has the same problem.',
+    remedy:
+      'Install the same release of the operating system on all machines. If this is the primary, run REINDEX DATABASE name, then ALTER DATABASE name REFRESH COLLATION VERSION.',
+    cleared: 'The collation versions on {member} match its indexes again.',
+  },
+  'settings-differ': {
+    problem: 'The replica {member} has settings that would give other query results than the primary gives.',
+    effect: 'It serves no reads; other servers take them. Writes and replication are not affected.',
+    remedy:
+      '`understudy config diff` shows the values. `understudy config set NAME VALUE` gives all servers the same one; a few settings then need `understudy restart`.',
+    cleared: 'The settings of {member} no longer differ from those of the primary.',
+  },
+  'access-differs': {
+    problem: 'The pg_hba.conf of {member} does not match the access rules of the rest of the cluster.',
+    effect:
+      'Open sessions can write and read. Who may log in can differ between the servers, and change at a failover.',
+    remedy: 'Set the rules for all servers with `understudy access set FILE`, or undo the edit.',
+    cleared: 'The pg_hba.conf of {member} matches the rest of the cluster again.',
+  },
+  'vacuum-held-back': {
+    problem: 'Something on {member} keeps VACUUM from removing dead rows.',
+    effect: 'Writes and reads work, but tables and indexes bloat, and queries get slower.',
+    remedy:
+      'End the session (pg_terminate_backend), commit or roll back the prepared transaction, or let the consumer of the slot catch up. Drop a slot that nobody needs (pg_drop_replication_slot).',
+    cleared: 'Nothing on {member} holds back VACUUM any more.',
+  },
+  'slot-invalidated': {
+    problem:
+      'PostgreSQL on {member} has invalidated a logical replication slot, by removing WAL or rows that it needed.',
+    effect: `The consumer of the slot receives no more changes. ${NOT_AFFECTED}`,
+    remedy: 'Drop the slot (pg_drop_replication_slot), create it again, and copy the data to the consumer again.',
+    cleared: '{member} no longer reports an invalidated logical replication slot.',
+  },
+  'slot-handover-impossible': {
+    problem: 'The logical replication slots of the primary {member} cannot be moved to another server in a switchover.',
+    effect: `${NOT_AFFECTED} A switchover would lose each slot of which the new primary has no synchronized copy.`,
+    remedy:
+      'If the files are too large, let the consumers catch up and run CHECKPOINT, which removes old files in pg_logical. Otherwise repair the files that the cause names.',
+    cleared: 'Nothing prevents moving the logical replication slots of {member} any more.',
+  },
+  'subscription-unprotected': {
+    problem:
+      'A logical subscription on {member} may confirm changes to its publisher before a synchronous standby has them.',
+    effect: `${NOT_AFFECTED} A failover could lose rows that the subscription has received, and the publisher would not send them again.`,
+    remedy:
+      'Remove the cause; Understudy keeps trying. The subscription needs synchronous_commit = on, and Understudy needs Linux and access to the files of the postmaster in /proc.',
+    cleared: 'No subscription on {member} confirms changes too early any more.',
   },
 };
 
+/** The text of every alarm. An agent's alarm stays active for as long as `decideNextActions` keeps returning it. */
+export const ALARMS: Readonly<Record<AlarmCode, AlarmText>> = {
+  'foreign-data': {
+    problem: 'The data directory of {member} belongs to another cluster: its system identifier differs.',
+    effect: 'Understudy leaves the directory untouched, and sends neither writes nor reads to {member}.',
+    remedy:
+      'First check which of the two has the data that you need. If the primary has it, give {member} an empty data directory, and it gets a copy. If this directory has it, keep it, stop the applications, and build a cluster around it with `understudy adopt`.',
+    cleared: '{member} no longer has the data directory of another cluster.',
+  },
+  'several-data-directories': {
+    problem:
+      'The new cluster cannot choose its first primary, because more than one server already has data ({members}).',
+    effect: NOT_CREATED,
+    remedy: 'Keep the data directory of the server that should become the primary, and move the others away.',
+    cleared: 'The new cluster no longer has to choose between several data directories.',
+  },
+  'creation-waits': {
+    problem: 'The cluster is not created until all its servers have been started, because a missing one may have data.',
+    effect: NOT_CREATED,
+    remedy:
+      'Start Understudy on the other machines. If the cluster existed before and etcd has lost it, run `understudy machine recover` on a machine that has data.',
+    cleared: 'The creation of the cluster no longer waits for missing servers.',
+  },
+  'initial-data-missing': {
+    problem: 'The cluster was set up to start from existing data, but none of its running servers has that data.',
+    effect: `${NOT_CREATED} No empty database is created instead.`,
+    remedy:
+      'Start the server that has the data, or put its data directory back. Otherwise restore or copy the data again.',
+    cleared: 'The data that the cluster starts from is no longer missing.',
+  },
+  'primary-away': {
+    problem:
+      'The primary {primary} does not respond, and there is no automatic failover, because no replica is known to have every acknowledged commit.',
+    effect: NO_PRIMARY,
+    remedy: 'Check its machine, and start it if it is down. Writes continue as soon as the primary is back.',
+    cleared: 'The cluster no longer waits for the primary {primary} to return.',
+  },
+  'election-waits': {
+    problem: 'The failover is taking long: it waits for {missing}, where the latest commits may be.',
+    effect: NO_PRIMARY,
+    remedy:
+      'Nothing yet: the failover continues when they answer, for example after crash recovery. `understudy status` shows what they are doing.',
+    cleared: 'The failover no longer waits for {missing}.',
+  },
+  'needs-accept-data-loss': {
+    problem:
+      'The primary {primary} is lost, and there is no automatic failover, because no replica is known to have every acknowledged commit.',
+    effect: NO_PRIMARY,
+    remedy: `Bring the primary back, which loses nothing. If that is impossible, ${ACCEPT_LOSS}.`,
+    cleared: 'The cluster no longer waits for the primary {primary} to return, or for a forced failover.',
+  },
+  'election-needs-members': {
+    problem: 'The failover is stuck: the latest commits may be only on servers that are down ({missing}).',
+    effect: NO_PRIMARY,
+    remedy: `Bring those servers back, which loses nothing. If that is impossible, ${ACCEPT_LOSS}.`,
+    cleared: 'The failover is no longer stuck waiting for {missing}.',
+  },
+  'only-nofailover-holds-data': {
+    problem: 'The failover is stuck: only {holder} has the latest commits, and it is configured never to be promoted.',
+    effect: NO_PRIMARY,
+    remedy: `Remove \`nofailover\` from the configuration of {holder}, or bring back the old primary. Otherwise ${ACCEPT_LOSS}.`,
+    cleared: 'The failover is no longer stuck on {holder}.',
+  },
+  'primary-failing': {
+    problem: 'The primary {member} cannot write to its disk, and no automatic failover is possible now.',
+    effect: 'Commits hang or fail. Reads may still work.',
+    remedy: 'Repair the disk. If `understudy status` shows a healthy replica, run `understudy switchover`.',
+    cleared: '{member} can write to its disk again, or is being replaced as the primary.',
+  },
+  'primary-disk-full': {
+    problem: 'The disk of the primary {member} is full, and no automatic failover is possible now.',
+    effect: 'Writes that need space fail. Reads work as long as PostgreSQL is running.',
+    remedy: 'Free some space, but delete nothing in pg_wal. Writes then continue automatically.',
+    cleared: 'The disk of {member} has free space again, or {member} is being replaced as the primary.',
+  },
+  'replica-failing': {
+    problem: 'The replica {member} cannot write to its disk.',
+    effect: REPLICA_OUT,
+    remedy: 'Repair the disk, or run `understudy replica remove {member}`.',
+    cleared: '{member} no longer reports a failing disk.',
+  },
+  'replica-disk-full': {
+    problem: 'The disk of the replica {member} is full.',
+    effect:
+      'Its replication lag grows, so other servers take its reads, and it cannot take over in a failover. Writes continue if the other servers are healthy.',
+    remedy: 'Free some space, but delete nothing in pg_wal. Or run `understudy replica remove {member}`.',
+    cleared: 'The replica {member} no longer reports a full disk.',
+  },
+  'primary-cannot-start': {
+    problem: 'PostgreSQL on the primary {member} fails to start, and no replica can take over without risking commits.',
+    effect: NO_PRIMARY,
+    remedy: `Remove the cause (\`understudy logs {member}\`); the start is retried automatically. Or bring back the replicas. As a last resort, ${ACCEPT_LOSS}.`,
+    cleared: 'PostgreSQL on {member} has started, or is being replaced as the primary.',
+  },
+  'primary-data-missing': {
+    problem:
+      'The data directory of the primary {member} is gone, and no replica can take over without risking commits.',
+    effect: NO_PRIMARY,
+    remedy: `Put the directory back (is its disk mounted?), or restore a backup. Otherwise ${ACCEPT_LOSS}.`,
+    cleared: 'The data directory of {member} is back, or {member} is being replaced as the primary.',
+  },
+  'repair-failed': {
+    problem: 'Several attempts to start, rewind or rebuild the replica {member} have failed.',
+    effect: REPLICA_OUT,
+    remedy:
+      'Remove the cause (`understudy logs {member}`); the attempts continue automatically. If that is impossible, remove the replica and add a new one.',
+    cleared: 'The attempts to repair {member} are no longer failing.',
+  },
+  'replica-cannot-start': {
+    problem: 'PostgreSQL on the replica {member} fails to start, and there is no primary to rebuild it from.',
+    effect: 'It serves no reads, and cannot be promoted. Writes are not possible until there is a primary.',
+    remedy:
+      'Bring back the primary, or remove the cause (`understudy logs {member}`). The start is retried automatically.',
+    cleared: '{member} no longer waits for a primary to be rebuilt from.',
+  },
+  'primary-leaving': {
+    problem: '{member} cannot be removed from the cluster as requested, because it is the primary.',
+    effect: NOT_AFFECTED,
+    remedy: 'Run `understudy switchover`. The removal then continues.',
+    cleared: 'The removal of {member} no longer waits for a switchover.',
+  },
+  'writes-blocked': {
+    problem: 'No synchronous standby is streaming from the primary {member}.',
+    effect:
+      'Writes hang at COMMIT until one is back, because the cluster is configured with `whenAlone: block`. Reads work.',
+    remedy:
+      'Bring back a replica, or add one. With `whenAlone: continue`, commits would go on without a standby, and be lost if the primary is lost.',
+    cleared: 'Commits on {member} no longer hang for lack of a synchronous standby.',
+  },
+  'source-unreachable': {
+    problem: 'This standby cluster cannot connect to the source cluster that it replicates from.',
+    effect: STANDBY_STALE,
+    remedy:
+      'Check the network and the source cluster; the connection is retried automatically. If the source cluster is lost, make sure that it stays off, and run `understudy promote`.',
+    cleared: 'The source cluster is no longer reported as unreachable.',
+  },
+  'source-unfit': {
+    problem: 'This standby cluster reaches a server of its source cluster, but cannot replicate from it.',
+    effect: STANDBY_STALE,
+    remedy: 'Remove the cause. The connection is retried automatically, and no data was changed.',
+    cleared: 'The source cluster is no longer reported as unusable for replication.',
+  },
+  'source-silent': {
+    problem: 'This standby cluster receives no WAL, although its source cluster answers and has newer WAL.',
+    effect: STANDBY_STALE,
+    remedy: 'Look for the messages of the walreceiver in `understudy logs {member}`. They give the cause.',
+    cleared: '{member} no longer reports that the source cluster sends no WAL.',
+  },
+  'standby-leader-missing': {
+    problem:
+      'This standby cluster has stopped replicating: {leader}, which streams from the source cluster, is down, and no other server can take over that job.',
+    effect: STANDBY_STALE,
+    remedy: 'Bring back {leader} or another server of this cluster. No data is lost.',
+    cleared: 'This standby cluster no longer lacks a server to stream from the source cluster.',
+  },
+  'store-unheard': {
+    problem: '{member} cannot reach etcd, where the cluster records which server is the primary.',
+    effect:
+      '{member} cannot take part in a failover. Writes and reads continue while the primary has a synchronous standby; a primary without one is stopped if it loses etcd too.',
+    remedy:
+      'Make sure that a majority of the etcd nodes is running and can be reached from this machine. The connection is retried automatically.',
+    cleared: '{member} reaches etcd again.',
+  },
+  'archive-failing': {
+    problem: 'WAL archiving is failing.',
+    effect: `${NOT_AFFECTED} Point-in-time recovery cannot reach the commits made since it began to fail.`,
+    remedy:
+      'Repair the storage of the archive. The servers keep their WAL until then, up to max_slot_wal_keep_size; beyond that, the archive gets a gap.',
+    cleared: 'WAL archiving works again.',
+  },
+  'archive-unrestorable': {
+    problem: 'A restore from the archive may fail, although WAL is being archived.',
+    effect: `${NOT_AFFECTED} Do not rely on the backups until this alarm ends.`,
+    remedy:
+      'If the alarm stays, remove the cause. A missing or failed base backup is retried every minute, and a failed test restore every hour.',
+    cleared: 'The archive can be restored again.',
+  },
+  'archive-refused': {
+    problem: 'WAL archiving has stopped, because the archive holds a different history than this cluster has.',
+    effect: `${NOT_AFFECTED} New commits are not backed up. This happens to a copy of a cluster, and to data that was put back from a snapshot.`,
+    remedy:
+      'Give this cluster an archive of its own, with a new location in --backups-to or `backups.to`, or `none` for no archive. The data in the old archive stays available to `understudy up --from ARCHIVE`.',
+    cleared: 'WAL archiving works again.',
+  },
+  'catalog-unreadable': {
+    problem: 'The router, which sends reads to replicas, cannot read the system catalogs of a database.',
+    effect:
+      'Writes and reads work, but all reads in that database run on the primary, and session settings that its functions change may be lost.',
+    remedy:
+      '`understudy events` names the database and the cause. The router needs a connection to the database, and SELECT on the tables of pg_catalog.',
+    cleared: 'The router can read the system catalogs again.',
+  },
+  'data-unreadable': {
+    problem: 'PostgreSQL on {member} cannot be started, because its control file (pg_control) cannot be read.',
+    effect: '{member} serves neither writes nor reads. Its data directory is left as it is.',
+    remedy: 'When another server is the primary, run `understudy replica rebuild {member}` to copy the data again.',
+    cleared: 'The control file of {member} can be read again.',
+  },
+  ...SERVER_PROBLEM_ALARMS,
+};
+
+/** Values for the placeholders. `why` is the cause, usually in PostgreSQL's words. */
+export type AlarmDetails = AgentDecision['inputs'];
+
+/** Returns an alarm's message: the problem, its cause, the effect and the remedy. `code` may be of a newer version. */
+export function formatAlarm(code: string, details: AlarmDetails): string {
+  const text: AlarmText | undefined = ALARMS[code as AlarmCode];
+  const cause = details['why'] ? ` Cause: ${String(details['why']).replace(/\.$/, '')}.` : '';
+  if (text === undefined) return `${formatAlarmProblem(code, details)}${cause}`;
+  return `${fill(text.problem, details)}${cause} ${fill(`${text.effect} What to do: ${text.remedy}`, details)}`;
+}
+
+/** Returns the first sentence of an alarm's message. */
+export function formatAlarmProblem(code: string, details: AlarmDetails): string {
+  return fill(
+    ALARMS[code as AlarmCode]?.problem ?? `A newer Understudy on {member} reports the alarm ${code}.`,
+    details,
+  );
+}
+
+/**
+ * Returns the message for the end of an alarm. An alarm also ends when another takes its place, and when a pause stops
+ * the checks. Neither is good news, so the message must not read as such.
+ */
+export function formatClearedAlarm(
+  code: AlarmCode,
+  details: AlarmDetails,
+  ending: 'resolved' | 'replaced' | 'paused' = 'resolved',
+): string {
+  if (ending === 'resolved') return fill(ALARMS[code].cleared, details);
+  const reason = ending === 'paused' ? 'is not checked while the cluster is paused' : 'was replaced by a newer one';
+  return `This alarm ${reason}: "${formatAlarmProblem(code, details)}"`;
+}
+
+function fill(template: string, details: AlarmDetails): string {
+  return template.replaceAll(/\{(\w+)\}/g, (_, name: string) => String(details[name] || PLACEHOLDER_DEFAULTS[name]));
+}
+
 /** Returns the decision to raise an alarm. */
-export function createAlarmDecision(code: AlarmCode, inputs: AgentDecision['inputs'] = {}): AgentDecision {
-  return createDecision({ kind: 'alarm', code }, `${ALARMS[code].sentence} ${ALARMS[code].remedy}`, inputs);
+export function createAlarmDecision(code: AlarmCode, inputs: AlarmDetails = {}): AgentDecision {
+  return createDecision({ kind: 'alarm', code }, formatAlarm(code, inputs), inputs);
 }

@@ -104,6 +104,7 @@ export function buildUpgradedState(previous: ClusterState, data: UpgradedData): 
     timeline,
     trigger: 'bootstrap',
     reason: `Its data was upgraded to PostgreSQL ${data.major}.`,
+    cause: `the cluster was upgraded to PostgreSQL ${data.major}`,
     detectMs: null,
     raisedAtMs: atMs,
     electedAtMs: atMs,

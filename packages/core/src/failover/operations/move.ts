@@ -56,7 +56,7 @@ function chooseStep(state: ClusterState, view: RollingRestartView, { from, to }:
   if (view.primary === from)
     return successor.isElectable
       ? { kind: 'switchover', from, to }
-      : { kind: 'refused', reason: `${from} leads, and ${to} is marked nofailover.` };
+      : { kind: 'refused', reason: `${from} is the primary, and ${to} is marked nofailover.` };
   const hasEnoughSyncStandbys = staysSynchronousWithout(view, from);
   const unhealthy = view.members.find(({ id, isHealthy }) => id !== from && !isHealthy);
   // After a switchover, some replicas take a moment to reconnect.

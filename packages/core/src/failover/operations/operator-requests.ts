@@ -39,7 +39,7 @@ export function handleOperatorRequest(
     return [
       rejectOperatorRequest(
         view,
-        `The ${intent.kind} was requested in term ${intent.fromTerm}, but the current term is ${rule.term}.`,
+        `The ${intent.kind} is refused, because the primary has changed since it was requested. Nothing was changed.`,
       ),
     ];
   switch (intent.kind) {
@@ -88,9 +88,12 @@ export function startSwitchoverElection(view: AgentView, rule: QuorumRule, nowMs
   if (intent?.kind !== 'switchover' || intent.fromTerm !== rule.term) return null;
   const target = intent.to ?? listPotentialVoters(view, rule, nowMs)[0];
   if (target === undefined || !listPotentialVoters(view, rule, nowMs).includes(target))
-    return rejectOperatorRequest(view, `Switchover cancelled: ${target ?? 'no replica'} no longer answers.`);
+    return rejectOperatorRequest(
+      view,
+      `The switchover is cancelled, because ${target === undefined ? 'no replica answers' : `${target} no longer answers`}. ${view.self} stays the primary.`,
+    );
   const shutdownMs = nowMs - view.local.observed.intentAtMs;
-  return decideToStartElection(view, 'switchover', shutdownMs, `Switchover to ${target}: the primary is shut down.`);
+  return decideToStartElection(view, 'switchover', shutdownMs, `an operator asked to make ${target} the primary`);
 }
 
 /**
@@ -112,7 +115,7 @@ export function handleFailoverRequest(
       view,
       'operator',
       0,
-      `An operator requested a failover${intent.acceptDataLoss ? ' and accepted data loss' : ''}.`,
+      `an operator forced it${intent.acceptDataLoss ? ' with --accept-data-loss' : ''}`,
     ),
   ];
 }

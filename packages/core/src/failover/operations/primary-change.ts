@@ -3,6 +3,7 @@
 //
 // The state's `rule` names the current primary and its cohort (the synchronous standbys).
 
+import { formatBytes } from '../../cluster/bytes.ts';
 import type { ClusterState, MemberId, PrimaryServerReport, QuorumRule } from '../../cluster/index.ts';
 import { lagBytes } from '../../cluster/index.ts';
 import type { LiveMemberReports } from '../model/view.ts';
@@ -118,11 +119,12 @@ function findReplicationBlocker(
   const walSender = getStreamingMembers(server, rule).get(target);
   if (walSender === undefined) return `${target} does not stream from the primary`;
   const behindBytes = lagBytes(server.flushLsn, walSender.flushLsn ?? 0n);
-  if (behindBytes > MAX_SWITCHOVER_LAG_BYTES) return `${target} is ${behindBytes} bytes behind`;
+  if (behindBytes > MAX_SWITCHOVER_LAG_BYTES) return `the replication lag of ${target} is ${formatBytes(behindBytes)}`;
   // The target must be in the cohort (the synchronous standbys), unless commits wait for no standby or the target's
   // zone excludes it from the cohort. A target from such a zone can safely take over, because it receives the primary's
   // last WAL record during the clean shutdown.
   const isZoneAllowedToAck = filterSyncStandbysByZone(state, rule.primary, [...rule.cohort, target]).includes(target);
-  if (rule.acks > 0 && isZoneAllowedToAck && !rule.cohort.includes(target)) return `${target} is not in the cohort`;
+  if (rule.acks > 0 && isZoneAllowedToAck && !rule.cohort.includes(target))
+    return `${target} is not a synchronous standby`;
   return null;
 }

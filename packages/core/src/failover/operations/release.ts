@@ -27,7 +27,13 @@ export function decideReleaseFromManagement(
   if (!local.isReconfiguredAsUnmanaged)
     return [createDecision({ kind: 'release' }, 'An operator released the cluster: stop managing this server.')];
   const nextState = { ...state, released: { ...state.released!, done: [...done, self].sort() } };
-  return [createStateChangeDecision(nextState, `${self} continues without Understudy.`, { member: self })];
+  return [
+    createStateChangeDecision(
+      nextState,
+      `PostgreSQL on ${self} keeps running, and is no longer managed by Understudy.`,
+      { member: self },
+    ),
+  ];
 }
 
 /**
@@ -36,7 +42,7 @@ export function decideReleaseFromManagement(
  */
 export function findReleaseCommandBlocker(state: ClusterState, reports: LiveMemberReports): string | null {
   const { primary, members } = buildRollingRestartView(state, reports, { kind: 'postmasters', startedAtMs: {} });
-  if (isElectionInProgress(state) || state.rule?.established !== true) return 'an election is in progress';
+  if (isElectionInProgress(state) || state.rule?.established !== true) return 'a failover or switchover is in progress';
   const leaving = Object.values(state.members).find(({ lifecycle }) => lifecycle === 'leaving');
   if (leaving !== undefined) return `${leaving.id} is leaving`;
   const unhealthy = members.find(({ isHealthy }) => !isHealthy);
@@ -55,6 +61,6 @@ export function findAdoptedServerReleaseBlocker(
 ): string | null {
   if (state.rule?.primary !== id)
     return `your own server, ${id}, is not the primary. Run \`understudy switchover --to ${id}\` first`;
-  if (isElectionInProgress(state) || !state.rule.established) return 'an election is in progress';
+  if (isElectionInProgress(state) || !state.rule.established) return 'a failover or switchover is in progress';
   return reports.get(id)?.server.kind === 'primary' ? null : `your own server, ${id}, is not running as the primary`;
 }

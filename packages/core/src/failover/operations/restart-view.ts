@@ -94,12 +94,14 @@ function describeHealthProblem(
   const { server } = report;
   if (hasForeignSystemId(state, report)) return 'of another cluster';
   if (report.operation !== null && report.operation.kind !== 'reconfiguring') return report.operation.kind;
-  if (spec.id === rule.primary) return isAcceptingWrites(state, rule, report) ? null : 'not open yet';
+  if (spec.id === rule.primary) return isAcceptingWrites(state, rule, report) ? null : 'not accepting writes yet';
   if (server.kind !== 'replica') return server.kind;
   const parsedApplicationName = server.followsAs === null ? null : parseAnyApplicationName(server.followsAs);
   if (parsedApplicationName?.term !== rule.term || !(server.receiver?.streaming || isDelayingReplay(spec, server)))
     return 'not streaming yet';
-  return rule.cohort.includes(spec.id) || !shouldBeSyncStandby(state, rule, spec) ? null : 'not in the cohort yet';
+  return rule.cohort.includes(spec.id) || !shouldBeSyncStandby(state, rule, spec)
+    ? null
+    : 'not a synchronous standby yet';
 }
 
 function needsRestart(scope: RollingRestartScope, report: MemberReport): boolean {

@@ -36,7 +36,7 @@ export function requireRestorableByMember(state: ClusterState, member: MemberId)
   if (state.paused) throw new UnderstudyError('cluster-paused');
   if (state.standby) throw refusal('it is a standby cluster');
   if (state.released) throw refusal('it was released');
-  if (!rule?.established || isElectionInProgress(state)) throw refusal('an election is in progress');
+  if (!rule?.established || isElectionInProgress(state)) throw refusal('a failover or switchover is in progress');
   if (rule.primary !== member)
     throw refusal(
       `${member} is not the primary. Run the command on the machine of ${rule.primary}, or first run \`understudy switchover --to ${member}\``,
@@ -61,6 +61,7 @@ export function beginRestoredTerm(
     timeline,
     trigger: 'operator',
     reason: 'An operator restored the cluster to an earlier point in time.',
+    cause: 'the cluster was restored to an earlier point in time',
     detectMs: null,
     raisedAtMs: atMs,
     electedAtMs: atMs,

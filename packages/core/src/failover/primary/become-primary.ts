@@ -4,6 +4,7 @@
 // `rule` is the result of the last election, as stored in the cluster state. It holds the term, the elected primary,
 // and the timeline on which that primary must write.
 
+import { formatMeasuredDuration } from '../../cluster/duration.ts';
 import { formatLsn, type QuorumRule, type ServerReport } from '../../cluster/index.ts';
 import { isPrimaryLeaseValid } from '../election/fencing.ts';
 import { decideToStartElection } from '../election/triggers.ts';
@@ -49,10 +50,7 @@ export function decideForElectedPrimary(
     case 'starting': {
       if (server.closed)
         return [
-          createDecision(
-            { kind: 'fence' },
-            `This member leads term ${rule.term}: it accepts no connections, so restart it to stop streaming.`,
-          ),
+          createDecision({ kind: 'fence' }, 'It is to be promoted, but accepts no connections, so it is restarted.'),
         ];
       const shouldStepDown = server.sinceMs >= view.config.electionTimeoutMs && canReplacePrimary(view, rule, nowMs);
       return shouldStepDown
@@ -61,7 +59,7 @@ export function decideForElectedPrimary(
               view,
               'primary-exited',
               server.sinceMs,
-              'The primary is still recovering, and a replica can take over.',
+              `PostgreSQL on the primary ${view.self} was still starting after ${formatMeasuredDuration(server.sinceMs)}`,
             ),
           ]
         : [];
@@ -72,7 +70,7 @@ export function decideForElectedPrimary(
         rule,
         nowMs,
         0,
-        'The data directory of the primary is gone.',
+        `the data directory of the primary ${view.self} was gone`,
         'primary-data-missing',
       );
     case 'unresponsive':
@@ -93,7 +91,7 @@ function promoteReplica(
   nowMs: number,
 ): readonly AgentDecision[] {
   if (server.followsAs !== null || server.receiver !== null)
-    return [createDecision({ kind: 'isolate' }, `This member leads term ${rule.term}: stop streaming.`)];
+    return [createDecision({ kind: 'isolate' }, 'It is about to be promoted: stop streaming.')];
   const walEnd = getWalEndIfNoUpstream(server);
   if (walEnd === null || predatesRestore(view.state, walEnd.timeline) || !isPrimaryLeaseValid(view, rule, nowMs))
     return [];
@@ -105,7 +103,7 @@ function promoteReplica(
         view,
         'primary-exited',
         0,
-        `Timeline ${rule.timeline} has been used before; writes can only resume in a new term.`,
+        `the primary ${view.self} came back as a standby, and needed a promotion onto a new timeline`,
       ),
     ];
   const takeover = planSlotTakeover(view, walEnd);
@@ -120,7 +118,7 @@ function promoteReplica(
         synchronousNames: formatSynchronousStandbyNames(rule, rule.term),
         ...(advanceSlots.length > 0 ? { advanceSlots } : {}),
       },
-      `Elected for term ${rule.term}.`,
+      `${view.self} was promoted to primary, on timeline ${rule.timeline}.`,
       { term: rule.term, timeline: rule.timeline, walEnd: walEnd.lsn.toString(), acks: rule.acks },
     ),
   ];
@@ -134,7 +132,7 @@ function handleStoppedPrimary(
 ): readonly AgentDecision[] {
   if (server.timeline !== rule.timeline)
     return hasRepairBackoffElapsed(view, nowMs)
-      ? [createDecision({ kind: 'start-isolated' }, `Start as a standby to be promoted for term ${rule.term}.`)]
+      ? [createDecision({ kind: 'start-isolated' }, 'Start as a standby, to be promoted.')]
       : [];
   const switchoverDecision = server.crashed
     ? null
@@ -147,7 +145,7 @@ function handleStoppedPrimary(
         view,
         'primary-exited',
         0,
-        `PostgreSQL on the primary ${server.crashed ? 'has exited' : 'does not start'}, and a replica can take over.`,
+        `PostgreSQL on the primary ${view.self} ${attempts >= 2 ? 'failed to start' : 'crashed or was killed'}`,
       ),
     ];
   // A server that fails to start on a full disk will start once there is space, so do not raise the alarm that suggests
@@ -168,7 +166,7 @@ function handleStoppedPrimary(
   const standbyNames = formatSynchronousStandbyNames(rule, rule.term);
   const startDecision = createDecision(
     { kind: 'start-primary', term: rule.term, synchronousNames: standbyNames },
-    `Start the primary of term ${rule.term} again: there is no other primary.`,
+    'Start as the primary again: there is no other primary.',
     { term: rule.term, crashed: server.crashed, attempts },
   );
   return [startDecision, ...alarms];
@@ -211,11 +209,11 @@ function handleHungPrimary(
   nowMs: number,
 ): readonly AgentDecision[] {
   if (unresponsiveForMs < view.config.hangTimeoutMs) return [];
-  const reason = `PostgreSQL on the primary has not answered for ${Math.round(unresponsiveForMs)} ms.`;
+  const cause = `PostgreSQL on the primary ${view.self} hung for ${formatMeasuredDuration(unresponsiveForMs)}`;
   if (canReplacePrimary(view, rule, nowMs))
-    return [decideToStartElection(view, 'primary-unresponsive', unresponsiveForMs, reason)];
+    return [decideToStartElection(view, 'primary-unresponsive', unresponsiveForMs, cause)];
   return unresponsiveForMs >= LAST_RESORT_HANG_TIMEOUT_MULTIPLIER * view.config.hangTimeoutMs
-    ? [createDecision({ kind: 'fence' }, `${reason} No replica can take over: restart it.`)]
+    ? [createDecision({ kind: 'fence' }, `${cause}. No replica can take over, so it is restarted.`)]
     : [];
 }
 
@@ -228,8 +226,8 @@ function handleFailingDisk(
   if (server.forMs < view.config.hangTimeoutMs) return [];
   if (isInFailoverCooldown(view, nowMs))
     return [createAlarmDecision('primary-failing', { blockedByEarlierFailover: true })];
-  const reason = `The primary's disk has not completed an fsync for ${Math.round(server.forMs)} ms.`;
-  return decideElectionOrAlarm(view, rule, nowMs, server.forMs, reason, 'primary-failing');
+  const cause = `the disk of the primary ${view.self} completed no fsync for ${formatMeasuredDuration(server.forMs)}`;
+  return decideElectionOrAlarm(view, rule, nowMs, server.forMs, cause, 'primary-failing');
 }
 
 /**
@@ -259,7 +257,7 @@ export function handlePrimaryDiskFull(view: AgentView, rule: QuorumRule, nowMs: 
     view,
     'primary-failing',
     diskFullForMs,
-    `The primary's disk has been full for ${Math.round(diskFullForMs)} ms, and a replica has free space.`,
+    `the disk of the primary ${view.self} was full for ${formatMeasuredDuration(diskFullForMs)}`,
   );
 }
 
@@ -268,10 +266,10 @@ function decideElectionOrAlarm(
   rule: QuorumRule,
   nowMs: number,
   noticedMs: number,
-  reason: string,
+  cause: string,
   code: AlarmCode,
 ): readonly AgentDecision[] {
   return canReplacePrimary(view, rule, nowMs)
-    ? [decideToStartElection(view, 'primary-failing', noticedMs, reason)]
+    ? [decideToStartElection(view, 'primary-failing', noticedMs, cause)]
     : [createAlarmDecision(code)];
 }

@@ -56,23 +56,20 @@ function confirmEarlierCommits(
   const barrier = view.local.startupBarrier;
   if (barrier === null || barrier.term !== rule.term)
     return [
-      createDecision(
-        { kind: 'begin-confirm', term: rule.term },
-        `This server leads term ${rule.term}: record its current LSN.`,
-      ),
+      createDecision({ kind: 'begin-confirm', term: rule.term }, 'This server is the primary: record its current LSN.'),
     ];
   const flushedCount = countMembersFlushedTo(server, rule, rule.cohort, barrier.barrierLsn);
   const inputs = { barrierLsn: barrier.barrierLsn.toString(), holders: flushedCount, acks: rule.acks };
   const appliedQuorum = parseSyncQuorum(server.synchronousNames, rule.term);
   if (!rule.established && (appliedQuorum === null || !isSameSyncQuorum(appliedQuorum, rule)))
-    return [decideToSetSynchronousNames(rule, rule, `The synchronous replicas do not match term ${rule.term}.`)];
+    return [decideToSetSynchronousNames(rule, rule, 'synchronous_standby_names is out of date.')];
   if (flushedCount < rule.acks || server.flushLsn < barrier.barrierLsn) {
     const electionDecision = decideElectionIfPromotionStalled(view, rule, nowMs);
     if (electionDecision !== null) return [electionDecision];
     return barrier.confirmed ? null : rule.established ? decideSyncStandbyChanges(view, rule, server, nowMs) : [];
   }
   if (!rule.established) {
-    const reason = `Term ${rule.term} is established: ${flushedCount} of its cohort flushed the start of its timeline.`;
+    const reason = `${rule.primary} accepts writes: enough synchronous standbys have flushed the start of its timeline.`;
     return [
       createStateChangeDecision(
         buildEstablishedState(view.state, rule, barrier.recordedAtWallMs, view.wallMs),

@@ -5,6 +5,7 @@
 
 import type { MemberId, PrimaryServerReport, QuorumRule, WalSender } from '../../cluster/index.ts';
 import { lagBytes, parseReplicaApplicationName } from '../../cluster/index.ts';
+import { formatCommitQuorum } from '../../cluster/wording/synchronous-standbys.ts';
 import type { AgentDecision } from '../model/action.ts';
 import { createAlarmDecision } from '../model/alarms.ts';
 import type { AgentView } from '../model/view.ts';
@@ -102,7 +103,7 @@ export function decideSyncStandbyChanges(
   const target = computeDesiredSyncQuorum(view, rule, server, nowMs);
   const inputs = { store: formatSyncQuorum(rule), postgres: server.synchronousNames, target: formatSyncQuorum(target) };
   if (appliedQuorum === null)
-    return [decideToSetSynchronousNames(rule, rule, 'synchronous_standby_names does not match this term.', inputs)];
+    return [decideToSetSynchronousNames(rule, rule, 'synchronous_standby_names is out of date.', inputs)];
   const areWritesBlocked =
     rule.acks > 0 &&
     rule.cohort.every(id => nowMs - (view.local.lastStreamedAtMs[id] ?? 0) > view.config.replicaTimeoutMs);
@@ -144,7 +145,7 @@ export function decideSyncStandbyChanges(
       return [
         createStateChangeDecision(
           { ...view.state, rule: nextRule },
-          `The cohort becomes ${formatSyncQuorum(step.quorum)}.`,
+          describeSyncStandbyChange(view, rule, step.quorum, server),
           inputs,
         ),
         ...alarms,
@@ -153,6 +154,31 @@ export function decideSyncStandbyChanges(
     default:
       return step satisfies never;
   }
+}
+
+/** Says which synchronous standbys were added or removed and why, and what a commit waits for afterwards. */
+function describeSyncStandbyChange(
+  { state }: AgentView,
+  rule: QuorumRule,
+  next: SyncQuorum,
+  server: PrimaryServerReport,
+): string {
+  const explainRemoval = (id: MemberId): string => {
+    if (state.members[id]?.lifecycle !== 'member') return 'it is being removed';
+    if (state.durability.mode === 'async') return 'replication is now configured as asynchronous';
+    return getStreamingMembers(server, rule).has(id) ? 'the configuration excludes it' : 'it has stopped streaming WAL';
+  };
+  return (
+    [
+      ...rule.cohort
+        .filter(id => !next.cohort.includes(id))
+        .map(id => `${id} is no longer a synchronous standby, because ${explainRemoval(id)}.`),
+      ...next.cohort
+        .filter(id => !rule.cohort.includes(id))
+        .map(id => `${id} has caught up, and is now a synchronous standby.`),
+      ...(next.acks === 0 ? [] : [`Each commit waits for ${formatCommitQuorum(next)}.`]),
+    ].join(' ') || 'Commits wait for no replica.'
+  );
 }
 
 /**

@@ -6,6 +6,8 @@
 // `followsAs` is the application_name that the replica streams under, or null if it has no upstream. That name includes
 // the term.
 
+import { formatBytes } from '../../cluster/bytes.ts';
+import { formatMeasuredDuration } from '../../cluster/duration.ts';
 import type {
   MemberId,
   PrimaryServerReport,
@@ -116,7 +118,7 @@ function recloneCorruptReplica(
 ): readonly AgentDecision[] {
   if (primary === null || isAnotherMemberRebuilding(view, nowMs) || !hasRepairBackoffElapsed(view, nowMs))
     return decideRepairAlarm(view);
-  return [decideToCloneFromMember(view, rule.primary, 'Its own data is damaged.'), ...decideRepairAlarm(view)];
+  return [decideToCloneFromMember(view, rule.primary, 'Its own data is corrupt.'), ...decideRepairAlarm(view)];
 }
 
 /**
@@ -131,7 +133,11 @@ function decideToStartReplica(
   nowMs: number,
 ): readonly AgentDecision[] {
   const { attempts, failureCause } = view.local.repair;
-  if (!hasRepairBackoffElapsed(view, nowMs)) return decideRepairAlarm(view);
+  const alarms =
+    primary === null && attempts >= view.config.repairAttempts
+      ? [createAlarmDecision('replica-cannot-start', { attempts })]
+      : decideRepairAlarm(view);
+  if (!hasRepairBackoffElapsed(view, nowMs)) return alarms;
   // Clients must wait until the cohort has caught up with the new primary. A member outside the cohort delays its start
   // so as not to slow the cohort down.
   const isTermBeingEstablished =
@@ -142,10 +148,6 @@ function decideToStartReplica(
       decideToCloneFromMember(view, rule.primary, `It failed to start ${attempts} times.`),
       ...decideRepairAlarm(view),
     ];
-  const alarms =
-    primary === null && attempts >= view.config.repairAttempts
-      ? [createAlarmDecision('replica-cannot-start', { attempts })]
-      : decideRepairAlarm(view);
   return [
     createDecision({ kind: 'start-isolated' }, 'Start as a replica to see where its WAL ends.', { attempts }),
     ...alarms,
@@ -166,7 +168,7 @@ function fenceIfStuckOnOldTerm(
   return [
     createDecision(
       { kind: 'fence' },
-      `It follows ${closed.followsAs ?? 'nobody'} and accepts no connections, but the current term is ${rule.term}.`,
+      `This replica accepts no connections, so only a restart makes it stream from the primary ${rule.primary}.`,
     ),
   ];
 }
@@ -180,7 +182,7 @@ function chooseStepsForRunningReplica(
 ): readonly AgentDecision[] {
   if (server.followsAs !== null && parseAnyApplicationName(server.followsAs)?.term !== rule.term)
     return [
-      createDecision({ kind: 'isolate' }, `It streams as ${server.followsAs}, but the current term is ${rule.term}.`),
+      createDecision({ kind: 'isolate' }, `It streams as ${server.followsAs}, but the primary has changed since.`),
     ];
   if (primary === null) return server.receiver?.streaming ? [] : followWinnerBeforePromotion(view, rule, server, nowMs);
   const upstream = chooseStreamingUpstream(view, rule, server, nowMs);
@@ -220,7 +222,7 @@ function streamFromChosenUpstream(
     rule,
     upstream,
     walEnd,
-    `Follow ${upstream.id}, ${description} in term ${rule.term}: ${reasonDetail}.`,
+    `Follow ${upstream.id}, ${description}: ${reasonDetail}.`,
   );
 }
 
@@ -254,7 +256,7 @@ function followWinnerBeforePromotion(
   if (winnerWalEnd === null || walEnd === null || !isWalAncestor(walEnd, winnerWalEnd)) return [];
   if (replayLsn === null || (receiveLsn !== null && receiveLsn > replayLsn)) return [];
   const upstream = { id: rule.primary, applicationName: formatReplicaApplicationName(view.self, rule.term) };
-  const reason = `Follow ${rule.primary}, elected for term ${rule.term}, to be connected by the time it is promoted.`;
+  const reason = `Follow ${rule.primary}, the next primary, to be connected by the time it is promoted.`;
   return decideToStreamFromMember(view, rule, upstream, walEnd, reason);
 }
 
@@ -323,7 +325,7 @@ function rewindOrReclone(
     fromLsn,
     walEndLsn: walEnd.lsn,
   } as const;
-  const reason = `Its WAL went ${divergedBytes} bytes past ${formatLsn(fromLsn)}, where the history of term ${rule.term} forked off: save that WAL, then rewind or clone.`;
+  const reason = `Its WAL goes ${formatBytes(divergedBytes)} past ${formatLsn(fromLsn)}, where the timeline of the primary forked off.`;
   return [
     createDecision(action, reason, {
       divergedBytes,
@@ -351,7 +353,7 @@ function decideToCorrectLostBytes(view: AgentView, walEnd: WalPosition, fromLsn:
   );
   return createStateChangeDecision(
     { ...view.state, history },
-    `The failover to term ${failoverRecord.term} lost ${divergedBytes} bytes of WAL that only ${view.self} held.`,
+    `The failover to ${failoverRecord.primary} lost ${formatBytes(divergedBytes)} of WAL that only ${view.self} had.`,
     {
       term: failoverRecord.term,
       lostBytes: divergedBytes,
@@ -386,7 +388,7 @@ function recloneIfNoWalArrives(view: AgentView, rule: QuorumRule, nowMs: number)
     decideToCloneFromMember(
       view,
       rule.primary,
-      `Nothing was streamed for ${Math.round(nowMs - sinceMs)} ms: the primary no longer has the WAL that it needs.`,
+      `It received no WAL for ${formatMeasuredDuration(nowMs - sinceMs)}, so the primary has probably removed the WAL that it needs.`,
     ),
     ...decideRepairAlarm(view),
   ];
@@ -404,10 +406,9 @@ function decideInitialClone(view: AgentView, rule: QuorumRule, nowMs: number): A
 }
 
 /**
- * Returns the decision to copy the data of member `from` to this member. `reasonDetail` is appended to the logged
- * reason.
+ * Returns the decision to copy the data of member `from` to this member. `reason` says why it needs a copy.
  */
-export function decideToCloneFromMember(view: AgentView, from: MemberId, reasonDetail: string): AgentDecision {
+export function decideToCloneFromMember(view: AgentView, from: MemberId, reason: string): AgentDecision {
   const spec = view.state.members[from];
   const { attempts } = view.local.repair;
   const primary = view.state.rule === null ? undefined : getMemberReport(view, view.state.rule.primary)?.server;
@@ -417,7 +418,7 @@ export function decideToCloneFromMember(view: AgentView, from: MemberId, reasonD
       : {};
   return createDecision(
     { kind: 'clone', from, host: spec?.host ?? '', port: spec?.port ?? 0, ...timelineFields },
-    `Clone from ${from}. ${reasonDetail}`,
+    reason,
     {
       attempts,
     },

@@ -54,7 +54,7 @@ export function planSlotTakeover({ self, state, local }: AgentView, walEnd: WalP
     kind: 'restart',
     decision: createDecision(
       { kind: 'replace-logical-slots', remove, handover },
-      `Restart before the promotion, to load the logical slots of ${handover.from}: ${names}.`,
+      `This server is restarted before its promotion, to load the logical replication slots of ${handover.from}: ${names}.`,
     ),
   };
 }
@@ -80,7 +80,7 @@ export function removeOrphanedSlotCopies(view: AgentView): readonly AgentDecisio
   return [
     createDecision(
       { kind: 'replace-logical-slots', remove, handover: null },
-      `Restart to remove the copies of logical slots that are no longer updated: ${remove.join(', ')}.`,
+      `${view.self} is restarted to remove its copies of logical replication slots that are no longer updated: ${remove.join(', ')}.`,
     ),
   ];
 }

@@ -38,7 +38,10 @@ export function bootstrapStandbyCluster(view: AgentView, nowMs: number): readonl
       noticedMs: 0,
     } as const;
     return [
-      createStateChangeDecision({ ...state, proposal }, `The standby cluster is new: ${self} will copy the source.`),
+      createStateChangeDecision(
+        { ...state, proposal },
+        `The standby cluster is new: ${self} will take a base backup of the source cluster.`,
+      ),
     ];
   }
   const observation = view.local.sourceCluster ?? null;
@@ -57,12 +60,12 @@ export function bootstrapStandbyCluster(view: AgentView, nowMs: number): readonl
         ),
       ];
     return [
-      createSourceCloneDecision(view, sourceServer, null, 'The first member of the standby cluster.'),
+      createSourceCloneDecision(view, sourceServer, null, 'It is the first server of this standby cluster.'),
       ...decideRepairAlarm(view),
     ];
   }
   if (report.server.kind !== 'stopped' || report.systemId === null || report.systemId !== state.systemId) return [];
-  const reason = `${self} is the standby leader: it has the copy of the source.`;
+  const reason = `${self} is the standby leader, the server that streams from the source cluster and feeds the others.`;
   return [
     createStateChangeDecision(buildStateWithNewStandbyLeader(state, self, 'bootstrap', reason, view.wallMs), reason, {
       systemId: report.systemId,

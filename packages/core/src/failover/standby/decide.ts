@@ -6,7 +6,9 @@
 //
 // No server is promoted here. Promoting the cluster removes `standby` from the state, and an ordinary election follows.
 
+import { formatMeasuredDuration } from '../../cluster/duration.ts';
 import type { MemberReport, QuorumRule, ServerReport } from '../../cluster/index.ts';
+import { describePromise } from '../../cluster/wording/protocol-steps.ts';
 import type { AgentDecision } from '../model/action.ts';
 import { createAlarmDecision } from '../model/alarms.ts';
 import type { AgentView } from '../model/view.ts';
@@ -57,12 +59,7 @@ function decideStandbySafetyActions(view: AgentView, rule: QuorumRule): readonly
   const highestTerm = getHighestTerm(view.state);
   const decisions: AgentDecision[] = [];
   if (highestTerm > view.local.promisedTerm)
-    decisions.push(
-      createDecision(
-        { kind: 'promise', term: highestTerm },
-        `Term ${highestTerm} was proposed: promise to reject WAL from older terms.`,
-      ),
-    );
+    decisions.push(createDecision({ kind: 'promise', term: highestTerm }, describePromise(highestTerm)));
   const server = getLocalMemberReport(view)?.server;
   const reason = server === undefined ? null : findFenceReason(view, server);
   if (reason !== null) decisions.push(createDecision({ kind: 'fence' }, reason, { ruleTerm: rule.term }));
@@ -82,7 +79,9 @@ function findFenceReason({ config }: AgentView, server: ServerReport): string | 
   if (server.kind !== 'unresponsive') return null;
   const timeoutMs =
     server.was === 'primary' ? config.hangTimeoutMs : Math.max(config.hangTimeoutMs, config.replicaTimeoutMs);
-  return server.forMs >= timeoutMs ? `This server has not answered for ${Math.round(server.forMs)} ms.` : null;
+  return server.forMs >= timeoutMs
+    ? `It did not answer for ${formatMeasuredDuration(server.forMs)}, and is restarted.`
+    : null;
 }
 
 function decideAsLeader(view: AgentView, rule: QuorumRule, nowMs: number): readonly AgentDecision[] {
@@ -90,10 +89,7 @@ function decideAsLeader(view: AgentView, rule: QuorumRule, nowMs: number): reado
   const { server } = report;
   const problem = describeLeaderProblem(report);
   const successor = problem === null ? null : chooseNextStandbyLeader(view, rule, nowMs);
-  if (successor !== null)
-    return [
-      decideToChangeStandbyLeader(view, successor, `${successor} is the standby leader: ${view.self} ${problem}.`),
-    ];
+  if (successor !== null) return [decideToChangeStandbyLeader(view, successor, `${view.self} ${problem}`)];
   return [
     ...decideToStreamFromSource(view, rule, server, nowMs),
     ...removeDepartedMember(view, rule),
@@ -145,7 +141,7 @@ function replaceLeaderIfFailed(view: AgentView, rule: QuorumRule, nowMs: number)
       ? []
       : [createAlarmDecision('standby-leader-missing', { leader: rule.primary })];
   if (!hasStaggerDelayElapsed(view, failure.sinceMs, nowMs, successor)) return [];
-  return [decideToChangeStandbyLeader(view, successor, `${successor} is the standby leader: ${failure.reason}.`)];
+  return [decideToChangeStandbyLeader(view, successor, failure.reason)];
 }
 
 function detectLeaderFailure(
@@ -159,17 +155,17 @@ function detectLeaderFailure(
   if (silentMs > config.leaseMs)
     return {
       sinceMs: view.storeSyncedAtMs - silentMs + config.leaseMs,
-      reason: `${leader} has been silent for ${Math.round(silentMs)} ms`,
+      reason: `${leader} has not responded for ${formatMeasuredDuration(silentMs)}`,
     };
   const termSeenAtMs = Math.max(local.observed.ruleAtMs, local.startedAtMs);
   const report = getMemberReport(view, leader);
   if (view.state.members[leader]?.lifecycle !== 'member')
-    return { sinceMs: termSeenAtMs, reason: `${leader} is to leave` };
+    return { sinceMs: termSeenAtMs, reason: `${leader} is being removed` };
   const downMs = nowMs - Math.max(local.observed.primaryActiveAtMs, termSeenAtMs);
   if (report?.server.kind !== 'replica' && downMs >= config.electionTimeoutMs)
     return {
       sinceMs: nowMs - downMs + config.electionTimeoutMs,
-      reason: `${leader} has not run for ${Math.round(downMs)} ms`,
+      reason: `${leader} has not run for ${formatMeasuredDuration(downMs)}`,
     };
   const withoutWalMs = nowMs - Math.max(local.lastStreamedAtMs[leader] ?? 0, termSeenAtMs);
   const isLeaderCutOffFromSource =

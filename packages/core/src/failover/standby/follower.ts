@@ -5,6 +5,7 @@
 // leader. In a replica's report, `followsAs` is the application_name that the replica streams under, or null if it has
 // no upstream.
 
+import { formatMeasuredDuration } from '../../cluster/duration.ts';
 import {
   formatCascadingApplicationName,
   formatLsn,
@@ -91,14 +92,14 @@ function streamFromLeader(
     return [
       createDecision(
         { kind: 'isolate' },
-        `It streams as ${server.followsAs}, and ${rule.primary} is the standby leader of term ${rule.term}.`,
+        `It streams as ${server.followsAs}, and ${rule.primary} is the standby leader.`,
       ),
     ];
   if (server.receiver?.streaming || leaderPosition === null) return [];
   const leader = { id: rule.primary, applicationName };
   const hasUpstream = server.followsAs !== null;
   const walEnd = server.walEnd;
-  const reason = `Follow ${rule.primary}, the standby leader of term ${rule.term}.`;
+  const reason = `Follow ${rule.primary}, the standby leader.`;
   if (walEnd === null)
     return hasUpstream || !isDelayingReplay(view.state.members[view.self], server)
       ? []
@@ -131,7 +132,7 @@ function rewindOrReclone(
     fromLsn,
     walEndLsn: walEnd.lsn,
   } as const;
-  const reason = `Its WAL went past ${formatLsn(fromLsn)}, where the history of the source forked off: save that WAL, then rewind or clone.`;
+  const reason = `Its WAL went past ${formatLsn(fromLsn)}, where the timeline of the source cluster forked off.`;
   return [
     createDecision(action, reason, { fromLsn: formatLsn(fromLsn), walEnd: formatLsn(walEnd.lsn) }),
     ...decideRepairAlarm(view),
@@ -157,6 +158,6 @@ function recloneIfNoWalArrives(
     !hasRepairBackoffElapsed(view, nowMs)
   )
     return decideRepairAlarm(view);
-  const reasonDetail = `Nothing was streamed for ${Math.round(nowMs - sinceMs)} ms: the standby leader no longer has the WAL that it needs.`;
+  const reasonDetail = `It received no WAL for ${formatMeasuredDuration(nowMs - sinceMs)}, so ${rule.primary} has probably removed the WAL that it needs.`;
   return [decideToCloneFromMember(view, rule.primary, reasonDetail), ...decideRepairAlarm(view)];
 }

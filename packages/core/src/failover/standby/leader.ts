@@ -71,12 +71,7 @@ function keepLeaderStreaming(
   const sourceCluster = view.local.sourceCluster ?? null;
   const applicationName = formatStandbyLeaderApplicationName(view.self, rule.term);
   if (server.followsAs !== null && server.followsAs !== applicationName)
-    return [
-      createDecision(
-        { kind: 'isolate' },
-        `It streams as ${server.followsAs}, and leads the standby cluster in term ${rule.term}.`,
-      ),
-    ];
+    return [createDecision({ kind: 'isolate' }, `It streams as ${server.followsAs}, and is now the standby leader.`)];
   if (sourceCluster === null) return [];
   const source = chooseSourceServer(sourceCluster.servers, server.followsAt ?? null);
   if (source === null) return server.receiver?.streaming ? [] : [createUnusableSourceAlarm(sourceCluster)];
@@ -100,7 +95,7 @@ function keepLeaderStreaming(
     return cloneSourceOrAlarm(
       view,
       forkLsn,
-      `Its WAL went past ${formatLsn(forkLsn)}, where the history of the source forked off.`,
+      `Its WAL went past ${formatLsn(forkLsn)}, where the timeline of the source cluster forked off.`,
       nowMs,
     );
   if (server.followsAs !== null) return handleSilentSource(view, server, source, nowMs);
@@ -115,7 +110,11 @@ function keepLeaderStreaming(
     slot: standbyClusterSlotName(view.state.name),
   } as const;
   return [
-    createDecision(action, `Follow the source at ${address}, a ${source.role} on timeline ${source.timeline}.`, inputs),
+    createDecision(
+      action,
+      `${view.self} now streams WAL for this standby cluster from ${address}, a ${source.role} of the source cluster on timeline ${source.timeline}.`,
+      inputs,
+    ),
   ];
 }
 
@@ -175,7 +174,7 @@ export function createSourceCloneDecision(
     slot: standbyClusterSlotName(view.state.name),
     forkLsn,
   } as const;
-  return createDecision(action, `Copy the source at ${formatSourceAddress(source)}. ${reasonDetail}`, {
+  return createDecision(action, reasonDetail, {
     from: formatSourceAddress(source),
     forkLsn: forkLsn === null ? null : formatLsn(forkLsn),
     attempts: view.local.repair.attempts,

@@ -100,7 +100,7 @@ export function checkClusterPromotion(
     ...[...reports.values()].map(report => report.source?.primarySeenMs ?? Number.POSITIVE_INFINITY),
   );
   if (primarySeenAgoMs < SOURCE_FAILOVER_GRACE_MS)
-    return { kind: 'wait', reason: 'the source had a primary a moment ago, and may be electing another one' };
+    return { kind: 'wait', reason: 'the source had a primary a moment ago, and may be in the middle of a failover' };
   if (source.endsWithShutdown) return { kind: 'ready', lag, loss: 'nothing-lost' };
   const serverWithMoreWal = source.servers.find(server => server.lsn > position.lsn);
   if (serverWithMoreWal && !options.acceptDataLoss)
@@ -217,7 +217,7 @@ export function createDemotedClusterState(
   const { rule } = state;
   const standby = { source, sinceMs: wallMs };
   if (!rule) return { ...state, standby };
-  const reason = `The cluster became a standby; ${rule.primary} leads it.`;
+  const reason = `The cluster became a standby, with ${rule.primary} as its standby leader.`;
   const demoted = buildStateWithNewStandbyLeader(state, rule.primary, 'demotion', reason, wallMs);
   // The source's timelines are unrelated to an earlier restore of this cluster.
   return { ...demoted, standby, intent: null, restoredTimeline: undefined };

@@ -70,7 +70,8 @@ export function chooseNextStandbyLeader(view: AgentView, rule: QuorumRule, nowMs
  * both members stream from the source at once, the source simply has two replicas. The compare-and-swap on the cluster
  * state decides which leader the other members stream from.
  */
-export function decideToChangeStandbyLeader(view: AgentView, newLeader: MemberId, reason: string): AgentDecision {
+export function decideToChangeStandbyLeader(view: AgentView, newLeader: MemberId, cause: string): AgentDecision {
+  const reason = `${newLeader} is now the standby leader, the server that streams from the source cluster and feeds the others, because ${cause}. This cluster stays read-only.`;
   const nextState = buildStateWithNewStandbyLeader(view.state, newLeader, 'standby-leader-lost', reason, view.wallMs);
   return createStateChangeDecision(nextState, reason, { term: nextState.rule?.term ?? null, leader: newLeader });
 }

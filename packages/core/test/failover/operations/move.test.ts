@@ -23,7 +23,7 @@ describe('nextMemberMoveStep', () => {
     });
     expect(step({ from: 'n2', to: 'n4' }, { members }, liveReports(report('n4', streaming('n4'))))).toMatchObject({
       kind: 'wait',
-      reason: 'n4 is not in the cohort yet',
+      reason: 'n4 is not a synchronous standby yet',
     });
   });
 
@@ -50,7 +50,10 @@ describe('nextMemberMoveStep', () => {
       report('n1', streaming('n1')),
       report('n2', streaming('n2')),
     );
-    expect(step(MOVE, { rule }, afterSwitchover)).toEqual({ kind: 'wait', reason: 'n2 is not in the cohort yet' });
+    expect(step(MOVE, { rule }, afterSwitchover)).toEqual({
+      kind: 'wait',
+      reason: 'n2 is not a synchronous standby yet',
+    });
   });
 
   it('refuses if the new member would have to be the primary but is not electable', () => {

@@ -87,16 +87,16 @@ describe('findClusterReleaseBlocker', () => {
       'n2 is not streaming yet; bring it back, or remove it',
     ],
     [
-      'an election is in progress',
+      'a failover or switchover is in progress',
       buildState({ proposal: { ...buildState().proposal!, term: 8 } }),
       healthyReports(),
-      'an election is in progress',
+      'a failover or switchover is in progress',
     ],
     [
       'its term is not established',
       buildState({ rule: { ...DEFAULT_RULE, established: false, before: [DEFAULT_RULE] } }),
       healthyReports(),
-      'an election is in progress',
+      'a failover or switchover is in progress',
     ],
     [
       'a member is leaving',
@@ -108,7 +108,7 @@ describe('findClusterReleaseBlocker', () => {
       'the primary is not open',
       buildState(),
       [report('n1', healthyReports()[0]!.server), ...healthyReports().slice(1)],
-      'n1 is not open yet; bring it back, or remove it',
+      'n1 is not accepting writes yet; bring it back, or remove it',
     ],
   ])('blocks the release when %s', (_what, state, reports, expected) => {
     expect(findReleaseCommandBlocker(state, byMember(reports))).toBe(expected);

@@ -23,8 +23,8 @@ describe('the state after a restore', () => {
 
   it.each<[Partial<ClusterState>, RegExp]>([
     [{ rule: { ...DEFAULT_RULE, primary: 'n2' } }, /machine of n2/],
-    [{ rule: { ...DEFAULT_RULE, established: false } }, /election/],
-    [{ proposal: { ...buildState().proposal!, term: 8 } }, /election/],
+    [{ rule: { ...DEFAULT_RULE, established: false } }, /failover or switchover/],
+    [{ proposal: { ...buildState().proposal!, term: 8 } }, /failover or switchover/],
     [{ rule: { ...DEFAULT_RULE, timeline: 14 } }, /changed too often/],
     [{ paused: { atMs: 0 } }, /paused/],
     [{ released: { atMs: 0, done: [] } }, /released/],

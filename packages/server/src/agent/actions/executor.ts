@@ -15,14 +15,15 @@ import {
   ensureSlot,
   initializeDataDirectory,
   isDiskFullError,
-  PostgresError,
   raceTimeout,
   type ServerStartRole,
   sourceServerEndpoint,
   type Upstream,
   withConnection,
 } from '../../postgres/index.ts';
+import { formatErrorWithDetail } from '../../postgres/os/errors.ts';
 import type { ActionContext } from './context.ts';
+import { describeFailedAction } from './failure-message.ts';
 import { assertServerOutlivesAgent } from './release-check.ts';
 import { replaceDataWithClone, resyncFromSourceCluster, rewindOrClone } from './repair.ts';
 import { replaceLogicalSlots } from './replace-logical-slots.ts';
@@ -194,12 +195,10 @@ export class ActionExecutor {
       retryAtMs: now() + Math.min(MAX_BACKOFF_MS, MIN_BACKOFF_MS * 2 ** Math.min(count - 1, 10)),
     });
     if (isRepairAction(action)) localState.recordRepairOutcome('failed', now());
-    const detail =
-      error instanceof PostgresError && error.detail
-        ? `: ${error.detail.trim().split('\n').slice(-3).join(' | ')}`
-        : '';
-    const message = `${member}: ${action.kind} failed: ${(error as Error).message}${detail}`;
-    emit(action.kind === 'clone' || action.kind === 'copy-source' ? 'clone-failed' : 'decision', message, {
+    if (isRepairAction(action) || action.kind === 'start-primary' || action.kind === 'initdb')
+      localState.recordFailureMessage(formatErrorWithDetail(error as Error));
+    const message = describeFailedAction(action.kind, member, error as Error);
+    emit(action.kind === 'clone' || action.kind === 'copy-source' ? 'clone-failed' : 'action-failed', message, {
       failed: action.kind,
     });
   }
@@ -237,14 +236,16 @@ export class ActionExecutor {
         return;
       case 'fence': {
         const killed = await server.fence();
-        emit('server-fenced', reason, { ...inputs, killed });
+        emit('server-fenced', `Understudy killed PostgreSQL on ${member}. ${reason}`, { ...inputs, killed });
         return;
       }
       case 'shutdown':
         await server.stop(action.timeoutMs);
         return;
       case 'clone':
-        await replaceDataWithClone(this.#context, action, signal, operation => this.#reportProgress(operation));
+        await replaceDataWithClone(this.#context, { ...action, reason }, signal, operation =>
+          this.#reportProgress(operation),
+        );
         localState.recordRepairOutcome('done', this.#context.now());
         return;
       case 'follow-source':
@@ -252,11 +253,13 @@ export class ActionExecutor {
         emit('source-changed', reason, inputs);
         return;
       case 'copy-source':
-        await resyncFromSourceCluster(this.#context, action, signal, operation => this.#reportProgress(operation));
+        await resyncFromSourceCluster(this.#context, { ...action, reason }, signal, operation =>
+          this.#reportProgress(operation),
+        );
         localState.recordRepairOutcome('done', this.#context.now());
         return;
       case 'rejoin':
-        await rewindOrClone(this.#context, action, signal, operation => this.#reportProgress(operation));
+        await rewindOrClone(this.#context, { ...action, reason }, signal, operation => this.#reportProgress(operation));
         localState.recordRepairOutcome('done', this.#context.now());
         return;
       case 'slots':
@@ -281,7 +284,7 @@ export class ActionExecutor {
         return;
       case 'leave':
         await server.stop(10_000);
-        emit('decision', `${member} has left the cluster.`);
+        emit('decision', `PostgreSQL on ${member} was shut down, because ${member} is being removed from the cluster.`);
         this.#context.onLeftCluster();
         return;
       default:
@@ -328,7 +331,7 @@ export class ActionExecutor {
       const killed = await server.fence();
       emit(
         'server-fenced',
-        `The agent could not confirm that it had stopped receiving WAL (${(error as Error).message}), so it was killed.`,
+        `Understudy killed PostgreSQL on ${this.#context.member}. It had to stop streaming from the old primary, and its walreceiver could not be stopped: ${(error as Error).message}.`,
         { killed },
       );
     }
@@ -400,7 +403,10 @@ export class ActionExecutor {
       if (advanceSlots) {
         await promoted;
         await advanceLogicalSlots(server.endpoint, advanceSlots, ADVANCE_SLOTS_TIMEOUT_MS).catch((error: Error) =>
-          this.#context.emit('decision', `Logical consumers may receive some changes twice: ${error.message}`),
+          this.#context.emit(
+            'action-failed',
+            `The logical replication slots could not be advanced, so their consumers may receive some changes twice: ${error.message}`,
+          ),
         );
       }
       const [{ xidBoundary }] = await Promise.all([
@@ -450,7 +456,9 @@ export class ActionExecutor {
     const { server, emit } = this.#context;
     server
       .checkpoint(CHECKPOINT_TIMEOUT_MS)
-      .catch((error: Error) => emit('decision', `The checkpoint after the promotion failed: ${error.message}`));
+      .catch((error: Error) =>
+        emit('action-failed', `The checkpoint on the new primary ${this.#context.member} failed: ${error.message}`),
+      );
   }
 
   async #streamFromMember(action: Extract<AgentAction, { kind: 'follow' }>): Promise<void> {

@@ -6,7 +6,13 @@
 // `<dataDirectory>.replaced` until the clone is complete.
 
 import { rename, rm, stat } from 'node:fs/promises';
-import { formatLsn, type Lsn, type MemberOperation, type SourceConnectionSpec } from '@understudy/core/cluster';
+import {
+  formatBytes,
+  formatLsn,
+  type Lsn,
+  type MemberOperation,
+  type SourceConnectionSpec,
+} from '@understudy/core/cluster';
 import { type AgentAction, memberSlotName } from '@understudy/core/failover';
 import {
   cloneFromRepository,
@@ -33,9 +39,11 @@ const UPSTREAM_UNAVAILABLE_ERRORS: ReadonlySet<PostgresError['code']> = new Set(
 ]);
 
 type ProgressCallback = (operation: MemberOperation) => void;
-type CloneAction = Extract<AgentAction, { kind: 'clone' }>;
-type CloneUpstream = Pick<CloneAction, 'from' | 'host' | 'port'>;
-type RejoinAction = Extract<AgentAction, { kind: 'rejoin' }>;
+/** A sentence that says why the member needs a repair. */
+type Reason = { readonly reason: string };
+type CloneAction = Extract<AgentAction, { kind: 'clone' }> & Reason;
+type CloneUpstream = Pick<CloneAction, 'from' | 'host' | 'port'> & Reason;
+type RejoinAction = Extract<AgentAction, { kind: 'rejoin' }> & Reason;
 
 /**
  * Replaces the member's data with a clone of the member `action.from`, or with a restored backup if the repository has
@@ -68,12 +76,12 @@ export async function replaceDataWithClone(
  */
 export async function resyncFromSourceCluster(
   context: ActionContext,
-  { host, port, source, slot, forkLsn }: Extract<AgentAction, { kind: 'copy-source' }>,
+  { host, port, source, slot, forkLsn, reason }: Extract<AgentAction, { kind: 'copy-source' }> & Reason,
   signal: AbortSignal,
   onProgress: ProgressCallback,
 ): Promise<void> {
   const { server, monitor } = context;
-  const upstream: CloneUpstream = { from: 'the source', host, port };
+  const upstream: CloneUpstream = { from: 'the source cluster', host, port, reason };
   // Take the end of WAL from the monitor's report, which is available even if the replica accepts no connections and
   // cannot be queried.
   const serverReport = monitor.report();
@@ -123,7 +131,10 @@ async function runClone(
 ): Promise<void> {
   const { server, member, emit } = context;
   if (sourceCluster === null && (await tryCloneFromRepository(context, upstream, signal))) return;
-  emit('clone-started', `${member} copies ${upstream.from}.`);
+  emit(
+    'clone-started',
+    `${member} is being built as a replica, from a base backup of ${upstream.from}. ${upstream.reason}`,
+  );
   const { bytes, files } = await cloneServer(server.spec, {
     source: { host: upstream.host, port: upstream.port },
     ...(sourceCluster ? { standbyOf: sourceCluster.upstream } : {}),
@@ -137,7 +148,11 @@ async function runClone(
     throw error;
   });
   await removeReplacedData(context);
-  emit('clone-finished', `${member} has a verified copy of ${upstream.from} (${files} files).`, { bytes, files });
+  emit(
+    'clone-finished',
+    `${member} has a complete and verified base backup of ${upstream.from} (${formatBytes(bytes)}), and starts from it.`,
+    { bytes, files },
+  );
 }
 
 /**
@@ -152,7 +167,7 @@ async function tryCloneFromRepository(
   const { server, member, emit } = context;
   const { fetchBackup, fetchWal } = context.repository;
   if (fetchBackup === null || fetchWal === null) return false;
-  emit('clone-started', `${member} restores a backup from the repository.`);
+  emit('clone-started', `${member} is being built as a replica, from the backup repository. ${upstream.reason}`);
   try {
     await cloneFromRepository(server.spec, {
       repository: { fetchBackup, fetchWal },
@@ -185,7 +200,7 @@ export async function rewindOrClone(
   onProgress: ProgressCallback,
 ): Promise<void> {
   const { server } = context;
-  const upstream: CloneUpstream = { from: action.primary, host: action.host, port: action.port };
+  const upstream: CloneUpstream = { from: action.primary, host: action.host, port: action.port, reason: action.reason };
   if (server.pid !== null) await server.stop(STOP_TIMEOUT_MS);
   await saveDivergedWal(context, action, action.walEndLsn);
   if (await tryRewind(context, upstream, memberSlotName(context.member), signal)) return;
@@ -209,7 +224,7 @@ async function saveDivergedWal(
   const lostBytes = endLsn !== null && endLsn > savedWal.fromLsn ? Number(endLsn - savedWal.fromLsn) : null;
   emit(
     'wal-archived',
-    `${member} has WAL from ${from} to ${to} that ${action.primary} does not have. It was saved in ${savedWal.directory}.`,
+    `${member} has WAL that ${action.primary} never received (${from} to ${to}). Those changes are not part of the database. Before ${member} rejoins as a replica, the WAL was saved for inspection in ${savedWal.directory}.`,
     {
       from,
       to,
@@ -235,7 +250,7 @@ async function tryRewind(
     const bytes = await rewindServer(server.spec, { source: upstream, slotName: slot, signal });
     emit(
       'rewind-finished',
-      `${member} was rewound to the point where its timeline and that of ${upstream.from} diverged.`,
+      `${member} was rewound, as by pg_rewind, to where its timeline diverged from that of ${upstream.from}. It rejoins as a replica.`,
       { bytes },
     );
     return true;

@@ -37,6 +37,7 @@ const LOCKED_OUT_TIMEOUT_MS = 10_000;
 const NEW_PRIMARY_GRACE_MS = 1000;
 
 interface MaintenanceDependencies {
+  readonly member: MemberId;
   readonly server: PostgresServer;
   readonly now: () => number;
   /**
@@ -71,11 +72,14 @@ export class ServerMaintenance {
   #isBeingRebuilt = false;
 
   constructor(deps: MaintenanceDependencies) {
-    const { server, now, maintenanceClock, emit } = deps;
+    const { member, server, now, maintenanceClock, emit } = deps;
     this.#deps = deps;
-    this.#problems = new ServerProblemTracker(now, emit);
+    this.#problems = new ServerProblemTracker(member, now, emit);
     this.#repairTask = new ManagedObjectRepairTask(server, maintenanceClock, restoredItems =>
-      emit('objects-restored', `Restored what Understudy needs: ${restoredItems.join('; ')}.`),
+      emit(
+        'objects-restored',
+        `Something that Understudy needs on ${member} had been changed, and Understudy changed it back: ${restoredItems.join('; ')}.`,
+      ),
     );
     this.#corruptionCheck = new CorruptionCheck(server, now, maintenanceClock);
     this.#collationCheck = new CollationCheck(server, maintenanceClock);
@@ -91,7 +95,7 @@ export class ServerMaintenance {
       this.#hasSharedTablespace ||= outcome === 'shared-files';
       emit(
         'decision',
-        `The tablespace in ${location} has its own directory here, because another member runs on the same machine.`,
+        `The tablespace in ${location} has its own directory on ${member}, because another member runs on the same machine.`,
       );
     });
   }
@@ -169,7 +173,10 @@ export class ServerMaintenance {
   #compareSettings({ state, members }: AgentView, report: MemberReport): void {
     const primary = state.rule === null ? undefined : members[state.rule.primary]?.report;
     const names = report.server.kind === 'replica' ? listSettingsThatChangeAnswers(report, primary) : [];
-    this.#problems.update('settings-differ', names.length === 0 ? null : `The primary has another ${names.join(', ')}`);
+    this.#problems.update(
+      'settings-differ',
+      names.length === 0 ? null : `The primary has a different value of ${names.join(', ')}`,
+    );
   }
 
   #maintainReplication(view: AgentView, { server }: MemberReport, acceptsWrites: boolean): void {

@@ -1,7 +1,7 @@
 // Tracks the problems that maintenance has found on the local server, for alarms and for the member's report.
 
-import type { EventKind, ServerProblem, UnsavedEvent } from '@understudy/core/cluster';
-import { ALARMS, type ServerProblemAlarmCode } from '@understudy/core/failover';
+import { type EventKind, type MemberId, type ServerProblem, type UnsavedEvent } from '@understudy/core/cluster';
+import { formatAlarm, formatClearedAlarm, type ServerProblemAlarmCode } from '@understudy/core/failover';
 
 /**
  * A problem in `TRANSIENT_CODES` is reported only after it has lasted this long, because it may clear up by itself or
@@ -17,12 +17,18 @@ const TRANSIENT_CODES: ReadonlySet<ServerProblemAlarmCode> = new Set([
 
 /** The set of current problems on the local server. Emits one event when a problem appears and one when it clears. */
 export class ServerProblemTracker {
+  readonly #member: MemberId;
   readonly #now: () => number;
   readonly #firstSeenAtMs = new Map<ServerProblemAlarmCode, number>();
   readonly #emit: (kind: EventKind, message: string, inputs: UnsavedEvent['inputs']) => void;
   readonly #descriptionsByCode = new Map<ServerProblemAlarmCode, string>();
 
-  constructor(now: () => number, emit: (kind: EventKind, message: string, inputs: UnsavedEvent['inputs']) => void) {
+  constructor(
+    member: MemberId,
+    now: () => number,
+    emit: (kind: EventKind, message: string, inputs: UnsavedEvent['inputs']) => void,
+  ) {
+    this.#member = member;
     this.#now = now;
     this.#emit = emit;
   }
@@ -37,15 +43,15 @@ export class ServerProblemTracker {
     if (description === previous) return;
     if (description === null) {
       this.#descriptionsByCode.delete(code);
-      this.#emit('alarm-cleared', `No longer: ${code}.`, { code });
+      this.#emit('alarm-cleared', formatClearedAlarm(code, { member: this.#member }), { code });
       return;
     }
     const sinceMs = this.#firstSeenAtMs.get(code) ?? this.#now();
     this.#firstSeenAtMs.set(code, sinceMs);
     if (TRANSIENT_CODES.has(code) && this.#now() - sinceMs < GRACE_PERIOD_MS) return;
     this.#descriptionsByCode.set(code, description);
-    const { sentence, remedy } = ALARMS[code];
-    if (previous === null) this.#emit('alarm', `${description}: ${sentence} ${remedy}`, { code, words: description });
+    if (previous === null)
+      this.#emit('alarm', formatAlarm(code, { member: this.#member, why: description }), { code, words: description });
   }
 
   get activeProblems(): readonly ServerProblem[] {

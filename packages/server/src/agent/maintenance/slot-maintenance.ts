@@ -104,7 +104,7 @@ export class SlotMaintenance {
     for (const slot of previous.names.filter(name => !names.includes(name)))
       this.#emit(
         'slot-lost',
-        `The logical slot ${slot} does not exist on the new primary ${self}. Create it again, and copy the data to its consumer again.`,
+        `The logical replication slot ${slot} was lost: it does not exist on the new primary ${self}, so its consumer receives no changes. Create it again, and copy the data to its consumer again.`,
         { slot },
       );
   }
@@ -143,7 +143,11 @@ export class SlotMaintenance {
         return await enableSlotFailover(connection, step.slot);
       case 'drop':
         if (await dropSlot(connection, step.slot))
-          this.#emit('slot-dropped', `The slot ${step.slot} was dropped on this former primary.`, { slot: step.slot });
+          this.#emit(
+            'slot-dropped',
+            `The replication slot ${step.slot} was dropped on this former primary, where it was unused and only retained WAL. Slots on the current primary are not affected.`,
+            { slot: step.slot },
+          );
         return;
       case 'log-running-transactions':
         return void (await connection.query('SELECT pg_catalog.pg_log_standby_snapshot()'));

@@ -73,6 +73,7 @@ export class LocalAgentStateTracker {
   #isServerUnmanaged = false;
   #isDamaged = false;
   #repairFailures = NO_REPAIR_FAILURES;
+  #lastFailureMessage: string | null = null;
   #sourceCluster: ObservedSourceCluster | null = null;
   /** Start time of the last observed postmaster if it was a primary, otherwise null. */
   #primaryStartedAtMs: number | null = null;
@@ -156,6 +157,7 @@ export class LocalAgentStateTracker {
         : null;
       const isStreaming = name?.id === this.#self && name.term === term;
       if (isStreaming) this.#repairFailures = NO_REPAIR_FAILURES;
+      if (observation.receiver?.streaming) this.#lastFailureMessage = null;
       if (isStreaming && name.upstream === null)
         this.#primaryMessageAtMs = Math.max(
           this.#primaryMessageAtMs,
@@ -167,6 +169,7 @@ export class LocalAgentStateTracker {
       return;
     }
     this.#repairFailures = NO_REPAIR_FAILURES;
+    this.#lastFailureMessage = null;
     for (const sender of observation.senders) {
       const name = parseReplicaApplicationName(sender.applicationName);
       if (name?.term === term && sender.state === 'streaming') this.#streamedAtMs[name.id] = nowMs;
@@ -261,6 +264,16 @@ export class LocalAgentStateTracker {
       outcome === 'done'
         ? NO_REPAIR_FAILURES
         : { attempts: this.#repairFailures.attempts + 1, lastAttemptAtMs: nowMs, failureCause };
+  }
+
+  /** Records why an attempt to start, rewind or copy the server failed. */
+  recordFailureMessage(message: string): void {
+    this.#lastFailureMessage = message;
+  }
+
+  /** Why the last attempt failed. Null once the server is the primary or streams, and before any failure. */
+  get lastFailureMessage(): string | null {
+    return this.#lastFailureMessage;
   }
 
   /**

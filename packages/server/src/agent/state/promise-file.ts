@@ -33,7 +33,8 @@ export class PromisedTermFile {
    * @throws RangeError if `term` is lower than the term already promised.
    */
   promiseTerm(term: number): void {
-    if (term < this.#term) throw new RangeError(`term ${term} is below the promised ${this.#term}`);
+    if (term < this.#term)
+      throw new RangeError(`the record of changes of the primary cannot go back from ${this.#term} to ${term}`);
     if (term === this.#term) return;
     writeFileDurably(this.#path, `${JSON.stringify({ term })}\n`);
     this.#term = term;
@@ -43,7 +44,8 @@ export class PromisedTermFile {
 function readTerm(path: string): number {
   try {
     const { term } = JSON.parse(readFileSync(path, 'utf8')) as { term?: unknown };
-    if (typeof term !== 'number' || !Number.isSafeInteger(term) || term < 0) throw new Error('it holds no term');
+    if (typeof term !== 'number' || !Number.isSafeInteger(term) || term < 0)
+      throw new Error('it does not hold a valid number');
     return term;
   } catch (error) {
     throw new UnderstudyError('state-corrupt', { path, why: (error as Error).message }, { cause: error });

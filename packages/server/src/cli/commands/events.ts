@@ -1,34 +1,72 @@
 // `understudy events`: prints the cluster's recent events. With --follow, keeps printing new events as they arrive.
 
-import { type ClusterEvent, EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/cluster';
+import {
+  type ClusterEvent,
+  EXIT_CODES,
+  type ExitCode,
+  isVerboseEvent,
+  type RepeatedEvent,
+  RepeatedEventCounter,
+  summarizeEvents,
+  UnderstudyError,
+} from '@understudy/core/cluster';
 import { sleep } from '../../waiting.ts';
 import type { ApiClient } from '../client/api-client.ts';
 import { readSseMessages } from '../client/sse.ts';
 import { connectToApi } from '../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
-import { formatEventJson, formatEventLine } from '../output/event-view.ts';
+import { type Terminal } from '../context/terminal.ts';
+import {
+  formatEventJson,
+  formatRepeatedEventLine,
+  isRepeatWorthShowing,
+  toLocalIsoTime,
+} from '../output/event-view.ts';
 
 export interface EventsOptions extends CommonCliOptions {
   readonly follow?: boolean;
   readonly limit: number;
+  readonly verbose?: boolean;
 }
 
 /** `--follow` gives up when the API has been unreachable for this long. */
 const RECONNECT_TIMEOUT_MS = 60_000;
 const RETRY_MS = 1000;
+/** All events that the API keeps. `--limit` counts lines, and a line can stand for many events. */
+const ALL_EVENTS = 2000;
 
 export async function run(context: CommandContext, options: EventsOptions): Promise<ExitCode> {
   const client = await connectToApi(context, options, 'events');
   const { terminal } = context;
-  const timezoneOffsetMinutes = new Date().getTimezoneOffset();
-  const print = (event: ClusterEvent): void =>
-    terminal.out(
-      `${options.json ? formatEventJson(event) : formatEventLine(event, terminal.outColors, timezoneOffsetMinutes)}\n`,
-    );
-  const events = await client.events(0, options.limit);
-  for (const event of events) print(event);
-  if (options.follow) await follow(client, context, events.at(-1)?.id ?? 0, print);
+  const showsEverything = options.json || options.verbose;
+  const events = await client.events(0, showsEverything ? options.limit : ALL_EVENTS);
+  const printLine = options.json
+    ? ({ event }: RepeatedEvent<ClusterEvent>) => terminal.out(`${formatEventJson(event)}\n`)
+    : createLinePrinter(terminal, options.verbose ?? false);
+  const once = (event: ClusterEvent): RepeatedEvent<ClusterEvent> => ({ event, count: 1, lastAtMs: event.atMs });
+  for (const entry of showsEverything ? events.map(once) : summarizeEvents(events).slice(-options.limit))
+    printLine(entry);
+  const repeats = new RepeatedEventCounter<ClusterEvent>();
+  const printLive = (event: ClusterEvent): void => {
+    if (showsEverything) return printLine(once(event));
+    const entry = isVerboseEvent(event) ? null : repeats.add(event);
+    if (entry && isRepeatWorthShowing(entry.count)) printLine(entry);
+  };
+  if (options.follow) await follow(client, context, events.at(-1)?.id ?? 0, printLive);
   return EXIT_CODES.ok;
+}
+
+/** Returns a function that prints an event, after its date if that is not today's or the previous event's. */
+function createLinePrinter(terminal: Terminal, isVerbose: boolean): (entry: RepeatedEvent<ClusterEvent>) => void {
+  const view = { colors: terminal.outColors, zoneOffsetMinutes: new Date().getTimezoneOffset(), isVerbose };
+  const toDate = (atMs: number): string => toLocalIsoTime(atMs, view.zoneOffsetMinutes).slice(0, 10);
+  let lastDate = toDate(Date.now());
+  return entry => {
+    const date = toDate(entry.event.atMs);
+    if (date !== lastDate) terminal.out(`${view.colors.bold(date)}\n`);
+    lastDate = date;
+    terminal.out(`${formatRepeatedEventLine(entry, view)}\n`);
+  };
 }
 
 /**

@@ -7,7 +7,6 @@ import type { ApiClient } from '../client/api-client.ts';
 import { connectToApi } from '../client/target.ts';
 import type { CommandContext, CommonCliOptions } from '../context/command-context.ts';
 import { rewriteCommandHints } from '../context/command-hints.ts';
-import type { Terminal } from '../context/terminal.ts';
 import { exitCodeForHealth, renderStatus } from '../output/status-view.ts';
 
 export interface StatusOptions extends CommonCliOptions {
@@ -19,22 +18,26 @@ const WATCH_INTERVAL_MS = 1000;
 export async function run(context: CommandContext, options: StatusOptions): Promise<ExitCode> {
   const client = await connectToApi(context, options, 'status');
   if (options.watch) return await watch(client, context, options.json ?? false);
-  const [status, resourceUsage] = await Promise.all([client.status(), client.resourceUsage()]);
-  const warnings = resourceUsage?.warnings ?? [];
-  context.terminal.out(
-    options.json
-      ? `${JSON.stringify({ ...status, warnings }, null, 2)}\n`
-      : rewriteCommandHints(context.invocation, render(status, context.terminal, warnings)),
-  );
+  const status = await fetchStatus(client);
+  context.terminal.out(options.json ? `${JSON.stringify(status, null, 2)}\n` : render(status, context));
   return exitCodeForHealth(status.verdict);
 }
 
-function render(status: StatusDocument, terminal: Terminal, warnings: readonly ResourceWarning[] = []): string {
-  return renderStatus(status, {
-    warnings,
+type StatusWithWarnings = StatusDocument & { readonly warnings: readonly ResourceWarning[] };
+
+async function fetchStatus(client: ApiClient): Promise<StatusWithWarnings> {
+  const [status, resourceUsage] = await Promise.all([client.status(), client.resourceUsage()]);
+  return { ...status, warnings: resourceUsage?.warnings ?? [] };
+}
+
+function render(status: StatusWithWarnings, { terminal, invocation }: CommandContext): string {
+  const text = renderStatus(status, {
+    warnings: status.warnings,
     columns: terminal.columns(),
     colors: terminal.outColors,
+    zoneOffsetMinutes: new Date().getTimezoneOffset(),
   });
+  return rewriteCommandHints(invocation, text);
 }
 
 /**
@@ -49,7 +52,7 @@ async function watch(client: ApiClient, context: CommandContext, json: boolean):
   if (redrawsInPlace) terminal.out(ENTER_ALTERNATE_SCREEN);
   try {
     while (!interruptSignal.aborted) {
-      const text = await fetchStatusText(client, terminal, json);
+      const text = await fetchStatusText(client, context, json);
       if (redrawsInPlace)
         terminal.out(
           `${CURSOR_HOME}${text.replaceAll('\n', `${CLEAR_LINE_END}\n`)}\n${terminal.outColors.dim('Ctrl-C ends')}${CLEAR_BELOW}`,
@@ -68,10 +71,10 @@ async function watch(client: ApiClient, context: CommandContext, json: boolean):
  * Fetches the status and returns it as text. If the API request fails, returns the error as text, so that --watch
  * continues while the cluster is down.
  */
-async function fetchStatusText(client: ApiClient, terminal: Terminal, json: boolean): Promise<string> {
+async function fetchStatusText(client: ApiClient, context: CommandContext, json: boolean): Promise<string> {
   try {
-    const status = await client.status();
-    return json ? `${JSON.stringify(status)}\n` : render(status, terminal);
+    const status = await fetchStatus(client);
+    return json ? `${JSON.stringify(status)}\n` : render(status, context);
   } catch (error) {
     if (!(error instanceof UnderstudyError)) throw error;
     return json ? `${JSON.stringify({ error: { code: error.code, message: error.message } })}\n` : `${error.message}\n`;

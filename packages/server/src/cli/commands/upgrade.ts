@@ -159,9 +159,9 @@ function describeUpgrade({ paths }: Invocation, { record, dataBytes }: CheckedUp
   const { members, durability, archive } = readStateFile(paths.state).state;
   const untilFirstReplica = durability.whenAlone === 'block' ? 'writes wait' : 'commits are on one server only';
   return [
-    'The router lets open transactions end and holds new statements, each for at most routing.holdTimeoutMs.',
+    'The router lets open transactions end and makes new statements wait, each for at most routing.holdTimeoutMs.',
     `All servers stop, and pg_upgrade copies the ${formatBytes(dataBytes)} of ${record.member} to PostgreSQL ${record.to.major} (provider ${record.to.provider}).`,
-    'The primary starts, and the held statements continue.',
+    'The primary starts, and the waiting statements continue.',
     ...(Object.keys(members).length > 1
       ? [`The replicas are copied again. Until the first one is ready, ${untilFirstReplica}.`]
       : []),

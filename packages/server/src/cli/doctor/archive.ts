@@ -16,7 +16,7 @@ export const checkArchiveIsWritable: DoctorCheck = async ({ loadedSettings, clus
     : null;
   const archiveLocation = loadedSettings.settings.backups.to ?? storedLocation ?? null;
   if (archiveLocation === null || archiveLocation === 'none')
-    return passedResult('archive', 'none; with --backups-to you can go back to any moment');
+    return passedResult('archive', 'none; with --backups-to you get point-in-time recovery');
   try {
     const storage = await openArchiveStorage(archiveLocation);
     const name = `check/${randomBytes(8).toString('hex')}`;

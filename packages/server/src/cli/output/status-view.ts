@@ -1,10 +1,18 @@
 // Renders the status document as text for `understudy status`.
 
 import type { ArchiveStatus } from '@understudy/core/archive';
-import { EXIT_CODES, type ExitCode, formatBytes, formatDuration } from '@understudy/core/cluster';
+import {
+  describePrimaryTenure,
+  EXIT_CODES,
+  type ExitCode,
+  formatBytes,
+  formatCommitQuorum,
+  formatDuration,
+} from '@understudy/core/cluster';
 import { PAUSED_LAG_MS } from '@understudy/core/failover';
 import type { MemberStatus, ResourceWarning, StatusDocument } from '../../api/types.ts';
 import type { Colors } from '../context/terminal.ts';
+import { toLocalIsoTime } from './event-view.ts';
 import { pluralize } from './plural.ts';
 import { renderReads } from './reads-view.ts';
 import { formatTable, type TableColumn, wrapText } from './table.ts';
@@ -14,6 +22,8 @@ export interface StatusViewOptions {
   readonly colors: Colors;
   /** Conditions that need an operator's attention. */
   readonly warnings?: readonly ResourceWarning[];
+  /** The value of Date.getTimezoneOffset(), so that times agree with those of `understudy events`. Default: UTC. */
+  readonly zoneOffsetMinutes?: number;
 }
 
 /** Returns the exit code of `status` for the cluster's overall health (the `verdict` field). */
@@ -31,7 +41,10 @@ export function exitCodeForHealth(verdict: StatusDocument['verdict']): ExitCode 
 }
 
 /** Renders the cluster's health, the replication tree and the connection details. The text ends with a line break. */
-export function renderStatus(status: StatusDocument, { columns, colors, warnings = [] }: StatusViewOptions): string {
+export function renderStatus(
+  status: StatusDocument,
+  { columns, colors, warnings = [], zoneOffsetMinutes = 0 }: StatusViewOptions,
+): string {
   const members = formatTable(buildTree(status), memberColumns(status, colors), columns);
   const [titles = '', ...rows] = members;
   const withLabel = (
@@ -43,8 +56,17 @@ export function renderStatus(status: StatusDocument, { columns, colors, warnings
     );
   const lines = [
     ...healthLines(status, { columns, colors }),
+    ...(status.primarySince
+      ? wrapText(
+          describePrimaryTenure(status.primarySince, atMs => formatZonedTime(atMs, zoneOffsetMinutes)),
+          columns,
+        )
+      : []),
     ...pendingRestartLines(status, columns).map(line => colors.yellow(line)),
-    ...status.alarms.flatMap(alarm => withLabel('  alarm ', alarm)).map(line => colors.red(line)),
+    // Several members can raise the same alarm about the whole cluster.
+    ...[...new Set(status.alarms.map(alarm => alarm.message))]
+      .flatMap(message => withLabel('  alarm ', { member: null, message }))
+      .map(line => colors.red(line)),
     ...[...logicalSlotWarnings(status), ...warnings]
       .flatMap(warning => withLabel('  warning ', warning))
       .map(line => colors.yellow(line)),
@@ -53,16 +75,24 @@ export function renderStatus(status: StatusDocument, { columns, colors, warnings
     ...rows,
     '',
     ...(status.members.length > 1 ? renderReads(status.reads, columns, colors) : []),
-    ...termDurabilityAndTrafficLines(status, columns),
+    ...durabilityAndTrafficLines(status, columns),
     ...endpointAndStorageRows(status).map(([name, location]) => `${colors.dim(name.padEnd(10))}${location}`),
   ];
   return `${lines.join('\n')}\n`;
 }
 
+/** Formats a time as `2026-12-17 15:04:05 UTC` or `2026-12-17 16:04:05 +01:00`. */
+function formatZonedTime(atMs: number, zoneOffsetMinutes: number): string {
+  const offset = new Date(Math.abs(zoneOffsetMinutes) * 60_000).toISOString().slice(11, 16);
+  const zone = zoneOffsetMinutes === 0 ? 'UTC' : `${zoneOffsetMinutes < 0 ? '+' : '-'}${offset}`;
+  return `${toLocalIsoTime(atMs, zoneOffsetMinutes).slice(0, 19).replace('T', ' ')} ${zone}`;
+}
+
 function healthLines(status: StatusDocument, { columns, colors }: StatusViewOptions): readonly string[] {
   const healthLabel = status.verdict === 'no-primary' ? 'NO PRIMARY' : status.verdict.toUpperCase();
   const colorize = { healthy: colors.green, degraded: colors.yellow, 'no-primary': colors.red }[status.verdict];
-  const [first = '', ...otherLines] = wrapText(`${status.cluster} ${healthLabel} ${status.summary}`, columns);
+  const summary = status.summary.replace(/^No primary: /, 'because ');
+  const [first = '', ...otherLines] = wrapText(`${status.cluster} ${healthLabel} ${summary}`, columns);
   return [first.replace(healthLabel, colors.bold(colorize(healthLabel))), ...otherLines];
 }
 
@@ -186,7 +216,7 @@ function memberColumns(status: StatusDocument, colors: Colors): readonly TableCo
     column('REPLAYED', 'right', 4, member => member.replayLsn ?? '-'),
     column('LAG', 'right', 0, member => lagText(status, member, member.lagBytes, formatBytes)),
     column('LAG MS', 'right', 0, member => lagText(status, member, member.lagMs, ms => String(Math.round(ms)))),
-    column('ACKS', 'left', 2, member => (member.inCohort ? 'yes' : member.id === status.primary ? '-' : 'no')),
+    column('SYNC', 'left', 2, member => (member.inCohort ? 'yes' : member.id === status.primary ? '-' : 'no')),
     column('READS', 'right', 1, member => readShare(member.id)),
   ];
 }
@@ -238,24 +268,26 @@ function stateColor(member: MemberStatus, colors: Colors): (text: string) => str
 }
 
 /**
- * Formats the election term, the durability settings and the router's counters as one line. If the line is too long, it
+ * Formats the durability settings and the router's counters as one line. If the line is too long, it
  * is wrapped only between items.
  */
-function termDurabilityAndTrafficLines(
-  { router, durability, paused, term, standby }: StatusDocument,
+function durabilityAndTrafficLines(
+  { router, durability, paused, standby }: StatusDocument,
   columns: number,
 ): readonly string[] {
   const reads = Object.values(router.reads).reduce((sum, count) => sum + count, 0);
   const items = [
-    `term ${term}`,
     ...(standby
       ? standbySummaryItems(standby)
-      : [formatDurability(durability), durability.protected ? 'protected' : 'NOT PROTECTED']),
+      : [
+          formatDurability(durability),
+          durability.blocked ? 'WRITES BLOCKED' : durability.protected ? 'protected' : 'NOT PROTECTED',
+        ]),
     ...(paused ? ['PAUSED'] : []),
     pluralize(router.clients, 'client'),
     pluralize(reads, 'read'),
     pluralize(router.writes, 'write'),
-    `${router.held} held`,
+    `${router.held} waiting`,
   ];
   const nonBreakingText = items.map(part => part.replaceAll(' ', '\u00a0')).join(' · ');
   return wrapText(nonBreakingText, columns).map(line => line.replaceAll('\u00a0', ' '));
@@ -275,9 +307,10 @@ function standbySummaryItems({
   ];
 }
 
-function formatDurability({ mode, acks, cohort }: StatusDocument['durability']): string {
-  if (mode === 'async') return 'async';
-  return acks === 0 ? 'no replica must acknowledge' : `${acks} of ${cohort.join(', ')} must acknowledge`;
+function formatDurability(durability: StatusDocument['durability']): string {
+  return durability.mode === 'async'
+    ? 'asynchronous replication'
+    : `commits wait for ${formatCommitQuorum(durability)}`;
 }
 
 function endpointAndStorageRows({
@@ -294,10 +327,10 @@ function endpointAndStorageRows({
 }
 
 function archiveText({ to, state, why, oldestAtMs, newestAtMs }: ArchiveStatus): string {
-  const time = (ms: number): string => `${new Date(ms).toISOString().replace('T', ' ').slice(0, 19)} UTC`;
+  const time = (ms: number): string => formatZonedTime(ms, 0);
   const range =
     oldestAtMs === null || newestAtMs === null || newestAtMs < oldestAtMs
-      ? 'you cannot go back to any moment yet'
-      : `you can go back to any moment from ${time(oldestAtMs)} to ${time(newestAtMs)}`;
+      ? 'no point in time can be restored yet'
+      : `restorable to any point in time from ${time(oldestAtMs)} to ${time(newestAtMs)}`;
   return `${to}: ${range}${state === 'failing' ? `; FAILING: ${why}` : ''}`;
 }

@@ -53,7 +53,11 @@ export class MemberProcess {
       onExit: cause => {
         onAgentExit();
         onEvent(
-          createUnsavedEvent('agent-exited', spec.id, `The agent of ${spec.id} exited (${cause}), and is restarting.`),
+          createUnsavedEvent(
+            'agent-exited',
+            spec.id,
+            `The agent of ${spec.id}, the Understudy process that manages its PostgreSQL, exited (${cause}) and is restarted. PostgreSQL itself is not stopped.`,
+          ),
         );
       },
     });
@@ -118,7 +122,13 @@ export class MemberProcess {
           onReleased();
           return;
         case 'failed':
-          onEvent(createUnsavedEvent('alarm', spec.id, received.message));
+          onEvent(
+            createUnsavedEvent(
+              'alarm',
+              spec.id,
+              `Understudy cannot manage PostgreSQL on ${spec.id}. Cause: ${received.message}. A server that is running keeps serving writes and reads, but is neither restarted nor promoted. What to do: Remove the cause; Understudy keeps trying.`,
+            ),
+          );
           return;
         // These messages need no handling. To detect that a member was removed, the parent watches the cluster state
         // instead.

@@ -91,7 +91,13 @@ export class ProxyProcess {
         this.#hasUnresponsiveWorker = false;
         this.#watchdog?.stop();
         this.#rejectListening(`the router ended (${cause})`);
-        options.onEvent(createUnsavedEvent('router-warning', null, `The proxy exited (${cause}), and is restarting.`));
+        options.onEvent(
+          createUnsavedEvent(
+            'router-warning',
+            null,
+            `The router exited (${cause}) and is restarted. Its clients were disconnected, and must connect again.`,
+          ),
+        );
       },
     });
   }
@@ -178,7 +184,9 @@ export class ProxyProcess {
     this.#watchdog = new Watchdog({
       ping: () => control.send({ kind: 'ping' } satisfies MessageToProxy),
       onHung: () => {
-        this.#options.onEvent(createUnsavedEvent('router-warning', null, 'The proxy does not respond, and is killed.'));
+        this.#options.onEvent(
+          createUnsavedEvent('router-warning', null, 'The router does not respond, so it is killed and restarted.'),
+        );
         this.#child.kill();
       },
     });

@@ -3,7 +3,7 @@
 import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { type MemberId, type PostgresSettings, UnderstudyError } from '@understudy/core/cluster';
-import type { UpgradedData, UpgradeStep } from '@understudy/core/failover';
+import { isUpgradeUnconfirmed, type UpgradedData, type UpgradeStep } from '@understudy/core/failover';
 import type { MarkerFileContent } from '../../cluster-dir/directory.ts';
 import type { ClusterPaths } from '../../cluster-dir/paths.ts';
 import { readSecrets } from '../../cluster-dir/secrets.ts';
@@ -63,4 +63,21 @@ export function buildTargetSpec(
     settings: { ...DEFAULT_SETTINGS, operatorSettings, port: 5432 },
     credentials: readSecrets(paths.secrets),
   };
+}
+
+/**
+ * Returns the upgrade whose old data is still kept, if there is one. An unreadable record counts as none, because the
+ * status must always be available; `understudy upgrade` reports it.
+ */
+export function findUnconfirmedUpgrade(
+  paths: ClusterPaths,
+): { readonly to: number; readonly directory: string } | undefined {
+  try {
+    const record = readUpgradeRecord(paths);
+    return record?.data && isUpgradeUnconfirmed(record.step)
+      ? { to: record.data.major, directory: paths.upgrade }
+      : undefined;
+  } catch {
+    return undefined;
+  }
 }

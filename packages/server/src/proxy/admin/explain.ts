@@ -42,7 +42,7 @@ export async function explainForRole(
     login.routerSettings,
   );
   if (!resolved.ok) return failure('22023', resolved.message);
-  // A real session learns of this default only when a replica refuses its first read.
+  // A real session reads this default from its pool's first connection.
   const isolation = await verifiers.lookupStoredSetting(role, database, 'default_transaction_isolation');
   const session = {
     caches: context.databases.get(database, identity, role),

@@ -196,7 +196,7 @@ export class ScramVerifierStore {
   onTermChange(term: number): void {
     if (term === this.#term) return;
     this.#term = term;
-    this.#connection?.destroy(new Error('a new term has begun'));
+    this.#connection?.destroy(new Error('the primary has changed'));
     this.#connection = null;
     for (const abort of this.#pendingConnects) abort.abort();
   }

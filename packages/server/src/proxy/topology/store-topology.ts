@@ -23,7 +23,7 @@ import { withUnixSockets } from './local-sockets.ts';
 
 const INITIAL_TOPOLOGY: Topology = {
   term: 0,
-  primary: { kind: 'absent', reason: 'nothing has been heard from the store yet' },
+  primary: { kind: 'absent', reason: 'the router has not received the state of the cluster yet' },
   replicas: [],
   history: [],
 };
@@ -109,7 +109,8 @@ export class StoreTopologySource implements ProxyTopologySource {
 
   /** Returns null if the cluster has no access rules. Throws if they are unknown or unreadable. */
   accessRules(): readonly AccessRule[] | null {
-    if (this.#versionedState === null) throw authUnavailableError('nothing has been heard from the store yet');
+    if (this.#versionedState === null)
+      throw authUnavailableError('the router has not received the state of the cluster yet');
     const text = this.#versionedState.state.access?.text ?? null;
     if (text === null) return null;
     if (this.#access?.text !== text) this.#access = { text, rules: parseAccessRules(text) };

@@ -2,7 +2,7 @@
 // to the parent's control channel. The parent is either the supervisor or, in a proxy with several workers, the
 // coordinator (the main thread).
 
-import type { UnsavedEvent } from '@understudy/core/cluster';
+import { formatMeasuredDuration, type UnsavedEvent } from '@understudy/core/cluster';
 import type { ProxyTopologySource, RouterEvent, StatementSampler } from '@understudy/router';
 import { createPolledTopology, formatInterruptedWorkCounts } from '@understudy/router';
 import { findCurrentTask } from '../../postgres/os/process-stats.ts';
@@ -227,17 +227,16 @@ function toUnsavedEvent(event: RouterEvent, term: number): UnsavedEvent {
   });
   switch (event.kind) {
     case 'switched':
-      return createEvent(
-        'router-switched',
-        `The router sends writes to ${event.primary}, the primary of term ${event.term}.`,
-        event.primary,
-      );
+      return createEvent('router-switched', `The router sends writes to ${event.primary}, the primary.`, event.primary);
     case 'held':
-      return createEvent('router-held', `The router holds statements: ${event.reason}.`);
+      return createEvent(
+        'router-held',
+        `Statements that need the primary are waiting in the router, and their connections stay open: ${event.reason}.`,
+      );
     case 'released':
       return createEvent(
         'router-released',
-        `The router resumed after holding statements for ${Math.round(event.heldMs)} ms.`,
+        `Statements no longer wait in the router. The wait lasted ${formatMeasuredDuration(event.heldMs)}.`,
       );
     case 'interrupted':
       return {

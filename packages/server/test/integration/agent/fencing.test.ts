@@ -41,7 +41,7 @@ test('a running primary is fenced exactly once when a newer term is proposed, an
       report = received;
     },
   });
-  const server: PostgresServer = new PostgresServer(spec, () => agent.onPostmasterExit('killed'));
+  const server: PostgresServer = new PostgresServer(spec, exit => agent.onPostmasterExit(exit));
   const agent = new Agent(
     {
       member: 'n1',

@@ -2,12 +2,14 @@
 
 import pg from 'pg';
 import { afterAll, beforeAll, expect, test } from 'vitest';
+import { sql as runSql } from '../../../../../test/support/postgres-fixture.ts';
 import {
   connectClient,
   lastRoute,
   type ProxyFixture,
   startProxyFixture,
 } from '../../../../../test/support/proxy-fixture.ts';
+import { until } from '../../../../../test/support/wait.ts';
 
 let fixture: ProxyFixture;
 let admin: pg.Client;
@@ -59,4 +61,25 @@ test('refuses an unknown role, and a role whose privileges the client lacks', as
   const web = await connectAs('web');
   await expect(explain(web, 'TABLE notes', 'owner')).rejects.toMatchObject({ code: '42501' });
   expect((await explain(web, 'TABLE notes'))[0].destination).toBe('replica');
+});
+
+test('a serializable default of the whole cluster is given as the reason, and a role with another default can still use replicas', async () => {
+  await admin.query(`CREATE ROLE relaxed LOGIN PASSWORD 'secret';
+    ALTER ROLE relaxed SET default_transaction_isolation = 'read committed'`);
+  const servers = [fixture.primary, ...fixture.replicas];
+  for (const server of servers) {
+    await runSql(server, "ALTER SYSTEM SET default_transaction_isolation = 'serializable'");
+    await runSql(server, 'SELECT pg_reload_conf()');
+  }
+  const [serializable, readCommitted] = [await connectAs('web'), await connectAs('relaxed')];
+  const routeOf = async (client: pg.Client): Promise<string> => {
+    await client.query('TABLE notes');
+    return await lastRoute(client);
+  };
+  await until(
+    'the reason',
+    async () => /^n1: .*isolation level serializable/.test(await routeOf(serializable)) || null,
+  );
+  await admin.query('INSERT INTO notes VALUES (1)');
+  await until('a read on a replica', async () => (await routeOf(readCommitted)).startsWith('n2: ') || null);
 });

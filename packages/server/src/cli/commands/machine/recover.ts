@@ -28,11 +28,11 @@ export async function run(context: CommandContext, options: MachineCommandOption
   const { savedState } = readPersistedMemberState(clusterPaths(settings.data), name);
   if (!savedState?.rule) throw new UnderstudyError('no-state-copy', { name });
   const step = {
-    description: `Write the state of the cluster ${savedState.name} into etcd, from the copy of ${name} (term ${savedState.rule.term}).`,
+    description: `Write the state of the cluster ${savedState.name} into etcd, from the copy of ${name}.`,
     run: async () =>
       void (await checkOrInitializeState(etcd, () => createRecoveredState(savedState, name, Date.now()))),
   };
-  const nextStepsNote = `A primary is elected when all members answer: ${Object.keys(savedState.members).join(', ')}. \`understudy status\` shows who is missing.`;
+  const nextStepsNote = `A primary is chosen when all members answer: ${Object.keys(savedState.members).join(', ')}. \`understudy status\` shows who is missing.`;
   return await runMachineSetupSteps(context, options, [step], savedState.standby ? [] : [nextStepsNote]);
 }
 

@@ -1,0 +1,36 @@
+// Describes a failed action of an agent to the operator.
+
+import type { MemberId } from '@understudy/core/cluster';
+import type { AgentAction } from '@understudy/core/failover';
+import { formatErrorWithDetail } from '../../postgres/os/errors.ts';
+
+const ACTIVITIES: Readonly<Record<AgentAction['kind'], string>> = {
+  'change-store': 'Updating the state of the cluster',
+  promise: 'Recording the change of the primary on disk',
+  initdb: 'initdb',
+  'start-isolated': 'Starting PostgreSQL',
+  'start-primary': 'Starting PostgreSQL',
+  isolate: 'Stopping the walreceiver',
+  follow: 'Setting up streaming replication',
+  promote: 'The promotion',
+  'set-synchronous-names': 'Changing synchronous_standby_names',
+  'begin-confirm': 'Opening the primary for writes',
+  confirm: 'Opening the primary for writes',
+  fence: 'Killing PostgreSQL',
+  shutdown: 'Shutting down PostgreSQL',
+  rejoin: 'The rewind or rebuild',
+  'follow-source': 'Setting up streaming replication from the source cluster',
+  'copy-source': 'The base backup of the source cluster',
+  clone: 'The base backup',
+  slots: 'Creating or dropping replication slots',
+  'replace-logical-slots': 'Replacing the logical replication slots',
+  'set-standby-slots': 'Changing synchronized_standby_slots',
+  alarm: 'Raising an alarm',
+  leave: 'Leaving the cluster',
+  release: 'Handing PostgreSQL back to the operator',
+  'end-release': 'Handing PostgreSQL back to the operator',
+};
+
+export function describeFailedAction(kind: AgentAction['kind'], member: MemberId, error: Error): string {
+  return `${ACTIVITIES[kind]} failed on ${member}, and will be retried: ${formatErrorWithDetail(error)}.`;
+}

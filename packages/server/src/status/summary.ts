@@ -1,0 +1,73 @@
+// Writes the summary of the status document: what is wrong first, then what that means for writes, then who the primary
+// is.
+
+import { formatDuration, formatMeasuredDuration, type MemberId } from '@understudy/core/cluster';
+import type { MemberStatus } from '../api/types.ts';
+import { formatStandbySummary } from './standby-status.ts';
+import { hasLostStoreContact, type StatusInputs } from './status-inputs.ts';
+
+/** The findings of the status that the summary reports. */
+export interface SummaryFacts {
+  readonly members: readonly MemberStatus[];
+  readonly unhealthyMembers: readonly MemberStatus[];
+  readonly areWritesBlocked: boolean;
+}
+
+export function formatSummary(inputs: StatusInputs, facts: SummaryFacts): string {
+  const { state } = inputs;
+  return [
+    state.standby ? formatStandbySummary(inputs, state.standby, facts.members) : describeCluster(inputs, facts),
+    ...facts.members.flatMap(member => describeFailure(inputs, member)),
+    ...(state.paused ? ['Paused: automatic failover and repairs are off.'] : []),
+  ].join(' ');
+}
+
+/** Gives the member's last error, unless one of its alarms already does. */
+function describeFailure({ reports }: StatusInputs, { id, failure }: MemberStatus): readonly string[] {
+  const isInAlarm = Object.values(reports.get(id)?.report.alarmDetails ?? {}).some(({ why }) => why === failure);
+  return failure === undefined || isInAlarm ? [] : [`Last error on ${id}: ${failure}.`];
+}
+
+function describeCluster(inputs: StatusInputs, { members, unhealthyMembers, areWritesBlocked }: SummaryFacts): string {
+  const { topology, storeContact } = inputs;
+  if (topology.primary.kind === 'absent') return `No primary: ${topology.primary.reason}. Writes are not possible.`;
+  const primary = topology.primary.server.id;
+  if (storeContact && hasLostStoreContact(inputs)) {
+    const duration = Number.isFinite(storeContact.sinceContactMs)
+      ? ` for ${formatDuration(Math.floor(storeContact.sinceContactMs / 1000) * 1000)}`
+      : '';
+    return `${storeContact.member} has heard nothing from etcd${duration}. Before that, ${primary} was the primary. This member does not know whether it still is. Without etcd there is no failover.`;
+  }
+  if (topology.primary.kind === 'unconfirmed')
+    return `No primary: ${primary} is waiting for a synchronous standby to catch up, and accepts writes after that.`;
+  const replicas = members.filter(member => member.role === 'replica' && member.state === 'running').length;
+  const headline = `${primary} is the primary, with ${replicas === 0 ? 'no' : replicas} replica${replicas > 1 ? 's' : ''}`;
+  const problems = unhealthyMembers.map(member => `${member.id} is ${describeProblem(inputs, member)}`).join('; ');
+  const prefix = problems === '' ? '' : `${problems}. `;
+  return areWritesBlocked
+    ? `${prefix}${describeBlockedWrites(inputs, primary)}`
+    : `${prefix}${headline}; ${describeDurability(inputs)}.`;
+}
+
+function describeProblem({ state }: StatusInputs, { id, role, detail, state: memberState }: MemberStatus): string {
+  const isCatchingUp = role === 'replica' && memberState === 'running' && !state.rule?.cohort.includes(id);
+  return detail ?? (isCatchingUp ? 'not a synchronous standby yet' : memberState);
+}
+
+function describeBlockedWrites({ state, replicaTimeoutMs }: StatusInputs, primary: MemberId): string {
+  const outlook =
+    state.paused || state.durability.whenAlone === 'block'
+      ? 'Bring back a replica.'
+      : `If none returns within ${formatMeasuredDuration(replicaTimeoutMs)}, commits continue without the missing standbys.`;
+  return `WRITES ARE BLOCKED: commits on the primary ${primary} hang, because too few synchronous standbys are streaming. Reads work. ${outlook}`;
+}
+
+function describeDurability({ state }: StatusInputs): string {
+  const acks = state.rule?.acks ?? 0;
+  if (acks > 0) return `every commit is on ${acks + 1} servers before it is acknowledged`;
+  if (Object.keys(state.members).length === 1)
+    return 'WRITES ARE NOT PROTECTED: they are on this one server, and there is no failover';
+  return state.durability.mode === 'async'
+    ? 'replication is asynchronous, so a failover can lose the last commits'
+    : 'WRITES ARE NOT PROTECTED: there is no synchronous standby, so losing the primary loses commits';
+}
