@@ -35,3 +35,26 @@ export interface ReadRoutingOptions {
 /** True if the barrier's probe has not completed, so that its floor is still unknown. */
 export const isBarrierPending = ({ floor, probeId }: ReadBarrier, probes: ProbeCounters): boolean =>
   floor === null && !isProbeAnswered(probes, probeId);
+
+/** The time that one read has spent waiting for a fresh replica. Times are on the monotonic clock. */
+export interface ReadWait {
+  /** When the read first looked for a fresh replica, or 0 if it has not yet. */
+  replicaWaitStartMs: number;
+  /** The probe whose answer the read is waiting for. */
+  awaitedProbeId: number | null;
+  /** The part of the wait that ended with the answer to a probe. */
+  probeWaitMs: number;
+}
+
+/**
+ * Returns the milliseconds that count against a read's `freshWaitMs`, and updates `wait`. The count starts with the
+ * first call. It starts again once the awaited probe is answered, because only then is the read's floor known.
+ */
+export function countReadWaitMs(wait: ReadWait, probes: ProbeCounters, nowMs: number): number {
+  if (wait.replicaWaitStartMs === 0) wait.replicaWaitStartMs = nowMs;
+  if (wait.awaitedProbeId !== null && isProbeAnswered(probes, wait.awaitedProbeId)) {
+    wait.awaitedProbeId = null;
+    wait.probeWaitMs = nowMs - wait.replicaWaitStartMs;
+  }
+  return nowMs - wait.replicaWaitStartMs - wait.probeWaitMs;
+}

@@ -14,6 +14,7 @@ import {
   type ConsistencyLevel,
   chooseServer,
   computeFreshnessRequirement,
+  countReadWaitMs,
   createHistogram,
   getStandbyClusterSource,
   type Histogram,
@@ -24,6 +25,7 @@ import {
   nextProbeId,
   type ReadBarrier,
   type ReadRoutingOptions,
+  type ReadWait,
   type RouteDecision,
   type RouteReasonCode,
   type RouteRequest,
@@ -52,16 +54,6 @@ const SAMPLES_PER_MAX_LAG = 4;
 
 /** A routing decision to wait until a server reports its position. */
 type WaitDecision = Extract<RouteDecision, { readonly kind: 'wait-probe' | 'wait-replay' }>;
-
-/** The time that one read has spent waiting for a fresh replica. Times are on the monotonic clock. */
-export interface ReadWait {
-  /** When the read first looked for a fresh replica, or 0 if it has not yet. */
-  replicaWaitStartMs: number;
-  /** The probe whose answer the read is waiting for. */
-  awaitedProbeId: number | null;
-  /** The part of the wait that ended with the answer to a probe. */
-  probeWaitMs: number;
-}
 
 /** Routes reads by the positions that `PositionTracker` knows, and records what sessions have read and written. */
 export class FreshnessTracker {
@@ -186,18 +178,9 @@ export class FreshnessTracker {
     return isWorking ? Math.max(timeoutMs, this.#options.connectTimeoutMs) : timeoutMs;
   }
 
-  /**
-   * Returns the milliseconds that count against a read's `freshWaitMs`, and starts counting on the first call. The
-   * count starts again when the awaited probe is answered, because only then does the read know what to wait for.
-   */
+  /** See {@link countReadWaitMs}. */
   countWaitMs(wait: ReadWait): number {
-    const now = performance.now();
-    if (wait.replicaWaitStartMs === 0) wait.replicaWaitStartMs = now;
-    if (wait.awaitedProbeId !== null && isProbeAnswered(this.#positions.probes, wait.awaitedProbeId)) {
-      wait.awaitedProbeId = null;
-      wait.probeWaitMs = now - wait.replicaWaitStartMs;
-    }
-    return now - wait.replicaWaitStartMs - wait.probeWaitMs;
+    return countReadWaitMs(wait, this.#positions.probes, performance.now());
   }
 
   /** True if replica `id`, which is already running other reads of the session, is also fresh enough for this read. */

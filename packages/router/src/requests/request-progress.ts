@@ -1,9 +1,8 @@
 // The router's own record of a request: how much of it was sent, how long it has waited, and what its attempts showed.
 
-import type { ReadBarrier, RouteReason } from '@understudy/core/routing';
+import type { ReadBarrier, ReadWait, RouteReason } from '@understudy/core/routing';
 import type { Statement } from '@understudy/core/sql';
 import type { ClientPreparedStatement } from '../backend/prepared-statements.ts';
-import type { ReadWait } from '../freshness/freshness-tracker.ts';
 
 /** Counters, times and findings that the decisions about a request take as input. They outlast its changes of state. */
 export interface RequestProgress extends ReadWait {
