@@ -125,7 +125,7 @@ if (
   readStamp('built') !== code ||
   packages.some(name => !existsSync(join(root, 'packages', name, 'dist'))) ||
   !existsSync(join(root, 'packages/client/dist/index.cjs')) ||
-  !existsSync(join(root, 'packages/server/dist/bundle/cli-main.mjs'))
+  !existsSync(join(root, 'packages/server/dist/bundle/cli-main.js'))
 ) {
   const check = isForStart ? ['--noCheck'] : [];
   run('Building', process.execPath, [join(root, 'node_modules', 'typescript', 'bin', 'tsc'), '-b', ...check]);

@@ -1,7 +1,6 @@
 #!/usr/bin/env node
 // The `understudy` command. Checks the Node.js version, builds the checkout if necessary, and runs the CLI.
-import { spawnSync } from 'node:child_process';
-import { existsSync, statSync } from 'node:fs';
+import { createRequire } from 'node:module';
 import { fileURLToPath } from 'node:url';
 
 const [major, minor] = process.versions.node.split('.').map(Number);
@@ -11,11 +10,16 @@ if (major < 20 || (major === 20 && minor < 19)) {
   process.exit(1);
 }
 
+// `import` of a built-in module evaluates all its lazy exports, which takes longer.
+const require = createRequire(import.meta.url);
+const { existsSync, statSync } = require('node:fs');
+
 const main = new URL('../dist/cli/main.js', import.meta.url);
 const prepare = fileURLToPath(new URL('../../../scripts/prepare.mjs', import.meta.url));
 
 // The published package is already built, but a checkout may not be.
 if (!existsSync(main)) {
+  const { spawnSync } = require('node:child_process');
   const built = existsSync(prepare) && spawnSync(process.execPath, [prepare], { stdio: ['ignore', 2, 2] }).status === 0;
   if (!built || !existsSync(main)) {
     process.stderr.write(
@@ -26,17 +30,17 @@ if (!existsSync(main)) {
 }
 
 process.exitCode = 1;
-await (await import(chooseEntryPoint().href)).main();
+await (await loadCommand()).main();
 
 /**
  * Prefers the bundle (see build.mjs), which starts faster, unless its inputs have been recompiled since it was built.
  */
-function chooseEntryPoint() {
-  const bundle = new URL('../dist/bundle/cli-main.mjs', import.meta.url);
+async function loadCommand() {
+  const bundle = new URL('../dist/bundle/cli-main.js', import.meta.url);
   const bundledAtMs = statSync(bundle, { throwIfNoEntry: false })?.mtimeMs ?? 0;
   const isStale = ['../../core', '../../wire', '..'].some(folder => {
     const compiled = statSync(new URL(`${folder}/dist/.tsbuildinfo`, import.meta.url), { throwIfNoEntry: false });
     return compiled !== undefined && compiled.mtimeMs > bundledAtMs;
   });
-  return bundledAtMs === 0 || isStale ? main : bundle;
+  return bundledAtMs === 0 || isStale ? await import(main.href) : require(fileURLToPath(bundle));
 }

@@ -9,6 +9,7 @@ export type { OperationInputs, OperationPlan, OperationRequest, RestartRequest }
 export { resolveRestartScope } from './checks/primary-checks.ts';
 export { planPromotion, requireDemotable } from './checks/standby-checks.ts';
 export { decideNextActions } from './decide.ts';
+export { withFirstPrimary } from './election/bootstrap.ts';
 export * from './election/reachability.ts';
 export { getVoteFromReport } from './election/votes.ts';
 export { getLsnIfClusterIdle } from './idle.ts';

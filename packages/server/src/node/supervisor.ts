@@ -55,11 +55,6 @@ import { createClusterStalledError, STALL_TIMEOUT_MS, StallTimeout } from './sta
 
 /** How long PostgreSQL gets to shut down cleanly when the cluster stops. */
 const SHUTDOWN_TIMEOUT_MS = 20_000;
-/**
- * In a new cluster the first member starts alone, because the others have nothing to do until it is up. The others
- * start once the first member has published a report, or at the latest after this time.
- */
-const FIRST_MEMBER_HEAD_START_MS = 2000;
 
 /** How often `whenHealthy` emits a progress event with the current status while it waits. */
 const WAIT_REPORT_INTERVAL_MS = 5000;
@@ -97,7 +92,6 @@ export interface SupervisorOptions extends PostgresInstallation {
   readonly apiTls: { readonly files: TlsFiles; readonly warn: (message: string) => void } | null;
   /** Describes the contact with a store that is on other machines. */
   readonly storeContact?: () => { readonly member: MemberId; readonly sinceContactMs: number };
-  readonly isNewCluster?: boolean;
   readonly progress?: ProgressListener;
   /** Runs when a stop begins, while all processes still run. */
   readonly beforeStop: () => Promise<void>;
@@ -130,7 +124,6 @@ export class Supervisor {
   /** True while no agent and no archiver may start. */
   #isSuspended = false;
   #onDrained: (operationId: string) => void = () => undefined;
-  #remainingMembersTimer: NodeJS.Timeout | null = null;
   #resolveStopped: (code: number) => void = () => undefined;
 
   constructor(options: SupervisorOptions) {
@@ -182,11 +175,9 @@ export class Supervisor {
    * start fails, everything is stopped again.
    */
   async start(): Promise<void> {
-    const { store, isNewCluster, remoteRouters, ports } = this.#options;
+    const { store, remoteRouters, ports } = this.#options;
     try {
       await this.#startApi();
-      if (isNewCluster)
-        this.#remainingMembersTimer = setTimeout(() => this.#startRemainingMembers(), FIRST_MEMBER_HEAD_START_MS);
       this.#stopWatchers.push(store.watch(this.#createStoreListener()));
       if (remoteRouters === null) await this.#startProxy();
       this.#writeRuntimeFile();
@@ -336,7 +327,6 @@ export class Supervisor {
   }
 
   async #stop(): Promise<void> {
-    if (this.#remainingMembersTimer !== null) clearTimeout(this.#remainingMembersTimer);
     try {
       await this.#options.beforeStop();
       await this.#proxy?.stop();
@@ -396,19 +386,10 @@ export class Supervisor {
       },
       onReport: report => {
         this.#view.recordReport(report);
-        this.#startRemainingMembers();
         this.#progress.onMemberReport(report);
         this.#reconcileArchiver();
       },
     };
-  }
-
-  /** Starts the remaining members of a new cluster, once the first one has reported. */
-  #startRemainingMembers(): void {
-    if (this.#remainingMembersTimer === null) return;
-    clearTimeout(this.#remainingMembersTimer);
-    this.#remainingMembersTimer = null;
-    this.#reconcileMembers(this.#options.store.current.state);
   }
 
   /**
@@ -419,7 +400,6 @@ export class Supervisor {
     for (const id of this.#members.keys()) if (!state.members[id]) this.#removeMember(id);
     if (this.#stopping || this.#isSuspended) return;
     for (const spec of Object.values(state.members).sort((a, b) => (a.id < b.id ? -1 : 1))) {
-      if (this.#remainingMembersTimer !== null && this.#members.size > 0) break;
       if (!this.#isLocal(spec.id) || this.#pendingWork.has(spec.id)) continue;
       const timeline = state.restoredTimeline;
       if (timeline && existsSync(restorePaths(memberDirectory(this.#options.paths, spec.id), timeline).restored))

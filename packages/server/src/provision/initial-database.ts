@@ -1,8 +1,9 @@
-// Creates a new cluster's first data directory with the application's role and database, and runs the SQL files of the
-// setting `init` in it. This happens before the cluster has a state, so no client sees a half-initialized database.
+// Creates the data directories of a new, empty cluster, with the application's role and database and the effects of the
+// SQL files of the setting `init`. This happens before the cluster has a state, so no client sees a half-initialized
+// database, and no directory counts as a member's data until all are complete.
 
 import { createReadStream, readdirSync, statSync } from 'node:fs';
-import { basename, join, resolve } from 'node:path';
+import { basename, dirname, join, resolve } from 'node:path';
 import { pipeline, type Readable } from 'node:stream';
 import { createGunzip } from 'node:zlib';
 import { type Settings, UnderstudyError } from '@understudy/core/cluster';
@@ -10,9 +11,10 @@ import pg from 'pg';
 import type { ProgressListener } from '../cluster-dir/progress.ts';
 import type { ApplicationLogin } from '../cluster-dir/secrets.ts';
 import { toUserError } from '../cluster-dir/user-errors.ts';
-import { withConnection } from '../postgres/client/connection.ts';
 import type { ServerSpec } from '../postgres/config/spec.ts';
-import { initializeDataDirectory } from '../postgres/datadir/initdb.ts';
+import { copyStoppedServer } from '../postgres/datadir/copy-stopped.ts';
+import { writeNewDataDirectory } from '../postgres/datadir/initdb.ts';
+import type { MemberPaths } from '../postgres/formats/layout.ts';
 import { withLocalServer } from '../postgres/import/local-server.ts';
 import { createScramVerifier } from '../postgres/instance/managed-roles.ts';
 import { syncTree } from '../postgres/os/files.ts';
@@ -45,9 +47,13 @@ export function listInitFiles(init: string | null): readonly string[] {
   }
 }
 
-/** Leaves the member's server shut down and its files synced. Throws `init-failed` or another UnderstudyError. */
+/**
+ * Creates the data of the first member, and copies it to `replicas` where possible. Leaves the server shut down and all
+ * files synced. Throws `init-failed` or another UnderstudyError.
+ */
 export async function createInitialDatabase(
   spec: ServerSpec,
+  replicas: readonly MemberPaths[],
   login: ApplicationLogin,
   files: readonly string[],
   { progress, signal = new AbortController().signal }: { progress: ProgressListener; signal?: AbortSignal },
@@ -68,17 +74,18 @@ export async function createInitialDatabase(
     ...(login.database === 'postgres' ? [] : [`CREATE DATABASE ${database} OWNER ${user}`]),
   ];
   try {
-    await runStep(`creating the database ${login.database}`, () => initializeDataDirectory({ ...spec, signal }));
-    await withLocalServer(spec, [], signal, async (endpoint, stopSignal) => {
-      await withConnection({ ...endpoint, protocol: 'sql' }, { timeoutMs: null, signal: stopSignal }, async server => {
-        for (const statement of statements) await server.query(statement);
+    await runStep(`creating the database ${login.database}`, () =>
+      writeNewDataDirectory({ ...spec, signal }, spec.paths.dataDirectory, statements),
+    );
+    if (files.length > 0)
+      await withLocalServer(spec, [], signal, async ({ host, port }, stopSignal) => {
+        for (const file of files)
+          await runStep(`running ${basename(file)}`, () => runInitFile(file, { host, port, ...login }, stopSignal));
       });
-      for (const file of files)
-        await runStep(`running ${basename(file)}`, () =>
-          runInitFile(file, { host: endpoint.host, port: endpoint.port, ...login }, stopSignal),
-        );
+    await runStep(`writing the data of ${replicas.length === 0 ? 'the server' : 'all servers'} to disk`, async () => {
+      await Promise.all(replicas.map(replica => copyStoppedServer(spec.account, spec.paths, replica, signal)));
+      await syncTree(dirname(spec.paths.memberDirectory));
     });
-    await syncTree(spec.paths.dataDirectory);
     signal.throwIfAborted();
   } catch (error) {
     throw error instanceof UnderstudyError ? error : toUserError(error, {});

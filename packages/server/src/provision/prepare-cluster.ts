@@ -4,6 +4,7 @@
 import { existsSync, readdirSync, readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { type ClusterState, type MemberSpec, type Settings, UnderstudyError } from '@understudy/core/cluster';
+import { withFirstPrimary } from '@understudy/core/failover';
 import type { RecoveryStopPoint } from '../archive/point-in-time-recovery.ts';
 import { estimateRestoreBytes } from '../archive/recovery-plan.ts';
 import { requireAdoptedServerStartable } from '../cluster-dir/adopted-server.ts';
@@ -108,13 +109,7 @@ export async function prepareNewOrExistingCluster(
   const paths = clusterPaths(directory);
   if (origin !== null && hasClusterData(paths))
     throw new UnderstudyError('restore-into-existing', { path: paths.root });
-  const createsDatabase = !existsSync(paths.state) && isInitializedHere(loadedSettings.settings, origin);
-  if (createsDatabase) listInitFiles(loadedSettings.settings.init);
-  if (origin === null && !createsDatabase && existsSync(paths.copyMarker) && !existsSync(paths.state))
-    throw new UnderstudyError('copy-unfinished', {
-      path: paths.root,
-      server: readFileSync(paths.copyMarker, 'utf8').trim(),
-    });
+  if (origin === null && !existsSync(paths.state)) requireNoUnfinishedCopy(paths, loadedSettings.settings);
   await recoverInterruptedUpgrade(paths);
   const content = inspectClusterDirectory(paths);
   requireAdoptedServerStartable(paths);
@@ -178,9 +173,19 @@ export async function prepareNewOrExistingCluster(
   }
 }
 
-/** True if a new cluster's data is created before its agents start, with the application's database in it. */
+/** The content of `paths.copyMarker` while a cluster is created without any source or `init` files. */
+const EMPTY_DATABASE = 'an empty database';
+
+/** Throws `copy-unfinished` if the last start was interrupted while it fetched data that this start would lack. */
+function requireNoUnfinishedCopy(paths: ClusterPaths, settings: Settings): void {
+  if (isInitializedHere(settings, null) && wantsInitialDatabase(settings)) return void listInitFiles(settings.init);
+  const server = existsSync(paths.copyMarker) ? readFileSync(paths.copyMarker, 'utf8').trim() : EMPTY_DATABASE;
+  if (server !== EMPTY_DATABASE) throw new UnderstudyError('copy-unfinished', { path: paths.root, server });
+}
+
+/** True if a new cluster's data comes from initdb. */
 function isInitializedHere(settings: Settings, origin: object | null): boolean {
-  return origin === null && settings.standby.of === null && wantsInitialDatabase(settings);
+  return origin === null && settings.standby.of === null;
 }
 
 async function createOrResumeCluster(
@@ -195,9 +200,10 @@ async function createOrResumeCluster(
   const content = inspectClusterDirectory(paths);
   const directoryMarker = content.kind === 'ours' ? content.marker : null;
   const isNewCluster = directoryMarker === null || !existsSync(paths.state);
-  if (isNewCluster && existsSync(paths.copyMarker)) await removeMemberDirectories(paths);
   // An event log shows that a cluster has run here, even if its data is elsewhere or on a disk that is not mounted.
-  if (isNewCluster && (hasMemberDataDirectory(paths) || existsSync(paths.events)))
+  const hasRun = existsSync(paths.events);
+  if (isNewCluster && !hasRun && existsSync(paths.copyMarker)) await removeMemberDirectories(paths);
+  if (isNewCluster && (hasRun || hasMemberDataDirectory(paths)))
     throw new UnderstudyError('state-corrupt', { path: paths.state, why: 'it is missing' });
   const existing = isNewCluster
     ? null
@@ -209,7 +215,11 @@ async function createOrResumeCluster(
   // is complete.
   if (isNewCluster && origin !== null) writeFileDurably(paths.copyMarker, `${formatDataOrigin(origin)}\n`);
   const createsDatabase = isNewCluster && isInitializedHere(settings, origin);
-  if (createsDatabase) writeFileDurably(paths.copyMarker, `${settings.init ?? 'a chosen user and database'}\n`);
+  const hasChosenDatabase = createsDatabase && wantsInitialDatabase(settings);
+  if (createsDatabase) {
+    const content = hasChosenDatabase ? (settings.init ?? 'a chosen user and database') : EMPTY_DATABASE;
+    writeFileDurably(paths.copyMarker, `${content}\n`);
+  }
   writeDirectoryMarker(paths, {
     schema: 1,
     cluster: directoryMarker?.cluster ?? settings.cluster,
@@ -220,10 +230,12 @@ async function createOrResumeCluster(
   });
   ensureTraversableDirectory(paths.members);
   if (existing) {
+    // The previous start may have been killed right after it had stored the state.
+    rmSync(paths.copyMarker, { force: true });
     await applySettingsToState(existing.store, loadedSettings, paths.root, ports);
     return { ...existing, ports, isNewCluster, recoveryOutcome: null };
   }
-  const passwords = createsDatabase
+  const passwords = hasChosenDatabase
     ? generatePasswordsWithLogin(settings)
     : readStandbySourceAndSecrets(settings).secrets;
   const secrets = createSecrets(paths.secrets, DEFAULT_SUPERUSER, passwords);
@@ -233,15 +245,18 @@ async function createOrResumeCluster(
     archive: resolveArchiveSpec(undefined, loadedSettings.settings),
   };
   if (origin === null && !createsDatabase) {
-    const creation = state.standby ? undefined : { initdb: true, members: Object.keys(state.members).length };
-    const store = EmbeddedStore.create(paths.state, { ...state, creation });
+    const store = EmbeddedStore.create(paths.state, state);
+    rmSync(paths.copyMarker, { force: true });
     return { store, secrets, ports, isNewCluster, recoveryOutcome: null };
   }
   const spec = await prepareFirstMember(state, settings, { paths, secrets, provider, account });
   const context = { progress, minTimeline: null, paths, ...(signal && { signal }) };
+  const [primary, ...replicaIds] = Object.keys(state.members);
   if (createsDatabase) {
     try {
-      await createInitialDatabase(spec, selectApplicationLogin(secrets), listInitFiles(settings.init), context);
+      const replicas = replicaIds.map(id => memberPaths(memberDirectory(paths, id)));
+      const login = selectApplicationLogin(secrets);
+      await createInitialDatabase(spec, replicas, login, listInitFiles(settings.init), context);
     } catch (error) {
       await removeMemberDirectories(paths);
       for (const path of [paths.members, paths.secrets, paths.marker, paths.copyMarker])
@@ -250,8 +265,14 @@ async function createOrResumeCluster(
     }
   }
   const recoveryOutcome = origin && (await restoreFromOrigin(spec, origin, context));
-  const { systemId } = await readControlFile(spec.paths.dataDirectory);
-  const store = EmbeddedStore.create(paths.state, { ...state, systemId });
+  const { systemId, timeline } = await readControlFile(spec.paths.dataDirectory);
+  // Agents choose the first primary only if a single member has data.
+  const store = EmbeddedStore.create(
+    paths.state,
+    createsDatabase
+      ? withFirstPrimary(state, { primary: primary!, systemId, timeline, wallMs: Date.now() })
+      : { ...state, systemId },
+  );
   rmSync(paths.copyMarker, { force: true });
   return { store, secrets, ports, isNewCluster, recoveryOutcome };
 }

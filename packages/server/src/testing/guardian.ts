@@ -12,7 +12,6 @@ import { stopOrphanedServers } from '../cluster-dir/orphans.ts';
 import { clusterPaths } from '../cluster-dir/paths.ts';
 import { formatHostPort } from '../cluster-dir/ports.ts';
 import { readRuntimeFile } from '../cluster-dir/runtime-file.ts';
-import { SMALL_HEAP_OPTIONS } from '../node/processes/memory-settings.ts';
 import type { GuardianReply, GuardianRequest } from './messages.ts';
 
 const BIN = fileURLToPath(new URL('../../bin/understudy.mjs', import.meta.url));
@@ -35,7 +34,6 @@ function start({ settings }: GuardianRequest): void {
   const [directory, config] = [join(parent, 'data'), join(parent, 'understudy.yaml')];
   writeFileSync(config, JSON.stringify(settings), { mode: 0o600 });
   const supervisor = fork(BIN, ['up', '--background', '--data', directory, '--config', config], {
-    execArgv: [...SMALL_HEAP_OPTIONS],
     stdio: ['ignore', 'ignore', 'pipe', 'ipc'],
   });
   owned.supervisor = supervisor;

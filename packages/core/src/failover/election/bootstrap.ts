@@ -61,7 +61,12 @@ export function bootstrapCluster(view: AgentView, nowMs: number): readonly Agent
       createDecision({ kind: 'initdb' }, 'The cluster is new, and this member comes first: create its data directory.'),
     ];
   if (server.kind !== 'stopped' || report.systemId === null) return [];
-  const nextState = createFirstState(view, report.systemId, server.timeline);
+  const nextState = withFirstPrimary(state, {
+    primary: view.self,
+    systemId: report.systemId,
+    timeline: server.timeline,
+    wallMs: view.wallMs,
+  });
   return [
     createStateChangeDecision(nextState, `${view.self} is the first primary of the cluster.`, {
       systemId: report.systemId,
@@ -82,9 +87,21 @@ export function listMembersWithData(view: AgentView, nowMs: number): readonly Me
     .sort();
 }
 
-function createFirstState(view: AgentView, systemId: string, timeline: number): ClusterState {
-  const { state, self: primary, wallMs } = view;
-  const term = getHighestTerm(state);
+interface FirstPrimary {
+  readonly primary: MemberId;
+  /** The system identifier and the timeline of its data. */
+  readonly systemId: string;
+  readonly timeline: number;
+  readonly wallMs: number;
+}
+
+/** Returns the state of a new cluster with its first primary, and proposes the first term if no agent has done so. */
+export function withFirstPrimary(
+  state: ClusterState,
+  { primary, systemId, timeline, wallMs }: FirstPrimary,
+): ClusterState {
+  const proposal = state.proposal ?? { term: 1, by: primary, trigger: 'bootstrap', atMs: wallMs, noticedMs: 0 };
+  const { term } = proposal;
   const rule: QuorumRule = { term, primary, cohort: [], acks: 0, timeline, established: true, before: [] };
   const termRecord = {
     term,
@@ -94,11 +111,11 @@ function createFirstState(view: AgentView, systemId: string, timeline: number): 
     reason: 'The first member of the cluster.',
     cause: state.creation === undefined ? 'the cluster was restored from a backup' : 'the cluster was created',
     detectMs: null,
-    raisedAtMs: state.proposal?.atMs ?? wallMs,
+    raisedAtMs: proposal.atMs,
     electedAtMs: wallMs,
     promotedAtMs: wallMs,
     establishedAtMs: wallMs,
     lostBytes: 0,
   } as const;
-  return { ...state, creation: undefined, systemId, rule, history: [...state.history, termRecord] };
+  return { ...state, creation: undefined, systemId, proposal, rule, history: [...state.history, termRecord] };
 }

@@ -5,10 +5,17 @@ import { asUnderstudyError, toErrorResponse } from '../../api/errors.ts';
 import type { ErrorBody, StatusDocument } from '../../api/types.ts';
 import type { ProgressEvent } from '../../cluster-dir/progress.ts';
 
+export interface ReadyCluster {
+  readonly status: StatusDocument;
+  /** The router's connection string, including the password. */
+  readonly url: string;
+  readonly token: string;
+}
+
 /** A message from the detached supervisor to its parent command. */
 export type DetachedSupervisorMessage =
   | { readonly kind: 'progress'; readonly event: ProgressEvent }
-  | { readonly kind: 'healthy'; readonly status: StatusDocument }
+  | ({ readonly kind: 'healthy' } & ReadyCluster)
   | { readonly kind: 'failed'; readonly error: ErrorBody };
 
 type OutgoingMessage =

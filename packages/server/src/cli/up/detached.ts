@@ -7,12 +7,10 @@ import { join } from 'node:path';
 import { EXIT_CODES, type ExitCode, formatDuration, UnderstudyError } from '@understudy/core/cluster';
 import { ensureTraversableDirectory, inspectClusterDirectory } from '../../cluster-dir/directory.ts';
 import { type ClusterPaths, clusterPaths } from '../../cluster-dir/paths.ts';
-import { SMALL_HEAP_OPTIONS } from '../../node/processes/memory-settings.ts';
-import { fetchConnectionInstructions, printConnectionInstructions } from '../client/connection-info.ts';
-import { createLocalClient, inspectLocalCluster } from '../client/target.ts';
+import { printConnectionInstructions } from '../client/connection-info.ts';
 import type { CommandContext } from '../context/command-context.ts';
 import { createProgressView, type ProgressView } from '../output/progress-view.ts';
-import { type DetachedSupervisorMessage, deserializeError } from './background-messages.ts';
+import { type DetachedSupervisorMessage, deserializeError, type ReadyCluster } from './background-messages.ts';
 
 /**
  * How long the supervisor may go without sending any message. This does not limit the total startup time: a working
@@ -39,8 +37,9 @@ export async function startDetached(
   const logFile = join(paths.log, 'supervisor.log');
   const view = createProgressView(context.terminal);
   const child = spawnSupervisor(args, logFile);
+  let ready: ReadyCluster;
   try {
-    await waitUntilHealthy(child, view, logFile);
+    ready = await waitUntilHealthy(child, view, logFile);
   } catch (error) {
     if (error instanceof UnderstudyError && error.code !== 'supervisor-failed') removeLogIfNoClusterCreated(paths);
     throw error;
@@ -49,13 +48,7 @@ export async function startDetached(
     if (child.connected) child.disconnect();
     child.unref();
   }
-  const cluster = inspectLocalCluster(directory);
-  const client = createLocalClient(cluster);
-  printConnectionInstructions(
-    await fetchConnectionInstructions(client, cluster.runtime?.token ?? '', 'detached'),
-    context,
-    json,
-  );
+  printConnectionInstructions({ ...ready, mode: 'detached' }, context, json);
   return EXIT_CODES.ok;
 }
 
@@ -86,7 +79,7 @@ exit "$code"`;
 function spawnSupervisor(commandLine: readonly string[], logFile: string): ChildProcess {
   const args = commandLine.filter(argument => argument !== '--detach' && argument !== '--json');
   const program = [process.argv[1]!, ...args, '--background'];
-  const execArgv = [...SMALL_HEAP_OPTIONS, ...process.execArgv];
+  const { execArgv } = process;
   const log = openSync(logFile, 'a', 0o600);
   try {
     if (process.platform === 'win32')
@@ -98,7 +91,7 @@ function spawnSupervisor(commandLine: readonly string[], logFile: string): Child
   }
 }
 
-function waitUntilHealthy(child: ChildProcess, view: ProgressView, logFile: string): Promise<void> {
+function waitUntilHealthy(child: ChildProcess, view: ProgressView, logFile: string): Promise<ReadyCluster> {
   return new Promise((resolve, reject) => {
     const timer = setTimeout(
       () =>
@@ -121,7 +114,7 @@ function waitUntilHealthy(child: ChildProcess, view: ProgressView, logFile: stri
           timer.refresh();
           return view.show(message.event);
         case 'healthy':
-          return settle(resolve);
+          return settle(() => resolve(message));
         case 'failed':
           return settle(() => reject(deserializeError(message.error)));
         default:

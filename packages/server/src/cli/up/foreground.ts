@@ -184,14 +184,9 @@ async function announceWhenHealthy(
     ...document,
     endpoints: { ...document.endpoints, router: removeUrlPassword(document.endpoints.router) },
   };
-  if (options.isDetachedChild) {
-    if (healthy) await sendToParent({ kind: 'healthy', status });
-  } else
-    printConnectionInstructions(
-      { status, url: operator.url('router'), token: operator.token, mode: 'foreground' },
-      context,
-      options.json,
-    );
+  const ready = { status, url: operator.url('router'), token: operator.token };
+  if (!options.isDetachedChild) printConnectionInstructions({ ...ready, mode: 'foreground' }, context, options.json);
+  else if (healthy) await sendToParent({ kind: 'healthy', ...ready });
   if (options.json) return;
   // In the foreground, `auto` selects the human-readable format even if stderr is a pipe, because a person is probably
   // reading the log.

@@ -6,7 +6,7 @@ import type { MemberSpec, PostgresSettings, Store, UnsavedEvent } from '@underst
 import type { AgentOptions, MessageFromAgent, MessageToAgent } from '../../agent/messages.ts';
 import { type IpcLink, openChannel } from '../../store/link.ts';
 import { serveStore } from '../../store/serve.ts';
-import { FIXED_MMAP_THRESHOLD_ENV, SMALL_HEAP_OPTIONS } from './memory-settings.ts';
+import { buildLeanEnvironment } from './lean-environment.ts';
 import { SupervisedProcess } from './supervised-process.ts';
 
 export interface MemberProcessOptions {
@@ -46,8 +46,7 @@ export class MemberProcess {
     this.#child = new SupervisedProcess({
       name: `agent ${spec.id}`,
       programPath: 'agent/main',
-      nodeOptions: SMALL_HEAP_OPTIONS,
-      defaultEnv: FIXED_MMAP_THRESHOLD_ENV,
+      env: buildLeanEnvironment(process.env),
       logFile: join(options.logDirectory, `${spec.id}.log`),
       onStart: (link, pid) => this.#onStart(link, pid),
       onExit: cause => {

@@ -13,7 +13,7 @@ import { type IpcLink, openChannel } from '../../store/link.ts';
 import { notifyListeners } from '../../store/listeners.ts';
 import { serveStore } from '../../store/serve.ts';
 import { createUnsavedEvent } from './member-process.ts';
-import { FIXED_MMAP_THRESHOLD_ENV } from './memory-settings.ts';
+import { buildLeanEnvironment } from './lean-environment.ts';
 import { FIRST_INHERITED_FD, SupervisedProcess } from './supervised-process.ts';
 
 const STOP_TIMEOUT_MS = 5000;
@@ -81,7 +81,7 @@ export class ProxyProcess {
     this.#child = new SupervisedProcess({
       name: 'proxy',
       programPath: 'proxy/main',
-      defaultEnv: FIXED_MMAP_THRESHOLD_ENV,
+      env: buildLeanEnvironment(process.env),
       logFile: join(options.logDirectory, 'proxy.log'),
       inheritedFds: options.listenFd === null ? [] : [options.listenFd],
       onStart: link => this.#onStart(link),

@@ -22,9 +22,8 @@ export interface SupervisedProcessOptions {
   readonly name: string;
   /** The program's path relative to the source root, without extension, such as `agent/main`. */
   readonly programPath: string;
-  readonly nodeOptions?: readonly string[];
-  /** Variables for the child, unless this process's environment sets them. */
-  readonly defaultEnv?: Readonly<Record<string, string>>;
+  /** Defaults to the environment of this process. */
+  readonly env?: NodeJS.ProcessEnv;
   readonly logFile: string;
   /** Descriptors that the child inherits each time it starts, numbered from {@link FIRST_INHERITED_FD}. */
   readonly inheritedFds?: readonly number[];
@@ -96,15 +95,15 @@ export class SupervisedProcess {
    * synchronously or later.
    */
   #fork(onFailure: (cause: string) => void): ChildProcess | null {
-    const { programPath, nodeOptions = [], defaultEnv, inheritedFds = [] } = this.#options;
+    const { programPath, env = process.env, inheritedFds = [] } = this.#options;
     const { path, execArgv } = resolveProgram(programPath);
     try {
       const stdio: StdioOptions = ['ignore', 'pipe', 'pipe', 'ipc', ...inheritedFds];
       const child = fork(path, [], {
         serialization: 'advanced',
         stdio,
-        execArgv: [...nodeOptions, ...execArgv],
-        env: { ...defaultEnv, ...process.env },
+        execArgv,
+        env,
         detached: true,
       });
       if (child.pid === undefined) {

@@ -1,10 +1,11 @@
 // Creates the data directory of a new cluster: runs initdb, and adds Understudy's roles, database and configuration.
 
 import { randomBytes } from 'node:crypto';
-import { rm } from 'node:fs/promises';
+import { readdir, rename, rm } from 'node:fs/promises';
 import { join } from 'node:path';
+import { HOT_STANDBY_SETTINGS, type PostgresSettings } from '@understudy/core/cluster';
 import { AGENT_DATABASE, AGENT_ROLE, type Credentials, deriveAgentLogin, ROUTER_ROLE } from '../client/credentials.ts';
-import { REPLICATION_ROLE, type ServerSettings } from '../config/settings.ts';
+import { HOT_STANDBY_DEFAULTS, REPLICATION_ROLE, type ServerSettings } from '../config/settings.ts';
 import { installSettingsFiles } from '../config/settings-files.ts';
 import { hasLocale } from '../config/validate.ts';
 import type { MemberPaths } from '../formats/layout.ts';
@@ -14,12 +15,13 @@ import {
   createScramVerifier,
   managedSchemaStatements,
 } from '../instance/managed-roles.ts';
-import { quotePasswordLiteral, runSingleUser } from '../instance/single-user.ts';
+import { runSingleUser } from '../instance/single-user.ts';
 import type { OsAccount } from '../os/account.ts';
 import { runCommand } from '../os/command.ts';
 import { PostgresError } from '../os/errors.ts';
-import { writeFileAtomically } from '../os/files.ts';
+import { killLeftoverServer } from '../instance/fence.ts';
 import { createDataDirectoryAtomically, writeIsolatedServerSettings } from './create.ts';
+import { computeTemplateKey, saveTemplate, writeFromTemplate } from './initdb-template.ts';
 
 const INITDB_TIMEOUT_MS = 120_000;
 
@@ -39,13 +41,30 @@ export interface InitdbOptions {
  * exists), `initdb-failed` or `disk-full`.
  */
 export async function initializeDataDirectory(options: InitdbOptions): Promise<void> {
-  const { account, settings } = options;
-  await createDataDirectoryAtomically(options, async staging => {
-    await runInitdb(options, staging);
-    await createRoles(options, staging);
-    await installSettingsFiles(account, staging, settings.tlsDirectory === null ? 'password' : 'certificate');
-    await writeIsolatedServerSettings(options, staging);
-  });
+  await createDataDirectoryAtomically(options, staging => writeNewDataDirectory(options, staging));
+}
+
+/**
+ * Like `initializeDataDirectory`, but neither atomic nor synced. It creates `directory` in the member's directory,
+ * and runs `statements` as the superuser.
+ */
+export async function writeNewDataDirectory(
+  options: InitdbOptions,
+  directory: string,
+  statements: readonly string[] = [],
+): Promise<void> {
+  const { account, credentials, provider, settings } = options;
+  const args = await chooseInitdbArgs(options);
+  const key = computeTemplateKey(provider, [args, SHARED_STATEMENTS]);
+  if (!writeFromTemplate(key, account, directory)) {
+    await runInitdb(options, args, directory);
+    await runStatements(options, directory, 'postgres', SHARED_STATEMENTS);
+    saveTemplate(key, directory);
+  }
+  const ownStatements = [...passwordStatements(credentials), ...statements];
+  await runStatements(options, directory, AGENT_DATABASE, ownStatements, controlFileSettings(settings));
+  await installSettingsFiles(account, directory, settings.tlsDirectory === null ? 'password' : 'certificate');
+  await writeIsolatedServerSettings(options, directory);
 }
 
 /**
@@ -55,39 +74,44 @@ export async function initializeDataDirectory(options: InitdbOptions): Promise<v
  */
 const WAL_SEGMENT_MB = 4;
 
-async function runInitdb(options: InitdbOptions, directory: string): Promise<void> {
-  const { account, credentials, paths, provider } = options;
-  const passwordFile = join(paths.memberDirectory, `initdb-${randomBytes(4).toString('hex')}.tmp`);
-  await writeFileAtomically(account, passwordFile, `${credentials.superuser}\n`);
+async function chooseInitdbArgs(options: InitdbOptions): Promise<readonly string[]> {
+  return [
+    `--username=${options.credentials.superuserRole}`,
+    // The passwords and pg_hba.conf are added later.
+    '--auth=reject',
+    '--data-checksums',
+    `--wal-segsize=${WAL_SEGMENT_MB}`,
+    '--encoding=UTF8',
+    '--no-instructions',
+    // The directory is synced once, after Understudy's files have been added.
+    '--no-sync',
+    ...(await chooseLocaleOptions(options)),
+  ];
+}
+
+const INITDB_DIRECTORY_PREFIX = 'initdb-';
+
+/** An initdb that has outlived its parent deletes its directory when it fails, so no two runs get the same one. */
+async function runInitdb(options: InitdbOptions, args: readonly string[], target: string): Promise<void> {
+  const { account, paths, provider, signal } = options;
+  const directory = join(paths.memberDirectory, `${INITDB_DIRECTORY_PREFIX}${randomBytes(4).toString('hex')}`);
   try {
-    const result = await runCommand(
-      account,
-      provider.initdb,
-      [
-        '-D',
-        directory,
-        '-U',
-        credentials.superuserRole,
-        `--pwfile=${passwordFile}`,
-        '--auth=scram-sha-256',
-        '--data-checksums',
-        `--wal-segsize=${WAL_SEGMENT_MB}`,
-        '--encoding=UTF8',
-        '--no-instructions',
-        // The directory is synced once, after Understudy's files have been added.
-        '--no-sync',
-        ...(await chooseLocaleOptions(options)),
-      ],
-      { timeoutMs: INITDB_TIMEOUT_MS, ...(options.signal ? { signal: options.signal } : {}) },
-    );
-    if (result.exitCode === 0) return;
+    const result = await runCommand(account, provider.initdb, ['-D', directory, ...args], {
+      timeoutMs: INITDB_TIMEOUT_MS,
+      ...(signal && { signal }),
+    });
+    if (result.exitCode === 0) return await rename(directory, target);
     throw new PostgresError(
       /No space left on device/.test(result.stderr) ? 'disk-full' : 'initdb-failed',
-      `initdb failed in ${directory}`,
+      `initdb failed in ${paths.memberDirectory}`,
       { detail: result.stderr.trim() },
     );
   } finally {
-    await rm(passwordFile, { force: true });
+    for (const name of await readdir(paths.memberDirectory)) {
+      if (!name.startsWith(INITDB_DIRECTORY_PREFIX)) continue;
+      await killLeftoverServer(join(paths.memberDirectory, name));
+      await rm(join(paths.memberDirectory, name), { recursive: true, force: true, maxRetries: 5 });
+    }
   }
 }
 
@@ -107,35 +131,49 @@ async function chooseLocaleOptions({ provider, account, settings }: InitdbOption
   return options;
 }
 
-async function createRoles(
-  { account, credentials, provider, signal }: InitdbOptions,
+async function runStatements(
+  { account, provider, signal }: InitdbOptions,
   directory: string,
+  database: string,
+  statements: readonly string[],
+  settings: readonly string[] = [],
 ): Promise<void> {
   await runSingleUser({
     account,
     provider,
     directory,
-    databases: ['postgres'],
-    statements: roleStatements(credentials),
-    ...(signal ? { signal } : {}),
+    databases: [database],
+    statements,
+    settings: ['fsync=off', ...settings],
+    ...(signal && { signal }),
   });
 }
 
-function roleStatements(credentials: Credentials): readonly string[] {
-  const { replication, router } = credentials;
+/** The statements whose result is the same in all clusters. They must contain no secret. */
+const SHARED_STATEMENTS: readonly string[] = [
+  `CREATE ROLE ${AGENT_ROLE} SUPERUSER REPLICATION LOGIN`,
+  `CREATE ROLE ${REPLICATION_ROLE} LOGIN REPLICATION`,
+  `CREATE ROLE ${ROUTER_ROLE} LOGIN`,
+  `CREATE DATABASE ${AGENT_DATABASE}`,
+  ...AGENT_DATABASE_SETUP_STATEMENTS,
+];
+
+function passwordStatements(credentials: Credentials): readonly string[] {
   const agentVerifier = createScramVerifier(deriveAgentLogin(credentials).password);
   return [
-    `CREATE ROLE ${AGENT_ROLE} SUPERUSER REPLICATION LOGIN PASSWORD '${agentVerifier}'`,
-    `CREATE ROLE ${REPLICATION_ROLE} LOGIN REPLICATION PASSWORD ${quotePasswordLiteral(replication)}`,
-    `CREATE ROLE ${ROUTER_ROLE} LOGIN PASSWORD ${quotePasswordLiteral(router)}`,
-    // Create the agent database's objects in `postgres`, use `postgres` as the template of the agent database, and then
-    // drop the objects from `postgres`. That is faster than starting single-user mode a second time in the new
-    // database.
+    `ALTER ROLE CURRENT_USER PASSWORD '${createScramVerifier(credentials.superuser)}'`,
+    `ALTER ROLE ${AGENT_ROLE} PASSWORD '${agentVerifier}'`,
+    `ALTER ROLE ${REPLICATION_ROLE} PASSWORD '${createScramVerifier(credentials.replication)}'`,
+    `ALTER ROLE ${ROUTER_ROLE} PASSWORD '${createScramVerifier(credentials.router)}'`,
     ...managedSchemaStatements(agentVerifier),
-    `CREATE DATABASE ${AGENT_DATABASE} TEMPLATE postgres`,
-    'DROP SCHEMA understudy CASCADE',
-    // Revoke the router role's privileges in `postgres`, which would otherwise prevent dropping the role later.
-    `DROP OWNED BY ${ROUTER_ROLE}`,
-    ...AGENT_DATABASE_SETUP_STATEMENTS,
   ];
+}
+
+/**
+ * Returns the hot standby limits that the server will run with. PostgreSQL records them in pg_control, and a standby
+ * that starts from a copy of the directory needs values that are at least as high as the recorded ones.
+ */
+function controlFileSettings({ operatorSettings }: ServerSettings): readonly string[] {
+  const values: PostgresSettings = { ...HOT_STANDBY_DEFAULTS, ...operatorSettings };
+  return HOT_STANDBY_SETTINGS.flatMap(name => (values[name] === undefined ? [] : [`${name}=${values[name]}`]));
 }

@@ -2,8 +2,8 @@
 
 import { existsSync } from 'node:fs';
 import { mkdir, readlink, realpath, rename, rm, symlink } from 'node:fs/promises';
-import { homedir } from 'node:os';
 import { basename, delimiter, dirname, join } from 'node:path';
+import { userCacheDirectory } from '../../startup/cache.ts';
 import type { OsAccount } from '../os/account.ts';
 import { type CommandResult, runCommand } from '../os/command.ts';
 import { PostgresError } from '../os/errors.ts';
@@ -17,11 +17,7 @@ const INSTALL_TIMEOUT_MS = 600_000;
  * /var/lib, because PostgreSQL's account cannot enter root's home directory.
  */
 export function condaEnvironmentPath(major: number, account: OsAccount | null): string {
-  const parent =
-    account === null
-      ? join(process.env['XDG_CACHE_HOME'] ?? join(homedir(), '.cache'), 'understudy')
-      : '/var/lib/understudy';
-  return join(parent, `conda-postgres-${major}`);
+  return join(account === null ? userCacheDirectory() : '/var/lib/understudy', `conda-postgres-${major}`);
 }
 
 /** Returns the first known installer that is on the PATH, or null. */

@@ -27,6 +27,11 @@ export function postgresEnvironment(): NodeJS.ProcessEnv {
   };
 }
 
+/** Returns an environment in which the system's own utilities are found, even if PATH lacks their directories. */
+export function withSystemPath(): NodeJS.ProcessEnv {
+  return { PATH: `${postgresEnvironment()['PATH']}:/usr/bin:/bin` };
+}
+
 /** Returns the spawn options that run a child as the account. They are empty if the account is null. */
 export function spawnOptionsForAccount(account: OsAccount | null): { uid?: number; gid?: number } {
   return account ? { uid: account.uid, gid: account.gid } : {};

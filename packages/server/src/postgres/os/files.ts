@@ -8,6 +8,7 @@ import { chmod, type FileHandle, mkdir, open, readdir, rename, rm, stat } from '
 import { dirname, join } from 'node:path';
 import { promisify } from 'node:util';
 import { chownToAccount, type OsAccount } from './account.ts';
+import { withSystemPath } from './command.ts';
 import { errnoOf } from './errors.ts';
 
 /**
@@ -119,7 +120,7 @@ export async function syncTree(directory: string): Promise<void> {
 }
 
 async function syncFileSystem(directory: string): Promise<boolean> {
-  return await promisify(execFile)('sync', ['-f', directory]).then(
+  return await promisify(execFile)('sync', ['-f', directory], { env: withSystemPath() }).then(
     () => true,
     () => false,
   );

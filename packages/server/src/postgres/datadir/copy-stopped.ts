@@ -1,0 +1,32 @@
+// Gives a new cluster's replicas their data by copying the primary's directory before its first start. That is several
+// times faster than a base backup of the running server.
+
+import { readdir, rm } from 'node:fs/promises';
+import { join } from 'node:path';
+import { readControlFile } from '../formats/control-file.ts';
+import type { MemberPaths } from '../formats/layout.ts';
+import type { OsAccount } from '../os/account.ts';
+import { runCommand, withSystemPath } from '../os/command.ts';
+import { makePrivateDirectory, replaceFileWithoutFsync } from '../os/files.ts';
+
+const TIMEOUT_MS = 3_600_000;
+
+/**
+ * Copies the data directory of a server that was shut down cleanly, as that of a standby. The copy is neither atomic
+ * nor synced. If no copy can be made, the target is left without data, and its agent takes a base backup later.
+ */
+export async function copyStoppedServer(
+  account: OsAccount | null,
+  { dataDirectory: source }: MemberPaths,
+  target: MemberPaths,
+  signal: AbortSignal,
+): Promise<void> {
+  // A copy would share the original's tablespaces, and would keep WAL for its replication slots.
+  for (const name of ['pg_tblspc', 'pg_replslot']) if ((await readdir(join(source, name))).length > 0) return;
+  if ((await readControlFile(source)).state !== 'shut-down') return;
+  await makePrivateDirectory(account, target.memberDirectory);
+  const options = { timeoutMs: TIMEOUT_MS, signal, env: withSystemPath() };
+  const result = await runCommand(account, 'cp', ['-R', source, target.dataDirectory], options).catch(() => null);
+  if (result?.exitCode === 0) replaceFileWithoutFsync(account, join(target.dataDirectory, 'standby.signal'), '');
+  else await rm(target.dataDirectory, { recursive: true, force: true });
+}
