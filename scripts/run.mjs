@@ -22,6 +22,7 @@ const PROGRAMS = {
     machines: ['bench/machines/main.ts', 'failover across machines beside Patroni'],
     poolers: ['bench/main.ts', 'single statements, large results and logins beside other poolers'],
     routing: ['bench/micro/routing.ts', 'the cost of routing one statement'],
+    startup: ['bench/startup.ts', 'creating, restarting and resetting a cluster'],
   },
   check: {
     aged: ['test/aged/main.ts', 'one cluster through many operations, compared with a model after each'],

@@ -22,7 +22,7 @@ const RENDER_MS = 6000;
 const pause = (ms: number): Promise<void> => new Promise(resolve => setTimeout(resolve, ms));
 const { values } = parseArgs({ options: { all: { type: 'string' }, to: { type: 'string', default: 'docs/images' } } });
 
-const cluster = await TestCluster.start('--replicas', '2');
+const cluster = await TestCluster.start();
 const browser = await launch();
 try {
   if (values.all === undefined) await captureDocsImages(values.to);

@@ -14,6 +14,7 @@ const SECTIONS = {
   clone: 'The copy of a new replica',
   archive: 'The archive',
   idle: 'An idle cluster',
+  startup: 'Starting a cluster',
 } as const;
 
 export type Section = keyof typeof SECTIONS;

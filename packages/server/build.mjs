@@ -65,7 +65,9 @@ const bundleNavigator = { userAgent: 'Node.js' };`,
 });
 for (const [program, options] of Object.entries(PROGRAMS)) {
   const code = `${flatName(program)}-code.js`;
-  const digest = createHash('sha256').update(readFileSync(join(bundle, code))).digest('hex');
+  const digest = createHash('sha256')
+    .update(readFileSync(join(bundle, code)))
+    .digest('hex');
   writeFileSync(
     join(bundle, `${flatName(program)}.js`),
     `const program = { file: require.resolve('./${code}'), digest: '${digest}' };

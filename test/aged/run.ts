@@ -1,7 +1,7 @@
 // One run of the aged-cluster test: a cluster goes through a sequence of operations, and is compared with a model after
 // each. CONTRIBUTING.md lists what the model promises.
 
-import { existsSync, readdirSync, rmSync } from 'node:fs';
+import { existsSync, readdirSync, renameSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { TestCluster } from '../support/cluster.ts';
 import { until } from '../support/wait.ts';
@@ -94,7 +94,11 @@ export async function runAgedCluster(options: RunOptions): Promise<RunFailure | 
   const dataDirectories = existsSync(members) ? readdirSync(members).map(id => join(members, id, 'data')) : [];
   const unneeded = differences.length === 0 ? [cluster.parent] : [outsideDirectory, ...dataDirectories];
   for (const path of [copy.parent, ...unneeded]) rmSync(path, { recursive: true, force: true });
-  return differences.length === 0 ? null : { step, differences, directory: cluster.parent };
+  if (differences.length === 0) return null;
+  // The temporary directory is removed when this process ends.
+  const directory = `${cluster.parent}-logs`;
+  renameSync(cluster.parent, directory);
+  return { step, differences, directory };
 }
 
 /** Runs all checks after a step, and collects what differs. */

@@ -48,7 +48,7 @@ export interface Measurement {
 
 /** Rejects if a migration fails, or if a request fails while the primary is not being killed. */
 export async function measure(stack: Stack, options: MeasureOptions): Promise<Measurement> {
-  const cluster = await TestCluster.start('--replicas', '2', '--bin-dir', condaBin('postgresql'));
+  const cluster = await TestCluster.start({ binDir: condaBin('postgresql') });
   const recorder = await Recorder.start(cluster.port);
   try {
     const siteAt = await prepareSites(stack, cluster, options);

@@ -17,7 +17,7 @@ export function useDashboard() {
 
   useRelaxedTimeouts();
   beforeAll(async () => {
-    cluster = await TestCluster.start('--replicas', '2');
+    cluster = await TestCluster.start();
     const runtimeFile = readFileSync(join(cluster.data, 'run', 'supervisor.json'), 'utf8');
     url = `http://127.0.0.1:${cluster.httpPort}/#token=${(JSON.parse(runtimeFile) as { token: string }).token}`;
     browser = await launch();

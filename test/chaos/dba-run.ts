@@ -32,7 +32,7 @@ export async function runDbaActions({
   replicas,
   onLine = () => undefined,
 }: DbaRunOptions): Promise<ChaosReport> {
-  const cluster = await TestCluster.start('--replicas', String(replicas));
+  const cluster = await TestCluster.start({ replicas });
   try {
     await prepare(cluster);
     const url = urlFor(cluster, 'worker', 'work');

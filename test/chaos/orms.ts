@@ -42,7 +42,7 @@ export interface OrmsReport {
  */
 export async function runOrms({ seed, durationMs, replicas, onLine, driverFilter }: OrmsOptions): Promise<OrmsReport> {
   installDrivers();
-  const cluster = await TestCluster.start('--replicas', String(replicas));
+  const cluster = await TestCluster.start({ replicas });
   try {
     const faults = planPrimaryFaults(seed);
     const all = [

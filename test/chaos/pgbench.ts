@@ -86,7 +86,7 @@ export async function runPgbench({
   modes,
   onLine,
 }: PgbenchOptions): Promise<PgbenchReport> {
-  const cluster = await TestCluster.start('--replicas', String(replicas));
+  const cluster = await TestCluster.start({ replicas });
   try {
     expectSuccess(await run('pgbench', ['-i', '-s', String(SCALE), '-q', cluster.url], { timeoutMs: 300_000 }));
     await queryPrimary(cluster, 'ALTER TABLE pgbench_history ADD round int, ADD client int, ADD n int');

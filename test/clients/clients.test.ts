@@ -33,7 +33,7 @@ describe.runIf(has('psql'))('real clients through the router', () => {
     // If this variable is set, each driver process reads all certificates at startup.
     vi.stubEnv('NODE_EXTRA_CA_CERTS', '');
     directory = mkdtempSync(join(tmpdir(), 'understudy-clients-'));
-    cluster = await TestCluster.start('--replicas', '1', ...(withServerPrograms ? ['--bin-dir', DEBIAN_BIN] : []));
+    cluster = await TestCluster.start({ replicas: 1, ...(withServerPrograms && { binDir: DEBIAN_BIN }) });
   });
   afterAll(async () => {
     await cluster?.destroy();

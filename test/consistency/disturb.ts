@@ -2,14 +2,14 @@
 
 import pg from 'pg';
 import type { MemberStatus, StatusDocument } from '../../packages/server/src/api/types.ts';
-import { primaryOf, type TestCluster } from '../support/cluster.ts';
+import { type TestCluster } from '../support/cluster.ts';
 import { until } from '../support/wait.ts';
 
 export const DISTURBANCES = ['pause-replay', 'stop-replica', 'conflict', 'kill-primary', 'switchover'] as const;
 export type Disturbance = (typeof DISTURBANCES)[number];
 
 /** The apply delay of the delayed replica. */
-const DELAY = '2s';
+const DELAY_MS = 2000;
 const PAUSED_MS = 4000;
 /** Shorter than the hang timeout, so the replica only lags and is not removed. */
 const STOPPED_MS = 800;
@@ -29,20 +29,7 @@ export class Disturber {
    */
   async delayOneReplica(status: StatusDocument): Promise<string> {
     const delayed = replicasOf(status).at(-1)!;
-    for (const member of status.members) {
-      const wanted = member.id === delayed.id ? DELAY : '0';
-      if ((await this.#queryMember(member, 'show recovery_min_apply_delay')) === wanted) continue;
-      const change =
-        wanted === '0'
-          ? 'alter system reset recovery_min_apply_delay'
-          : `alter system set recovery_min_apply_delay = '${wanted}'`;
-      // Retry, because a member that has just changed role may be rewriting its settings at the same time.
-      await until(`a delay of ${wanted}`, async () => {
-        await this.#queryMember(member, change);
-        await this.#queryMember(member, 'select pg_reload_conf()');
-        return (await this.#queryMember(member, 'show recovery_min_apply_delay')) === wanted ? true : null;
-      });
-    }
+    for (const { id } of replicasOf(status)) await this.#cluster.setLag(id === delayed.id ? DELAY_MS : 0, id);
     return delayed.id;
   }
 
@@ -62,14 +49,11 @@ export class Disturber {
       case 'conflict':
         return this.#causeRecoveryConflict();
       case 'kill-primary':
-        process.kill(primaryOf(status).postmasterPid!, 'SIGKILL');
-        await this.#cluster.waitForStatus('another term', s => s.term > status.term, 120_000);
+        await this.#cluster.killPrimary();
         return;
-      case 'switchover': {
-        const outcome = await this.#cluster.command('switchover');
-        if (outcome.code !== 0) throw new Error(`switchover ended with ${outcome.code}: ${outcome.stderr}`);
+      case 'switchover':
+        await this.#cluster.switchover();
         return;
-      }
       default:
         disturbance satisfies never;
     }

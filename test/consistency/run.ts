@@ -62,7 +62,7 @@ export async function runConsistency({
     const disturbances = await disturbAll(cluster, disturber, seed, durationMs, onLine);
     await until('stale reads, and reads of every level', async () => {
       if ([...running].every(hasEnoughCoverage)) return true;
-      // The replica's agent removes the delay within seconds, so set it again.
+      // A failover ends the delay.
       await disturber.delayOneReplica(await cluster.waitUntilHealthy());
       return null;
     });

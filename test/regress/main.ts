@@ -29,7 +29,7 @@ chmodSync(directory, 0o755);
 const suite = await getSuite(join(directory, 'suite'));
 const [direct, router] = [join(directory, 'direct'), join(directory, 'router')];
 
-const cluster = await TestCluster.start('--provider', 'system', '--bin-dir', BIN_DIRECTORY);
+const cluster = await TestCluster.start({ provider: 'system', binDir: BIN_DIRECTORY });
 try {
   const primary = new URL((await cluster.command('url', '--role', 'primary')).stdout.trim());
   await runSuite(suite, positionals, directory, primary, direct);

@@ -59,7 +59,7 @@ const median = (numbers: readonly number[]): number => [...numbers].sort((a, b) 
 
 async function main(): Promise<boolean> {
   process.env['UNDERSTUDY_PROXY_POOL_SIZE'] = String(poolSize);
-  const cluster = await TestCluster.start('--replicas', '2');
+  const cluster = await TestCluster.start();
   try {
     const problems: SoakProblem[] = [];
     const admin = cluster.client();

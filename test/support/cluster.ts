@@ -1,12 +1,14 @@
-// Runs a single-machine cluster through the real `understudy` command, for end-to-end tests and benchmarks.
+// A single-machine cluster for end-to-end tests and benchmarks: the parts of `pg-understudy/testing`, plus the command
+// line and the status document. Unlike `startCluster`, it takes no snapshot and keeps the default timeouts.
 
 import { spawnSync } from 'node:child_process';
-import { chmodSync, mkdirSync, mkdtempSync, rmSync } from 'node:fs';
-import { tmpdir } from 'node:os';
-import { join } from 'node:path';
+import { mkdirSync } from 'node:fs';
 import { fileURLToPath } from 'node:url';
 import pg from 'pg';
 import type { StatusDocument } from '../../packages/server/src/api/types.ts';
+import { createLocalClient, inspectLocalCluster } from '../../packages/server/src/cli/client/target.ts';
+import { ClusterControls } from '../../packages/server/src/testing/controls.ts';
+import { createTemporaryCluster, type TemporaryCluster } from '../../packages/server/src/testing/temporary-cluster.ts';
 import { freePort } from './free-port.ts';
 import { type ProcessResult, run } from './program.ts';
 import { reportMissing } from './requirements.ts';
@@ -17,10 +19,13 @@ export const UNDERSTUDY_BIN: string = fileURLToPath(
 );
 
 /**
- * A cluster that is operated as a user would operate it: through the command line, with its own data directory and free
- * ports.
+ * If this variable is set, a command reads all certificates at startup. They are needed only to download another
+ * PostgreSQL version.
  */
-export class TestCluster {
+const OFFLINE = { NODE_EXTRA_CA_CERTS: '' };
+
+/** A cluster in a temporary directory, which is removed at the latest when this process ends. */
+export class TestCluster extends ClusterControls {
   readonly parent: string;
   readonly data: string;
   readonly port: number;
@@ -28,26 +33,30 @@ export class TestCluster {
   readonly memberPort: number;
   /** Path of the command. A benchmark may point this at another checkout. */
   bin: string = UNDERSTUDY_BIN;
+  readonly #temporary: TemporaryCluster;
   #url = '';
   #isMounted = false;
 
-  private constructor(ports: readonly [number, number, number]) {
-    this.parent = mkdtempSync(join(tmpdir(), 'understudy-e2e-'));
-    // The PostgreSQL account must be able to traverse the directory.
-    chmodSync(this.parent, 0o755);
-    this.data = join(this.parent, 'data');
+  private constructor(temporary: TemporaryCluster, ports: readonly [number, number, number]) {
+    super(() => createLocalClient(inspectLocalCluster(temporary.directory)));
+    this.#temporary = temporary;
+    this.parent = temporary.parent;
+    this.data = temporary.directory;
     [this.port, this.httpPort, this.memberPort] = ports;
   }
 
-  /** Creates the temporary directory and picks ports, without starting anything. */
+  /** Starts nothing, for a test that runs `up`, `adopt` or `fork` itself and needs to know the ports beforehand. */
   static async prepare(): Promise<TestCluster> {
-    return new TestCluster([await freePort(), await freePort(), await freePort()]);
+    return new TestCluster(await createTemporaryCluster(), [await freePort(), await freePort(), await freePort()]);
   }
 
-  static async start(...options: string[]): Promise<TestCluster> {
-    const cluster = await TestCluster.prepare();
-    const outcome = await cluster.up(...options);
-    if (outcome.code !== 0) throw new Error(`up ended with ${outcome.code}: ${outcome.stderr}`);
+  /** Starts a cluster with these settings of understudy.yaml. Nothing restarts its supervisor if that is killed. */
+  static async start(settings: Readonly<Record<string, unknown>> = {}): Promise<TestCluster> {
+    const temporary = await createTemporaryCluster();
+    const env = { ...process.env, ...OFFLINE };
+    const { url, apiUrl } = await temporary.start({ settings, cwd: temporary.parent, env });
+    const cluster = new TestCluster(temporary, [Number(new URL(url).port), Number(new URL(apiUrl).port), 0]);
+    cluster.#url = url;
     return cluster;
   }
 
@@ -92,7 +101,7 @@ export class TestCluster {
       String(this.httpPort),
       ...options,
     );
-    if (outcome.code === 0) this.#url = (await this.command('url')).stdout.trim();
+    if (outcome.code === 0) this.#url = await createLocalClient(inspectLocalCluster(this.data)).connectionUrl('router');
     return outcome;
   }
 
@@ -128,16 +137,15 @@ export class TestCluster {
 
   /** Stops everything and removes the directory. */
   async destroy(): Promise<void> {
-    const outcome = await this.command('down');
-    if (outcome.code !== 0) throw new Error(`down ended with ${outcome.code}: ${outcome.stderr}`);
-    if (this.#isMounted) spawnSync('umount', ['-l', this.data]);
-    rmSync(this.parent, { recursive: true, force: true });
+    if (this.#isMounted) {
+      await this.command('down');
+      spawnSync('umount', ['-l', this.data]);
+    }
+    await this.#temporary.remove();
   }
 
   #environment(args: readonly string[]): NodeJS.ProcessEnv {
-    // If this variable is set, every process of the cluster reads all certificates at startup. They are needed only to
-    // download another PostgreSQL version.
-    const offline = args.includes('--postgres') ? {} : { NODE_EXTRA_CA_CERTS: '' };
+    const offline = args.includes('--postgres') ? {} : OFFLINE;
     return { UNDERSTUDY_MEMBER_PORT: String(this.memberPort), NO_COLOR: '1', ...offline };
   }
 }

@@ -1,14 +1,16 @@
-// Hands out TCP ports that do not collide between concurrently running test processes.
+// Hands out TCP ports that do not collide between concurrently running test processes, for servers whose port must be
+// known before they start.
 
 import { createServer, type Server } from 'node:net';
+import { ANY_PORT_RANGE } from '../../packages/server/src/cluster-dir/ports.ts';
 
 /**
- * The range ends below Linux's ephemeral ports (32768 and up), because an outgoing connection could take one of those
- * before the server starts. It begins above 10080, the highest port that `fetch` and browsers refuse to connect to
- * (Fetch Standard, "Port blocking").
+ * The range ends where that of a cluster with port 0 begins, because such a cluster ignores these reservations. It
+ * begins above 10080, the highest port that `fetch` and browsers refuse to connect to (Fetch Standard, "Port
+ * blocking").
  */
 const FIRST = 10_088;
-const END = 32_000;
+const [END] = ANY_PORT_RANGE;
 /** Ports are reserved in blocks, because a cluster's members use consecutive ports. */
 const STRIDE = 8;
 

@@ -1,4 +1,6 @@
 import { type ChildProcess, spawn } from 'node:child_process';
+import type { OsAccount } from '../../packages/server/src/postgres/os/account.ts';
+import { spawnOptionsForAccount } from '../../packages/server/src/postgres/os/command.ts';
 
 export interface ProcessResult {
   readonly code: number | null;
@@ -15,10 +17,20 @@ export function expectSuccess({ code, stdout, stderr }: ProcessResult): void {
 export function run(
   command: string,
   args: readonly string[],
-  options: { env?: NodeJS.ProcessEnv; cwd?: string; input?: string; timeoutMs?: number } = {},
+  options: {
+    env?: NodeJS.ProcessEnv;
+    cwd?: string;
+    input?: string;
+    timeoutMs?: number;
+    account?: OsAccount | null;
+  } = {},
 ): Promise<ProcessResult> {
   return waitForExit(
-    spawn(command, args, { ...(options.cwd ? { cwd: options.cwd } : {}), env: { ...process.env, ...options.env } }),
+    spawn(command, args, {
+      ...spawnOptionsForAccount(options.account ?? null),
+      ...(options.cwd ? { cwd: options.cwd } : {}),
+      env: { ...process.env, ...options.env },
+    }),
     options.input,
     options.timeoutMs ?? 120_000,
   );

@@ -73,7 +73,7 @@ describe('bad input to an existing cluster', () => {
   let cluster: TestCluster;
 
   beforeAll(async () => {
-    cluster = await TestCluster.start('--replicas', '1');
+    cluster = await TestCluster.start({ replicas: 1 });
   });
   afterAll(() => cluster.destroy());
 

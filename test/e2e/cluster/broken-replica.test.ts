@@ -36,7 +36,7 @@ it.runIf(has('postgresql-15'))('an adopted server is released although its repli
 });
 
 it('`replica rebuild` copies a broken replica again, and never the primary', async () => {
-  const cluster = await TestCluster.start('--replicas', '1');
+  const cluster = await TestCluster.start({ replicas: 1 });
   onTestFinished(() => cluster.destroy());
   expect(await breakControlFile(cluster, 'n2')).toContain('understudy replica rebuild');
   expect(await cluster.command('replica', 'rebuild', 'n1', '--yes')).toMatchObject({ code: 6 });

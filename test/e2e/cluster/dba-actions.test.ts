@@ -30,14 +30,11 @@ describe('G11: changes by a DBA to roles, databases and settings do not harm the
     }
   };
   const dba = (...statements: string[]): Promise<pg.QueryResult> => dbaAt(cluster.port, ...statements);
-  const killPrimary = (status: StatusDocument): string => {
-    const { id, postmasterPid } = primaryOf(status);
-    process.kill(postmasterPid!, 'SIGKILL');
-    return id;
-  };
   const whenSettled = () => cluster.waitForStatus('a settled cluster', isSettled);
-  const waitForNewPrimary = (lost: string) =>
-    cluster.waitForStatus('another primary, and all members', status => isSettled(status) && status.primary !== lost);
+  const failOver = async (before: StatusDocument): Promise<void> => {
+    expect(await cluster.killPrimary()).not.toBe(before.primary);
+    await whenSettled();
+  };
 
   beforeAll(async () => {
     cluster = await TestCluster.start();
@@ -65,8 +62,7 @@ describe('G11: changes by a DBA to roles, databases and settings do not harm the
       'ALTER ROLE postgres SET role = dba',
       "ALTER ROLE ALL SET default_transaction_isolation = 'serializable'",
     );
-    const lost = killPrimary(await cluster.waitUntilHealthy());
-    await waitForNewPrimary(lost);
+    await failOver(await cluster.waitUntilHealthy());
     const found = await dba(
       'ALTER ROLE ALL RESET default_transaction_isolation',
       'CREATE TABLE kept AS SELECT 1 AS i',
@@ -86,7 +82,7 @@ describe('G11: changes by a DBA to roles, databases and settings do not harm the
     await dba(
       'SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND usename IS NOT NULL',
     );
-    await waitForNewPrimary(killPrimary(before));
+    await failOver(before);
     expect((await dba('SELECT i FROM kept')).rows).toEqual([{ i: 1 }]);
   });
 
@@ -103,7 +99,7 @@ describe('G11: changes by a DBA to roles, databases and settings do not harm the
     // No one can log in to check whether the replicas have the lock. Switching the WAL segment makes the primary send
     // everything so far.
     await holder.query('SELECT pg_switch_wal()');
-    killPrimary(before);
+    await cluster.killPrimary();
     await cluster.waitForStatus(
       'a new term, and all members',
       ({ verdict, term }) => verdict === 'healthy' && term > before.term,
@@ -115,8 +111,8 @@ describe('G11: changes by a DBA to roles, databases and settings do not harm the
   it('replicas follow a limit that was raised only on the primary, and one of them takes over', async () => {
     const before = primaryOf(await whenSettled()).id;
     await dba('ALTER SYSTEM SET max_connections = 300');
-    await waitForNewPrimary(killPrimary(await whenSettled()));
-    expect((await cluster.command('switchover', '--to', before, '--yes')).code).toBe(0);
+    await failOver(await whenSettled());
+    await cluster.switchover(before);
     // The cluster is healthy before the replicas have restarted to apply the new limit.
     for (const { id, port } of (await cluster.status()).members) {
       await until(`the limit on ${id}`, () =>
@@ -128,7 +124,7 @@ describe('G11: changes by a DBA to roles, databases and settings do not harm the
     }
     expect((await dba('SHOW max_connections')).rows).toEqual([{ max_connections: '300' }]);
     await dba('INSERT INTO kept VALUES (2)');
-    await waitForNewPrimary(killPrimary(await whenSettled()));
+    await failOver(await whenSettled());
     expect((await dba('SELECT count(*)::int AS n FROM kept')).rows).toEqual([{ n: 2 }]);
   });
 

@@ -2,7 +2,7 @@ import { existsSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterEach, beforeEach, expect, it } from 'vitest';
 import type { DoctorResult } from '../../../packages/server/src/cli/doctor/check.ts';
-import { primaryOf, TestCluster } from '../../support/cluster.ts';
+import { TestCluster } from '../../support/cluster.ts';
 import { expectSuccess } from '../../support/program.ts';
 import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { has } from '../../support/requirements.ts';
@@ -39,9 +39,7 @@ it('a new cluster knows letters beyond ASCII, follows `memory`, and writes JSON 
     ['machines', 'backups'],
   ]);
 
-  const { id, postmasterPid } = primaryOf(await cluster.status());
-  process.kill(postmasterPid!, 'SIGKILL');
-  await cluster.waitForStatus('a new primary', ({ primary }) => primary !== null && primary !== id);
+  expect(await cluster.killPrimary()).not.toBe('n1');
   const { primary, members } = await cluster.waitUntilHealthy();
   expect(members.flatMap(({ pendingRestart = [] }) => pendingRestart)).toEqual([]);
   await query("DO $$ BEGIN RAISE WARNING 'marker'; END $$");

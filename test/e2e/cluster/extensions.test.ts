@@ -58,11 +58,9 @@ it.runIf(has('postgresql-15', 'pg_cron'))("pg_cron's jobs run after a failover",
   const client = await connect();
   await client.query('CREATE TABLE ticks (port text)');
   await client.query("SELECT cron.schedule('* * * * *', $$INSERT INTO ticks VALUES (current_setting('port'))$$)");
-  const { id, postmasterPid } = primaryOf(await cluster.waitUntilHealthy());
-  process.kill(postmasterPid!, 'SIGKILL');
-  const { port } = primaryOf(
-    await cluster.waitForStatus('a new primary', ({ primary }) => primary !== null && primary !== id),
-  );
+  const { primary } = await cluster.waitUntilHealthy();
+  expect(await cluster.killPrimary()).not.toBe(primary);
+  const { port } = primaryOf(await cluster.status());
   const hasRun = async () => (await client.query('SELECT FROM ticks WHERE port = $1', [port])).rowCount || null;
   await until('a run on the new primary', hasRun, 130_000);
   await client.end();

@@ -16,7 +16,7 @@ import { has } from '../../support/requirements.ts';
 useRelaxedTimeouts();
 
 it('`up` creates nothing in a directory that has lost its state and its members', async () => {
-  const cluster = await TestCluster.start('--replicas', '1');
+  const cluster = await TestCluster.start({ replicas: 1 });
   onTestFinished(() => cluster.destroy());
   expectSuccess(await cluster.command('down'));
   for (const name of ['state.json', 'members']) renameSync(join(cluster.data, name), join(cluster.parent, name));

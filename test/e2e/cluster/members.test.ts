@@ -11,7 +11,7 @@ describe('adding and removing members under load', () => {
   let cluster: TestCluster;
 
   beforeAll(async () => {
-    cluster = await TestCluster.start('--replicas', '1');
+    cluster = await TestCluster.start({ replicas: 1 });
     const client = cluster.client();
     await client.connect();
     await client.query('create table counters(id int primary key, value int)');

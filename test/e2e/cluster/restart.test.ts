@@ -83,7 +83,7 @@ describe('PostgreSQL settings and rolling restarts', () => {
 
   it('reports that no restart is needed when nothing is pending, also after a configuration reload', async () => {
     // A switchover makes every server reload its configuration.
-    expect((await cluster.command('switchover')).code).toBe(0);
+    await cluster.switchover();
     expect((await cluster.waitUntilHealthy()).members.filter(m => m.pendingRestart !== undefined)).toEqual([]);
     for (const command of ['restart', 'upgrade'])
       expect(await cluster.command(command)).toMatchObject({ code: 0, stdout: 'No server needs a restart.\n' });

@@ -2,7 +2,7 @@ import { appendFileSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
-import { primaryOf, TestCluster } from '../../support/cluster.ts';
+import { TestCluster } from '../../support/cluster.ts';
 import { expectSuccess } from '../../support/program.ts';
 import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { until } from '../../support/wait.ts';
@@ -97,12 +97,11 @@ describe("the cluster's PostgreSQL settings", () => {
   });
 
   it('survive a failover, reach the old primary and a new replica, and override a change on a replica', async () => {
-    const { id, postmasterPid } = primaryOf(await cluster.status());
-    process.kill(postmasterPid!, 'SIGKILL');
-    await cluster.waitForStatus('a new primary', ({ primary }) => primary !== null && primary !== id);
+    const { primary } = await cluster.status();
+    expect(await cluster.killPrimary()).not.toBe(primary);
     await query("ALTER SYSTEM SET work_mem = '10MB'");
     await cluster.waitUntilHealthy();
-    expectSuccess(await cluster.command('replica', 'add'));
+    await cluster.addReplica();
     const { members } = await cluster.waitUntilHealthy();
     await query("ALTER SYSTEM SET work_mem = '1MB'", members.find(({ role }) => role === 'replica')!.port);
     await query('ALTER SYSTEM SET jit = off');

@@ -65,7 +65,7 @@ describe('delayed, cascading and zoned replicas', () => {
 
     const refused = await cluster.command('switchover', '--to', 'n3');
     expect([refused.code, refused.stderr]).toEqual([6, expect.stringContaining('n3 is a delayed replica')]);
-    process.kill(memberOf(before, before.primary!).postmasterPid!, 'SIGKILL');
+    await cluster.killPrimary();
     const after = await cluster.waitForStatus('another primary', s => s.primary === 'n2' && s.verdict === 'healthy');
     expect(after.term).toBe(before.term + 1);
     expect(await rowsOn('n3')).toBe(3);
@@ -81,7 +81,7 @@ describe('delayed, cascading and zoned replicas', () => {
       2,
       expect.stringContaining('There is no member n9'),
     ]);
-    expect((await cluster.command('replica', 'add')).code).toBe(0);
+    await cluster.addReplica();
     const start = await cluster.waitUntilHealthy();
     const upstream = start.members.find(({ role }) => role === 'replica')!.id;
     const added = await cluster.command('replica', 'add', '--follows', upstream, '--json');
@@ -99,7 +99,7 @@ describe('delayed, cascading and zoned replicas', () => {
 
     // Whichever member wins the election, the replica keeps streaming from its upstream, be that a replica or the new
     // primary.
-    process.kill(memberOf(before, before.primary!).postmasterPid!, 'SIGKILL');
+    await cluster.killPrimary();
     await cluster.waitForStatus(
       'it streams from its upstream after a failover',
       s => s.term > before.term && from(upstream)(s),
@@ -108,7 +108,7 @@ describe('delayed, cascading and zoned replicas', () => {
     await until('the row', async () => ((await rowsOn(id)) === 2 ? true : null));
 
     const now = await cluster.status();
-    if (now.primary === upstream) expect((await cluster.command('switchover')).code).toBe(0);
+    if (now.primary === upstream) await cluster.switchover();
     const away = await cluster.waitForStatus(
       'its upstream is a replica',
       s => s.primary !== upstream && from(upstream)(s),
@@ -146,7 +146,7 @@ describe('delayed, cascading and zoned replicas', () => {
     await onRouter('insert into t values (8)');
 
     const target = inOtherZone(across.primary)[0]!;
-    expect((await cluster.command('switchover', '--to', target)).code).toBe(0);
+    await cluster.switchover(target);
     const moved = await cluster.waitForStatus(
       'the zone left behind counts',
       s => s.term > across.term && isCohortInOtherZone(s),

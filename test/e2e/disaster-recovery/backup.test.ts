@@ -87,7 +87,8 @@ describe('backups', () => {
   });
 
   it('can seed a new cluster, which gets its own passwords', async () => {
-    const restored = await TestCluster.start('--replicas', '1', '--from', directory);
+    const restored = await TestCluster.prepare();
+    expectSuccess(await restored.up('--replicas', '1', '--from', directory));
     try {
       const { stdout } = await restored.command('psql', '--', '-Atc', 'select count(*) from kept');
       expect(stdout.trim()).toBe('1000');

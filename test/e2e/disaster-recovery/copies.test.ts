@@ -51,7 +51,7 @@ it('an archive is continued by its own cluster, also after a move, but not by a 
   // The copy starts first, while its WAL is still the same as the original's.
   expectSuccess(await copy.up());
   await query(copy, "insert into t values ('copy')");
-  expectSuccess(await copy.command('switchover', '--yes'));
+  await copy.switchover();
   await expectArchiveRefused(copy, /--claim-archive/);
   expect(await copy.command('restore', '--to', 'latest', '--yes')).toMatchObject({ code: 6 });
   expectSuccess(await copy.command('down'));
@@ -127,7 +127,7 @@ describe.runIf(has('postgresql-15', 'pg_cron'))('a fork', () => {
       (select count(*)::int from pg_stat_activity where backend_type ~ 'cron|logical') as workers`;
     const expected = [{ major: 15, memory: '7MB', zone: 'Asia/Tokyo', archiving: 'off', jobs: 0, workers: 0 }];
     expect(await query(fork, observed)).toEqual(expected);
-    expectSuccess(await fork.command('switchover', '--yes'));
+    await fork.switchover();
     expect(await query(fork, observed)).toEqual(expected);
   });
 });

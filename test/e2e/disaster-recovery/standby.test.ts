@@ -95,7 +95,7 @@ describe('a standby cluster', () => {
     (await runQueries<{ n: number }>(cluster, 'select count(*)::int as n from t'))[0]!.n;
 
   beforeAll(async () => {
-    source = await TestCluster.start('--replicas', '1');
+    source = await TestCluster.start({ replicas: 1 });
     standby = await TestCluster.prepare();
     secrets = join(source.data, 'secrets.json');
     await runQueries(source, 'create table t (i int primary key)');

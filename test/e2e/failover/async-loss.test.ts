@@ -11,7 +11,7 @@ describe('durability async', () => {
   let cluster: TestCluster;
 
   beforeAll(async () => {
-    cluster = await TestCluster.start('--durability', 'async', '--replicas', '1');
+    cluster = await TestCluster.start({ durability: 'async', replicas: 1 });
   });
   afterAll(() => cluster.destroy());
 

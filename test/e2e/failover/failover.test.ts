@@ -38,7 +38,7 @@ describe('the primary dies', () => {
     const old = primaryOf(before);
     const writers = await startWriters(4);
     await until('some acknowledged rows', () => (writers.every(w => w.acknowledged.length > 20) ? true : null));
-    process.kill(old.postmasterPid!, 'SIGKILL');
+    await cluster.killPrimary();
     const atKill = writers.map(w => w.acknowledged.length);
     await until('rows acknowledged by the new primary', () =>
       writers.every((w, i) => w.acknowledged.length > atKill[i]! + 20) ? true : null,

@@ -65,12 +65,11 @@ for (const { name, options, synchronizesSlots, isAvailable } of VERSIONS)
     };
     const switchOver = async (): Promise<void> => {
       await cluster.waitForStatus('a settled cluster', isSettled);
-      expectSuccess(await cluster.command('switchover', '--yes'));
+      await cluster.switchover();
     };
     const killPrimary = async (): Promise<void> => {
       const before = await cluster.waitForStatus('a settled cluster', isSettled);
-      process.kill(primaryOf(before).postmasterPid!, 'SIGKILL');
-      await cluster.waitForStatus('another primary', s => s.primary !== before.primary && s.verdict !== 'no-primary');
+      expect(await cluster.killPrimary()).not.toBe(before.primary);
     };
     const connectTo = async (port: number, config: pg.ClientConfig & { replication?: string } = {}) => {
       const { username: user, password } = new URL(cluster.url);
@@ -269,7 +268,7 @@ for (const { name, options, synchronizesSlots, isAvailable } of VERSIONS)
   });
 
 it('with async durability, a consumer receives a change only when the replica has it', async () => {
-  const cluster = await TestCluster.start('--replicas', '1', '--durability', 'async');
+  const cluster = await TestCluster.start({ durability: 'async', replicas: 1 });
   const client = cluster.client();
   onTestFinished(async () => {
     await client.end();

@@ -52,8 +52,7 @@ describe.runIf(has('pgbench'))('pgbench TPC-B with 16 clients', () => {
     onTestFinished(() => void bench.kill());
     const load = waitForExit(bench, '', 200_000);
     await waitForTransactions(100);
-    const outcome = await cluster.command('switchover');
-    expect([outcome.code, outcome.stderr]).toEqual([0, expect.anything()]);
+    await cluster.switchover();
     await waitForTransactions(100);
     // SIGALRM makes pgbench finish as if its duration had elapsed.
     bench.kill('SIGALRM');

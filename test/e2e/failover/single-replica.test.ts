@@ -2,7 +2,7 @@ import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import pg from 'pg';
 import { afterAll, beforeAll, describe, expect, it } from 'vitest';
-import { primaryOf, TestCluster } from '../../support/cluster.ts';
+import { TestCluster } from '../../support/cluster.ts';
 import { freeze } from '../../support/freeze.ts';
 import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
 import { isSettled } from '../../support/settled.ts';
@@ -75,8 +75,7 @@ describe('a cluster that blocks commits when it has no replica', () => {
     await consume(seen);
     await client.query('insert into notes select generate_series(51, 100)');
     const before = await cluster.waitForStatus('a settled cluster', isSettled);
-    process.kill(primaryOf(before).postmasterPid!, 'SIGKILL');
-    await cluster.waitForStatus('another primary', s => s.primary !== before.primary && s.verdict !== 'no-primary');
+    expect(await cluster.killPrimary()).not.toBe(before.primary);
     await client.query('insert into notes select generate_series(101, 150)');
     await consume(seen);
     expect([...seen].filter(n => n > 0).sort((a, b) => a - b)).toEqual(Array.from({ length: 150 }, (_, i) => i + 1));

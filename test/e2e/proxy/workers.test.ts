@@ -100,14 +100,6 @@ describe('several workers act as one proxy', () => {
   });
 
   it('a write acknowledged by one worker is visible to strong reads through another, however late it is replayed', async () => {
-    const replica = new pg.Client({
-      connectionString: (await cluster.command('url', '--role', 'replica')).stdout.trim(),
-    });
-    await replica.connect();
-    const delay = async (value: string): Promise<void> => {
-      await replica.query(`ALTER SYSTEM SET recovery_min_apply_delay = ${value}`);
-      await replica.query('SELECT pg_reload_conf()');
-    };
     try {
       // Make sure that the other worker's reads go to the replica while there are no writes.
       await until('a read on the replica', async () => {
@@ -115,7 +107,7 @@ describe('several workers act as one proxy', () => {
         const { rows } = await b.query('SHOW understudy.last_route');
         return String(rows[0]['understudy.last_route']).startsWith('n2') ? true : null;
       });
-      await delay(String(REPLAY_DELAY_MS));
+      await cluster.setLag(REPLAY_DELAY_MS);
       const { rows } = await a.query('SELECT coalesce(max(i), 0)::int AS last FROM notes');
       let last = rows[0].last as number;
       for (let round = 0; round < ROUNDS; round++) {
@@ -125,8 +117,7 @@ describe('several workers act as one proxy', () => {
         expect((await reader.query('SELECT max(i)::int AS last FROM notes')).rows).toEqual([{ last }]);
       }
     } finally {
-      await delay('0');
-      await replica.end();
+      await cluster.setLag(0);
     }
   });
 

@@ -1,16 +1,20 @@
-// Follows docs/testing.md in an empty project, with the packed packages.
+// Follows docs/testing.md with the packed packages: as an ordinary user with an empty home directory, in an empty
+// project, and with nothing on PATH but Node.js and the shell that npm needs.
 
-import { chmodSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { chmodSync, mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import { expect, it } from 'vitest';
+import { choosePostgresOsAccount, chownToAccount } from '../../../packages/server/src/postgres/os/account.ts';
 import { expectSuccess, run } from '../../support/program.ts';
 
 const ROOT = fileURLToPath(new URL('../../..', import.meta.url));
 const GUIDE = readFileSync(join(ROOT, 'docs/testing.md'), 'utf8');
 /** The code blocks, each with the file name that the sentence before it gives. */
 const BLOCKS = [...GUIDE.matchAll(/(?:as `([\w.]+)`:\n\n)?```(\w+)\n([^`]+)```/g)];
+
+type Four = [string, string, string, string];
 
 const TYPED_CONSUMER = `import { startCluster } from 'pg-understudy/testing';
 export async function promote(): Promise<string> {
@@ -24,26 +28,37 @@ export async function promote(): Promise<string> {
 it('installs the package, loads a dump and survives a failover as the guide says', { timeout: 600_000 }, async () => {
   const parent = mkdtempSync(join(tmpdir(), 'guide-'));
   chmodSync(parent, 0o755);
-  const [packages, project] = [join(parent, 'packages'), join(parent, 'shop')];
-  for (const directory of [packages, project]) mkdirSync(directory);
+  const [packages, project, home, bin] = ['packages', 'shop', 'home', 'bin'].map(name => join(parent, name)) as Four;
+  for (const directory of [packages, project, home, bin]) mkdirSync(directory);
+  for (const name of ['node', 'npm', 'npx', 'sh']) symlinkSync(join(process.env['PATH']!, name), join(bin, name));
+  // This is null, for the present user, unless the tests run as root.
+  const account = await choosePostgresOsAccount();
+  for (const directory of [project, home]) await chownToAccount(account, directory);
+  const registry = (await run('npm', ['config', 'get', 'registry'])).stdout.trim();
   const env = {
+    // `npm test` passes its own configuration on in such variables.
+    ...Object.fromEntries(Object.keys(process.env).flatMap(name => (/^(npm_|XDG_)/.test(name) ? [[name]] : []))),
+    PATH: bin,
+    HOME: home,
     PACKAGES: packages,
     NO_COLOR: '1',
-    npm_config_prefer_offline: 'true',
+    npm_config_registry: registry,
     npm_config_audit: 'false',
     UNDERSTUDY_PORT: '0',
     UNDERSTUDY_HTTP_PORT: '0',
     UNDERSTUDY_MEMBER_PORT: '0',
   };
+  const asUser = { cwd: project, env, account, timeoutMs: 240_000 };
   let output = '';
   try {
+    expect((await run('node', ['-p', 'process.getuid()'], asUser)).stdout).toMatch(/^[1-9]/);
     for (const [, file, language, text = ''] of BLOCKS) {
       if (file !== undefined) writeFileSync(join(project, file), text);
       if (language !== 'sh') continue;
-      const cwd = text.startsWith('npm pack') ? ROOT : project;
-      const result = await run('/bin/sh', ['-ec', text], { cwd, env, timeoutMs: 240_000 });
+      const inCheckout = { cwd: ROOT, env: { PACKAGES: packages } };
+      const result = await run('sh', ['-ec', text], text.startsWith('npm pack') ? inCheckout : asUser);
       expectSuccess(result);
-      output += result.stdout;
+      output += result.stdout + result.stderr;
     }
     expect(output).toMatch(/Tests +2 passed/);
     expect(output).toMatch(/^ *tea$/m);
@@ -53,7 +68,7 @@ it('installs the package, loads a dump and survives a failover as the guide says
     const tsc = [join(ROOT, 'node_modules/typescript/bin/tsc'), '--noEmit', '--strict', '--target', 'es2022'];
     expectSuccess(await run(process.execPath, [...tsc, '--module', 'node16', ...files], { cwd: project }));
   } finally {
-    await run('npx', ['--no-install', 'understudy', 'down'], { cwd: project });
+    await run('npx', ['--no-install', 'understudy', 'down'], asUser);
     rmSync(parent, { recursive: true, force: true });
   }
 });

@@ -10,7 +10,7 @@ const MAX_PORT_SEARCH = 200;
  * The search for port 0 begins at a random port in this range. The range is below the system's ephemeral ports, because
  * an outgoing connection could take one of those before the server listens.
  */
-const ANY_PORT_RANGE = [15_000, 32_000] as const;
+export const ANY_PORT_RANGE = [15_000, 32_000] as const;
 
 /**
  * A requested port. If the user chose the port (`explicit`), it must be free. Otherwise the next free port may be used

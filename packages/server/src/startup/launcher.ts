@@ -36,7 +36,10 @@ export interface LaunchOptions {
 }
 
 /** Runs the program and returns its exports. */
-export function launch({ file, digest }: BundledProgram, { variant = '', hasSmallHeap = false }: LaunchOptions): unknown {
+export function launch(
+  { file, digest }: BundledProgram,
+  { variant = '', hasSmallHeap = false }: LaunchOptions,
+): unknown {
   const require = createRequire(file);
   if (hasSmallHeap) {
     for (const name of PRELOADED_MODULES) require(`node:${name}`);

@@ -1,5 +1,6 @@
-// The process that owns a test's cluster. It runs `understudy up` in a temporary directory, and removes both when the
-// IPC channel to the test process closes. The operating system closes that channel even if the test process is killed.
+// The process that owns a test's cluster. It creates a temporary directory and runs `understudy up` there on request.
+// It removes the directory and any cluster in it when the IPC channel to the test process closes. The operating system
+// closes that channel even if the test process is killed.
 
 import { type ChildProcess, fork } from 'node:child_process';
 import { once } from 'node:events';
@@ -8,10 +9,6 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import type { DetachedSupervisorMessage } from '../cli/up/background-messages.ts';
-import { stopOrphanedServers } from '../cluster-dir/orphans.ts';
-import { clusterPaths } from '../cluster-dir/paths.ts';
-import { formatHostPort } from '../cluster-dir/ports.ts';
-import { readRuntimeFile } from '../cluster-dir/runtime-file.ts';
 import type { GuardianReply, GuardianRequest } from './messages.ts';
 
 const BIN = fileURLToPath(new URL('../../bin/understudy.mjs', import.meta.url));
@@ -19,24 +16,31 @@ const BIN = fileURLToPath(new URL('../../bin/understudy.mjs', import.meta.url));
 const STOP_TIMEOUT_MS = 30_000;
 const MAX_OUTPUT_LENGTH = 2000;
 
-let owned: { readonly parent: string; supervisor?: ChildProcess } | null = null;
+let parent: string | null = null;
+let supervisor: ChildProcess | null = null;
 let isCleaningUp = false;
+
+const dataDirectory = (): string => join(parent!, 'data');
 
 function reply(message: GuardianReply): void {
   if (process.connected) process.send?.(message, undefined, undefined, () => undefined);
 }
 
-function start({ settings }: GuardianRequest): void {
-  const parent = mkdtempSync(join(tmpdir(), 'understudy-'));
-  owned = { parent };
+function createDirectory(): void {
+  parent = mkdtempSync(join(tmpdir(), 'understudy-'));
   // Under root, PostgreSQL runs as another account.
   chmodSync(parent, 0o711);
-  const [directory, config] = [join(parent, 'data'), join(parent, 'understudy.yaml')];
+  reply({ kind: 'created', parent, directory: dataDirectory() });
+}
+
+function start({ settings, cwd, env }: GuardianRequest): void {
+  const config = join(parent!, 'understudy.yaml');
   writeFileSync(config, JSON.stringify(settings), { mode: 0o600 });
-  const supervisor = fork(BIN, ['up', '--background', '--data', directory, '--config', config], {
+  supervisor = fork(BIN, ['up', '--background', '--data', dataDirectory(), '--config', config], {
+    cwd,
+    env,
     stdio: ['ignore', 'ignore', 'pipe', 'ipc'],
   });
-  owned.supervisor = supervisor;
   let output = '';
   supervisor.stderr?.on('data', (data: Buffer) => (output = `${output}${data}`.slice(-MAX_OUTPUT_LENGTH)));
   supervisor.on('message', (message: DetachedSupervisorMessage) => {
@@ -44,8 +48,7 @@ function start({ settings }: GuardianRequest): void {
       const { code, message: text, action } = message.error;
       reply({ kind: 'failed', code, message: `${text} ${action}` });
     } else if (message.kind === 'healthy') {
-      const { http, token } = readRuntimeFile(clusterPaths(directory).runtimeFile)!;
-      reply({ kind: 'started', directory, apiUrl: `http://${formatHostPort(http.host, http.port)}`, token });
+      reply({ kind: 'started', url: message.url, apiUrl: message.status.endpoints.http, token: message.token });
     }
   });
   supervisor.on('error', replyWithError);
@@ -63,23 +66,28 @@ function replyWithError({ message }: Error): void {
 async function cleanUp(): Promise<void> {
   if (isCleaningUp) return;
   isCleaningUp = true;
-  if (owned !== null) {
-    const { parent, supervisor } = owned;
-    if (supervisor?.kill('SIGTERM')) {
-      setTimeout(() => supervisor.kill('SIGKILL'), STOP_TIMEOUT_MS);
-      await once(supervisor, 'exit');
-    }
-    await stopOrphanedServers(join(parent, 'data'));
+  if (supervisor?.kill('SIGTERM')) {
+    setTimeout(() => supervisor?.kill('SIGKILL'), STOP_TIMEOUT_MS);
+    await once(supervisor, 'exit');
+  }
+  if (parent !== null) {
+    // This stops a supervisor that the command line has started, or the servers of a killed one.
+    const { stopCluster } = await import('../cli/client/stop-cluster.ts');
+    const { inspectLocalCluster } = await import('../cli/client/target.ts');
+    await stopCluster(inspectLocalCluster(dataDirectory()), () => undefined);
     rmSync(parent, { recursive: true, force: true, maxRetries: 5 });
   }
   process.exit(0);
 }
 
-process.once('message', (request: GuardianRequest) => {
+function attempt(step: () => void): void {
   try {
-    if (!isCleaningUp) start(request);
+    if (!isCleaningUp) step();
   } catch (error) {
     replyWithError(error as Error);
   }
-});
+}
+
 for (const event of ['disconnect', 'SIGINT', 'SIGTERM', 'SIGHUP']) process.on(event, () => void cleanUp());
+process.once('message', (request: GuardianRequest) => attempt(() => start(request)));
+attempt(createDirectory);

@@ -3,11 +3,9 @@
 // nothing, so that build.mjs can publish one declaration file for both module formats.
 
 import { fileURLToPath } from 'node:url';
-import { UnderstudyError } from '@understudy/core/cluster';
-import { PAUSED_LAG_MS } from '@understudy/core/failover';
-import type { OperationResult, TestAction } from '../api/facade.ts';
 import { ApiClient } from '../cli/client/api-client.ts';
-import { type ClusterProcess, startClusterProcess } from './cluster-process.ts';
+import { ClusterControls } from './controls.ts';
+import { createTemporaryCluster } from './temporary-cluster.ts';
 
 export type Consistency = 'strong' | 'session' | 'bounded' | 'eventual';
 
@@ -77,7 +75,12 @@ export interface TestCluster extends AsyncDisposable {
   stop(): Promise<void>;
 }
 
-const TIMEOUT_MS = 120_000;
+/** These describe the machine's PostgreSQL. Other variables are meant for the project's own cluster. */
+const INHERITED_SETTINGS: Readonly<Record<string, string>> = {
+  UNDERSTUDY_PROVIDER: 'provider',
+  UNDERSTUDY_BIN_DIR: 'binDir',
+  UNDERSTUDY_POSTGRES_MAJOR: 'postgresMajor',
+};
 const OPTION_NAMES = ['replicas', 'user', 'password', 'database', 'init', 'consistency', 'settings'];
 /** A busy CI machine must not cause a failover, and a test may ask for one failover right after another. */
 const FAILOVER_DEFAULTS = {
@@ -93,14 +96,36 @@ const FAILOVER_DEFAULTS = {
  * is not read. Rejects if an option is invalid or an `init` file fails.
  */
 export async function startCluster(options: ClusterOptions = {}): Promise<TestCluster> {
-  const running = await startClusterProcess(toSettings(options));
+  const settings = toSettings(options);
+  const temporary = await createTemporaryCluster();
+  const { url, apiUrl, token } = await temporary.start({ settings, cwd: process.cwd(), env: toEnvironment(settings) });
+  const api = new ApiClient(apiUrl, token);
+  let stopping: Promise<void> | null = null;
+  const stop = (): Promise<void> => (stopping ??= temporary.remove());
+  const getApi = (): ApiClient => {
+    if (stopping !== null) throw Object.assign(new Error('The cluster was stopped.'), { code: 'not-running' });
+    return api;
+  };
+  const cluster: TestCluster = {
+    ...new ClusterControls(getApi),
+    url,
+    dashboardUrl: `${apiUrl}/#token=${token}`,
+    directory: temporary.directory,
+    urlWith: consistency => `${url}?options=${encodeURIComponent(`-c understudy.consistency=${consistency}`)}`,
+    members: async () =>
+      (await getApi().status()).members.map(({ id, role, port }) => ({
+        id,
+        role,
+        url: Object.assign(new URL(url), { port: String(port) }).href,
+      })),
+    stop,
+    [Symbol.asyncDispose]: stop,
+  };
   try {
-    const api = new ApiClient(running.apiUrl, running.token);
-    const cluster = createHandle(running, api, await api.connectionUrl('router'));
     await cluster.snapshot();
     return cluster;
   } catch (error) {
-    await running.stop();
+    await stop();
     throw error;
   }
 }
@@ -112,52 +137,16 @@ function toSettings(options: ClusterOptions): Record<string, unknown> {
   const { settings = {}, init, ...rest } = options;
   const named = { ...rest, init: typeof init === 'object' ? fileURLToPath(init.href) : init };
   return {
-    port: 0,
-    httpPort: 0,
-    memberPort: 0,
     ...settings,
     ...Object.fromEntries(Object.entries(named).filter(([, value]) => value !== undefined)),
     failover: { ...FAILOVER_DEFAULTS, ...(settings['failover'] as object) },
   };
 }
 
-function createHandle(running: ClusterProcess, api: ApiClient, url: string): TestCluster {
-  let stopping: Promise<void> | null = null;
-  const stop = (): Promise<void> => (stopping ??= running.stop());
-  const call = async <T>(request: () => Promise<T>): Promise<T> => {
-    if (stopping !== null) throw Object.assign(new Error('The cluster was stopped.'), { code: 'not-running' });
-    return await request();
-  };
-  const post = (path: string, body: object): Promise<OperationResult> =>
-    call(() => api.performOperation('POST', path, { ...body }, TIMEOUT_MS));
-  const perform = (action: TestAction): Promise<OperationResult> => post('/test', action);
-  const setLag = async (delayMs: number, member?: string): Promise<void> => {
-    if (!Number.isInteger(delayMs) || delayMs < 0 || delayMs > PAUSED_LAG_MS)
-      throw new UnderstudyError('bad-request', {
-        why: `the lag must be a whole number of milliseconds from 0 to ${PAUSED_LAG_MS}, not ${delayMs}`,
-      });
-    await perform({ kind: 'lag', delayMs, member });
-  };
-  return {
-    url,
-    dashboardUrl: `${running.apiUrl}/#token=${running.token}`,
-    directory: running.directory,
-    urlWith: consistency => `${url}?options=${encodeURIComponent(`-c understudy.consistency=${consistency}`)}`,
-    members: async () =>
-      (await call(() => api.status())).members.map(({ id, role, port }) => ({
-        id,
-        role,
-        url: Object.assign(new URL(url), { port: String(port) }).href,
-      })),
-    setLag,
-    pauseReplication: replica => setLag(PAUSED_LAG_MS, replica),
-    resumeReplication: replica => setLag(0, replica),
-    killPrimary: async () => (await perform({ kind: 'kill-primary' })).member!,
-    switchover: async member => (await perform({ kind: 'switchover', member })).member!,
-    addReplica: async () => (await post('/replicas', {})).member!,
-    snapshot: async () => void (await perform({ kind: 'snapshot' })),
-    reset: async () => void (await perform({ kind: 'reset' })),
-    stop,
-    [Symbol.asyncDispose]: stop,
-  };
+function toEnvironment(settings: Record<string, unknown>): Record<string, string | undefined> {
+  const isInherited = (name: string): boolean =>
+    name in INHERITED_SETTINGS
+      ? settings[INHERITED_SETTINGS[name]!] === undefined
+      : !/^(UNDERSTUDY|POSTGRES)_/.test(name);
+  return Object.fromEntries(Object.entries(process.env).filter(([name]) => isInherited(name)));
 }

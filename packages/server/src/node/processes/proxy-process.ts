@@ -12,8 +12,8 @@ import { Watchdog } from '../../proxy/watchdog.ts';
 import { type IpcLink, openChannel } from '../../store/link.ts';
 import { notifyListeners } from '../../store/listeners.ts';
 import { serveStore } from '../../store/serve.ts';
-import { createUnsavedEvent } from './member-process.ts';
 import { buildLeanEnvironment } from './lean-environment.ts';
+import { createUnsavedEvent } from './member-process.ts';
 import { FIRST_INHERITED_FD, SupervisedProcess } from './supervised-process.ts';
 
 const STOP_TIMEOUT_MS = 5000;

@@ -10,6 +10,7 @@ import { installSettingsFiles } from '../config/settings-files.ts';
 import { hasLocale } from '../config/validate.ts';
 import type { MemberPaths } from '../formats/layout.ts';
 import type { PostgresProvider } from '../install/provider.ts';
+import { killLeftoverServer } from '../instance/fence.ts';
 import {
   AGENT_DATABASE_SETUP_STATEMENTS,
   createScramVerifier,
@@ -19,7 +20,6 @@ import { runSingleUser } from '../instance/single-user.ts';
 import type { OsAccount } from '../os/account.ts';
 import { runCommand } from '../os/command.ts';
 import { PostgresError } from '../os/errors.ts';
-import { killLeftoverServer } from '../instance/fence.ts';
 import { createDataDirectoryAtomically, writeIsolatedServerSettings } from './create.ts';
 import { computeTemplateKey, saveTemplate, writeFromTemplate } from './initdb-template.ts';
 

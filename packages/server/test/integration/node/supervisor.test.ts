@@ -66,6 +66,8 @@ describe('a supervisor', () => {
   beforeAll(newDirectory);
 
   test('that is stopped during a clone leaves nothing running, and the next one finishes the clone', async () => {
+    await (await start()).stop();
+    rmSync(memberDirectory(paths, 'n2'), { recursive: true });
     const first = await start();
     await eventually(
       async () => first.operator.eventsAfter(0, 1000).some(({ kind }) => kind === 'clone-started'),

@@ -1,0 +1,111 @@
+// The first start of a cluster: its data comes from the startup cache, and the start may be killed at any step.
+
+import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { setImmediate as nextTurn } from 'node:timers/promises';
+import { afterEach, expect, it, onTestFinished, vi } from 'vitest';
+import { findLockHolderPid } from '../../../packages/server/src/cluster-dir/lock.ts';
+import { clusterPaths } from '../../../packages/server/src/cluster-dir/paths.ts';
+import { choosePostgresOsAccount, chownToAccount } from '../../../packages/server/src/postgres/os/account.ts';
+import { TestCluster } from '../../support/cluster.ts';
+import { expectSuccess } from '../../support/program.ts';
+import { useRelaxedTimeouts } from '../../support/relaxed-timeouts.ts';
+
+useRelaxedTimeouts();
+
+const ownCacheHome = process.env['XDG_CACHE_HOME'];
+afterEach(() => void vi.stubEnv('XDG_CACHE_HOME', ownCacheHome));
+
+async function prepare(): Promise<TestCluster> {
+  const cluster = await TestCluster.prepare();
+  onTestFinished(() => cluster.destroy());
+  return cluster;
+}
+
+async function queryRow(cluster: TestCluster, sql: string): Promise<Record<string, string>> {
+  const pool = cluster.pool(1);
+  return (await pool.query(sql).finally(() => pool.end())).rows.at(-1);
+}
+
+const countClones = (cluster: TestCluster): number =>
+  readFileSync(clusterPaths(cluster.data).events, 'utf8').split('"clone-finished"').length - 1;
+
+it('gives clusters from one template nothing secret in common, and each survives a failover', async () => {
+  const clusters = [await prepare(), await prepare(), await prepare()];
+  vi.stubEnv('XDG_CACHE_HOME', clusters[0]!.parent);
+  const cache = join(clusters[0]!.parent, 'understudy', 'startup');
+  const identities: string[] = [];
+  for (const cluster of clusters) {
+    expectSuccess(await cluster.up('--replicas', '1'));
+    const { id, verifiers } = await queryRow(
+      cluster,
+      `SELECT system_identifier::text AS id, (SELECT string_agg(rolpassword, ' ') FROM pg_authid) AS verifiers
+        FROM pg_control_system()`,
+    );
+    // PostgreSQL 18 keeps mock_authentication_nonce at this offset.
+    const nonce = readFileSync(join(cluster.data, 'members/n1/data/global/pg_control')).toString('hex', 257, 289);
+    identities.push(id!, nonce, ...verifiers!.split(' '));
+    expect(await cluster.killPrimary()).toBe('n2');
+    expectSuccess(await cluster.command('down'));
+  }
+  expect(new Set(identities).size).toBe(clusters.length * 6);
+  const entries = readdirSync(cache).map(name => join(cache, name));
+  const [template] = entries.sort((a, b) => statSync(b).size - statSync(a).size);
+  const content = readFileSync(template!);
+  expect([content.includes('global/pg_control'), content.includes('SCRAM-SHA-256$4096')]).toEqual([true, false]);
+});
+
+it('starts the replicas from a copy, with the same limits as the primary', async () => {
+  const cluster = await TestCluster.start({ postgres: { max_connections: 60, max_worker_processes: 4 } });
+  onTestFinished(() => cluster.destroy());
+  expect(countClones(cluster)).toBe(0);
+  await cluster.switchover();
+  const sql = "SELECT current_setting('max_connections') AS a, current_setting('max_worker_processes') AS b";
+  expect(await queryRow(cluster, sql)).toEqual({ a: '60', b: '4' });
+});
+
+it('clones the replicas if an init file has created a tablespace', async () => {
+  const cluster = await prepare();
+  const [init, location] = [join(cluster.parent, 'init.sql'), join(cluster.parent, 'space')];
+  mkdirSync(location);
+  await chownToAccount(await choosePostgresOsAccount(), location);
+  writeFileSync(init, `CREATE TABLESPACE space LOCATION '${location}'; CREATE TABLE t TABLESPACE space AS SELECT 1;`);
+  expectSuccess(await cluster.up('--replicas', '1', '--init', init));
+  expect(countClones(cluster)).toBe(1);
+});
+
+it.each([
+  ['the directory is marked', 'understudy.json'],
+  ['initdb runs', 'members/n1/initdb-'],
+  ['the first data directory is written', 'members/n1/data/global'],
+  ['the replicas are copied', 'members/n3/data'],
+  ['the state is stored', 'state.json'],
+  ['the servers start', 'members/n2/data/postmaster.pid'],
+])('recovers from a kill while %s', async (step, prefix) => {
+  const cluster = await prepare();
+  if (step === 'initdb runs') vi.stubEnv('XDG_CACHE_HOME', cluster.parent);
+  const [directory, name] = [join(cluster.data, prefix, '..'), prefix.split('/').at(-1)!];
+  let hasEnded = false;
+  const killed = cluster.command('up', '--port', '0', '--http-port', '0').finally(() => (hasEnded = true));
+  // If this process is too slow to see the step, the kill comes later, which must be recoverable as well.
+  const hasBegun = (): boolean =>
+    existsSync(join(cluster.data, 'members/n2/data/postmaster.pid')) ||
+    (existsSync(directory) && readdirSync(directory).some(each => each.startsWith(name)));
+  while (!hasEnded && !hasBegun()) await nextTurn();
+  process.kill(findLockHolderPid(clusterPaths(cluster.data).lock)!, 'SIGKILL');
+  await killed;
+  expectSuccess(await cluster.up());
+  await queryRow(cluster, 'CREATE TABLE t AS SELECT 1');
+  expect((await cluster.waitUntilHealthy()).members).toHaveLength(3);
+});
+
+it('keeps the data if the state is lost and the marker of an unfinished start is still there', async () => {
+  const cluster = await prepare();
+  expectSuccess(await cluster.up('--replicas', '0'));
+  expectSuccess(await cluster.command('down'));
+  const paths = clusterPaths(cluster.data);
+  writeFileSync(paths.copyMarker, 'an empty database\n');
+  rmSync(paths.state);
+  expect((await cluster.up()).stderr).toContain('state-corrupt');
+  expect(existsSync(join(paths.members, 'n1/data/PG_VERSION'))).toBe(true);
+});
