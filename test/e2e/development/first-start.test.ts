@@ -52,7 +52,7 @@ it('gives clusters from one template nothing secret in common, and each survives
   const entries = readdirSync(cache).map(name => join(cache, name));
   const [template] = entries.sort((a, b) => statSync(b).size - statSync(a).size);
   const content = readFileSync(template!);
-  expect([content.includes('global/pg_control'), content.includes('SCRAM-SHA-256$4096')]).toEqual([true, false]);
+  expect([content.includes('understudy_agent'), content.includes('SCRAM-SHA-256$4096')]).toEqual([true, false]);
 });
 
 it('starts the replicas from a copy, with the same limits as the primary', async () => {

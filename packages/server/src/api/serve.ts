@@ -1,9 +1,8 @@
 // Runs the HTTP API on a port, with or without TLS.
 
-import type { Server } from 'node:http';
+import { createServer, type RequestListener, type Server } from 'node:http';
 import { createServer as createTlsServer, type Server as TlsServer } from 'node:https';
 import type { AddressInfo } from 'node:net';
-import { createAdaptorServer } from '@hono/node-server';
 import { UnderstudyError } from '@understudy/core/cluster';
 import type { Hono } from 'hono';
 import { type ApiConnectionLimits, DEFAULT_API_CONNECTION_LIMITS, limitConnections } from './connection-limits.ts';
@@ -44,11 +43,14 @@ export async function serveApi(
   tokenSource: { readonly token: string } | null = null,
   limits: ApiConnectionLimits = DEFAULT_API_CONNECTION_LIMITS,
 ): Promise<ApiServer> {
-  // The hostname is the fallback for HTTP/1.0 health checks, which send no Host header.
-  const baseOptions = { fetch: app.fetch, hostname: 'localhost' };
-  const server = createAdaptorServer(
-    tls === null ? baseOptions : { ...baseOptions, createServer: createTlsServer, serverOptions: { ...tls } },
-  ) as Server | TlsServer;
+  // The adapter loads Node's implementation of fetch, which a cluster's start does not need.
+  let adapter: Promise<RequestListener> | undefined;
+  const listener: RequestListener = (request, response) => {
+    // The hostname is the fallback for HTTP/1.0 health checks, which send no Host header.
+    adapter ??= import('@hono/node-server').then(hono => hono.getRequestListener(app.fetch, { hostname: 'localhost' }));
+    void adapter.then(handle => handle(request, response));
+  };
+  const server: Server | TlsServer = tls === null ? createServer(listener) : createTlsServer({ ...tls }, listener);
   server.requestTimeout = 30_000;
   server.headersTimeout = 10_000;
   limitConnections(

@@ -10,6 +10,7 @@ import type { LoadedSettings } from '../settings/load.ts';
 import { EventLog } from '../status/event-log.ts';
 import { performRequestedUpgrade } from './major-upgrade.ts';
 import { createUnsavedEvent } from './processes/member-process.ts';
+import { discardSpares } from './processes/spawn-program.ts';
 import { Supervisor } from './supervisor.ts';
 
 /**
@@ -117,6 +118,6 @@ export async function startSupervisor(
       }),
   });
   process.on('SIGUSR2', onUpgradeRequest);
-  await supervisor.start();
+  await supervisor.start().finally(discardSpares);
   return supervisor;
 }

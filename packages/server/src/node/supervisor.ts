@@ -92,6 +92,7 @@ export interface SupervisorOptions extends PostgresInstallation {
   readonly apiTls: { readonly files: TlsFiles; readonly warn: (message: string) => void } | null;
   /** Describes the contact with a store that is on other machines. */
   readonly storeContact?: () => { readonly member: MemberId; readonly sinceContactMs: number };
+  readonly isNewCluster?: boolean;
   readonly progress?: ProgressListener;
   /** Runs when a stop begins, while all processes still run. */
   readonly beforeStop: () => Promise<void>;
@@ -290,8 +291,11 @@ export class Supervisor {
     for (;;) {
       const status = this.status();
       const nowMs = monotonicMs();
+      // The replicas of a new cluster may be synchronous standbys before they have ever connected.
+      const awaitsStream =
+        this.#options.isNewCluster && status.members.some(({ role, lagStages }) => role === 'replica' && !lagStages);
       // Waiting does not clear an alarm. The summary tells the user about it.
-      if (status.ready || isStandbyClusterHealthyIgnoringSource(status)) {
+      if ((status.ready && (!awaitsStream || status.standby)) || isStandbyClusterHealthyIgnoringSource(status)) {
         this.#reportStep('ready', status.summary);
         return status;
       }

@@ -49,7 +49,7 @@ export function listInitFiles(init: string | null): readonly string[] {
 
 /**
  * Creates the data of the first member, and copies it to `replicas` where possible. Leaves the server shut down and all
- * files synced. Throws `init-failed` or another UnderstudyError.
+ * files synced. Returns true if all replicas have a copy. Throws `init-failed` or another UnderstudyError.
  */
 export async function createInitialDatabase(
   spec: ServerSpec,
@@ -57,14 +57,15 @@ export async function createInitialDatabase(
   login: ApplicationLogin,
   files: readonly string[],
   { progress, signal = new AbortController().signal }: { progress: ProgressListener; signal?: AbortSignal },
-): Promise<void> {
-  const runStep = async (message: string, work: () => Promise<unknown>): Promise<void> => {
+): Promise<boolean> {
+  const runStep = async <T>(message: string, work: () => Promise<T>): Promise<T> => {
     const report = (state: 'begin' | 'progress' | 'done'): void =>
       progress({ kind: 'step', step: 'initdb', state, message });
     report('begin');
     const timer = setInterval(() => report('progress'), PROGRESS_INTERVAL_MS);
-    await work().finally(() => clearInterval(timer));
+    const result = await work().finally(() => clearInterval(timer));
     report('done');
+    return result;
   };
   const [user, database] = [pg.escapeIdentifier(login.user), pg.escapeIdentifier(login.database)];
   const statements = [
@@ -82,11 +83,14 @@ export async function createInitialDatabase(
         for (const file of files)
           await runStep(`running ${basename(file)}`, () => runInitFile(file, { host, port, ...login }, stopSignal));
       });
-    await runStep(`writing the data of ${replicas.length === 0 ? 'the server' : 'all servers'} to disk`, async () => {
-      await Promise.all(replicas.map(replica => copyStoppedServer(spec.account, spec.paths, replica, signal)));
+    const areCopied = await runStep('writing the data to disk', async () => {
+      const copies = replicas.map(replica => copyStoppedServer(spec.account, spec.paths, replica, signal));
+      const results = await Promise.all(copies);
       await syncTree(dirname(spec.paths.memberDirectory));
+      return results.every(isCopied => isCopied);
     });
     signal.throwIfAborted();
+    return areCopied;
   } catch (error) {
     throw error instanceof UnderstudyError ? error : toUserError(error, {});
   }

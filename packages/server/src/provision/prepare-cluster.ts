@@ -252,11 +252,12 @@ async function createOrResumeCluster(
   const spec = await prepareFirstMember(state, settings, { paths, secrets, provider, account });
   const context = { progress, minTimeline: null, paths, ...(signal && { signal }) };
   const [primary, ...replicaIds] = Object.keys(state.members);
+  let copies: readonly string[] = [];
   if (createsDatabase) {
     try {
       const replicas = replicaIds.map(id => memberPaths(memberDirectory(paths, id)));
       const login = selectApplicationLogin(secrets);
-      await createInitialDatabase(spec, replicas, login, listInitFiles(settings.init), context);
+      if (await createInitialDatabase(spec, replicas, login, listInitFiles(settings.init), context)) copies = replicaIds;
     } catch (error) {
       await removeMemberDirectories(paths);
       for (const path of [paths.members, paths.secrets, paths.marker, paths.copyMarker])
@@ -270,7 +271,7 @@ async function createOrResumeCluster(
   const store = EmbeddedStore.create(
     paths.state,
     createsDatabase
-      ? withFirstPrimary(state, { primary: primary!, systemId, timeline, wallMs: Date.now() })
+      ? withFirstPrimary(state, { primary: primary!, copies, systemId, timeline, wallMs: Date.now() })
       : { ...state, systemId },
   );
   rmSync(paths.copyMarker, { force: true });

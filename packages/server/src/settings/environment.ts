@@ -31,11 +31,14 @@ export function toEnvironmentVariableName(key: string): string {
 export function settingsFromEnvironment(
   env: Readonly<Record<string, string | undefined>>,
 ): ReadonlyMap<string, string> {
+  const variables = Object.entries(env).filter(
+    ([name, value]) => name.startsWith(PREFIX) && value && !NON_SETTING_VARIABLES.includes(name),
+  );
+  // Describing the settings takes several milliseconds of every command.
+  if (variables.length === 0) return new Map();
   const keysByVariable = new Map(describeSettings().map(({ key }) => [toEnvironmentVariableName(key), key]));
   const valuesByKey = new Map<string, string>();
-  for (const [name, value] of Object.entries(env)) {
-    if (!name.startsWith(PREFIX) || value === undefined || value === '' || NON_SETTING_VARIABLES.includes(name))
-      continue;
+  for (const [name, value = ''] of variables) {
     const key = keysByVariable.get(name);
     if (key === undefined) {
       throw new UnderstudyError('unknown-key', {

@@ -16,6 +16,7 @@ import {
   hasForeignSystemId,
   isMemberLive,
 } from '../model/view-queries.ts';
+import { shouldBeSyncStandby } from '../replication/zones.ts';
 
 /**
  * Returns this member's next bootstrap step. Does nothing if the agent has not synchronized with the store recently,
@@ -63,6 +64,7 @@ export function bootstrapCluster(view: AgentView, nowMs: number): readonly Agent
   if (server.kind !== 'stopped' || report.systemId === null) return [];
   const nextState = withFirstPrimary(state, {
     primary: view.self,
+    copies: [],
     systemId: report.systemId,
     timeline: server.timeline,
     wallMs: view.wallMs,
@@ -89,6 +91,8 @@ export function listMembersWithData(view: AgentView, nowMs: number): readonly Me
 
 interface FirstPrimary {
   readonly primary: MemberId;
+  /** The members that have a durable copy of all its data, and can therefore be synchronous standbys at once. */
+  readonly copies: readonly MemberId[];
   /** The system identifier and the timeline of its data. */
   readonly systemId: string;
   readonly timeline: number;
@@ -98,11 +102,13 @@ interface FirstPrimary {
 /** Returns the state of a new cluster with its first primary, and proposes the first term if no agent has done so. */
 export function withFirstPrimary(
   state: ClusterState,
-  { primary, systemId, timeline, wallMs }: FirstPrimary,
+  { primary, copies, systemId, timeline, wallMs }: FirstPrimary,
 ): ClusterState {
   const proposal = state.proposal ?? { term: 1, by: primary, trigger: 'bootstrap', atMs: wallMs, noticedMs: 0 };
   const { term } = proposal;
-  const rule: QuorumRule = { term, primary, cohort: [], acks: 0, timeline, established: true, before: [] };
+  const cohort = copies.filter(id => shouldBeSyncStandby(state, { primary, cohort: [] }, state.members[id]!)).sort();
+  const acks = Math.min(state.durability.acks, cohort.length);
+  const rule: QuorumRule = { term, primary, cohort, acks, timeline, established: true, before: [] };
   const termRecord = {
     term,
     primary,

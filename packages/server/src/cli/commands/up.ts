@@ -5,6 +5,7 @@ import { EXIT_CODES, type ExitCode, UnderstudyError } from '@understudy/core/clu
 import { removeUrlPassword } from '../../api/redact.ts';
 import { hasClusterData } from '../../cluster-dir/directory.ts';
 import { clusterPaths } from '../../cluster-dir/paths.ts';
+import { discardSpares, spawnSpares } from '../../node/processes/spawn-program.ts';
 import type { DataOrigin } from '../../provision/origin.ts';
 import { inspectLocalCluster } from '../client/target.ts';
 import type { CommandContext } from '../context/command-context.ts';
@@ -72,12 +73,14 @@ export async function run(
       },
     );
   }
+  // The number of members is a guess, because only the cluster's state has it.
+  if (origin === null) spawnSpares([...Array<string>(loadedSettings.settings.replicas + 1).fill('agent/main'), 'proxy/main']);
   await (await import('../up/foreground.ts')).runForeground(loadedSettings, path, context, {
     json,
     isDetachedChild: options.background ?? false,
     origin,
     reloadSettings: () => loadUpSettings(context, options),
-  });
+  }).finally(discardSpares);
   return EXIT_CODES.ok;
 }
 

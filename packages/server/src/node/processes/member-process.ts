@@ -6,7 +6,6 @@ import type { MemberSpec, PostgresSettings, Store, UnsavedEvent } from '@underst
 import type { AgentOptions, MessageFromAgent, MessageToAgent } from '../../agent/messages.ts';
 import { type IpcLink, openChannel } from '../../store/link.ts';
 import { serveStore } from '../../store/serve.ts';
-import { buildLeanEnvironment } from './lean-environment.ts';
 import { SupervisedProcess } from './supervised-process.ts';
 
 export interface MemberProcessOptions {
@@ -46,7 +45,6 @@ export class MemberProcess {
     this.#child = new SupervisedProcess({
       name: `agent ${spec.id}`,
       programPath: 'agent/main',
-      env: buildLeanEnvironment(process.env),
       logFile: join(options.logDirectory, `${spec.id}.log`),
       onStart: (link, pid) => this.#onStart(link, pid),
       onExit: cause => {

@@ -12,7 +12,6 @@ import { Watchdog } from '../../proxy/watchdog.ts';
 import { type IpcLink, openChannel } from '../../store/link.ts';
 import { notifyListeners } from '../../store/listeners.ts';
 import { serveStore } from '../../store/serve.ts';
-import { buildLeanEnvironment } from './lean-environment.ts';
 import { createUnsavedEvent } from './member-process.ts';
 import { FIRST_INHERITED_FD, SupervisedProcess } from './supervised-process.ts';
 
@@ -81,7 +80,6 @@ export class ProxyProcess {
     this.#child = new SupervisedProcess({
       name: 'proxy',
       programPath: 'proxy/main',
-      env: buildLeanEnvironment(process.env),
       logFile: join(options.logDirectory, 'proxy.log'),
       inheritedFds: options.listenFd === null ? [] : [options.listenFd],
       onStart: link => this.#onStart(link),

@@ -1,12 +1,11 @@
 // Runs one of Understudy's programs as a child process with an IPC channel, logs its output and restarts it with
 // backoff. Agents, the proxy and the archiver all run this way.
 
-import { type ChildProcess, fork, type StdioOptions } from 'node:child_process';
+import type { ChildProcess } from 'node:child_process';
 import { createWriteStream, renameSync, statSync, type WriteStream } from 'node:fs';
-import { fileURLToPath } from 'node:url';
-import { programUrl } from '../../program-url.ts';
 import type { IpcLink } from '../../store/link.ts';
 import { createLinkToChild } from '../../store/process-link.ts';
+import { spawnProgram } from './spawn-program.ts';
 
 const MIN_BACKOFF_MS = 100;
 const MAX_BACKOFF_MS = 5000;
@@ -22,8 +21,6 @@ export interface SupervisedProcessOptions {
   readonly name: string;
   /** The program's path relative to the source root, without extension, such as `agent/main`. */
   readonly programPath: string;
-  /** Defaults to the environment of this process. */
-  readonly env?: NodeJS.ProcessEnv;
   readonly logFile: string;
   /** Descriptors that the child inherits each time it starts, numbered from {@link FIRST_INHERITED_FD}. */
   readonly inheritedFds?: readonly number[];
@@ -95,17 +92,9 @@ export class SupervisedProcess {
    * synchronously or later.
    */
   #fork(onFailure: (cause: string) => void): ChildProcess | null {
-    const { programPath, env = process.env, inheritedFds = [] } = this.#options;
-    const { path, execArgv } = resolveProgram(programPath);
+    const { programPath, inheritedFds = [] } = this.#options;
     try {
-      const stdio: StdioOptions = ['ignore', 'pipe', 'pipe', 'ipc', ...inheritedFds];
-      const child = fork(path, [], {
-        serialization: 'advanced',
-        stdio,
-        execArgv,
-        env,
-        detached: true,
-      });
+      const child = spawnProgram(programPath, inheritedFds);
       if (child.pid === undefined) {
         child.once('error', error => onFailure(error.message));
         return null;
@@ -142,17 +131,4 @@ function openLog(path: string): WriteStream {
     // If rotation fails, the log keeps growing.
   }
   return createWriteStream(path, { flags: 'a', mode: 0o600 });
-}
-
-/**
- * Returns the path and the Node.js arguments with which to run a program. Normally that is the compiled program. If
- * this process itself runs from TypeScript source, as in tests, it is the program's source file, run with tsx.
- *
- * Source maps are not enabled, because reading them takes a fifth of a process's startup time. Stack traces therefore
- * show positions in the compiled code, though with the original function names.
- */
-function resolveProgram(programPath: string): { path: string; execArgv: string[] } {
-  const fromSource = import.meta.url.endsWith('.ts');
-  const path = fileURLToPath(programUrl(programPath));
-  return { path, execArgv: fromSource ? ['--import', 'tsx', '--conditions=source'] : [] };
 }

@@ -13,20 +13,21 @@ const TIMEOUT_MS = 3_600_000;
 
 /**
  * Copies the data directory of a server that was shut down cleanly, as that of a standby. The copy is neither atomic
- * nor synced. If no copy can be made, the target is left without data, and its agent takes a base backup later.
+ * nor synced. Returns false if no copy can be made. The target then has no data, and its agent takes a base backup.
  */
 export async function copyStoppedServer(
   account: OsAccount | null,
   { dataDirectory: source }: MemberPaths,
   target: MemberPaths,
   signal: AbortSignal,
-): Promise<void> {
+): Promise<boolean> {
   // A copy would share the original's tablespaces, and would keep WAL for its replication slots.
-  for (const name of ['pg_tblspc', 'pg_replslot']) if ((await readdir(join(source, name))).length > 0) return;
-  if ((await readControlFile(source)).state !== 'shut-down') return;
+  for (const name of ['pg_tblspc', 'pg_replslot']) if ((await readdir(join(source, name))).length > 0) return false;
+  if ((await readControlFile(source)).state !== 'shut-down') return false;
   await makePrivateDirectory(account, target.memberDirectory);
   const options = { timeoutMs: TIMEOUT_MS, signal, env: withSystemPath() };
   const result = await runCommand(account, 'cp', ['-R', source, target.dataDirectory], options).catch(() => null);
   if (result?.exitCode === 0) replaceFileWithoutFsync(account, join(target.dataDirectory, 'standby.signal'), '');
   else await rm(target.dataDirectory, { recursive: true, force: true });
+  return result?.exitCode === 0;
 }

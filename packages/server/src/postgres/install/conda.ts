@@ -99,7 +99,7 @@ async function runInstaller(command: readonly string[], directory: string, packa
 /** Returns the first error line of the installer's output, plus the two lines that explain it. */
 function extractFailureReason({ stderr, timedOut }: CommandResult): string {
   if (timedOut) return `it took more than ${INSTALL_TIMEOUT_MS / 1000} s`;
-  const lines = stderr.split('\n').map(line => line.replace(/^[\s│├└─]+/, '').trim());
+  const lines = stderr.split('\n').map(line => line.replace(/^[\s\u2500-\u257f]+/, '').trim());
   const start = lines.findIndex(line => /error|critical/i.test(line));
   const [first = '', ...others] = lines.slice(Math.max(0, start)).filter(line => line !== '');
   const reason = [first.replace(/^(?:error|critical)\s+(?:libmamba\s+)?/i, ''), ...others.slice(0, 2)].join(' ');

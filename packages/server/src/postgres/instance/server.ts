@@ -74,6 +74,8 @@ export interface StopResult {
 }
 
 const READY_POLL_MS = 10;
+/** A new postmaster normally writes postmaster.pid well within this time. */
+const PID_FILE_GRACE_MS = 1000;
 const DISCONNECT_TIMEOUT_MS = 500;
 /**
  * The timeout of the first attempt to connect to a starting server. The timeout doubles after each failed attempt, up
@@ -108,6 +110,7 @@ export class PostgresServer {
   /** Resolves when the children of the previous postmaster have been killed, if that was requested. */
   #childrenKilled: Promise<unknown> = Promise.resolve();
   #logOffset = 0;
+  #spawnedAtMs = Number.NEGATIVE_INFINITY;
   /** Observes a replica through its files while the replica accepts no connections. */
   #unqueryableReplica: UnqueryableReplicaTracker;
   /** True if the postmaster of a replica responds to pings, but logins hang. See probeLogin. */
@@ -216,6 +219,7 @@ export class PostgresServer {
       this.spec.settings.adopted?.socketDirectories ?? [],
       [...startupArgs, ...buildLogCollectorArgs(paths.logFile, this.spec.settings.logFormat)],
     );
+    this.#spawnedAtMs = monotonicMs();
     this.#attach(postmaster, startRole.role === 'replica' && startRole.upstream === null);
   }
 
@@ -254,13 +258,14 @@ export class PostgresServer {
 
   /**
    * Returns false if logins hang (see probeLogin), or if postmaster.pid shows that this postmaster is not ready.
-   * Returns true otherwise, even if that file is missing or has another PID. The method reads the file instead of
-   * trying to connect, because a starting server forks a process for every connection attempt.
+   * If that file is missing or has another PID, returns false only right after the start. The method reads the file
+   * instead of trying to connect, because a starting server forks a process for every connection attempt.
    */
   async acceptsConnections(): Promise<boolean> {
     if (this.#isLoginBlocked) return false;
     const file = await readPostmasterPidFile(this.spec.paths.dataDirectory);
-    return file === null || file.pid !== this.pid || file.status === 'ready';
+    if (file?.pid === this.pid) return file.status === 'ready';
+    return monotonicMs() - this.#spawnedAtMs > PID_FILE_GRACE_MS;
   }
 
   /**

@@ -1,0 +1,72 @@
+// Creates the child processes that run Understudy's programs. A child does nothing until its parent sends it options, so
+// `up` spawns its children early, and they load on other cores while the supervisor loads and prepares the cluster.
+
+import { type ChildProcess, fork, type StdioOptions } from 'node:child_process';
+import { fileURLToPath } from 'node:url';
+import { programUrl } from '../../program-url.ts';
+
+/** Children that were spawned early and that nobody has taken yet. */
+const spares = new Map<ChildProcess, string>();
+
+/** Spawns a child for each of these programs, such as `agent/main`, for `spawnProgram` to return later. */
+export function spawnSpares(programs: readonly string[]): void {
+  for (const program of programs) {
+    try {
+      const child = forkProgram(program, []);
+      const forget = (): void => void spares.delete(child);
+      child.on('error', forget).on('exit', forget);
+      if (child.pid !== undefined) spares.set(child, program);
+    } catch {
+      // `spawnProgram` tries again, and its caller reports the failure.
+    }
+  }
+}
+
+/** Ends the children of `spawnSpares` that were not needed. */
+export function discardSpares(): void {
+  for (const child of spares.keys()) child.kill('SIGKILL');
+  spares.clear();
+}
+
+/**
+ * Returns a child in a session of its own, with an IPC channel and with pipes for its output. It inherits
+ * `inheritedFds` as the descriptors after those. Throws or emits `error` like `fork`.
+ */
+export function spawnProgram(program: string, inheritedFds: readonly number[]): ChildProcess {
+  const [spare] = [...spares].find(([, path]) => path === program && inheritedFds.length === 0) ?? [];
+  if (spare === undefined) return forkProgram(program, inheritedFds);
+  spares.delete(spare);
+  return spare;
+}
+
+/**
+ * If this process itself runs from TypeScript source, as in tests, the child runs the program's source file with tsx.
+ *
+ * Source maps are not enabled, because reading them takes a fifth of a process's startup time. Stack traces therefore
+ * show positions in the compiled code, though with the original function names.
+ */
+function forkProgram(program: string, inheritedFds: readonly number[]): ChildProcess {
+  const stdio: StdioOptions = ['ignore', 'pipe', 'pipe', 'ipc', ...inheritedFds];
+  return fork(fileURLToPath(programUrl(program)), [], {
+    serialization: 'advanced',
+    stdio,
+    execArgv: import.meta.url.endsWith('.ts') ? ['--import', 'tsx', '--conditions=source'] : [],
+    // The archiver moves much data, and may connect to a bucket.
+    env: program === 'archive/main' ? process.env : buildLeanEnvironment(),
+    detached: true,
+  });
+}
+
+/** docs/internals/memory.md and startup.md have the measured gain and cost of each variable. */
+function buildLeanEnvironment(): NodeJS.ProcessEnv {
+  return {
+    // After it has freed one large block, glibc raises its threshold for mmap and keeps later blocks in a heap that
+    // rarely shrinks (mallopt(3)). Setting the threshold to its initial value turns that off, so an agent returns the
+    // buffers of a clone. Other C libraries ignore the variable.
+    MALLOC_MMAP_THRESHOLD_: '131072',
+    ...process.env,
+    // With this variable, Node.js 20 parses all root certificates before it runs any code. Agents and the proxy verify
+    // certificates only against the authorities that their settings name.
+    NODE_EXTRA_CA_CERTS: undefined,
+  };
+}
