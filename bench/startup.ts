@@ -39,6 +39,7 @@ const BASELINES = {
   'new cluster, with an empty cache': OTHER_NEW,
   restart: OTHER_RESTART,
   'startCluster()': OTHER_NEW,
+  'the first reset()': OTHER_NEW,
   'reset()': OTHER_NEW,
 } as const;
 type Measurement = keyof typeof BASELINES;
@@ -72,8 +73,10 @@ async function measureStarts(bin: string, ...names: Measurement[]): Promise<void
 async function measureReset(): Promise<void> {
   const cluster = await time('startCluster()', () => startCluster());
   const pool = new pg.Pool({ connectionString: cluster.url });
-  await pool.query('CREATE TABLE orders AS SELECT generate_series(1, 1000) AS id');
-  await time('reset()', () => cluster.reset());
+  for (const name of ['the first reset()', 'reset()'] as const) {
+    await pool.query('CREATE TABLE orders AS SELECT generate_series(1, 1000) AS id');
+    await time(name, () => cluster.reset());
+  }
   await pool.end();
   await cluster.stop();
 }

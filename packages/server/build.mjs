@@ -65,9 +65,11 @@ const bundleNavigator = { userAgent: 'Node.js' };`,
 });
 for (const [program, options] of Object.entries(PROGRAMS)) {
   const code = `${flatName(program)}-code.js`;
-  const digest = createHash('sha256')
-    .update(readFileSync(join(bundle, code)))
-    .digest('hex');
+  const source = `(function (module, require, __filename, __dirname) {${readFileSync(join(bundle, code), 'utf8')}})`;
+  // esbuild escapes other characters everywhere but in regular expressions. V8 would need two bytes for each character.
+  if (Buffer.byteLength(source) !== source.length) throw new Error(`${code} has a character that is not ASCII`);
+  writeFileSync(join(bundle, code), source);
+  const digest = createHash('sha256').update(source).digest('hex');
   writeFileSync(
     join(bundle, `${flatName(program)}.js`),
     `const program = { file: require.resolve('./${code}'), digest: '${digest}' };

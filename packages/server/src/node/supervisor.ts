@@ -56,6 +56,7 @@ import { createClusterStalledError, STALL_TIMEOUT_MS, StallTimeout } from './sta
 /** How long PostgreSQL gets to shut down cleanly when the cluster stops. */
 const SHUTDOWN_TIMEOUT_MS = 20_000;
 
+const HEALTH_POLL_MS = 5;
 /** How often `whenHealthy` emits a progress event with the current status while it waits. */
 const WAIT_REPORT_INTERVAL_MS = 5000;
 
@@ -311,7 +312,7 @@ export class Supervisor {
       }
       if (this.#stopping)
         throw new UnderstudyError('supervisor-failed', { why: 'it was stopped', log: this.#options.paths.log });
-      await sleep(20);
+      await sleep(HEALTH_POLL_MS);
     }
   }
 

@@ -11,6 +11,7 @@ const NEXT_SNAPSHOT = 'understudy_next_snapshot';
 /** CREATE DATABASE has the option OID since PostgreSQL 15. */
 const MIN_MAJOR_WITH_OID = 15;
 const POLL_MS = 5;
+const END_SESSIONS_WAIT_MS = 100;
 /** The router assumes that a DO block may have changed anything. */
 const INVALIDATE_CATALOG_SQL = 'DO $$ BEGIN END $$';
 
@@ -45,6 +46,7 @@ export async function restoreSnapshot(target: SnapshotTarget): Promise<string> {
     const oid = target.major >= MIN_MAJOR_WITH_OID ? await findOid(client, name) : null;
     // The OID of the database `postgres` is in the range that is reserved for the system.
     await client.query('SET allow_system_table_mods = on');
+    await endSessions(client, name);
     await client.query(`DROP DATABASE IF EXISTS ${quote(name)} WITH (FORCE)`);
     await copyDatabase(client, SNAPSHOT, name, oid === null ? '' : `OID ${oid}`);
     return (await client.query<{ lsn: string }>('SELECT pg_current_wal_flush_lsn() AS lsn')).rows[0]!.lsn;
@@ -68,6 +70,12 @@ export async function refreshRouterCatalog(target: SnapshotTarget, waitMs: numbe
       (await client.query<{ standby: boolean }>('SELECT pg_is_in_recovery() AS standby')).rows[0]?.standby || null;
     return (await poll(probe, waitMs, POLL_MS)) ?? false;
   });
+}
+
+/** DROP DATABASE ends the sessions too, but then sleeps for 100 ms (CountOtherDBBackends in procarray.c). */
+async function endSessions(client: pg.Client, database: string): Promise<void> {
+  const sql = 'SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = $1';
+  await poll(async () => (await client.query(sql, [database])).rowCount === 0 || null, END_SESSIONS_WAIT_MS, 1);
 }
 
 const databaseOf = ({ url }: SnapshotTarget): string => decodeURIComponent(new URL(url).pathname.slice(1));

@@ -257,7 +257,8 @@ async function createOrResumeCluster(
     try {
       const replicas = replicaIds.map(id => memberPaths(memberDirectory(paths, id)));
       const login = selectApplicationLogin(secrets);
-      if (await createInitialDatabase(spec, replicas, login, listInitFiles(settings.init), context)) copies = replicaIds;
+      if (await createInitialDatabase(spec, replicas, login, listInitFiles(settings.init), context))
+        copies = replicaIds;
     } catch (error) {
       await removeMemberDirectories(paths);
       for (const path of [paths.members, paths.secrets, paths.marker, paths.copyMarker])

@@ -23,7 +23,7 @@ const SMALL_HEAP_FLAGS = '--semi-space-growth-factor=1 --optimize-for-size';
 const PRELOADED_MODULES = ['child_process', 'crypto', 'dns', 'fs/promises', 'net', 'stream/promises', 'tls'];
 
 export interface BundledProgram {
-  /** The absolute path of a CommonJS file that does not use `import()`. */
+  /** The absolute path of an ASCII file with one function of CommonJS's arguments. It must not use `import()`. */
   readonly file: string;
   /** A hash of that file. V8 checks only that cached code belongs to a source of the same length. */
   readonly digest: string;
@@ -48,8 +48,7 @@ export function launch(
   const { version, arch, execArgv, env } = process;
   const key = JSON.stringify(['code', file, digest, variant, version, arch, execArgv, env['NODE_OPTIONS']]);
   const cachedData = readCacheEntry(key) ?? undefined;
-  const source = `(function (module, require, __filename, __dirname) {${readFileSync(file, 'utf8')}\n})`;
-  const script = new Script(source, { filename: file, ...(cachedData && { cachedData }) });
+  const script = new Script(readFileSync(file, 'latin1'), { filename: file, ...(cachedData && { cachedData }) });
   if (cachedData === undefined || script.cachedDataRejected) saveAfterStart(key, script);
   const module = { exports: {} };
   script.runInThisContext()(module, require, file, dirname(file));

@@ -74,13 +74,16 @@ export async function run(
     );
   }
   // The number of members is a guess, because only the cluster's state has it.
-  if (origin === null) spawnSpares([...Array<string>(loadedSettings.settings.replicas + 1).fill('agent/main'), 'proxy/main']);
-  await (await import('../up/foreground.ts')).runForeground(loadedSettings, path, context, {
-    json,
-    isDetachedChild: options.background ?? false,
-    origin,
-    reloadSettings: () => loadUpSettings(context, options),
-  }).finally(discardSpares);
+  if (origin === null)
+    spawnSpares([...Array<string>(loadedSettings.settings.replicas + 1).fill('agent/main'), 'proxy/main']);
+  await (await import('../up/foreground.ts'))
+    .runForeground(loadedSettings, path, context, {
+      json,
+      isDetachedChild: options.background ?? false,
+      origin,
+      reloadSettings: () => loadUpSettings(context, options),
+    })
+    .finally(discardSpares);
   return EXIT_CODES.ok;
 }
 

@@ -1,7 +1,7 @@
 // Keeps the output of initdb in the startup cache, because writing it again takes a fraction of initdb's time. A
 // template holds no password, and each directory that is made from it gets an identity of its own.
 
-import { randomBytes } from 'node:crypto';
+import { createHash, randomBytes } from 'node:crypto';
 import {
   closeSync,
   constants,
@@ -57,13 +57,19 @@ export function saveTemplate(key: string, directory: string): void {
     withNewIdentity(control, 0n);
     const { redoLsn } = parseControlFile(control);
     const template: Template = new Map();
+    // The four databases have nearly the same files, and `serialize` stores a repeated object once.
+    const contentsByDigest = new Map<string, Buffer>();
+    const share = (content: Buffer): Buffer => {
+      const digest = createHash('sha256').update(content).digest('hex');
+      return contentsByDigest.get(digest) ?? contentsByDigest.set(digest, content).get(digest)!;
+    };
     for (const entry of readdirSync(directory, { recursive: true, withFileTypes: true })) {
       const path = join(entry.parentPath, entry.name);
       const [name, content] = [relative(directory, path), entry.isDirectory() ? null : readWithoutFollowing(path)];
       // Segments that end before the last checkpoint are not needed. That includes the recycled ones.
       const isOldWal =
         WAL_SEGMENT.test(name) && content!.readBigUInt64LE(PAGE_ADDRESS_OFFSET) + BigInt(content!.length) <= redoLsn;
-      if (!isOldWal) template.set(name, content);
+      if (!isOldWal) template.set(name, content && share(content));
     }
     return serialize(template);
   });

@@ -54,10 +54,10 @@ export async function writeNewDataDirectory(
   statements: readonly string[] = [],
 ): Promise<void> {
   const { account, credentials, provider, settings } = options;
-  const args = await chooseInitdbArgs(options);
-  const key = computeTemplateKey(provider, [args, SHARED_STATEMENTS]);
+  const args = [`--username=${credentials.superuserRole}`, ...INITDB_ARGS];
+  const key = computeTemplateKey(provider, [args, settings.locale, SHARED_STATEMENTS]);
   if (!writeFromTemplate(key, account, directory)) {
-    await runInitdb(options, args, directory);
+    await runInitdb(options, [...args, ...(await chooseLocaleOptions(options))], directory);
     await runStatements(options, directory, 'postgres', SHARED_STATEMENTS);
     saveTemplate(key, directory);
   }
@@ -74,20 +74,16 @@ export async function writeNewDataDirectory(
  */
 const WAL_SEGMENT_MB = 4;
 
-async function chooseInitdbArgs(options: InitdbOptions): Promise<readonly string[]> {
-  return [
-    `--username=${options.credentials.superuserRole}`,
-    // The passwords and pg_hba.conf are added later.
-    '--auth=reject',
-    '--data-checksums',
-    `--wal-segsize=${WAL_SEGMENT_MB}`,
-    '--encoding=UTF8',
-    '--no-instructions',
-    // The directory is synced once, after Understudy's files have been added.
-    '--no-sync',
-    ...(await chooseLocaleOptions(options)),
-  ];
-}
+const INITDB_ARGS: readonly string[] = [
+  // The passwords and pg_hba.conf are added later.
+  '--auth=reject',
+  '--data-checksums',
+  `--wal-segsize=${WAL_SEGMENT_MB}`,
+  '--encoding=UTF8',
+  '--no-instructions',
+  // The directory is synced once, after Understudy's files have been added.
+  '--no-sync',
+];
 
 const INITDB_DIRECTORY_PREFIX = 'initdb-';
 
