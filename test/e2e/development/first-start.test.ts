@@ -78,7 +78,7 @@ it.each([
   ['the directory is marked', 'understudy.json'],
   ['initdb runs', 'members/n1/initdb-'],
   ['the first data directory is written', 'members/n1/data/global'],
-  ['the replicas are copied', 'members/n3/data'],
+  ['the replicas are copied', 'members/n3/copy-'],
   ['the state is stored', 'state.json'],
   ['the servers start', 'members/n2/data/postmaster.pid'],
 ])('recovers from a kill while %s', async (step, prefix) => {

@@ -72,5 +72,6 @@ export async function killLeftoverServer(directory: string): Promise<void> {
 export async function removeMemberDirectory(memberDirectory: string): Promise<void> {
   const paths = memberPaths(memberDirectory);
   for (const directory of [paths.dataDirectory, stagingDirectoryPath(paths)]) await killLeftoverServer(directory);
-  await rm(memberDirectory, { recursive: true, force: true });
+  // The initdb or cp of a killed supervisor may still be writing.
+  await rm(memberDirectory, { recursive: true, force: true, maxRetries: 5 });
 }
