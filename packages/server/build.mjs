@@ -8,7 +8,7 @@ import { buildSync } from 'esbuild';
 
 const dist = join(dirname(fileURLToPath(import.meta.url)), 'dist');
 const bundle = join(dist, 'bundle');
-/** The command, and the programs that it starts as processes or threads, with the options of `launch` as source text. */
+/** The command and the programs that it starts, with the options of `launch` as source text. */
 const PROGRAMS = {
   // Each subcommand runs different code. `up --background` is the detached supervisor.
   'cli/main': `{

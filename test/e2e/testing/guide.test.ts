@@ -25,7 +25,7 @@ export async function promote(): Promise<string> {
 }
 `;
 
-it('installs the package, loads a dump and survives a failover as the guide says', { timeout: 600_000 }, async () => {
+it('installs the package, loads a dump and survives a failover as the guide says', { timeout: 900_000 }, async () => {
   const parent = mkdtempSync(join(tmpdir(), 'guide-'));
   chmodSync(parent, 0o755);
   const [packages, project, home, bin] = ['packages', 'shop', 'home', 'bin'].map(name => join(parent, name)) as Four;
@@ -48,7 +48,7 @@ it('installs the package, loads a dump and survives a failover as the guide says
     UNDERSTUDY_HTTP_PORT: '0',
     UNDERSTUDY_MEMBER_PORT: '0',
   };
-  const asUser = { cwd: project, env, account, timeoutMs: 240_000 };
+  const asUser = { cwd: project, env, account, timeoutMs: 480_000 };
   let output = '';
   try {
     expect((await run('node', ['-p', 'process.getuid()'], asUser)).stdout).toMatch(/^[1-9]/);

@@ -1,5 +1,5 @@
-// Creates the child processes that run Understudy's programs. A child does nothing until its parent sends it options, so
-// `up` spawns its children early, and they load on other cores while the supervisor loads and prepares the cluster.
+// Creates the child processes that run Understudy's programs. A child does nothing until its parent sends it options,
+// so `up` spawns its children early, and they load on other cores while the supervisor loads and prepares the cluster.
 
 import { type ChildProcess, fork, type StdioOptions } from 'node:child_process';
 import { fileURLToPath } from 'node:url';
