@@ -55,7 +55,7 @@ it('installs the package, loads a dump and survives a failover as the guide says
     for (const [, file, language, text = ''] of BLOCKS) {
       if (file !== undefined) writeFileSync(join(project, file), text);
       if (language !== 'sh') continue;
-      const inCheckout = { cwd: ROOT, env: { PACKAGES: packages } };
+      const inCheckout = { cwd: ROOT, env: { PACKAGES: packages }, timeoutMs: asUser.timeoutMs };
       const result = await run('sh', ['-ec', text], text.startsWith('npm pack') ? inCheckout : asUser);
       expectSuccess(result);
       output += result.stdout + result.stderr;
